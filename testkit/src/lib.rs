@@ -11,6 +11,7 @@ pub mod process;
 pub mod push;
 pub mod raw;
 pub mod response;
+pub mod tier;
 
 pub use client::Client;
 pub use image::{Content, Image, ImageBuilder};

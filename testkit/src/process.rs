@@ -1,14 +1,17 @@
 //! The real binary as a child process: `dockless serve` on a free port with a temporary data directory.
 
 use std::io::{BufRead, BufReader, Read};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{self as unix, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 use rustix::process::{Pid, Signal};
 use tempfile::TempDir;
 
@@ -35,6 +38,17 @@ pub fn binary() -> PathBuf {
     );
     assert!(path.is_file(), "there is no {}: run `cargo build`, or set DOCKLESS_BIN", path.display());
     path
+}
+
+/// The path of the binary of the oldest release that works in one swarm or cluster with this one.
+///
+/// # Panics
+/// Outside the long tier, which builds it.
+#[must_use]
+#[expect(clippy::disallowed_methods, reason = "the test runner sets the path of the binary")]
+pub fn old_binary() -> PathBuf {
+    let path = std::env::var_os("DOCKLESS_OLD_BIN");
+    path.expect("DOCKLESS_OLD_BIN is not set: run `cargo xtask test --long`").into()
 }
 
 /// The output of the child process, by line.
@@ -114,8 +128,17 @@ impl Process {
     /// As `start`.
     #[must_use]
     pub fn start_in(directory: Arc<TempDir>, options: &Options) -> Self {
+        Self::start_binary(&binary(), directory, options)
+    }
+
+    /// As `start_in`, but with another binary, such as [`old_binary`].
+    ///
+    /// # Panics
+    /// As `start`.
+    #[must_use]
+    pub fn start_binary(binary: &Path, directory: Arc<TempDir>, options: &Options) -> Self {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, options.port.unwrap_or_else(free_port)));
-        let mut command = command_in(&directory);
+        let mut command = command_in(binary, &directory);
         command.envs(options.environment.iter().map(|(name, value)| (name, value)));
         command.arg("serve").arg("--data").arg(directory.path().join("data"));
         command.args(["--listen", &address.to_string()]).args(&options.arguments);
@@ -131,7 +154,7 @@ impl Process {
     pub fn start_command(address: SocketAddr, arguments: &[&str]) -> Self {
         let directory =
             TempDir::with_prefix("dockless-test-").expect("the temporary directory can be written");
-        let mut command = command_in(&directory);
+        let mut command = command_in(&binary(), &directory);
         command.args(arguments);
         Self::spawn(command, address, Arc::new(directory))
     }
@@ -251,8 +274,8 @@ impl Process {
 }
 
 /// The binary, with a directory as its home and nothing of the caller's environment.
-fn command_in(directory: &TempDir) -> Command {
-    let mut command = Command::new(binary());
+fn command_in(binary: &Path, directory: &TempDir) -> Command {
+    let mut command = Command::new(binary);
     command.env_clear().env("PATH", "/usr/bin:/bin").env("HOME", directory.path());
     command.current_dir(directory.path());
     command
@@ -273,7 +296,8 @@ impl Drop for Process {
 /// `ip_local_port_range`), so that no client of another test occupies them.
 const PORTS: Range<u16> = 20_000..32_000;
 
-/// A port on which nobody listens. Each call in this process returns another one.
+/// A port on which nobody listens. It stays reserved until this process exits, so no other test gets it, not even
+/// while a node restarts.
 ///
 /// # Panics
 /// If no port is free.
@@ -287,9 +311,37 @@ pub fn free_port() -> u16 {
         let number =
             std::process::id().wrapping_mul(97).wrapping_add(GIVEN.fetch_add(1, Ordering::Relaxed)) % count;
         let port = PORTS.start + u16::try_from(number).expect("less than the number of ports");
-        if TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok() {
+        if reserve(port) && is_unused(port) {
             return port;
         }
     }
     panic!("no port of {PORTS:?} is free");
+}
+
+/// Takes a lock that all test processes see. The kernel releases an abstract socket when its process exits.
+fn reserve(port: u16) -> bool {
+    let name = unix::SocketAddr::from_abstract_name(format!("dockless-test-port-{port}"));
+    name.and_then(|name| UnixDatagram::bind_addr(&name)).map(std::mem::forget).is_ok()
+}
+
+/// Binds without listening: a child that another thread is starting inherits the socket for a moment, and a listening
+/// one would block the port.
+fn is_unused(port: u16) -> bool {
+    let socket = net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)
+        .expect("a socket can be opened");
+    net::sockopt::set_socket_reuseaddr(&socket, true).expect("a socket takes SO_REUSEADDR");
+    net::bind(&socket, &SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{free_port, is_unused, reserve};
+
+    #[test]
+    fn a_port_is_given_out_once_and_not_while_in_use() {
+        let port = free_port();
+        assert!(!reserve(port));
+        let _listener = std::net::TcpListener::bind(("127.0.0.1", port)).unwrap();
+        assert!(!is_unused(port));
+    }
 }
