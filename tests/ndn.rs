@@ -82,6 +82,9 @@ async fn an_image_is_pulled_over_ndn_and_then_from_the_cache() {
     let router = forwarder.address().to_string();
     let first = client(registry.address(), &router);
     pull(&first.client(), "library/app", &image).await;
+    let layer = blob(&first.client(), "library/app", &image.layers[0]).await;
+    assert_eq!(layer.header("content-security-policy"), Some("sandbox"));
+    first.client().get("/v2/").header("origin", "http://other.test").send().await.expect(403);
     drop(server);
     let second = client(registry.address(), &format!("tcp://{router}"));
     pull(&second.client(), "library/app", &image).await;

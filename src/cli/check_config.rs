@@ -30,6 +30,7 @@ impl CheckConfig {
     /// Prints the settings as TOML. Secrets are not shown.
     pub(crate) fn run(&self) -> Result<(), Failure> {
         let (settings, _) = super::load(self.config.clone(), Table::new())?;
+        settings.http().check().map_err(|error| Failure::usage(error.to_string()))?;
         let unprintable =
             |error: &dyn std::fmt::Display| Failure::failed(format!("the settings cannot be shown: {error}"));
         let mut table = Table::try_from(&settings).map_err(|error| unprintable(&error))?;

@@ -108,7 +108,16 @@ impl Settings {
 
     /// The settings of the HTTP server.
     pub(crate) fn http(&self) -> dockless_api::Settings {
+        let anonymous_writes = self.rules().iter().any(|rule| {
+            rule.users.iter().any(|user| user == "anonymous")
+                && rule.actions.iter().any(|action| matches!(action, Action::Push | Action::Delete))
+        });
+        // Invalid ones are reported with the certificate, under their own key.
+        let tls_names = self.tls.names.iter().filter(|name| dockless_api::tls::is_dns_name(name));
         dockless_api::Settings {
+            allowed_origins: self.http.allowed_origins.clone(),
+            allowed_hosts: self.http.allowed_hosts.iter().chain(tls_names).cloned().collect(),
+            anonymous_writes,
             public_url: self.http.public_url.clone(),
             trusted_proxies: self.http.trusted_proxies.clone(),
             header_timeout: self.http.header_timeout.0,

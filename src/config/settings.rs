@@ -145,6 +145,13 @@ pub(crate) struct Http {
     /// counts before the others, so a proxy that does not write it must remove what a client sent. Others are believed
     /// only for the address of the token: on this machine its scheme and host, elsewhere that the client uses HTTPS.
     pub(crate) trusted_proxies: Vec<String>,
+    /// Origins of web pages that may use `/v2` and the REST API (CORS), such as `https://ui.example.org` for a registry
+    /// UI. Pages of other origins can change nothing.
+    pub(crate) allowed_origins: Vec<String>,
+    /// Public DNS names (`registry.example.org`, `*.example.org`) by which browsers may open this node over plain HTTP.
+    /// A node that accepts changes without a login refuses browsers under other names, against DNS rebinding. Always
+    /// allowed are addresses, private names such as `nas` and `hub.lan`, `tls.names` and the host of `http.public_url`.
+    pub(crate) allowed_hosts: Vec<String>,
     /// Accept plain HTTP instead of TLS on all addresses, including those that other machines can reach. For nodes
     /// behind a proxy that terminates TLS.
     pub(crate) plain_http: bool,
@@ -414,6 +421,8 @@ impl Default for Http {
         Self {
             public_url: None,
             trusted_proxies: Vec::new(),
+            allowed_origins: Vec::new(),
+            allowed_hosts: Vec::new(),
             plain_http: false,
             header_timeout: Period(http.header_timeout),
             keep_alive_timeout: Period(http.keep_alive_timeout),

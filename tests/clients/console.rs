@@ -87,6 +87,27 @@ fn the_console_needs_no_mouse_and_hides_private_repositories() {
 }
 
 #[test]
+fn an_uploaded_page_runs_no_script() {
+    let registry = Registry::start(free_port(), "");
+    let path = "/v2/alice/site/manifests/page";
+    let push = registry.sandbox.tool("curl").words("--silent --fail -X PUT -H content-type:text/html --user");
+    let push = push.arg(format!("alice:{PASSWORD}")).arg(format!("http://{}{path}", registry.node.host()));
+    push.arg("--data").arg(r#"{"note":"<script>document.title='ran'</script>"}"#).ok();
+    registry.browser("content", "root").arg(PASSWORD).arg(path).ok();
+}
+
+#[test]
+fn only_pages_of_allowed_origins_use_an_open_node() {
+    let (sandbox, port) = (Sandbox::new(), free_port());
+    let environment = vec![("DOCKLESS_HTTP_ALLOWED_ORIGINS".to_owned(), format!("http://ui.test:{port}"))];
+    let node = Node::with(&Options { environment, ..Options::default() });
+    let mut layout = Layout::new(sandbox.path("layout"));
+    let stored = layout.runnable("v1", Flavour::Oci, 0);
+    node.push("app", "v1", &layout, &stored);
+    Registry { sandbox, node }.browser("sites", "-").arg(port.to_string()).ok();
+}
+
+#[test]
 fn docker_logs_in_with_a_token_of_an_openid_user() {
     let (port, provider_port) = (free_port(), free_port());
     let openid = format!(

@@ -248,8 +248,8 @@ async fn accept_tcp(
         let local = socket.peer_addr().is_ok_and(|peer| peer.ip().to_canonical().is_loopback());
         // Packets are written in large groups already.
         let _ = socket.set_nodelay(true);
-        let (face, link) = face(local, local);
         if !is_websocket {
+            let (face, link) = face(local, local);
             stream::start(&runtime, socket.into_split(), link);
             let _ = accepted.send(face).await;
             continue;
@@ -258,7 +258,10 @@ async fn accept_tcp(
         // A client that is slow to ask must not keep others waiting.
         runtime.spawn("ndn websocket", async move {
             let asked = timeout(&*within.clock, CONNECT_MAX, websocket::accept(socket)).await;
-            if let Ok(Ok(socket)) = asked {
+            if let Ok(Ok((socket, is_remote_page))) = asked {
+                // Any web site can make a browser connect to loopback.
+                let local = local && !is_remote_page;
+                let (face, link) = face(local, local);
                 websocket::start(&within, socket, link);
                 let _ = accepted.send(face).await;
             }

@@ -10,6 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 
 use crate::auth::challenge::{self, ChallengeReason, RequiredScope};
 use crate::body::request::RequestBody;
+use crate::connection::proxy::is_forwarded;
 use crate::error::ApiError;
 use crate::query::Query;
 
@@ -100,11 +101,12 @@ impl Call<'_> {
 
     /// Whether the caller may see the state of the node: other nodes, disk space, pulls. Administrators may. Without a
     /// login there are none, so everybody on the node's own machine may. The host is checked, because a page from
-    /// elsewhere can give its own name the address of this machine.
+    /// elsewhere can give its own name the address of this machine. A forwarded request is never local.
     pub(crate) fn may_see_state(&self) -> bool {
         let is_here = || {
             self.address.is_some_and(|address| address.to_canonical().is_loopback())
                 && self.host.is_some_and(is_loopback)
+                && !is_forwarded(self.headers)
         };
         self.caller.is_administrator() || (!self.access.required() && is_here())
     }

@@ -36,7 +36,7 @@ use crate::error::ApiError;
 use crate::query::Query;
 use crate::reply;
 
-pub(crate) use session::{caller, is_from_elsewhere};
+pub(crate) use session::caller;
 
 /// Nothing but the stylesheet and the icon is loaded, no script runs, and forms are sent to this node only.
 const CONTENT_SECURITY_POLICY: HeaderValue = HeaderValue::from_static(

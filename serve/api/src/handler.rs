@@ -1,5 +1,6 @@
 //! Handles one request: request id, access log, limits, and the response headers that all responses share.
 
+mod browser;
 mod close;
 mod head;
 mod legacy;
@@ -11,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dockless_common::browser::{Guard, Initiator, NOSNIFF, SANDBOX};
 use dockless_registry::Registry;
 use dockless_registry::access::Access;
 use dockless_runtime::entropy::hex_id;
@@ -80,6 +82,7 @@ pub struct Handler {
     /// Whether the log already has a warning about proxies.
     doubted: AtomicBool,
     proxies: TrustedProxies,
+    guard: Guard,
     request_prefix: String,
     request_count: AtomicU64,
     telemetry: Telemetry,
@@ -101,6 +104,7 @@ impl Handler {
     pub fn new(parts: HandlerParts) -> Result<Arc<Self>, SettingsError> {
         let proxies = TrustedProxies::parse(&parts.settings.trusted_proxies)?;
         parts.settings.check()?;
+        let guard = parts.settings.guard()?;
         let metrics = Arc::new(HttpMetrics::register(&parts.metrics));
         Ok(Arc::new(Self {
             registry: parts.registry,
@@ -120,6 +124,7 @@ impl Handler {
             draining: AtomicBool::new(false),
             doubted: AtomicBool::new(false),
             proxies,
+            guard,
             telemetry: parts.telemetry,
             objects: OnceLock::new(),
         }))
@@ -135,7 +140,7 @@ impl Handler {
         B: Body<Data = Bytes> + Send + Sync + 'static,
         B::Error: Into<BoxError>,
     {
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
         let origin = self.proxies.origin(connection, &parts.uri, &parts.headers);
         let mut record = self.record(&parts, connection, &origin);
         let clock = &self.runtime.clock;
@@ -143,16 +148,30 @@ impl Handler {
         let activity = connection.activity.clone().filter(|_| parts.version < Version::HTTP_2);
         let idle = self.settings.idle_timeout;
         let mut body = RequestBody::new(body, &parts.headers, activity.clone(), clock, idle, &self.metrics);
+        let initiator = self.initiator(&parts, connection, &origin);
         let mut response = match &connection.objects {
             Some(api) if !connection.refuse_plain => {
+                // Object storage decides itself, because signed requests of other origins are legitimate.
+                if initiator != Initiator::Direct {
+                    parts.extensions.insert(initiator);
+                }
                 let span = record.span.clone();
                 let answered = objects::answer(&**api, &self.registry, &parts, &mut body, &mut record);
                 answered.instrument(span).await
             }
             _ => {
-                let span = record.span.clone();
-                let answered = self.answer(&parts, &mut body, connection, &origin, &mut record);
-                answered.instrument(span).await.unwrap_or_else(ApiError::into_response)
+                let mut response = match browser::intercept(&initiator, &parts) {
+                    Some(response) => response,
+                    None => {
+                        let span = record.span.clone();
+                        let answered = self.answer(&parts, &mut body, connection, &origin, &mut record);
+                        answered.instrument(span).await.unwrap_or_else(ApiError::into_response)
+                    }
+                };
+                if !self.settings.allowed_origins.is_empty() {
+                    browser::set_cors_headers(response.headers_mut(), initiator);
+                }
+                response
             }
         };
         self.set_common_headers(&mut response, &parts, &record);
@@ -226,7 +245,9 @@ impl Handler {
         record: &RequestRecord,
     ) {
         let headers = response.headers_mut();
-        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
+        // Only the pages of the console have a policy of their own.
+        headers.entry(header::CONTENT_SECURITY_POLICY).or_insert(SANDBOX);
         reply::set(headers, reply::REQUEST_ID, &record.request_id);
         if parts.uri.path().starts_with("/v2") {
             headers.insert(reply::DOCKER_API_VERSION, HeaderValue::from_static("registry/2.0"));

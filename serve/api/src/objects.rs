@@ -113,6 +113,7 @@ async fn exchange<T, F: Future<Output = T>>(
     *request.uri_mut() = parts.uri.clone();
     *request.version_mut() = parts.version;
     *request.headers_mut() = parts.headers.clone();
+    *request.extensions_mut() = parts.extensions.clone();
     let answered = answer(request).await;
     // The request is gone by now, so nobody else holds its body.
     if let Ok(rest) = Arc::try_unwrap(shared) {

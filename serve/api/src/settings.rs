@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use dockless_common::browser::{Guard, GuardError};
+
 /// The settings of the HTTP server. The binary documents the keys; every default works.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -11,6 +13,12 @@ pub struct Settings {
     /// Addresses or networks (`10.0.0.0/8`) whose `Forwarded` and `X-Forwarded-*` headers are trusted; `unix` stands
     /// for all peers on unix sockets.
     pub trusted_proxies: Vec<String>,
+    /// Origins whose pages may use `/v2` and the REST API (CORS).
+    pub allowed_origins: Vec<String>,
+    /// Public DNS names by which browsers may reach this node without TLS, beside that of `public_url`.
+    pub allowed_hosts: Vec<String>,
+    /// Whether an access rule lets callers push or delete without a login.
+    pub anonymous_writes: bool,
     /// Time limit from the first to the last byte of a request head, and for a TLS handshake.
     pub header_timeout: Duration,
     /// How long a connection may be idle between requests.
@@ -51,6 +59,9 @@ impl Default for Settings {
         Self {
             public_url: None,
             trusted_proxies: Vec::new(),
+            allowed_origins: Vec::new(),
+            allowed_hosts: Vec::new(),
+            anonymous_writes: false,
             header_timeout: Duration::from_secs(30),
             // Clients based on Go's net/http keep idle connections for 90 s. Closing later than that avoids their
             // retries.
@@ -75,9 +86,30 @@ pub struct SettingsError {
 }
 
 impl Settings {
-    /// Checks the settings that are not checked elsewhere.
-    pub(crate) fn check(&self) -> Result<(), SettingsError> {
-        check_public_url(self.public_url.as_deref())
+    /// Validates the settings without starting a server.
+    ///
+    /// # Errors
+    /// [`SettingsError`] for the first invalid one.
+    pub fn check(&self) -> Result<(), SettingsError> {
+        check_public_url(self.public_url.as_deref())?;
+        self.guard().map(drop)
+    }
+
+    /// The host and port of `public_url`, unless it is written as no `Host` header is.
+    pub(crate) fn public_host(&self) -> Option<&str> {
+        let host = self.public_url.as_deref()?.split('/').nth(2)?;
+        (!host.is_empty() && host.is_ascii() && !host.contains('@')).then_some(host)
+    }
+
+    pub(crate) fn guard(&self) -> Result<Guard, SettingsError> {
+        let hosts = self.allowed_hosts.iter().map(String::as_str).chain(self.public_host());
+        Guard::new(&self.allowed_origins, hosts).map_err(|error| {
+            let key = match error {
+                GuardError::Origin(_) => "http.allowed_origins",
+                GuardError::Host(_) => "http.allowed_hosts",
+            };
+            SettingsError { key, reason: error.to_string() }
+        })
     }
 }
 

@@ -4,6 +4,7 @@ mod access;
 mod admin;
 mod appc;
 mod blobs;
+mod browser;
 mod console;
 mod docker_v1;
 mod engines;

@@ -23,7 +23,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use serde::{Deserialize, Serialize};
 
-pub use addresses::machine_names;
+pub use addresses::{is_dns_name, machine_names};
 use authority::Authority;
 use given::GivenFiles;
 pub use given::repaired_pem;

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dockless_common::browser::{Arrival, Guard, Initiator, NOSNIFF, SANDBOX};
 use dockless_runtime::{Runtime, Shutdown, timeout};
-use http::{Request, Response};
+use http::{Request, Response, StatusCode, header};
+use http_body_util::{Either, Full};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -77,9 +79,20 @@ where
 {
     // Small answers must not wait for an acknowledgement.
     let _ = socket.set_nodelay(true);
-    let service = service_fn(|request| {
-        let answer = handler(request);
-        async move { Ok::<_, Infallible>(answer.await) }
+    let service = service_fn(|request: Request<Incoming>| {
+        let (parts, body) = request.into_parts();
+        let is_direct = Guard::default().initiator(&parts, Arrival::default()) == Initiator::Direct;
+        let answer = is_direct.then(|| handler(Request::from_parts(parts, body)));
+        async move {
+            let mut response = match answer {
+                Some(answer) => answer.await.map(Either::Left),
+                None => refusal().map(Either::Right),
+            };
+            // Browsers enforce all policies of a response, so one of the upstream cannot lift this one.
+            response.headers_mut().append(header::CONTENT_SECURITY_POLICY, SANDBOX);
+            response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
+            Ok::<_, Infallible>(response)
+        }
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIME);
@@ -94,4 +107,10 @@ where
     if let Err(error) = ended {
         tracing::debug!(%error, "a connection ended early");
     }
+}
+
+fn refusal() -> Response<Full<Bytes>> {
+    let mut response = Response::new("this port serves container engines, not pages of web sites\n".into());
+    *response.status_mut() = StatusCode::FORBIDDEN;
+    response
 }

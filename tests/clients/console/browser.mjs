@@ -3,7 +3,11 @@
 //   node browser.mjs keyboard ADDRESS USER PASSWORD REPOSITORY    logs in, searches and opens an image without a mouse
 //   node browser.mjs hidden ADDRESS USER PASSWORD REPOSITORY      looks for a repository that the user may not see
 //   node browser.mjs openid ADDRESS USER                          logs in at the provider, and prints a new token
+//   node browser.mjs content ADDRESS USER PASSWORD PATH...        opens uploaded pages, whose script sets the title to "ran"
+//   node browser.mjs sites ADDRESS - PORT                         uses `app:v1` from pages of other sites at this port
 import { ok, deepEqual, equal } from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
 import { join } from "node:path";
 import axe from "axe-core";
 import { chromium } from "playwright-core";
@@ -17,7 +21,7 @@ const FORMS = {
 };
 
 const [command, address, user, ...rest] = process.argv.slice(2);
-const browser = await chromium.launch({ executablePath: "/usr/bin/chromium" });
+const browser = await chromium.launch({ executablePath: "/usr/bin/chromium", args: ["--host-resolver-rules=MAP *.test 127.0.0.1"] });
 
 async function logIn(page, password) {
   await page.goto(`${address}/login`);
@@ -136,8 +140,46 @@ async function openid() {
   console.log(await page.locator("pre").first().textContent());
 }
 
+async function content(password, ...paths) {
+  const page = await browser.newPage(DESKTOP);
+  await logIn(page, password);
+  for (const path of paths) {
+    equal((await page.goto(address + path)).status(), 200, path);
+    deepEqual([await page.title(), await page.evaluate(() => origin)], ["", "null"], path);
+  }
+}
+
+async function sites(port) {
+  const server = createServer((_, response) => response.end("another site")).listen(port, "127.0.0.1").unref();
+  await once(server, "listening");
+  const page = await browser.newPage(DESKTOP);
+  const send = (url, options) => page.evaluate(
+    ([url, options]) => fetch(url, options).then((answer) => answer.status, () => "blocked"), [url, options]);
+  const prune = { method: "POST", mode: "no-cors", body: '{"repository": "app"}' };
+  const manifest = "/v2/app/manifests/v1";
+
+  await page.goto(`http://other.test:${port}/`);
+  await send(`${address}/api/v1/prune`, prune);
+  equal(await send(address + manifest, { method: "DELETE" }), "blocked");
+  equal(await send(address + manifest), "blocked");
+
+  // DNS rebinding: the page has been loaded, and now its name leads to the node.
+  const rebound = `http://rebound.test:${new URL(address).port}`;
+  await page.route(`${rebound}/page`, (route) => route.fulfill({ body: "another site" }));
+  await page.goto(`${rebound}/page`);
+  const headers = { "x-forwarded-host": "localhost", "x-forwarded-proto": "https" };
+  equal(await send("/api/v1/prune", prune), 403);
+  equal(await send(manifest, { method: "DELETE", headers }), 403);
+  equal(await send(manifest, { headers }), 403);
+
+  await page.goto(`http://ui.test:${port}/`);
+  const digest = await page.evaluate(async (url) => (await fetch(url)).headers.get("docker-content-digest"), address + manifest);
+  ok(digest, "the image is still there");
+  equal(await send(`${address}/v2/app/manifests/${digest}`, { method: "DELETE", credentials: "include" }), 202);
+}
+
 try {
-  await { pages, keyboard, hidden, openid }[command](...rest);
+  await { pages, keyboard, hidden, openid, content, sites }[command](...rest);
 } finally {
   await browser.close();
 }

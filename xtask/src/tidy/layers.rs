@@ -64,6 +64,7 @@ fn allowed(from: (Layer, &str), to: (Layer, &str), dev: bool) -> bool {
             matches!(to.1, "peers/discovery" | "peers/layers" | "peers/pieces" | "peers/upstream")
         }
         (Layer::Serve, Layer::Core | Layer::Registry) => true,
+        (Layer::Serve, Layer::Serve) => to.1 == "serve/common",
         _ => false,
     }
 }

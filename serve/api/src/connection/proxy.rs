@@ -107,7 +107,7 @@ impl TrustedProxies {
         Ok(proxies)
     }
 
-    fn trusts(&self, address: IpAddr) -> bool {
+    pub(crate) fn trusts(&self, address: IpAddr) -> bool {
         self.networks.iter().any(|network| network.contains(address))
     }
 
@@ -125,7 +125,7 @@ impl TrustedProxies {
         };
         let host = own_host.and_then(sane_host);
         let direct = RequestOrigin { scheme: connection.scheme, host, client: peer, doubt: None };
-        if !FORWARDING.iter().any(|name| headers.contains_key(*name)) {
+        if !is_forwarded(headers) {
             return direct;
         }
         let mut forwarded_origin = direct.clone();
@@ -176,6 +176,11 @@ impl TrustedProxies {
             origin.host = Some(host);
         }
     }
+}
+
+/// Whether a request has forwarding headers, whoever wrote them.
+pub(crate) fn is_forwarded(headers: &HeaderMap) -> bool {
+    FORWARDING.iter().any(|name| headers.contains_key(*name))
 }
 
 /// Takes from an untrusted sender only that clients use TLS.

@@ -201,10 +201,6 @@ impl Handler {
         record: &mut RequestRecord,
     ) -> Result<Response<ResponseBody>, ApiError> {
         record.route = "page";
-        if parts.method == Method::POST && console::is_from_elsewhere(&parts.headers, origin) {
-            let message = "the form was sent by a page of another site";
-            return Err(ApiError::new(StatusCode::FORBIDDEN, ErrorCode::Denied, message));
-        }
         let caller = console::caller(&self.access, &parts.headers, origin).await;
         let caller = caller.map_err(|refusal| token::refused(refusal, "", self.access.service(), &[]))?;
         record.subject = caller.subject().to_owned();

@@ -107,7 +107,7 @@ fn local_v6(table: &str) -> BTreeSet<Ipv6Addr> {
 }
 
 /// Whether this is a host name that a certificate can contain (RFC 1123), perhaps with a wildcard.
-pub(super) fn is_dns_name(text: &str) -> bool {
+pub fn is_dns_name(text: &str) -> bool {
     let label = |label: &str| {
         let inner = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
         !label.is_empty() && label.len() <= 63 && label.bytes().all(inner) && !label.starts_with('-')

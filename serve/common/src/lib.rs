@@ -1,0 +1,3 @@
+//! Rules that all HTTP servers of a node share.
+
+pub mod browser;
