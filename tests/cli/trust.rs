@@ -48,6 +48,16 @@ fn the_certificate_authority_is_installed_and_removed() {
 }
 
 #[test]
+fn without_a_terminal_a_flag_must_confirm_the_changes() {
+    let (node, root) = (Process::start(&Options::default()), tempfile::tempdir().unwrap());
+    let host = node.address().to_string();
+    trust(&host, root.path(), &[]).expect(2).assert_stderr("--yes");
+    assert!(is_empty(root.path()));
+    let _ = trust(&host, root.path(), &["--dry-run"]).expect(0);
+    assert!(is_empty(root.path()));
+}
+
+#[test]
 fn a_flag_adds_names_to_the_certificate() {
     let arguments = ["--tls-name", "192.0.2.7", "--tls-name", "hub.lan"].map(str::to_owned).to_vec();
     let node = Process::start(&Options { arguments, ..Options::default() });

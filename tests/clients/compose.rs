@@ -8,6 +8,7 @@ use crate::inside::network::Network;
 use crate::inside::tool::contains_all;
 
 #[test]
+#[ignore = "long: needs a build as it ships"]
 fn the_compose_file_starts_a_registry() {
     let (network, sandbox) = (Network::new(), Sandbox::new());
     let engine = image::routed(&sandbox, &network);

@@ -1,5 +1,4 @@
-//! Clients and registries that take minutes to build, run by `cargo xtask test --clients=all`: helm, cosign, notation, and
-//! distribution 3.
+//! helm, cosign, notation and distribution 3.
 
 mod kubernetes;
 

@@ -59,6 +59,7 @@ pub(crate) fn wait(answer: &str, ask: impl Fn() -> Tool) {
 }
 
 #[test]
+#[ignore = "long: needs a build as it ships"]
 fn in_docker_the_container_serves_images_of_that_docker() {
     let (network, sandbox, other_room) = (Network::new(), Sandbox::new(), Sandbox::new());
     // Started first, because a dockerd without a bridge removes the existing one.
@@ -112,6 +113,7 @@ fn in_docker_the_container_serves_images_of_that_docker() {
 }
 
 #[test]
+#[ignore = "long: needs a build as it ships"]
 fn without_a_socket_the_container_reports_the_missing_engine() {
     let (network, sandbox) = (Network::new(), Sandbox::new());
     let engine = routed(&sandbox, &network);
@@ -127,6 +129,7 @@ fn without_a_socket_the_container_reports_the_missing_engine() {
 }
 
 #[test]
+#[ignore = "long: needs a build as it ships"]
 fn in_podman_the_container_serves_images_of_that_podman() {
     let (network, sandbox, other) = (Network::new(), Sandbox::new(), Sandbox::new());
     let service = PodmanService::start(&sandbox);

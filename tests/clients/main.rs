@@ -1,6 +1,6 @@
 //! Real clients against the real binary: every test starts a node, and a client that was written by someone else.
 //!
-//! `cargo xtask test --clients` installs and builds what is needed and runs these one after another, as root. What a
+//! `cargo xtask test --clients` installs and builds what is needed and runs these as root. What a
 //! client says of itself proves little: that content moved is read from the node's own counters, and that it is right
 //! from its digests.
 

@@ -74,6 +74,7 @@ impl Machine {
 }
 
 #[test]
+#[ignore = "long: needs a build as it ships"]
 fn the_installed_service_serves_pushes_and_pulls() {
     let machine = Machine::new();
     fs::copy(package(), machine.root().join("dockless.deb")).unwrap();
@@ -125,6 +126,7 @@ fn the_installed_service_serves_pushes_and_pulls() {
 }
 
 #[test]
+#[ignore = "long: needs a build as it ships"]
 fn cargo_installs_a_working_node() {
     let (sandbox, address) = (Sandbox::new(), format!("127.0.0.1:{}", free_port()));
     let installed = sandbox.path("installed");

@@ -115,6 +115,7 @@ fn section_serve_what_docker_has() {
 }
 
 #[test]
+#[ignore = "long: needs a build as it ships"]
 fn section_in_a_container() {
     let machine = Machine::new();
     let commands = block("In a container");

@@ -13,6 +13,9 @@ use serde_json::{Value, json};
 use crate::program::Program;
 use layout::Image;
 
+/// The cargo profile of the image and the package.
+pub(crate) const SHIPPING_PROFILE: &str = "dist";
+
 /// The arguments.
 struct Arguments<'a> {
     /// The cargo profile of the binary.
@@ -21,7 +24,7 @@ struct Arguments<'a> {
     json: bool,
 }
 
-/// `cargo xtask image [--profile=release] [--json]`.
+/// `cargo xtask image [--profile=dist] [--json]`.
 pub(crate) fn run(root: &Path, target: &Path, words: &[&str]) -> Result<(), String> {
     let asked = parse(words)?;
     let path = path(target, asked.profile);
@@ -45,15 +48,15 @@ pub(crate) fn run(root: &Path, target: &Path, words: &[&str]) -> Result<(), Stri
     Ok(())
 }
 
-/// The path of the image for a profile, in cargo's target directory.
-pub(crate) fn path(target: &Path, profile: &str) -> PathBuf {
-    let suffix = if profile == "release" { String::new() } else { format!("-{profile}") };
-    target.join("image").join(format!("dockless{suffix}.tar"))
+/// Whether the files of a profile are fit for users, and get the names of a release.
+pub(crate) fn is_optimised(profile: &str) -> bool {
+    profile == SHIPPING_PROFILE || profile == "release"
 }
 
-/// Builds the binary and writes its image to `path`.
-pub(crate) fn write(root: &Path, path: &Path, profile: &str) -> Result<Image, String> {
-    pack(&build(root, profile)?, path)
+/// The path of the image for a profile, in cargo's target directory.
+pub(crate) fn path(target: &Path, profile: &str) -> PathBuf {
+    let suffix = if is_optimised(profile) { String::new() } else { format!("-{profile}") };
+    target.join("image").join(format!("dockless{suffix}.tar"))
 }
 
 /// Writes the image of a static binary to `path`.
@@ -67,7 +70,7 @@ fn pack(binary: &Path, path: &Path) -> Result<Image, String> {
 }
 
 fn parse<'a>(words: &[&'a str]) -> Result<Arguments<'a>, String> {
-    let mut asked = Arguments { profile: "release", json: false };
+    let mut asked = Arguments { profile: SHIPPING_PROFILE, json: false };
     for word in words {
         match word.split_once('=') {
             None if *word == "--json" => asked.json = true,

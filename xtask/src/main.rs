@@ -22,11 +22,14 @@ const USAGE: &str = "usage: cargo xtask <command>
 
   verify            reads only: format, tidy, licences and bans, clippy, docs, generated pages, tests
   verify --quick    the same without the tests
+  verify --clients  the same with the tests and the real clients, as CI does
   fix               writes: clippy's fixes, format, generated pages
   tidy              layers, owners, names and documents, in a second
-  test              every test that needs no root, the real binary's included
-  test --clients    these, then the real clients; needs root, installs Debian packages and builds Go tools by name
-  test --clients=all  helm, cosign and notation too; they take minutes to build
+  test              the quick tier: every test that needs no root, the real binary's included
+  test --clients    these, then every real client; needs root, installs Debian packages and builds Go tools by name
+  test --long [AREA [TEST]...]
+                    faults: many seeds and kills, large swarms, upgrades; discovery: lookups among many nodes;
+                    installs: the image and the package as they ship, and cargo install; needs root
   bench [KEY=VALUE]...  this registry against its peers, interleaved; writes docs/benchmarks/; some twenty minutes; needs root.
                     rounds=3 seconds=2 large_mib=1024 only=WORD output=docs/benchmarks
   image             the node as a container image, target/image/dockless.tar, for docker load, podman load and skopeo,
@@ -39,13 +42,14 @@ fn main() -> ExitCode {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let root = root();
     let outcome = match words.as_slice() {
-        ["verify"] => verify::run(&root, false),
-        ["verify", "--quick"] => verify::run(&root, true),
+        ["verify"] => verify::checks(&root).and_then(|()| test::quick(&root)),
+        ["verify", "--quick"] => verify::checks(&root),
+        ["verify", "--clients"] => test::with_clients(&root, || verify::checks(&root)),
         ["fix"] => verify::fix(&root),
         ["tidy"] => tidy::run(&root),
-        ["test"] => test::run(&root, test::Clients::None),
-        ["test", "--clients"] => test::run(&root, test::Clients::Usual),
-        ["test", "--clients=all"] => test::run(&root, test::Clients::All),
+        ["test"] => test::quick(&root),
+        ["test", "--clients" | "--clients=all"] => test::with_clients(&root, || Ok(())),
+        ["test", "--long", rest @ ..] => test::long::run(&root, rest),
         ["bench", rest @ ..] => bench::run(&root, rest),
         ["image", rest @ ..] => test::target(&root).and_then(|target| image::run(&root, &target, rest)),
         ["package", rest @ ..] => test::target(&root).and_then(|target| package::run(&root, &target, rest)),

@@ -30,10 +30,10 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("fish", "usr/share/fish/vendor_completions.d/dockless.fish"),
 ];
 
-/// `cargo xtask package [--profile=release]`.
+/// `cargo xtask package [--profile=dist]`.
 pub(crate) fn run(root: &Path, target: &Path, words: &[&str]) -> Result<(), String> {
     let profile = match words {
-        [] => "release",
+        [] => image::SHIPPING_PROFILE,
         [word] => {
             word.strip_prefix("--profile=").filter(|name| !name.is_empty()).ok_or_else(|| unknown(word))?
         }
@@ -55,15 +55,16 @@ fn unknown(word: &str) -> String {
 
 /// The path of the package for a profile, in cargo's target directory.
 pub(crate) fn path(target: &Path, profile: &str) -> Result<PathBuf, String> {
-    let name = match profile {
-        "release" => format!("dockless_{VERSION}_{}.deb", image::architecture()?),
-        _ => format!("dockless-{profile}.deb"),
+    let name = if image::is_optimised(profile) {
+        format!("dockless_{VERSION}_{}.deb", image::architecture()?)
+    } else {
+        format!("dockless-{profile}.deb")
     };
     Ok(target.join("package").join(name))
 }
 
 /// Writes the package of `binary` to `path`.
-pub(crate) fn write(root: &Path, path: &Path, binary: &Path, profile: &str) -> Result<(), String> {
+fn write(root: &Path, path: &Path, binary: &Path, profile: &str) -> Result<(), String> {
     let staging = Staging { folder: path.with_extension("root") };
     if staging.folder.exists() {
         fs::remove_dir_all(&staging.folder).map_err(|error| staging.failed(&error))?;
@@ -100,7 +101,7 @@ pub(crate) fn write(root: &Path, path: &Path, binary: &Path, profile: &str) -> R
     let size = fs::metadata(&installed).map_err(|error| staging.failed(&error))?.len();
     staging.add("DEBIAN/control", 0o644, control(&depends, size)?.as_bytes())?;
     // Small packages are for releases; others are made for tests, and at once.
-    let compression = if profile == "release" { "-Zxz" } else { "-Znone" };
+    let compression = if image::is_optimised(profile) { "-Zxz" } else { "-Znone" };
     Program::new("dpkg-deb", "the Debian package dpkg")
         .arguments(["--root-owner-group", compression, "--build"])
         .arguments([&staging.folder, path])

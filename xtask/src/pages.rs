@@ -10,10 +10,11 @@ const PAGES: [&str; 3] = ["configuration", "commands", "api"];
 
 /// Fails if a committed page differs from the output of the binary.
 pub(crate) fn check(root: &Path) -> Result<(), String> {
+    let binary = crate::test::build(root)?;
     for page in PAGES {
         let path = path(page);
         let committed = fs::read_to_string(root.join(&path)).map_err(|error| format!("{path}: {error}"))?;
-        compare(&path, &committed, &print(root, page)?)?;
+        compare(&path, &committed, &print(&binary, page)?)?;
     }
     println!("pages: {} generated pages are up to date", PAGES.len());
     Ok(())
@@ -21,9 +22,10 @@ pub(crate) fn check(root: &Path) -> Result<(), String> {
 
 /// Writes all pages.
 pub(crate) fn write(root: &Path) -> Result<(), String> {
+    let binary = crate::test::build(root)?;
     for page in PAGES {
         let path = path(page);
-        fs::write(root.join(&path), print(root, page)?).map_err(|error| format!("{path}: {error}"))?;
+        fs::write(root.join(&path), print(&binary, page)?).map_err(|error| format!("{path}: {error}"))?;
     }
     Ok(())
 }
@@ -32,8 +34,8 @@ fn path(page: &str) -> String {
     format!("docs/reference/{page}.md")
 }
 
-fn print(root: &Path, page: &str) -> Result<String, String> {
-    Program::cargo(root).arguments(["run", "--quiet", "--locked", "--", "reference", page]).output()
+fn print(binary: &Path, page: &str) -> Result<String, String> {
+    Program::new(&binary.display().to_string(), "cargo build").arguments(["reference", page]).output()
 }
 
 fn compare(path: &str, committed: &str, printed: &str) -> Result<(), String> {

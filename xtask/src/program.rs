@@ -19,6 +19,13 @@ impl Program {
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let mut program = Self::new("cargo", "Rust 1.95 (rustup)");
         program.command = Command::new(cargo);
+        // `cargo run` set these for xtask. Build scripts that watch them would run again with every other caller.
+        let inherited = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+        for name in
+            inherited.filter(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_"))
+        {
+            program.command.env_remove(name);
+        }
         program.within(root)
     }
 
@@ -64,12 +71,20 @@ impl Program {
         }
     }
 
-    /// Runs the program, forwards its output line by line, and passes each line to `each`. Returns whether it
+    /// Runs the program without showing its output, and returns whether it exists and succeeded.
+    pub(crate) fn succeeds(mut self) -> bool {
+        self.command.output().is_ok_and(|output| output.status.success())
+    }
+
+    /// Runs the program, forwards both outputs line by line, and passes each line to `each`. Returns whether it
     /// succeeded.
     pub(crate) fn lines(mut self, mut each: impl FnMut(&str)) -> Result<bool, String> {
         println!("==> {}", self.shown);
-        let mut child = self.command.stdout(Stdio::piped()).spawn().map_err(|error| self.missing(&error))?;
-        let output = child.stdout.take().ok_or("a child without its pipe")?;
+        let (output, writer) = std::io::pipe().map_err(|error| format!("pipe: {error}"))?;
+        self.command.stdout(writer.try_clone().map_err(|error| format!("pipe: {error}"))?).stderr(writer);
+        let mut child = self.command.spawn().map_err(|error| self.missing(&error))?;
+        // The command holds the writing ends, and the pipe ends only without them.
+        drop(self.command);
         for line in BufReader::new(output).split(b'\n') {
             let line = line.map_err(|error| format!("{}: {error}", self.shown))?;
             let line = String::from_utf8_lossy(&line);

@@ -1,7 +1,9 @@
-//! `cargo xtask test`: every test, the real binary's included, and one line at the end that says how many passed.
+//! `cargo xtask test`: the three tiers of tests, and one line at the end that says how many passed.
 
+pub(crate) mod long;
 pub(crate) mod node_packages;
 mod packages;
+mod runner;
 mod summary;
 mod tools;
 mod trixie;
@@ -9,49 +11,38 @@ mod trixie;
 use std::path::{Path, PathBuf};
 
 use crate::program::Program;
-use crate::{image, package};
-use summary::Summary;
+use runner::{Runner, Suite};
 
-/// The profile of the image that the clients run: that of the binary, so that little is compiled twice.
-const IMAGE_PROFILE: &str = "dev";
-
-/// Which real clients are part of the run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Clients {
-    /// None: no root, no other software.
-    None,
-    /// docker, podman, skopeo, buildah, containerd, crane, regctl, oras, nginx.
-    Usual,
-    /// These and helm, cosign and notation, which take minutes to build.
-    All,
+/// The quick tier: every test that needs neither root nor other software.
+pub(crate) fn quick(root: &Path) -> Result<(), String> {
+    let mut runner = Runner::new(root, &build(root)?)?;
+    runner.run(Suite::Workspace, &[])?;
+    runner.finish()
 }
 
-/// Builds the binary, runs every test against it, then the clients asked for.
-pub(crate) fn run(root: &Path, clients: Clients) -> Result<(), String> {
+/// The quick tier and the real clients, after `checks`. The clients are installed while cargo compiles.
+pub(crate) fn with_clients(root: &Path, checks: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
+    let binary = while_installing_clients(root, || checks().and_then(|()| build(root)))?;
+    let mut runner = Runner::new(root, &binary)?;
+    runner.run(Suite::Workspace, &[])?;
+    runner.run(Suite::Clients, &[])?;
+    runner.finish()
+}
+
+fn while_installing_clients<T>(root: &Path, work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+    packages::require_root()?;
     let target = target(root)?;
-    if clients != Clients::None {
-        packages::install()?;
-        tools::build(root, &target, clients == Clients::All)?;
-        node_packages::install(root, &target)?;
-        trixie::make(&target.join("tools"))?;
-        // Before the binary: both are linked to the same place, and the tests are to find the one that is not static.
-        image::write(root, &image::path(&target, IMAGE_PROFILE), IMAGE_PROFILE)?;
-    }
-    let binary = build(root, &target)?;
-    if clients != Clients::None {
-        package::write(root, &package::path(&target, IMAGE_PROFILE)?, &binary, IMAGE_PROFILE)?;
-    }
-    let mut summary = Summary::default();
-    cargo_test(root, &binary, &["--workspace", "--locked", "--no-fail-fast"], &[], &target, &mut summary)?;
-    if clients != Clients::None {
-        let mut filter = vec!["--test-threads=1"];
-        if clients == Clients::Usual {
-            filter.extend(["--skip", "extra::"]);
-        }
-        let chosen = ["--package", "dockless-tests", "--test", "clients", "--locked"];
-        cargo_test(root, &binary, &chosen, &filter, &target, &mut summary)?;
-    }
-    summary.print()
+    std::thread::scope(|scope| {
+        let installation = scope.spawn(|| {
+            packages::install()?;
+            tools::build(root, &target)?;
+            node_packages::install(root, &target)?;
+            trixie::make(&target.join("tools"))
+        });
+        let done = work()?;
+        installation.join().map_err(|_| "the installation of the clients panicked")??;
+        Ok(done)
+    })
 }
 
 /// The directory that cargo builds into, whatever the environment says.
@@ -65,30 +56,10 @@ pub(crate) fn target(root: &Path) -> Result<PathBuf, String> {
     Ok(PathBuf::from(target))
 }
 
-/// Builds the product as it ships, without what only tests see.
-fn build(root: &Path, target: &Path) -> Result<PathBuf, String> {
-    Program::cargo(root).arguments(["build", "--locked", "--package", "dockless"]).run()?;
-    Ok(target.join("debug").join("dockless"))
-}
-
-fn cargo_test(
-    root: &Path,
-    binary: &Path,
-    chosen: &[&str],
-    filter: &[&str],
-    target: &Path,
-    summary: &mut Summary,
-) -> Result<(), String> {
-    let program = Program::cargo(root)
-        .arguments(["test"])
-        .arguments(chosen)
-        .arguments(["--"])
-        .arguments(filter)
-        .variable("DOCKLESS_BIN", binary)
-        .variable("DOCKLESS_IMAGE", image::path(target, IMAGE_PROFILE))
-        .variable("DOCKLESS_PACKAGE", package::path(target, IMAGE_PROFILE)?)
-        .variable("DOCKLESS_TOOLS", target.join("tools"));
-    let passed = program.lines(|line| summary.read(line))?;
-    summary.ended(passed);
-    Ok(())
+/// Builds the binary. Selecting a test gives it the features of the tests, so that no crate is compiled again for them.
+pub(crate) fn build(root: &Path) -> Result<PathBuf, String> {
+    Program::cargo(root)
+        .arguments(["build", "--locked", "--workspace", "--bin=dockless", "--test=it"])
+        .run()?;
+    Ok(target(root)?.join("debug").join("dockless"))
 }

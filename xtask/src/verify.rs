@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::program::Program;
-use crate::{pages, test, tidy};
+use crate::{pages, tidy};
 
 /// The arguments for `cargo deny`. Without its advisories, which need the network.
 const DENY: [&str; 6] = ["deny", "--workspace", "check", "bans", "licenses", "sources"];
@@ -13,11 +13,11 @@ const DENY_SOURCE: &str = "cargo install --locked cargo-deny@0.20.2";
 /// The arguments for clippy. The client tests are disabled by default, so `--all-targets` leaves them out.
 const CLIPPY: [&[&str]; 2] = [
     &["clippy", "--workspace", "--locked", "--all-targets"],
-    &["clippy", "--package=dockless-tests", "--locked", "--test=clients"],
+    &["clippy", "--workspace", "--locked", "--test=clients"],
 ];
 
-/// Runs all checks, the fastest first. `quick` omits the tests.
-pub(crate) fn run(root: &Path, quick: bool) -> Result<(), String> {
+/// Runs all checks but the tests, the fastest first.
+pub(crate) fn checks(root: &Path) -> Result<(), String> {
     cargo(root, &["fmt", "--all", "--check"]).run()?;
     tidy::run(root)?;
     deny(root)?;
@@ -29,12 +29,8 @@ pub(crate) fn run(root: &Path, quick: bool) -> Result<(), String> {
         .variable("RUSTDOCFLAGS", "-D warnings")
         .run()?;
     pages::check(root)?;
-    if quick {
-        println!("verify: all but the tests passed");
-        Ok(())
-    } else {
-        test::run(root, test::Clients::None)
-    }
+    println!("verify: the checks passed");
+    Ok(())
 }
 
 /// Formats the code, applies clippy's fixes, and generates the pages.
@@ -47,8 +43,7 @@ pub(crate) fn fix(root: &Path) -> Result<(), String> {
 }
 
 fn deny(root: &Path) -> Result<(), String> {
-    let known = cargo(root, &["deny", "--version"]).output();
-    if known.is_err() {
+    if !cargo(root, &["deny", "--version"]).succeeds() {
         return Err(format!("cargo-deny is not installed: {DENY_SOURCE}"));
     }
     cargo(root, &DENY).arguments(["--hide-inclusion-graph"]).run()

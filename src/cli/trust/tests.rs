@@ -211,21 +211,6 @@ fn undo_keeps_a_file_that_was_changed_later() {
 }
 
 #[test]
-fn without_a_terminal_a_flag_must_confirm_the_changes() {
-    // Test runners usually do not use a terminal as standard input. If there is one, this test cannot check anything.
-    if std::io::IsTerminal::is_terminal(&std::io::stdin()) {
-        return;
-    }
-    let sandbox = Sandbox::new();
-    let failure = sandbox.establish(PEM, &[]).unwrap_err();
-    assert_eq!(failure.exit, Exit::Usage);
-    assert!(failure.hint.unwrap().contains("--yes"));
-    assert_eq!(sandbox.files(), Vec::<String>::new());
-    sandbox.establish(PEM, &["--dry-run"]).unwrap();
-    assert_eq!(sandbox.files(), Vec::<String>::new());
-}
-
-#[test]
 fn a_matching_fingerprint_replaces_the_confirmation() {
     let sandbox = Sandbox::new();
     let trust = sandbox.trust(&["--fingerprint", "SHA256:AB:CD"]);

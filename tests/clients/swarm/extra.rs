@@ -1,4 +1,4 @@
-//! Clients that take minutes to build, run by `cargo xtask test --clients=all`.
+//! cosign in a swarm.
 
 use super::members::Swarm;
 use crate::inside::tool::{Tool, contains_all};

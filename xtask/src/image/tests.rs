@@ -111,7 +111,7 @@ fn both_formats_refer_to_the_same_blobs() {
 fn unknown_arguments_are_rejected() {
     let asked = parse(&["--json", "--profile=dev"]).unwrap();
     assert!(asked.json && asked.profile == "dev");
-    assert_eq!(parse(&[]).unwrap().profile, "release");
+    assert_eq!(parse(&[]).unwrap().profile, "dist");
     for word in ["json", "--profile", "--profile=", "--output=x", ""] {
         assert!(parse(&[word]).is_err(), "{word:?}");
     }

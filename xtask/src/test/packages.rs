@@ -40,14 +40,19 @@ const PACKAGES: [(&str, &str); 32] = [
     ("/etc/ssl/certs/ca-certificates.crt", "ca-certificates"),
 ];
 
-/// Installs what is missing; needs root, as the tests do.
-pub(crate) fn install() -> Result<(), String> {
+/// Fails unless this process runs as root.
+pub(crate) fn require_root() -> Result<(), String> {
     let user = Program::new("id", "coreutils").arguments(["-u"]).output()?;
     if user.trim() != "0" {
         return Err(
             "the client tests need root: they start dockerd, containerd and network namespaces".to_owned()
         );
     }
+    Ok(())
+}
+
+/// Installs what is missing.
+pub(crate) fn install() -> Result<(), String> {
     let wanted = missing(|path| Path::new(path).exists());
     if wanted.is_empty() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! The count of a test run, from the result lines that cargo's own runner prints.
+//! The count of a test run, from the result lines that libtest and nextest print.
 
 /// What a run has said so far.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -17,16 +17,30 @@ pub(crate) struct Summary {
 impl Summary {
     /// Takes one line of output.
     pub(crate) fn read(&mut self, line: &str) {
+        let is_indented = line.starts_with(' ');
         let line = line.trim();
-        if let Some(name) = line.strip_prefix("test ").and_then(|rest| rest.strip_suffix(" ... FAILED")) {
+        if let Some(name) = line.strip_prefix("test ").and_then(|rest| rest.strip_suffix(" ... FAILED"))
+            && !is_indented
+        {
             self.failures.push(name.to_owned());
         }
-        let Some(result) = line.strip_prefix("test result: ") else {
+        // nextest names a failed test twice.
+        if let Some(name) = line.strip_prefix("FAIL [").and_then(|rest| rest.rsplit(' ').next())
+            && !self.failures.iter().any(|known| known == name)
+        {
+            self.failures.push(name.to_owned());
+        }
+        // nextest indents the output of a failed test, which has libtest's result line.
+        if is_indented && line.starts_with("test result: ") {
+            return;
+        }
+        let Some(result) = line.strip_prefix("test result: ").or_else(|| line.strip_prefix("Summary ["))
+        else {
             return;
         };
         self.passed += number(result, " passed");
-        self.failed += number(result, " failed");
-        self.ignored += number(result, " ignored");
+        self.failed += number(result, " failed") + number(result, " timed out");
+        self.ignored += number(result, " ignored") + number(result, " skipped");
         if number(result, " passed") + number(result, " failed") > 0 {
             self.lines.push(line.to_owned());
         }
@@ -45,7 +59,7 @@ impl Summary {
         self.lines.iter().for_each(|line| println!("{line}"));
         self.failures.iter().for_each(|name| println!("failed: {name}"));
         if self.ignored > 0 {
-            println!("{} ignored", self.ignored);
+            println!("{} not run in this tier", self.ignored);
         }
         if self.broken {
             println!("a run ended badly before its tests could say so; see above");
@@ -97,6 +111,16 @@ mod tests {
     fn a_run_that_ends_badly_without_a_failed_test_is_not_good() {
         assert!(!after(&[GOOD], false).is_good());
         assert!(after(&[GOOD], true).is_good());
+    }
+
+    #[test]
+    fn a_failure_under_nextest_counts_once() {
+        let failure = "        FAIL [   0.1s] (3/9) dockless-tests::it push::one";
+        let end = "     Summary [   1.0s] 9 tests run: 8 passed (1 slow), 1 failed, 2 skipped";
+        let summary =
+            after(&[failure, "    test push::one ... FAILED", &format!("    {BAD}"), end, failure], false);
+        assert_eq!((summary.passed, summary.failed, summary.ignored), (8, 1, 2));
+        assert_eq!(summary.failures, ["push::one"]);
     }
 
     #[test]

@@ -1,0 +1,79 @@
+//! `cargo xtask test --long`: tests that take too long for every change.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::runner::{Runner, Suite};
+use super::{build, target, while_installing_clients};
+use crate::image::SHIPPING_PROFILE;
+use crate::program::Program;
+use crate::{image, package};
+
+/// The oldest commit whose nodes work in one swarm or cluster with today's.
+const OLDEST_PEER: &str = "c11e55f";
+
+/// The test that needs an optimised build.
+const LARGE_SWARM: &str = "lookups_succeed_in_a_large_swarm";
+
+/// The test that `cargo xtask verify` runs, because it needs cargo-deny.
+const DENY: &str = "deny_rejects";
+
+type Area = fn(&Path, &mut Runner<'_>, &[&str]) -> Result<(), String>;
+
+const AREAS: [(&str, Area); 3] = [("faults", faults), ("discovery", discovery), ("installs", installs)];
+
+/// `cargo xtask test --long [AREA [TEST]...]`.
+pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
+    let chosen: Vec<_> =
+        AREAS.iter().filter(|(name, _)| words.first().is_none_or(|word| word == name)).collect();
+    if chosen.is_empty() {
+        let known = AREAS.map(|(name, _)| name).join(", ");
+        return Err(format!("unknown area {:?}; there are {known}", words[0]));
+    }
+    let mut runner = Runner::new(root, &build(root)?)?;
+    runner.set("DOCKLESS_LONG", "1");
+    for (_, area) in chosen {
+        area(root, &mut runner, words.get(1..).unwrap_or_default())?;
+    }
+    runner.finish()
+}
+
+/// High counts of seeds and kills, large swarms of processes, and upgrades from [`OLDEST_PEER`].
+fn faults(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
+    if std::env::var_os("DOCKLESS_OLD_BIN").is_none() {
+        runner.set("DOCKLESS_OLD_BIN", build_oldest_peer(root)?);
+    }
+    runner.run(
+        Suite::Workspace,
+        &[&["--include-ignored", "--skip", LARGE_SWARM, "--skip", DENY], tests].concat(),
+    )
+}
+
+fn discovery(_: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
+    runner.run(Suite::Discovery, &[&["--ignored"], tests].concat())
+}
+
+/// The container image and the Debian package as they ship, and `cargo install`.
+fn installs(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
+    let target = target(root)?;
+    let (image, package) =
+        (image::path(&target, SHIPPING_PROFILE), package::path(&target, SHIPPING_PROFILE)?);
+    while_installing_clients(root, || {
+        image::run(root, &target, &[])?;
+        package::run(root, &target, &[])
+    })?;
+    runner.set("DOCKLESS_IMAGE", image);
+    runner.set("DOCKLESS_PACKAGE", package);
+    runner.run(Suite::Clients, &[&["--ignored"], tests].concat())
+}
+
+/// Builds [`OLDEST_PEER`] from the history of this repository.
+fn build_oldest_peer(root: &Path) -> Result<PathBuf, String> {
+    let folder = target(root)?.join(OLDEST_PEER);
+    fs::create_dir_all(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+    let git = Program::new("git", "the Debian package git").within(root);
+    git.arguments(["archive", OLDEST_PEER, "--output"]).arguments([folder.join("sources.tar")]).run()?;
+    Program::new("tar", "the Debian package tar").within(&folder).arguments(["-xf", "sources.tar"]).run()?;
+    Program::cargo(&folder).arguments(["build", "--locked", "--target-dir=target"]).run()?;
+    Ok(folder.join("target/debug/dockless"))
+}
