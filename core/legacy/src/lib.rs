@@ -5,6 +5,7 @@ pub mod appc;
 pub mod archive;
 pub mod docker_v1;
 pub mod files;
+pub mod fuzz;
 pub mod image;
 pub mod openpgp;
 pub mod torrent;

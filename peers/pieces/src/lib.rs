@@ -5,6 +5,7 @@
 //! clock: the caller sends the [`Message`]s, verifies the pieces and stores them.
 
 mod exchange;
+pub mod fuzz;
 mod message;
 mod piece_set;
 #[cfg(test)]

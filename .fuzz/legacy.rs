@@ -1,0 +1,8 @@
+//! Documents and queries of older protocols.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
+    dockless_legacy::fuzz::document(bytes);
+    dockless_legacy::fuzz::query(bytes);
+});
