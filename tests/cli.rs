@@ -18,9 +18,9 @@ use serde_json::Value;
 
 /// The result of a command.
 pub(crate) struct CommandResult {
-    code: Option<i32>,
+    pub(crate) code: Option<i32>,
     pub(crate) stdout: String,
-    stderr: String,
+    pub(crate) stderr: String,
 }
 
 impl CommandResult {

@@ -15,6 +15,8 @@ mod kill;
 #[cfg(test)]
 mod mirror;
 #[cfg(test)]
+mod model;
+#[cfg(test)]
 mod ndn;
 #[cfg(test)]
 mod objects;
