@@ -104,7 +104,8 @@ impl Serve {
         let data = super::data_directory(&settings, &environment)?;
         let sockets = activation::take()?;
         let tracer = settings.telemetry.otlp_endpoint.as_deref();
-        let tracer = tracer.map(|endpoint| Tracer::new(endpoint, env!("CARGO_PKG_VERSION"))).transpose();
+        let tracer =
+            tracer.map(|endpoint| Tracer::new(endpoint, env!("CARGO_PKG_VERSION"), &environment)).transpose();
         let tracer = tracer.map_err(|error| Failure::usage(error.to_string()))?;
         let log = telemetry::start(&settings.log, tracer.as_ref());
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use dockless_http::Identity;
 use dockless_runtime::disk::{self, Disk};
-use dockless_upstream::{Account, FRESH_FOR, Identity, UpstreamAddress, accounts};
+use dockless_upstream::{Account, FRESH_FOR, UpstreamAddress, accounts};
 use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

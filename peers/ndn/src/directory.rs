@@ -61,7 +61,9 @@ pub async fn find_router(runtime: &Runtime, directory: &str, probe: &Name) -> Re
 
 async fn ask(directory: &str) -> Result<Vec<FaceAddress>, String> {
     let error = |error: reqwest::Error| format!("cannot ask {directory} for NDN routers: {error}");
-    let request = reqwest::Client::new().get(directory).header("accept", "application/json, text/plain, */*");
+    let client = dockless_http::client(Default::default()).map_err(|error| error.to_string())?;
+    let client = client.redirect(reqwest::redirect::Policy::default()).build().map_err(error)?;
+    let request = client.get(directory).header("accept", "application/json, text/plain, */*");
     let mut answer = request.send().await.and_then(reqwest::Response::error_for_status).map_err(error)?;
     let mut text = Vec::new();
     while let Some(bytes) = answer.chunk().await.map_err(error)? {

@@ -6,11 +6,10 @@ use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dockless_access::{BegunLogin, Identity, IdentityProvider, ProvenUser};
+use dockless_http::ClientOptions;
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
-use dockless_upstream::also_trusting;
 use reqwest::Url;
-use reqwest::redirect::Policy;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
@@ -88,12 +87,9 @@ impl OpenIdProvider {
     /// [`SettingsError`] if the address is none, or if it is not encrypted and not on this machine.
     pub fn new(runtime: Runtime, settings: Settings) -> Result<Self, SettingsError> {
         check_encrypted(&settings.issuer).map_err(SettingsError)?;
-        let tls = also_trusting(settings.ca.as_deref(), None).map_err(SettingsError)?;
-        let http = reqwest::Client::builder()
-            .user_agent(concat!("dockless/", env!("CARGO_PKG_VERSION")))
-            .redirect(Policy::none())
+        let http = dockless_http::client(ClientOptions { ca: settings.ca.as_deref(), ..Default::default() })
+            .map_err(|error| SettingsError(error.to_string()))?
             .timeout(ANSWER_MAX)
-            .tls_backend_preconfigured(tls)
             .build()
             .map_err(|error| SettingsError(error.to_string()))?;
         Ok(Self { runtime, settings, http, endpoints: OnceCell::new() })

@@ -57,7 +57,7 @@ impl Beside {
             private: false,
         };
         let tls = if address.is_https() {
-            Some(dockless_upstream::trusting(authority.unwrap_or_default())?)
+            Some(dockless_http::trusting(authority.unwrap_or_default()).map_err(|error| error.to_string())?)
         } else {
             None
         };

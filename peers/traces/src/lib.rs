@@ -5,15 +5,17 @@
 
 use std::time::Duration;
 
+use dockless_http::ClientOptions;
 use http::HeaderMap;
 use opentelemetry::KeyValue;
 use opentelemetry::propagation::TextMapPropagator as _;
 use opentelemetry::trace::{TraceContextExt as _, TracerProvider as _};
 use opentelemetry_http::HeaderExtractor;
-use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
+use opentelemetry_otlp::{SpanExporter, WithExportConfig as _, WithHttpConfig as _};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::SdkTracerProvider;
+use reqwest::redirect::Policy;
 use tracing::{Level, Span};
 use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 use tracing_subscriber::Layer;
@@ -24,6 +26,9 @@ pub use dockless_runtime::TRACES;
 
 /// The path below the collector's address (OTLP/HTTP).
 const PATH: &str = "/v1/traces";
+
+/// The default time limit of OTLP.
+const EXPORT_MAX: Duration = Duration::from_secs(10);
 
 /// How long the last spans may take at the end of the process.
 const STOP_MAX: Duration = Duration::from_secs(5);
@@ -46,11 +51,21 @@ impl Tracer {
     ///
     /// # Errors
     /// If `endpoint` is not a URL.
-    pub fn new(endpoint: &str, version: &'static str) -> Result<Self, TracerError> {
+    pub fn new(
+        endpoint: &str,
+        version: &'static str,
+        environment: &[(String, String)],
+    ) -> Result<Self, TracerError> {
         let url = format!("{}{PATH}", endpoint.trim_end_matches('/'));
-        let exporter = SpanExporter::builder().with_http().with_endpoint(url).build();
-        let exporter = exporter
-            .map_err(|error| TracerError { endpoint: endpoint.to_owned(), reason: error.to_string() })?;
+        let failed = |error: &dyn std::error::Error| TracerError {
+            endpoint: endpoint.to_owned(),
+            reason: error.to_string(),
+        };
+        let client = dockless_http::client(ClientOptions::default()).map_err(|error| failed(&error))?;
+        let client = reqwest::blocking::ClientBuilder::from(client.redirect(Policy::default()));
+        let client = client.timeout(export_timeout(environment)).build().map_err(|error| failed(&error))?;
+        let exporter = SpanExporter::builder().with_http().with_http_client(client).with_endpoint(url);
+        let exporter = exporter.build().map_err(|error| failed(&error))?;
         let facts = Resource::builder().with_service_name("dockless");
         let facts = facts.with_attribute(KeyValue::new("service.version", version)).build();
         Ok(Self(SdkTracerProvider::builder().with_batch_exporter(exporter).with_resource(facts).build()))
@@ -72,6 +87,14 @@ impl Tracer {
             tracing::warn!(%error, "the last traces were not sent");
         }
     }
+}
+
+/// The time limit for sending a batch. The exporter applies these variables only to a client of its own.
+fn export_timeout(environment: &[(String, String)]) -> Duration {
+    let read = |name: &str| environment.iter().find(|(key, _)| key == name)?.1.parse().ok();
+    let milliseconds =
+        read("OTEL_EXPORTER_OTLP_TRACES_TIMEOUT").or_else(|| read("OTEL_EXPORTER_OTLP_TIMEOUT"));
+    milliseconds.map_or(EXPORT_MAX, Duration::from_millis)
 }
 
 /// Makes `span` a part of the client's trace, if the headers name one (`traceparent`, W3C Trace Context).

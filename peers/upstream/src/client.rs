@@ -4,17 +4,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use dockless_http::{ClientOptions, root_cause};
 use dockless_registry::SourceError;
 use dockless_runtime::{Runtime, timeout};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-use reqwest::redirect::Policy;
 use reqwest::{Response, Url};
 
 use crate::address::UpstreamAddress;
 use crate::challenge::Challenge;
 use crate::limits::{Limits, Pulls};
 use crate::login::{Account, Credentials, Issued, Logins, is_trusted};
-use crate::tls::also_trusting;
 use crate::upstream::{Settings, UpstreamMetrics};
 
 /// The time limit for connecting.
@@ -69,20 +68,13 @@ impl UpstreamClient {
         settings: Settings,
         metrics: UpstreamMetrics,
     ) -> Result<Self, String> {
-        let tls = also_trusting(settings.ca.as_deref(), settings.identity.as_ref())?;
-        let mut builder = reqwest::Client::builder()
-            .user_agent(concat!("dockless/", env!("CARGO_PKG_VERSION")))
-            // Redirects are followed here, because the login depends on the address.
-            .redirect(Policy::none())
-            .connect_timeout(CONNECT_MAX)
-            .tls_backend_preconfigured(tls)
-            .no_proxy();
-        if let Some(proxy) = &settings.proxy {
-            let proxy = reqwest::Proxy::all(proxy)
-                .map_err(|_| "`proxy` is not an address such as http://proxy.lan:3128")?;
-            builder = builder.proxy(proxy);
-        }
-        let http = builder.build().map_err(|error| plain(&error))?;
+        let options = ClientOptions {
+            ca: settings.ca.as_deref(),
+            identity: settings.identity.as_ref(),
+            proxy: settings.proxy.as_deref(),
+        };
+        let builder = dockless_http::client(options).map_err(|error| error.to_string())?;
+        let http = builder.connect_timeout(CONNECT_MAX).build().map_err(|error| plain(&error))?;
         let Settings { address, mut accounts, token_server, via, .. } = settings;
         let via = via.and_then(|via| HeaderValue::from_str(&via).ok());
         accounts.sort_by_key(|account| std::cmp::Reverse(account.path.len()));
@@ -349,10 +341,7 @@ fn form(service: Option<&str>, scope: &str, token: &str) -> String {
 
 /// Describes a connection error without the URL, which may contain a signature.
 fn plain(error: &reqwest::Error) -> String {
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
-    }
+    let cause = root_cause(error);
     match error {
         error if error.is_connect() || error.is_timeout() => format!("cannot be reached: {cause}"),
         _ => format!("broke off: {cause}"),

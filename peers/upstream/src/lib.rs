@@ -15,7 +15,6 @@ mod name;
 mod public;
 #[cfg(test)]
 mod tests;
-mod tls;
 mod upstream;
 
 pub use accounts::accounts;
@@ -23,5 +22,4 @@ pub use address::{UpstreamAddress, UpstreamAddressError};
 pub use credential_program::CredentialProgram;
 pub use login::{Account, Credentials};
 pub use public::PublicBlobs;
-pub use tls::{Identity, also_trusting, trusting};
 pub use upstream::{FRESH_FOR, Settings, UpstreamMetrics, UpstreamRegistry};

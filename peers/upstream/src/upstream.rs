@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use dockless_http::Identity;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::{
@@ -26,7 +27,6 @@ use crate::client::{Request, UpstreamClient};
 use crate::limits::Pulls;
 use crate::login::Account;
 use crate::name;
-use crate::tls::Identity;
 
 /// How long a tag is cached by default: half of the time that many pipelines need to build the next image. Causes 12
 /// requests an hour for each tag in use.

@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_access::Pattern;
+use dockless_http::ClientOptions;
 use dockless_meta::event::EVENTS_PAGE_MAX;
 use dockless_meta::{AccountChange, Command, Event, Ledger, LedgerError};
 use dockless_runtime::{Runtime, timeout};
-use dockless_upstream::also_trusting;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
-use reqwest::redirect::Policy;
 use reqwest::{Client, Url};
 
 use crate::notification::{Change, Envelope, changes};
@@ -87,11 +86,8 @@ impl Webhook {
         if settings.authorization.as_deref().is_some_and(|value| HeaderValue::from_str(value).is_err()) {
             return Err(SettingsError("`authorization` has characters that a header cannot have".to_owned()));
         }
-        let http = Client::builder()
-            .user_agent(concat!("dockless/", env!("CARGO_PKG_VERSION")))
-            // The authorization is for this address only.
-            .redirect(Policy::none())
-            .tls_backend_preconfigured(also_trusting(settings.ca.as_deref(), None).map_err(SettingsError)?)
+        let http = dockless_http::client(ClientOptions { ca: settings.ca.as_deref(), ..Default::default() })
+            .map_err(|error| SettingsError(error.to_string()))?
             .build()
             .map_err(|error| SettingsError(error.to_string()))?;
         Ok(Self { runtime, ledger, settings, http, is_active })

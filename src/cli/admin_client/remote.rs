@@ -9,10 +9,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use dockless_runtime::{Runtime, disk};
-use dockless_upstream::{Credentials, accounts, also_trusting};
+use dockless_upstream::{Credentials, accounts};
 use http::{HeaderMap, HeaderValue, header};
 use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::{AdminClient, unreachable};
@@ -103,7 +102,7 @@ impl AdminClient {
             headers.insert(header::AUTHORIZATION, login);
         }
         let connect = async {
-            let stream = TcpStream::connect(remote.host.address()).await;
+            let stream = dockless_http::connect(&place).await;
             let stream = stream.map_err(|error| unreachable(&place, &error.to_string()))?;
             let parts = (place.clone(), "/api/v1", headers);
             if !remote.tls {
@@ -134,7 +133,8 @@ fn connector(runtime: &Runtime, remote: &Remote, files: &ClientFiles) -> Result<
     let pem = places
         .filter_map(|place| disk::read_file(&*runtime.disk, &place.join("ca.crt"), FILE_BYTES_MAX).ok())
         .next();
-    let trusted = also_trusting(pem.as_deref(), None).map_err(Failure::failed)?;
+    let trusted = dockless_http::also_trusting(pem.as_deref(), None)
+        .map_err(|error| Failure::failed(error.to_string()))?;
     Ok(TlsConnector::from(Arc::new(trusted)))
 }
 

@@ -25,11 +25,6 @@ impl Host {
             || self.name.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback())
     }
 
-    /// The name and port for connecting.
-    pub(in crate::cli) fn address(&self) -> (&str, u16) {
-        (&self.name, self.port)
-    }
-
     /// The name, in brackets if it is an IPv6 address.
     fn bracketed(&self) -> String {
         if self.name.contains(':') { format!("[{}]", self.name) } else { self.name.clone() }

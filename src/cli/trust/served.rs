@@ -33,7 +33,7 @@ pub(super) async fn certificates(
         .with_no_client_auth();
     let unreachable = |message: String| Failure { exit: Exit::Unreachable, message, hint: None };
     let shake = async {
-        let connection = tokio::net::TcpStream::connect(host.address()).await.map_err(|error| {
+        let connection = dockless_http::connect(&format!("https://{host}")).await.map_err(|error| {
             unreachable(format!("cannot connect to {host}: {error}"))
                 .hint("start the node with `--listen` on an address that this machine reaches")
         })?;

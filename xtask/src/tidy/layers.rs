@@ -11,7 +11,7 @@ const CORPUS: &str = "testkit/corpus";
 /// Crates with the same allowed dependencies, from bottom to top.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Layer {
-    /// `base/oci` and `base/runtime`: depend on no other crate of the project.
+    /// `base/http`, `base/oci` and `base/runtime`: depend on no other crate of the project.
     Base,
     /// `base/proto`: protocols without I/O, based on `base/oci`.
     Protocol,
@@ -33,7 +33,7 @@ enum Layer {
 
 fn layer(folder: &str) -> Option<Layer> {
     Some(match folder.split_once('/') {
-        Some(("base", "oci" | "runtime")) => Layer::Base,
+        Some(("base", "http" | "oci" | "runtime")) => Layer::Base,
         Some(("base", "proto")) => Layer::Protocol,
         Some(("core", "registry")) => Layer::Registry,
         Some(("core", name)) if !name.contains('/') => Layer::Core,

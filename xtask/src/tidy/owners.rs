@@ -8,15 +8,27 @@ use super::source::{RustFile, words};
 /// dependencies of third-party crates.
 const PACKAGES: &[(&[&str], &[&str])] = &[
     (&["redb"], &["core/meta"]),
-    (&["reqwest"], &["peers/upstream", "peers/openid", "peers/ndn", "peers/webhooks"]),
+    (
+        &["reqwest"],
+        &["base/http", "peers/traces", "peers/upstream", "peers/openid", "peers/ndn", "peers/webhooks"],
+    ),
     (&["tokio-tungstenite"], &["peers/ndn"]),
     (&["rcgen"], &["serve/api", "peers/discovery"]),
     (&["x509-parser"], &["serve/api", "peers/discovery", ""]),
     (
         &["hyper", "hyper-util"],
-        &["serve/api", "serve/proxy", "peers/engines", "peers/swarm", "", "testkit", "testkit/load"],
+        &[
+            "base/http",
+            "serve/api",
+            "serve/proxy",
+            "peers/engines",
+            "peers/swarm",
+            "",
+            "testkit",
+            "testkit/load",
+        ],
     ),
-    (&["rustls", "tokio-rustls"], &["serve/api", "peers/discovery", "peers/swarm", "peers/upstream", ""]),
+    (&["rustls", "tokio-rustls"], &["serve/api", "peers/discovery", "peers/swarm", "base/http", ""]),
     (&["clap", "clap_complete", "clap_mangen"], &[""]),
     (&["tracing-subscriber"], &["", "peers/traces"]),
     (
@@ -44,6 +56,8 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
 /// Paths in code that only files with these prefixes may use. Tests may use all.
 const USES: &[(&str, &[&str], &str)] = &[
     ("std::fs", &["base/runtime/src/disk/real", "xtask/", "testkit/"], "use Disk of dockless_runtime"),
+    ("reqwest::Client::builder", &["base/http/"], "use dockless_http::client"),
+    ("reqwest::Client::new", &[], "use dockless_http::client"),
     ("tokio::fs", &[], "use Disk of dockless_runtime"),
     ("hyper::server", &["serve/", "testkit/"], "only the servers in serve/ accept connections"),
     ("hyper_util::server", &["serve/", "testkit/"], "only the servers in serve/ accept connections"),
@@ -52,7 +66,11 @@ const USES: &[(&str, &[&str], &str)] = &[
         &["peers/", "src/", "testkit/"],
         "only the crates in peers/ and the command line connect to others",
     ),
-    ("std::env::var", &["src/config/", "xtask/", "testkit/"], "only src/config reads the environment"),
+    (
+        "std::env::var",
+        &["src/config/", "base/http/src/proxy", "xtask/", "testkit/"],
+        "only src/config reads the environment",
+    ),
 ];
 
 /// Finds dependencies that belong to other crates.

@@ -57,13 +57,13 @@ impl Forward {
         origin.set_path("/");
         origin.set_query(None);
         let client = |policy| {
-            let builder = reqwest::Client::builder().redirect(policy).no_proxy();
-            builder.connect_timeout(CONNECT_MAX)
+            let builder = dockless_http::client(Default::default()).map_err(|error| error.to_string());
+            builder.map(|builder| builder.redirect(policy).connect_timeout(CONNECT_MAX))
         };
         let build = |builder: reqwest::ClientBuilder| builder.build().map_err(|error| error.to_string());
-        let following = build(client(Policy::default()).read_timeout(STALL_MAX))?;
+        let following = build(client(Policy::default())?.read_timeout(STALL_MAX))?;
         // An upload may last long before the answer begins.
-        Ok(Self { origin, following, plain: build(client(Policy::none()))? })
+        Ok(Self { origin, following, plain: build(client(Policy::none())?)? })
     }
 
     /// Scheme and host of the registry.
@@ -184,9 +184,5 @@ fn own_headers(headers: &HeaderMap) -> HeaderMap {
 
 /// What went wrong, without the address: that may hold a signature.
 fn plain(error: &reqwest::Error) -> String {
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
-    }
-    cause.to_string()
+    dockless_http::root_cause(error).to_string()
 }

@@ -1,4 +1,4 @@
-//! Certificates for connections to other registries.
+//! Certificates for connections to other servers.
 
 use std::sync::Arc;
 
@@ -8,6 +8,8 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+
+use crate::SetupError;
 
 /// The client certificate of this node and its key, both PEM.
 #[derive(Clone)]
@@ -28,17 +30,24 @@ impl std::fmt::Debug for Identity {
 ///
 /// # Errors
 /// If the file contains no certificate.
-pub fn trusting(pem: &[u8]) -> Result<Arc<ClientConfig>, String> {
-    config(certificates(pem)?, Vec::new(), None).map(Arc::new)
+pub fn trusting(pem: &[u8]) -> Result<Arc<ClientConfig>, SetupError> {
+    certificates(pem).and_then(|given| config(given, Vec::new(), None)).map(Arc::new).map_err(SetupError::Tls)
 }
 
-/// Additionally trusts certificates signed by the authorities of this machine.
+/// Additionally trusts the authorities of this machine, or the built-in ones if it has none.
 ///
 /// # Errors
 /// If a file contains no certificate, or the identity has no key.
-pub fn also_trusting(pem: Option<&[u8]>, identity: Option<&Identity>) -> Result<ClientConfig, String> {
-    let given = pem.map_or(Ok(Vec::new()), certificates)?;
-    config(given, rustls_native_certs::load_native_certs().certs, identity)
+pub fn also_trusting(pem: Option<&[u8]>, identity: Option<&Identity>) -> Result<ClientConfig, SetupError> {
+    let authorities = or_built_in(rustls_native_certs::load_native_certs().certs);
+    let given = pem.map_or(Ok(Vec::new()), certificates);
+    given.and_then(|given| config(given, authorities, identity)).map_err(SetupError::Tls)
+}
+
+/// Falls back to Mozilla's authorities, for minimal containers. They are never added to the list of a system, whose
+/// administrator may have removed some.
+fn or_built_in(system: Vec<CertificateDer<'static>>) -> Vec<CertificateDer<'static>> {
+    if system.is_empty() { webpki_root_certs::TLS_SERVER_ROOT_CERTS.to_vec() } else { system }
 }
 
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
@@ -56,17 +65,11 @@ fn config(
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(given.iter().cloned().chain(known));
     let provider: Arc<CryptoProvider> = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let signed = match roots.is_empty() {
-        true => None,
-        false => {
-            let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
-            Some(signed.build().map_err(|error| error.to_string())?)
-        }
-    };
-    let schemes = provider.signature_verification_algorithms.supported_schemes();
+    let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
+    let signed = signed.build().map_err(|error| error.to_string())?;
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config.map_err(|error| error.to_string())?.dangerous();
-    let config = config.with_custom_certificate_verifier(Arc::new(Verifier { given, signed, schemes }));
+    let config = config.with_custom_certificate_verifier(Arc::new(Verifier { given, signed }));
     let Some(Identity { certificate, key }) = identity else { return Ok(config.with_no_client_auth()) };
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| format!("invalid private key: {error}"))?;
     config.with_client_auth_cert(certificates(certificate)?, key).map_err(|error| error.to_string())
@@ -75,20 +78,7 @@ fn config(
 #[derive(Debug)]
 struct Verifier {
     given: Vec<CertificateDer<'static>>,
-    /// `None` if this machine has no list of authorities, as in a minimal container.
-    signed: Option<Arc<WebPkiServerVerifier>>,
-    schemes: Vec<SignatureScheme>,
-}
-
-impl Verifier {
-    fn signed(&self) -> Result<&WebPkiServerVerifier, Error> {
-        self.signed.as_deref().ok_or_else(|| {
-            Error::General(
-                "this machine has no list of certificate authorities: set `ca` to a file with them"
-                    .to_owned(),
-            )
-        })
-    }
+    signed: Arc<WebPkiServerVerifier>,
 }
 
 impl ServerCertVerifier for Verifier {
@@ -103,7 +93,7 @@ impl ServerCertVerifier for Verifier {
         if self.given.contains(own) {
             return Ok(ServerCertVerified::assertion());
         }
-        self.signed()?.verify_server_cert(own, between, name, ocsp, now)
+        self.signed.verify_server_cert(own, between, name, ocsp, now)
     }
 
     fn verify_tls12_signature(
@@ -112,7 +102,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed()?.verify_tls12_signature(message, certificate, signature)
+        self.signed.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -121,10 +111,23 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed()?.verify_tls13_signature(message, certificate, signature)
+        self.signed.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.schemes.clone()
+        self.signed.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn built_in_authorities_are_used_only_if_the_system_has_none() {
+        let built_in = or_built_in(Vec::new());
+        let (usable, _) = RootCertStore::empty().add_parsable_certificates(built_in.clone());
+        assert!(usable > 50, "{usable}");
+        assert_eq!(or_built_in(built_in[..1].to_vec()), built_in[..1]);
     }
 }

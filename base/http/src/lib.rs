@@ -1,0 +1,61 @@
+//! The set-up of all outgoing HTTP clients: trusted certificates and proxies.
+
+mod proxy;
+mod tls;
+mod tunnel;
+
+use reqwest::redirect::Policy;
+use reqwest::{ClientBuilder, Proxy};
+
+use self::proxy::Proxies;
+pub use self::tls::{Identity, also_trusting, trusting};
+pub use self::tunnel::connect;
+
+/// The settings in which clients differ.
+#[derive(Clone, Copy, Default)]
+pub struct ClientOptions<'a> {
+    /// Certificates in PEM format that are trusted in addition to the public authorities.
+    pub ca: Option<&'a [u8]>,
+    /// The client certificate.
+    pub identity: Option<&'a Identity>,
+    /// The proxy for all requests, instead of those of the environment.
+    pub proxy: Option<&'a str>,
+}
+
+/// Why a client cannot be set up.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SetupError {
+    /// A certificate or key is invalid.
+    #[error("{0}")]
+    Tls(String),
+    /// This setting or variable is invalid. Its value is not shown, because it may contain a password.
+    #[error("`{0}` is not the address of an HTTP proxy, such as http://proxy.lan:3128")]
+    Proxy(&'static str),
+}
+
+/// Prepares a client that honours `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. It follows no redirects, because
+/// credentials are meant for one address. The caller adds time limits.
+///
+/// # Errors
+/// If a certificate or the address of a proxy is invalid.
+pub fn client(options: ClientOptions<'_>) -> Result<ClientBuilder, SetupError> {
+    let proxy = match options.proxy {
+        Some(address) => {
+            Proxy::all(proxy::parse("proxy", address)?).map_err(|_| SetupError::Proxy("proxy"))?
+        }
+        None => {
+            let proxies = Proxies::from_environment()?;
+            Proxy::custom(move |url| proxies.select(url).cloned())
+        }
+    };
+    Ok(reqwest::Client::builder()
+        .user_agent(concat!("dockless/", env!("CARGO_PKG_VERSION")))
+        .redirect(Policy::none())
+        .tls_backend_preconfigured(also_trusting(options.ca, options.identity)?)
+        .proxy(proxy))
+}
+
+/// The innermost cause of an error. It is the most specific one, and lacks the URL, which may contain a signature.
+pub fn root_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::error::Error + 'static) {
+    error.source().map_or(error, root_cause)
+}
