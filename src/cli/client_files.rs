@@ -46,6 +46,28 @@ impl Machine<'_> {
         self.root.join(absolute.strip_prefix("/").unwrap_or(absolute))
     }
 
+    /// A path below `root` as the clients of the machine see it.
+    pub(in crate::cli) fn as_seen(&self, path: &Path) -> String {
+        Path::new("/").join(path.strip_prefix(self.root).unwrap_or(path)).display().to_string()
+    }
+
+    /// Whether a file or directory exists.
+    pub(in crate::cli) fn exists(&self, path: &Path) -> bool {
+        self.disk.stat(path).is_ok()
+    }
+
+    /// The files of a directory with this extension, sorted; none if the directory does not exist.
+    pub(in crate::cli) fn files(&self, directory: &Path, extension: &str) -> Result<Vec<PathBuf>, Failure> {
+        let entries = match self.disk.list(directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            entries => entries.map_err(|error| refused("read", directory, &error))?,
+        };
+        let files = entries.iter().filter(|entry| !entry.is_dir).map(|entry| directory.join(&entry.name));
+        let mut files: Vec<_> = files.filter(|path| path.extension() == Some(extension.as_ref())).collect();
+        files.sort();
+        Ok(files)
+    }
+
     /// The location of a configuration file, in `/etc` or in the directory of the user.
     pub(in crate::cli) fn configuration(&self, file: &str) -> PathBuf {
         let own = self.user.as_ref().filter(|_| !self.shared);
@@ -82,7 +104,7 @@ pub(in crate::cli) fn refused(verb: &str, path: &Path, error: &io::Error) -> Fai
 pub(in crate::cli) enum Change {
     /// The file does not exist yet.
     Create,
-    /// An earlier run wrote the file. Contains its current text.
+    /// The file exists. Contains its current text.
     #[serde(serialize_with = "without_content")]
     Replace(String),
     /// The file already has the right content.

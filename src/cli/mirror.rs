@@ -1,6 +1,12 @@
 //! `dockless mirror setup`: lets docker, podman, containerd and BuildKit on this machine pull through a node.
 
+mod buildkit;
 mod clients;
+mod containerd;
+mod docker;
+mod edit;
+mod podman;
+pub(super) mod trusted;
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -14,6 +20,7 @@ use super::client_files::{Change, Machine, PlannedFile, consent, diff, whose_cli
 use crate::failure::{Exit, Failure};
 use crate::output;
 use clients::{Client, Node};
+use edit::Edits;
 
 /// `dockless mirror`.
 #[derive(Args)]
@@ -31,8 +38,8 @@ enum MirrorAction {
 /// `dockless mirror setup`.
 #[derive(Args)]
 #[command(after_help = "\
-The difference is shown first. What is written is recorded, so that --undo puts
-back what was there:
+The node becomes the first mirror; other mirrors and certificates stay. The
+difference is shown first, and --undo puts back what was there:
   docker      registry-mirrors in /etc/docker/daemon.json; for docker.io only
   containerd  /etc/containerd/certs.d/REGISTRY/hosts.toml
   podman      /etc/containers/registries.conf.d/dockless-mirror.conf, which
@@ -103,14 +110,38 @@ impl Setup {
         if self.undo { self.take_back(machine, &record, out) } else { self.write(machine, &record, out) }
     }
 
+    /// The files with which the client pulls through the node. Does not write them.
+    fn plan(&self, machine: &Machine<'_>, record: &Record) -> Result<Vec<PlannedFile>, Failure> {
+        let mut edits = Edits::new(machine);
+        for registry in &self.registry {
+            match self.client {
+                Client::Docker if registry.0 != "docker.io" => {
+                    let message = "docker uses mirrors only for images of docker.io";
+                    return Err(
+                        Failure::usage(message).hint("pull other images by their full name on the node")
+                    );
+                }
+                Client::Docker => {
+                    let path = machine.configuration("docker/daemon.json");
+                    let text = docker::with_mirror(&edits.text(&path)?, &self.node.url());
+                    edits.set(&path, text.map_err(|why| edit::unsupported(&path, &why))?);
+                }
+                Client::Containerd => containerd::add(&mut edits, &self.node, registry, record)?,
+                Client::Podman => podman::add(&mut edits, &self.node, registry, record)?,
+                Client::Buildkit => buildkit::add(&mut edits, &self.node, registry)?,
+            }
+        }
+        edits.finish()
+    }
+
     fn write(
         &self,
         machine: &Machine<'_>,
         place: &std::path::Path,
         out: &mut dyn Write,
     ) -> Result<(), Failure> {
-        let record = Record::read(machine, place)?;
-        let files = clients::plan(machine, self.client, &self.node, &self.registry, record.as_ref())?;
+        let record = Record::read(machine, place)?.unwrap_or_default();
+        let files = self.plan(machine, &record)?;
         let changed = files.iter().filter(|file| file.change != Change::Keep);
         let changed: Vec<_> = changed.map(|file| (&*file.path, &*file.content)).collect();
         let needed = !changed.is_empty();
@@ -120,7 +151,7 @@ impl Setup {
         }
         if written {
             consent("Write these files?", self.yes, "`--yes`")?;
-            record.unwrap_or_default().write(machine, place, &changed)?;
+            record.write(machine, place, &changed)?;
         }
         if self.json {
             return self.answer(out, files.into_iter().map(OutputFile::Planned).collect(), written);

@@ -17,6 +17,7 @@ use serde::Serialize;
 
 use super::client_files::record::{Record, Removal};
 use super::client_files::{self, Change, Machine, PlannedFile, whose_clients};
+use super::mirror::trusted::MirrorFiles;
 use crate::failure::{Exit, Failure};
 use crate::output;
 use certificate::Authority;
@@ -130,10 +131,12 @@ impl Trust {
         let place = machine.record("trust", &self.host.to_string());
         let record = Record::read(machine, &place)?;
         let clients = if self.only.is_empty() { &Client::ALL[..] } else { &self.only };
-        let files = files::plan(machine, &self.host, &authority.pem, clients, record.as_ref())?;
-        let changed = files.iter().filter(|file| file.change != Change::Keep);
+        let mirrors = MirrorFiles::read(machine)?;
+        let files = files::plan(machine, &self.host, &authority.pem, clients, record.as_ref(), &mirrors)?;
+        let changed =
+            files.iter().filter(|file| file.change != Change::Keep && !mirrors.contains(&file.path));
         let changed: Vec<_> = changed.map(|file| (&*file.path, &*file.content)).collect();
-        let needed = !changed.is_empty();
+        let needed = files.iter().any(|file| file.change != Change::Keep);
         if !self.json {
             say(out, &shown(&self.host, authority, &files));
         }
@@ -141,6 +144,7 @@ impl Trust {
         if written {
             self.consent("Write these files?")?;
             record.unwrap_or_default().write(machine, &place, &changed)?;
+            mirrors.write(machine, &files)?;
         }
         if self.json {
             let answer = Output { host: self.host.to_string(), authority, files: &files, written };
@@ -175,11 +179,17 @@ impl Trust {
             return Err(Failure { exit: Exit::NotFound, message, hint: None });
         };
         let removals = record.removals(machine)?;
+        let mirrors = MirrorFiles::read(machine)?;
+        let gone =
+            removals.iter().filter(|(_, removal)| matches!(removal, Removal::Removed | Removal::Missing));
+        let of_mirrors = mirrors.plan(machine, &[], &gone.map(|(path, _)| &**path).collect::<Vec<_>>())?;
         if !self.json {
             removals.iter().for_each(|(path, removal)| say(out, &removal.line(path)));
+            say(out, &client_files::diff(&of_mirrors));
         }
         if !self.dry_run {
             self.consent("Remove these files?")?;
+            mirrors.write(machine, &of_mirrors)?;
             record.undo(machine, &place)?;
         }
         if self.json {

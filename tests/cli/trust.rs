@@ -109,3 +109,34 @@ fn files_of_other_programs_are_kept() {
     assert_eq!(text(root.path(), &path).as_deref(), Some("theirs"));
     let _ = trust(&host, root.path(), &["--yes", "--only", "podman"]).expect(0);
 }
+
+#[test]
+fn trust_and_mirror_setup_work_together_in_either_order() {
+    let node = Process::start(&Options::default());
+    let host = node.address().to_string();
+    let (url, own) = (format!("https://{host}"), format!("etc/containerd/certs.d/{host}/hosts.toml"));
+    for (arguments, path) in [
+        (["containerd", "--node", &url], "etc/containerd/certs.d/docker.io/hosts.toml"),
+        (["containerd", "--registry", &host], &own),
+        (["buildkit", "--node", &url], "etc/buildkit/buildkitd.toml"),
+    ] {
+        for trusts_first in [true, false] {
+            let directory = tempfile::tempdir().unwrap();
+            let root = directory.path();
+            let setup =
+                [&["mirror", "setup", "--yes", "--root", root.to_str().unwrap(), "--for"], &arguments[..]]
+                    .concat();
+            let names_authority = || text(root, path).unwrap().contains(&format!("certs.d/{host}/ca.crt"));
+            if trusts_first {
+                trust(&host, root, &["--yes"]).expect(0);
+            }
+            run(&setup).expect(0);
+            assert_eq!(names_authority(), trusts_first, "{path}");
+            trust(&host, root, &["--yes"]).expect(0);
+            assert!(names_authority(), "{path}");
+            assert!(run(&setup).expect(0).stdout.ends_with("Nothing to do.\n"), "{path}");
+            trust(&host, root, &["--undo", "--yes"]).expect(0);
+            assert!(!names_authority(), "{path}");
+        }
+    }
+}

@@ -82,6 +82,22 @@ impl Record {
         self.files.iter().any(|file| file.path == path && file.digest == *digest)
     }
 
+    /// The paths of the written files.
+    pub(in crate::cli) fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.files.iter().map(|file| &*file.path)
+    }
+
+    /// Whether a directory was created for the files.
+    pub(in crate::cli) fn created(&self, directory: &Path) -> bool {
+        self.directories.iter().any(|created| created == directory)
+    }
+
+    /// What a file contained before it was first written, if its `text` has not been changed since.
+    pub(in crate::cli) fn original(&self, path: &Path, text: &str) -> Option<&str> {
+        let file = self.files.iter().find(|file| file.path == path && file.is(text))?;
+        Some(file.before.as_deref().unwrap_or_default())
+    }
+
     /// Writes files after recording them, so that `--undo` also works after a crash in between. `files` contains paths
     /// and contents.
     pub(in crate::cli) fn write(
@@ -110,7 +126,7 @@ impl Record {
             self.files.push(WrittenFile { path: path.to_path_buf(), digest, before });
         }
         self.save(machine, own)?;
-        files.iter().try_for_each(|(path, content)| write_file(machine, path, content))
+        files.iter().try_for_each(|(path, content)| write_file(machine, path, content, false))
     }
 
     /// What an undo would do with each file now.
@@ -132,7 +148,7 @@ impl Record {
         for ((path, removal), file) in self.removals(machine)?.iter().zip(&self.files) {
             match (removal, &file.before) {
                 (Removal::Removed, _) => remove(path)?,
-                (Removal::Restored, Some(before)) => write_file(machine, path, before)?,
+                (Removal::Restored, Some(before)) => write_file(machine, path, before, false)?,
                 _ => {}
             }
         }
@@ -147,7 +163,8 @@ impl Record {
     /// Saves the record.
     fn save(&self, machine: &Machine<'_>, path: &Path) -> Result<(), Failure> {
         let text = serde_json::to_string_pretty(self).map_err(|error| Failure::failed(error.to_string()))?;
-        write_file(machine, path, &text)
+        // Earlier contents may include passwords.
+        write_file(machine, path, &text, self.files.iter().any(|file| file.before.is_some()))
     }
 }
 
@@ -165,8 +182,9 @@ fn missing_directories(machine: &Machine<'_>, path: &Path) -> Result<Vec<PathBuf
     Ok(missing)
 }
 
-/// Writes a file that all users can read, and creates missing directories.
-fn write_file(machine: &Machine<'_>, path: &Path, content: &str) -> Result<(), Failure> {
+/// Writes a file and creates missing directories. Unless it is `private`, an existing file keeps its mode, and all
+/// users can read a new one.
+fn write_file(machine: &Machine<'_>, path: &Path, content: &str, private: bool) -> Result<(), Failure> {
     for directory in missing_directories(machine, path)? {
         machine.disk.create_dir_all(&directory).map_err(|error| refused("create", &directory, &error))?;
         // `Disk` creates private directories, as needed for the data of a node. These must be readable for the clients
@@ -174,6 +192,11 @@ fn write_file(machine: &Machine<'_>, path: &Path, content: &str) -> Result<(), F
         rustix::fs::chmod(&directory, rustix::fs::Mode::from_raw_mode(DIRECTORY_MODE))
             .map_err(|error| refused("open up", &directory, &error.into()))?;
     }
-    disk::write_file_durable(machine.disk, path, content.as_bytes(), false)
+    let mode = rustix::fs::stat(path)
+        .ok()
+        .filter(|_| !private)
+        .map(|stat| rustix::fs::Mode::from_raw_mode(stat.st_mode));
+    disk::write_file_durable(machine.disk, path, content.as_bytes(), private || mode.is_some())
+        .and_then(|()| Ok(mode.map_or(Ok(()), |mode| rustix::fs::chmod(path, mode))?))
         .map_err(|error| refused("write", path, &error))
 }

@@ -5,6 +5,9 @@ use dockless_runtime::disk::{self, Disk as _, RealDisk};
 
 use super::*;
 
+const HOSTS: &str = "etc/containerd/certs.d/docker.io/hosts.toml";
+const DROP_IN: &str = "etc/containers/registries.conf.d/dockless-mirror.conf";
+
 /// Parses the arguments without the rest of the command line.
 #[derive(Parser)]
 struct Line {
@@ -80,8 +83,10 @@ fn later_changes_are_kept() {
 fn a_file_that_cannot_be_extended_is_not_changed() {
     for (client, path, theirs) in [
         ("docker", "etc/docker/daemon.json", "{ broken"),
-        ("containerd", "etc/containerd/certs.d/docker.io/hosts.toml", "server = \"https://theirs\"\n"),
-        ("buildkit", "etc/buildkit/buildkitd.toml", "[registry.\"docker.io\"]\nmirrors = [\"theirs\"]\n"),
+        ("containerd", "etc/containerd/certs.d/docker.io/hosts.toml", "server = \"https://theirs\n"),
+        ("containerd", HOSTS, "host = 1"),
+        ("podman", "etc/containers/registries.conf", "[[registry"),
+        ("buildkit", "etc/buildkit/buildkitd.toml", "[registry.\"docker.io\"]\nmirrors = 1\n"),
     ] {
         let root = tempfile::tempdir().unwrap();
         put(&root, path, theirs);
@@ -90,4 +95,100 @@ fn a_file_that_cannot_be_extended_is_not_changed() {
     }
     let root = tempfile::tempdir().unwrap();
     assert_eq!(setup(&root, &["--for", "docker", "--registry", "quay.io"]).unwrap_err().exit, Exit::Usage);
+}
+
+/// Sets a client up on a machine with these files, and returns the file `path`. A second run must change nothing, and
+/// `--undo` must restore the files.
+fn merged(files: &[(&str, &str)], arguments: &[&str], path: &str) -> String {
+    let root = tempfile::tempdir().unwrap();
+    files.iter().for_each(|(path, text)| put(&root, path, text));
+    setup(&root, arguments).unwrap();
+    let merged = text(&root, path).unwrap();
+    let again = setup(&root, arguments).unwrap();
+    assert!(again.ends_with("Nothing to do.\n"), "{again}");
+    setup(&root, &[arguments, &["--undo"]].concat()).unwrap();
+    files.iter().for_each(|(path, before)| assert_eq!(text(&root, path).as_deref(), Some(*before)));
+    merged
+}
+
+#[track_caller]
+fn assert_in_order(text: &str, parts: &[&str]) {
+    text.parse::<toml::Table>().unwrap();
+    let rest = parts.iter().try_fold(text, |rest, part| Some(rest.split_once(part)?.1));
+    assert!(rest.is_some(), "{parts:?} in:\n{text}");
+}
+
+#[test]
+fn containerd_keeps_its_other_hosts_behind_the_node() {
+    let theirs = "# ours\nserver = 'https://a.test'\n[host.'https://b.test']\nca = 'b.pem'\n[host.'https://b.test'.header]\nx = 'y'\n";
+    let own = merged(&[(HOSTS, theirs)], &["--for", "containerd"], HOSTS);
+    assert_in_order(&own, &["# ours", "a.test", "127.0.0.1", "b.test", "'b.pem'", "x = 'y'"]);
+    let inherited =
+        merged(&[("etc/containerd/certs.d/_default/hosts.toml", theirs)], &["--for", "containerd"], HOSTS);
+    assert_in_order(&inherited, &["127.0.0.1", "b.test", "\"/etc/containerd/certs.d/_default/b.pem"]);
+}
+
+#[test]
+fn containerd_keeps_the_certificates_of_the_registry() {
+    for name in ["a.test:5000", "a.test_5000_"] {
+        let [ca, cert, key, hosts] = ["ca.crt", "me.cert", "me.key", "hosts.toml"]
+            .map(|file| format!("etc/containerd/certs.d/{name}/{file}"));
+        let arguments = ["--for", "containerd", "--registry", "a.test:5000"];
+        let hosts = merged(&[(&ca, ""), (&cert, ""), (&key, "")], &arguments, &hosts);
+        assert_in_order(&hosts, &[&format!("ca = [\"/{ca}"), "client = [[", &cert, &key, "[host."]);
+    }
+}
+
+#[test]
+fn podman_keeps_the_table_that_applied_before() {
+    let (main, later) = ("etc/containers/registries.conf", "etc/containers/registries.conf.d/zz.conf");
+    let arguments = ["--for", "podman", "--registry", "a.test", "--registry", "quay.io"];
+    let exact = "[[registry]]\nlocation = 'a.test'\nblocked = true\n[[registry.mirror]]\nlocation = 'old'\n";
+    let wildcard = "[[registry]]\nprefix = '*.test'\nblocked = true\nmirror = [{ location = 'old' }]\n";
+    for (path, theirs, result) in
+        [(main, exact, DROP_IN), (later, wildcard, DROP_IN), (later, exact, later), (DROP_IN, exact, DROP_IN)]
+    {
+        let text = merged(&[(path, theirs)], &arguments, result);
+        assert_in_order(&text, &["blocked = true", "127.0.0.1:5000/a.test", "'old'"]);
+    }
+    let legacy = merged(&[(main, "[registries.insecure]\nregistries = ['a.test']")], &arguments, DROP_IN);
+    assert_in_order(&legacy, &["insecure = true", "127.0.0.1:5000/a.test"]);
+}
+
+#[test]
+fn buildkit_keeps_its_other_mirrors_behind_the_node() {
+    let path = "etc/buildkit/buildkitd.toml";
+    let theirs = "debug = true\n[registry.'docker.io']\nmirrors = ['theirs'] # ours\n";
+    let text = merged(&[(path, theirs)], &["--for", "buildkit"], path);
+    assert_in_order(
+        &text,
+        &["debug", "[\"127.0.0.1:5000\", 'theirs'] # ours", "[registry.\"127.0.0.1:5000\"]\nhttp = true"],
+    );
+}
+
+#[test]
+fn a_second_run_adds_a_registry_or_replaces_the_node() {
+    let root = tempfile::tempdir().unwrap();
+    for (client, path) in [("podman", DROP_IN), ("buildkit", "etc/buildkit/buildkitd.toml")] {
+        setup(&root, &["--for", client]).unwrap();
+        setup(&root, &["--for", client, "--registry", "quay.io"]).unwrap();
+        assert_in_order(&text(&root, path).unwrap(), &["docker.io", "127.0.0.1", "quay.io", "127.0.0.1"]);
+    }
+    for (client, path) in [("podman", DROP_IN), ("containerd", HOSTS)] {
+        setup(&root, &["--for", client, "--node", "http://first.test"]).unwrap();
+        setup(&root, &["--for", client, "--node", "http://second.test"]).unwrap();
+        let text = text(&root, path).unwrap();
+        assert!(text.contains("second.test") && !text.contains("first.test"), "{text}");
+    }
+}
+
+#[test]
+fn a_private_file_and_its_saved_content_stay_private() {
+    let root = tempfile::tempdir().unwrap();
+    put(&root, HOSTS, "[header]\nauthorization = 'Basic secret'\n");
+    rustix::fs::chmod(root.path().join(HOSTS), rustix::fs::Mode::from_raw_mode(0o600)).unwrap();
+    setup(&root, &["--for", "containerd"]).unwrap();
+    for path in [HOSTS, "etc/dockless/mirror/containerd.json"] {
+        assert_eq!(rustix::fs::stat(root.path().join(path)).unwrap().st_mode & 0o777, 0o600, "{path}");
+    }
 }

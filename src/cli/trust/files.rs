@@ -7,6 +7,7 @@ use dockless_oci::Digest;
 use super::host::Host;
 use crate::cli::client_files::record::Record;
 use crate::cli::client_files::{Change, Machine, PlannedFile};
+use crate::cli::mirror::trusted::MirrorFiles;
 use crate::failure::Failure;
 
 /// A client whose configuration can be written.
@@ -50,6 +51,7 @@ pub(super) fn plan(
     pem: &str,
     clients: &[Client],
     record: Option<&Record>,
+    mirrors: &MirrorFiles,
 ) -> Result<Vec<PlannedFile>, Failure> {
     let mut wanted = Vec::new();
     for client in clients {
@@ -64,12 +66,17 @@ pub(super) fn plan(
             }
         }
     }
+    wanted.retain(|(path, _)| !mirrors.contains(&machine.place(path)));
     let planned = wanted.into_iter().map(|(path, content)| {
         let path = machine.place(&path);
         let change = change(machine, &path, &content, record)?;
         Ok(PlannedFile { path, change, content })
     });
-    planned.collect()
+    let mut files = planned.collect::<Result<Vec<_>, Failure>>()?;
+    let added: Vec<&Path> = files.iter().map(|file| &*file.path).collect();
+    let of_mirrors = mirrors.plan(machine, &added, &[])?;
+    files.extend(of_mirrors);
+    Ok(files)
 }
 
 /// The change of `path` so that it has this content.

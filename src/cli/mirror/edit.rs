@@ -1,0 +1,105 @@
+//! Edits configuration files in memory. TOML keeps its comments and order.
+
+use std::path::{Path, PathBuf};
+
+use toml_edit::{Array, DocumentMut, Item, Table, value};
+
+use crate::cli::client_files::{Change, Machine, PlannedFile};
+use crate::failure::Failure;
+
+/// The new contents of files.
+pub(super) struct Edits<'a> {
+    pub(super) machine: &'a Machine<'a>,
+    files: Vec<(PathBuf, String)>,
+}
+
+impl<'a> Edits<'a> {
+    pub(super) fn new(machine: &'a Machine<'a>) -> Self {
+        Self { machine, files: Vec::new() }
+    }
+
+    /// The text of a file with the edits so far; empty if it does not exist.
+    pub(super) fn text(&self, path: &Path) -> Result<String, Failure> {
+        match self.files.iter().find(|(edited, _)| edited == path) {
+            Some((_, text)) => Ok(text.clone()),
+            None => Ok(self.machine.text(path)?.unwrap_or_default()),
+        }
+    }
+
+    pub(super) fn set(&mut self, path: &Path, text: String) {
+        self.files.retain(|(edited, _)| edited != path);
+        self.files.push((path.to_owned(), text));
+    }
+
+    /// Changes a TOML file.
+    pub(super) fn toml(
+        &mut self,
+        path: &Path,
+        change: impl FnOnce(&mut Table) -> Result<(), String>,
+    ) -> Result<(), Failure> {
+        let mut document = parse(path, &self.text(path)?)?;
+        change(&mut document).map_err(|why| unsupported(path, &why))?;
+        self.set(path, document.to_string());
+        Ok(())
+    }
+
+    /// Compares the results with the files on the disk.
+    pub(super) fn finish(self) -> Result<Vec<PlannedFile>, Failure> {
+        let planned = self.files.into_iter().map(|(path, content)| {
+            let change = match self.machine.text(&path)? {
+                None => Change::Create,
+                Some(text) if text == content => Change::Keep,
+                Some(text) if text.contains(char::REPLACEMENT_CHARACTER) => {
+                    return Err(unsupported(&path, "it is not UTF-8"));
+                }
+                Some(text) => Change::Replace(text),
+            };
+            Ok(PlannedFile { path, change, content })
+        });
+        planned.collect()
+    }
+}
+
+/// The error for a file that cannot be merged.
+pub(super) fn unsupported(path: &Path, why: &str) -> Failure {
+    Failure::failed(format!("`{}` cannot be extended: {why}", path.display()))
+        .hint("correct it, or add the node there manually")
+}
+
+/// Parses the text of the TOML file `path`.
+pub(super) fn parse(path: &Path, text: &str) -> Result<DocumentMut, Failure> {
+    text.parse().map_err(|error: toml_edit::TomlError| unsupported(path, error.message()))
+}
+
+/// The table `key`, which is created if it is missing.
+pub(super) fn table<'t>(parent: &'t mut Table, key: &str) -> Result<&'t mut Table, String> {
+    let mut new = Table::new();
+    new.set_implicit(true);
+    let table = parent.entry(key).or_insert(Item::Table(new)).as_table_mut();
+    table.ok_or_else(|| format!("`{key}` is not a table with a [header]"))
+}
+
+/// The strings of a setting that is one string or a list.
+pub(super) fn strings(item: Option<&Item>) -> Vec<&str> {
+    let list = item.and_then(Item::as_array).into_iter().flatten().filter_map(|one| one.as_str());
+    list.chain(item.and_then(Item::as_str)).collect()
+}
+
+/// Puts a string first in the list `key`, unless it is there already.
+pub(super) fn prepend(table: &mut Table, key: &str, new: &str) -> Result<(), String> {
+    if strings(table.get(key)).contains(&new) {
+        return Ok(());
+    }
+    let item = table.entry(key).or_insert(value(Array::new()));
+    if let Some(single) = item.as_str() {
+        *item = value(Array::from_iter([single]));
+    }
+    let list = item.as_array_mut().ok_or_else(|| format!("`{key}` is not a list"))?;
+    if let Some(first) =
+        list.get_mut(0).filter(|first| first.decor().prefix().and_then(|gap| gap.as_str()) == Some(""))
+    {
+        first.decor_mut().set_prefix(" ");
+    }
+    list.insert(0, new);
+    Ok(())
+}
