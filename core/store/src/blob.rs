@@ -54,6 +54,11 @@ pub trait BlobRead: Send + Sync {
         Ok(None)
     }
 
+    /// As [`Blob::verifies_ranges`].
+    fn verifies_ranges(&self) -> bool {
+        true
+    }
+
     /// As [`Blob::read`], with the same bounds as [`BlobRead::try_read`].
     async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError>;
 }
@@ -114,6 +119,13 @@ impl Blob {
             0 => Ok(None),
             max => self.reader.try_send(socket, offset, max),
         }
+    }
+
+    /// Whether every part is checked against the digest before it is returned. Otherwise damage may be noticed only by
+    /// reading to the end.
+    #[must_use]
+    pub fn verifies_ranges(&self) -> bool {
+        self.reader.verifies_ranges()
     }
 
     fn clamp(&self, offset: u64, max: usize) -> usize {

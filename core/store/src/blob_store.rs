@@ -1,12 +1,13 @@
 //! The trait [`BlobStore`]: storage of blobs and uploads.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::digest::Digest;
 
-use crate::blob::Blob;
+use crate::blob::{Blob, BlobRead};
 use crate::chain::ChainList;
 use crate::error::StoreError;
 use crate::upload::{NewUpload, UploadId, UploadStatus, UploadWriter};
@@ -61,6 +62,15 @@ pub trait BlobStore: Send + Sync {
     /// # Errors
     /// [`StoreError::UploadUnknown`] if the upload is shorter or finished, [`StoreError::Io`].
     async fn read_upload(&self, id: &UploadId, offset: u64, max: usize) -> Result<Bytes, StoreError>;
+
+    /// Opens the file of an upload that has bytes, as a faster way to [`BlobStore::read_upload`] that still works after
+    /// the upload is finished. The caller must stay within the written bytes. `None` if the driver has no files.
+    ///
+    /// # Errors
+    /// [`StoreError::UploadUnknown`], [`StoreError::Io`].
+    async fn open_upload(&self, _id: &UploadId) -> Result<Option<Arc<dyn BlobRead>>, StoreError> {
+        Ok(None)
+    }
 
     /// Whether the bytes of an upload so far have this digest; `false` also if that is unknown without reading them again.
     /// They need not be durable.

@@ -475,6 +475,10 @@ impl BlobStore for BucketStore {
         self.inside.disk.append(id, at).await
     }
 
+    async fn open_upload(&self, id: &UploadId) -> Result<Option<Arc<dyn crate::BlobRead>>, StoreError> {
+        self.inside.disk.open_upload(id).await
+    }
+
     async fn read_upload(&self, id: &UploadId, offset: u64, max: usize) -> Result<Bytes, StoreError> {
         self.inside.disk.read_upload(id, offset, max).await
     }

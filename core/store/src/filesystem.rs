@@ -32,12 +32,13 @@ use self::context::{Context, Pace};
 use self::layout::Layout;
 use self::prepare::Shards;
 use self::uploads::marks::Marks;
+use self::uploads::reader::UploadReader;
 use self::uploads::session::{Session, Stage};
 use self::uploads::standing::Standing;
 use self::uploads::work::{Work, remove_files};
 use self::uploads::writer::FilesystemWriter;
 use self::uploads::{publish, restore};
-use crate::blob::{Blob, READ_BYTES_MAX};
+use crate::blob::{Blob, BlobRead, READ_BYTES_MAX};
 use crate::blob_store::BlobStore;
 use crate::chain::ChainList;
 use crate::error::StoreError;
@@ -240,6 +241,14 @@ impl BlobStore for FilesystemStore {
             Ok(bytes.into())
         };
         self.context.runtime.blocking("read an upload", read).await?
+    }
+
+    async fn open_upload(&self, id: &UploadId) -> Result<Option<Arc<dyn BlobRead>>, StoreError> {
+        self.sessions.get(id)?;
+        let runtime = self.context.runtime.clone();
+        let (disk, path) = (runtime.disk.clone(), self.context.layout.data(id));
+        let file = runtime.blocking("open an upload", move || disk.open(&path, OpenMode::Read)).await??;
+        Ok(Some(Arc::new(UploadReader { runtime, file })))
     }
 
     async fn has_digest(&self, id: &UploadId, digest: &Digest) -> Result<bool, StoreError> {

@@ -18,7 +18,8 @@ use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::clock::Elapsed;
 use dockless_runtime::timeout;
 use dockless_store::{
-    Blob, BlobStore, ChainList, NewUpload, READ_BYTES_MAX, StoreError, UploadId, UploadStatus, UploadWriter,
+    Blob, BlobRead, BlobStore, ChainList, NewUpload, READ_BYTES_MAX, StoreError, UploadId, UploadStatus,
+    UploadWriter,
 };
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
@@ -312,6 +313,10 @@ impl BlobStore for ClusterStore {
             Err(StoreError::UploadUnknown) => self.find(id).await?.write(at).await,
             known => known,
         }
+    }
+
+    async fn open_upload(&self, id: &UploadId) -> Result<Option<Arc<dyn BlobRead>>, StoreError> {
+        self.own.open_upload(id).await
     }
 
     async fn read_upload(&self, id: &UploadId, offset: u64, max: usize) -> Result<Bytes, StoreError> {

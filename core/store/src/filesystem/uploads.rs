@@ -2,6 +2,7 @@
 
 pub(crate) mod marks;
 pub(crate) mod publish;
+pub(crate) mod reader;
 pub(crate) mod restore;
 pub(crate) mod session;
 pub(crate) mod standing;

@@ -70,6 +70,10 @@ pub(super) fn send(call: &Call<'_>, digest: &Digest, content: &BlobContent) -> A
         }),
     };
     describe(call, response.headers_mut(), digest);
+    // A whole blob with wrong bytes is cut off, but a range may be complete before the digest is known.
+    if !ranges.is_empty() && matches!(&content.body, BlobBody::File(blob) if !blob.verifies_ranges()) {
+        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    }
     Ok(response)
 }
 

@@ -54,6 +54,10 @@ impl BlobRead for Reader {
         self.0.file.try_send(socket, offset, max)
     }
 
+    fn verifies_ranges(&self) -> bool {
+        self.0.file.size <= HASH_FIRST_BYTES_MAX || self.0.file.knows(0)
+    }
+
     async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
         let inside = self.0.clone();
         let runtime = &self.0.files.context().runtime;

@@ -1,0 +1,50 @@
+//! Reads the data of an upload while it is written, without verification.
+
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use dockless_runtime::disk::read_exact_at;
+use dockless_runtime::{DiskFile, Runtime};
+
+use crate::blob::{BlobRead, Sent};
+use crate::error::StoreError;
+
+/// The open data file of an upload. Its bytes were just written, so they are usually in the page cache.
+pub(crate) struct UploadReader {
+    pub(crate) runtime: Runtime,
+    pub(crate) file: Arc<dyn DiskFile>,
+}
+
+#[async_trait]
+impl BlobRead for UploadReader {
+    fn try_read(&self, offset: u64, max: usize) -> Option<Result<Bytes, StoreError>> {
+        let mut bytes = vec![0; max];
+        let length = self.file.read_cached_at(&mut bytes, offset).ok()?.filter(|length| *length > 0)?;
+        bytes.truncate(length);
+        Some(Ok(bytes.into()))
+    }
+
+    fn sendable(&self, offset: u64, max: usize) -> usize {
+        // The oldest bytes leave the page cache first.
+        if matches!(self.file.read_cached_at(&mut [0], offset), Ok(Some(1))) { max } else { 0 }
+    }
+
+    fn try_send(&self, socket: BorrowedFd<'_>, offset: u64, max: usize) -> io::Result<Option<Sent>> {
+        let sent = self.file.send_to(socket, offset, max)?.filter(|bytes| *bytes > 0);
+        // Reading them again would prove nothing: the caller holds back the end until the digest is right.
+        Ok(sent.map(|bytes| Sent { bytes, verified: true }))
+    }
+
+    fn verifies_ranges(&self) -> bool {
+        false
+    }
+
+    async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
+        let (file, mut bytes) = (self.file.clone(), vec![0; max]);
+        let read = move || read_exact_at(&*file, &mut bytes, offset).map(|()| Bytes::from(bytes));
+        Ok(self.runtime.blocking("read an upload", read).await??)
+    }
+}
