@@ -1,5 +1,8 @@
 //! A node that mirrors another one.
 
+mod network;
+mod swarm;
+
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -21,6 +24,13 @@ fn mirror_of(registry: &Process, further: &[&str]) -> Process {
         arguments: arguments.into_iter().map(str::to_owned).collect(),
         ..Options::default()
     })
+}
+
+/// Writes a configuration file into `directory`, and returns its path.
+fn config(directory: &Path, text: &str) -> String {
+    let path = directory.join("dockless.toml");
+    write_file_durable(&RealDisk, &path, text.as_bytes(), false).unwrap();
+    path.display().to_string()
 }
 
 async fn pull(client: &Client, prefix: &str, ns: &str, image: &Image) {

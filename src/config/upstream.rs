@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use dockless_http::Identity;
 use dockless_runtime::disk::{self, Disk};
-use dockless_upstream::{Account, FRESH_FOR, UpstreamAddress, accounts};
+use dockless_upstream::{Account, AccountFiles, FRESH_FOR, UpstreamAddress, accounts};
 use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -31,12 +32,16 @@ pub(crate) struct Upstream {
     pub(crate) username: Option<String>,
     /// The password or access token of `username`.
     pub(crate) password: Option<Secret>,
-    /// A file that holds the password.
+    /// A file that holds the password. Like `auth_file`, it is read again at each login.
     pub(crate) password_file: Option<PathBuf>,
     /// A `config.json` of docker or an `auth.json` of podman with logins. Of those for this registry the one with the longest
     /// path in front of a repository counts; `username` is for the rest. Programs that the file names (`credHelpers`,
     /// `credsStore`) are asked as docker asks them.
     pub(crate) auth_file: Option<PathBuf>,
+    /// Whether all members of a swarm may read the copies of repositories that the registry hides from anonymous callers.
+    /// Otherwise these count as private, see `swarm.private`.
+    #[serde(default)]
+    pub(crate) share_private: bool,
     /// The host that gives out tokens for it and so gets the password, if that is another host than the registry's own.
     /// The one of docker.io is known.
     pub(crate) token_server: Option<String>,
@@ -48,7 +53,7 @@ pub(crate) struct Upstream {
     /// A PEM file with the private key of `certificate`.
     pub(crate) key: Option<PathBuf>,
     /// The HTTP proxy through which the registry is reached, such as `http://proxy.lan:3128`; user and password may stand in
-    /// front of the host.
+    /// front of the host. Without it, `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` apply.
     pub(crate) proxy: Option<Secret>,
 }
 
@@ -126,6 +131,9 @@ impl Upstream {
             address: self.address.0.clone(),
             fresh_for: self.fresh_for.0,
             accounts: self.accounts(disk)?,
+            account_files: (self.password_file.is_some() || self.auth_file.is_some())
+                .then(|| Arc::new(self.clone()) as _),
+            share_private: self.share_private,
             token_server: self.token_server.clone(),
             ca: read(&self.ca)?,
             identity,
@@ -147,6 +155,12 @@ impl Settings {
     /// A file that they name cannot be read, or has nothing for the registry.
     pub(crate) fn upstreams(&self, disk: &dyn Disk) -> Result<Vec<dockless_upstream::Settings>, ConfigError> {
         self.upstream.iter().map(|upstream| upstream.settings(disk)).collect()
+    }
+}
+
+impl AccountFiles for Upstream {
+    fn read(&self, disk: &dyn Disk) -> Result<Vec<Account>, String> {
+        self.accounts(disk).map_err(|error| error.to_string())
     }
 }
 

@@ -88,6 +88,7 @@ impl MaliciousMember {
             name: "malicious".to_owned(),
             accounts: true,
             zone: String::new(),
+            upstreams: Vec::new(),
             lookups: LookupCounters::default(),
         };
         let (discovery, mut incoming) = Discovery::start(&runtime, settings).await.unwrap();

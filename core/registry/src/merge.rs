@@ -21,7 +21,9 @@ impl Registry {
         let mut newer = Vec::new();
         for change in changes {
             let known = view.change(&change.repository, &change.name)?;
-            if known.is_none_or(|known| known.stamp < change.stamp) {
+            if known.is_none_or(|known| known.stamp < change.stamp)
+                && self.upstream_permits(&view, &change)?
+            {
                 newer.push(change);
             }
         }

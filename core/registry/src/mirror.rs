@@ -12,16 +12,20 @@ mod health;
 mod holder;
 mod in_place;
 mod lists;
+mod ownership;
 mod question;
 mod reply;
 pub(crate) mod report;
+mod reuse;
 mod running_lookup;
 mod selection;
 mod shared_lookups;
+mod successor;
 mod tags;
 mod tracked_source;
 mod transfer;
 mod verify;
+mod visibility;
 
 use std::sync::Arc;
 
@@ -31,12 +35,15 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 
 use self::answer::{Found, SourceRequest};
+use self::lists::TagLists;
 use self::question::Question;
 use self::reply::{LookupError, Won};
 use self::running_lookup::{Ask, RunningLookup};
 use self::shared_lookups::{SharedLookups, look_up};
+use self::successor::Successors;
 use self::tags::TagChecks;
 use self::tracked_source::{Answers, TrackedSource};
+use self::visibility::Visibilities;
 use crate::content::{BlobBody, BlobContent, Manifest};
 use crate::error::Error;
 use crate::inner::Inner;
@@ -55,6 +62,9 @@ pub(crate) struct Mirror {
     sizes: SharedLookups<Won<u64>>,
     copies: SharedLookups<Won<u64>>,
     tags: TagChecks,
+    tag_lists: TagLists,
+    successors: Successors,
+    visibilities: Visibilities,
 }
 
 impl Mirror {
@@ -72,6 +82,9 @@ impl Mirror {
             sizes: SharedLookups::default(),
             copies: SharedLookups::default(),
             tags: TagChecks::default(),
+            tag_lists: TagLists::new(),
+            successors: Successors::new(),
+            visibilities: Visibilities::new(),
         }
     }
 

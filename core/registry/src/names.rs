@@ -1,6 +1,7 @@
 //! The trait [`Names`]: other nodes that may know newer changes of tags.
 
 use async_trait::async_trait;
+use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
 
 /// Whether a tag in the ledger is current.
@@ -29,6 +30,9 @@ pub trait Names: Send + Sync {
     /// Announces that this node changed names or received content. Returns when the required number of nodes have
     /// copies.
     async fn changed(&self, repository: &RepositoryName);
+
+    /// The other nodes that mirror the upstream registry of a repository, and whose tags this node trusts.
+    fn mirrors_of(&self, repository: &RepositoryName) -> Vec<NodeId>;
 
     /// Copies the referrers of `subject` from other nodes.
     async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest);

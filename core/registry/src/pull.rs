@@ -59,6 +59,8 @@ impl Registry {
         context: &RequestContext,
         reference: &Reference,
     ) -> Result<(Manifest, Origin), Error> {
+        let successor = self.successor(&context.repository, reference);
+        let reference = successor.as_ref().unwrap_or(reference);
         match self.manifest_here(&context.repository, reference).await {
             Err(Error::ManifestUnknown) if !self.mirror.is_empty() => {
                 let (manifest, source) = self.manifest_elsewhere(context, reference).await?;
@@ -82,6 +84,7 @@ impl Registry {
         let won = self.mirror.manifest(context, known.as_ref().unwrap_or(reference)).await?;
         let from_member = self.mirror.is_member(won.source) && !self.settings().read_only;
         if from_member || self.mirror.is_mirrored(&context.repository) {
+            self.check_visibility(&context.repository, Some(&won.content.digest)).await;
             self.keep_copy(&context.repository, &won.content).await?;
         }
         Ok((won.content, won.source))
@@ -123,8 +126,9 @@ impl Registry {
             return Ok(vec![upstream]);
         }
         if let (Some(names), None | Some(Reference::Tag(_))) = (&self.names, reference) {
-            // Afterwards the ledger has the names that were pushed to other nodes.
-            names.refresh(&context.repository, reference.map(std::slice::from_ref)).await;
+            // Any tag that was pushed to another node hides the upstream repository, not only the requested one.
+            let is_held = !self.inner.view()?.manifests(&context.repository, None, 1)?.is_empty();
+            names.refresh(&context.repository, reference.filter(|_| is_held).map(std::slice::from_ref)).await;
         }
         let is_here = self.inner.view()?.repository_exists(&context.repository)?;
         Ok(if is_here { vec![context.clone()] } else { vec![upstream, context.clone()] })
@@ -201,6 +205,8 @@ impl Registry {
         context: &RequestContext,
         reference: &Reference,
     ) -> Result<ManifestHead, Error> {
+        let successor = self.successor(&context.repository, reference);
+        let reference = successor.as_ref().unwrap_or(reference);
         match find(&self.inner.view()?, &context.repository, reference) {
             Err(Error::ManifestUnknown) if !self.mirror.is_empty() => {}
             here => return here,

@@ -11,7 +11,7 @@ use crate::statistics::Content;
 
 impl Registry {
     /// One page of the tags of a repository, in byte order, after `last` (which need not exist). It has at most `n`
-    /// items, and at most [`PAGE_ITEMS_MAX`]. Tags of sources are included.
+    /// items, and at most [`PAGE_ITEMS_MAX`]. Tags of sources that answer in time are included.
     pub async fn tags(
         &self,
         context: &RequestContext,
@@ -26,10 +26,30 @@ impl Registry {
         if self.mirror.is_empty() {
             return here;
         }
-        match (here, self.mirror.tags(context).await) {
+        match (here, self.mirror.available_tags(context).await) {
             (Ok(here), elsewhere) => Ok(here.merged(elsewhere.unwrap_or_default(), last, limit)),
             (Err(Error::NameUnknown), elsewhere) => Ok(Page::default().merged(elsewhere?, last, limit)),
             (Err(error), _) => Err(error),
+        }
+    }
+
+    /// Like [`Registry::tags`], but for a mirrored repository the list of its registry is complete, or there is an
+    /// error. Programs that copy or update by this list would take a missing tag for a deleted one.
+    pub async fn all_tags(
+        &self,
+        context: &RequestContext,
+        n: Option<usize>,
+        last: Option<&str>,
+    ) -> Result<Page<Tag>, Error> {
+        if !self.is_mirrored(&context.repository) {
+            return self.tags(context, n, last).await;
+        }
+        let limit = n.unwrap_or(PAGE_ITEMS_MAX).min(PAGE_ITEMS_MAX);
+        let upstream = self.mirror.paged_tags(context, last.is_some()).await;
+        match (self.tags_here(&context.repository, limit, last), upstream) {
+            (here, Err(Error::NameUnknown)) => here,
+            (Err(Error::NameUnknown), tags) => Ok(Page::default().merged(tags?.iter().cloned(), last, limit)),
+            (here, tags) => Ok(here?.merged(tags?.iter().cloned(), last, limit)),
         }
     }
 

@@ -38,6 +38,24 @@ pub trait Upstream: Send + Sync {
     /// # Errors
     /// [`SourceError`]: it gave no answer.
     async fn resolve(&self, repository: &RepositoryName, tag: &Tag) -> Result<Option<Digest>, SourceError>;
+
+    /// Makes sure that a tag which was not found is gone, before its copy is deleted.
+    ///
+    /// # Errors
+    /// [`SourceError`]: the registry itself did not say so.
+    async fn confirm_deletion(&self, repository: &RepositoryName, tag: &Tag) -> Result<(), SourceError>;
+
+    /// Whether the registry confirms that a repository has a blob. Does not download it.
+    async fn has_blob(&self, repository: &RepositoryName, digest: &Digest) -> bool;
+
+    /// Whether this node uses credentials there, and must not share what only they give access to.
+    fn may_be_private(&self) -> bool;
+
+    /// Whether the registry shows a manifest to callers without credentials.
+    ///
+    /// # Errors
+    /// [`SourceError`]: it gave no answer.
+    async fn is_public(&self, repository: &RepositoryName, manifest: &Digest) -> Result<bool, SourceError>;
 }
 
 /// The repository of an upstream registry that a client means.

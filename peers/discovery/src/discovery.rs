@@ -24,7 +24,7 @@ use crate::dial;
 use crate::dial_back::{self, DIAL_BACK};
 use crate::http_streams::{HTTP_OVER_LIBP2P, HttpStreams};
 use crate::identity::{NodeKey, peer_of};
-use crate::member::{Member, agent};
+use crate::member::{Member, agent, with_upstreams};
 use crate::secret::{Former, Secret};
 use crate::transport::{self, Incoming, PeerStream, Secure, multiaddr};
 
@@ -67,6 +67,8 @@ pub struct Settings {
     pub accounts: bool,
     /// The zone of this node, or nothing.
     pub zone: String,
+    /// The names of the registries that this node mirrors.
+    pub upstreams: Vec<String>,
     /// Counters of lookups for providers.
     pub lookups: LookupCounters,
 }
@@ -233,6 +235,7 @@ impl Discovery {
         });
         let http = HttpStreams { http, clock: runtime.clock.clone(), shared: shared.clone() };
         let agent = agent(&settings.name, settings.accounts, &settings.zone);
+        let agent = with_upstreams(agent, &settings.upstreams);
         let behaviour = actor::behaviour(&settings, agent, relay, http).map_err(|error| other(&error))?;
         let streams = behaviour.streams();
         let asking = streams.clone().accept(DIAL_BACK).map_err(|error| other(&error))?;

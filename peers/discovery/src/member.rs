@@ -11,6 +11,9 @@ const ADDRESSES_MAX: usize = 8;
 /// The maximum length of a host name that is shown.
 const NAME_CHARS_MAX: usize = 64;
 
+/// The maximum length of a description. libp2p drops Identify messages above 4 KiB, addresses and key included.
+const AGENT_BYTES_MAX: usize = 2 << 10;
+
 /// A member of the swarm, as this node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
@@ -22,6 +25,8 @@ pub struct Member {
     pub accounts: bool,
     /// Its zone, as it says; empty without one.
     pub zone: String,
+    /// The names of the registries that it mirrors, as it says. Earlier releases do not tell.
+    pub upstreams: Vec<String>,
     /// Its addresses; the one that worked last comes first.
     pub addresses: Vec<SocketAddr>,
     /// Whether there is a connection now.
@@ -43,6 +48,7 @@ impl Member {
             name: String::new(),
             accounts: false,
             zone: String::new(),
+            upstreams: Vec::new(),
             addresses: Vec::new(),
             connected: false,
             relayed: false,
@@ -67,11 +73,13 @@ impl Member {
 
     /// Parses the description that a member sends. It is shown to users, so only harmless characters are kept.
     pub(crate) fn describe(&mut self, agent: &str) {
+        self.upstreams.clear();
         for word in agent.split(' ') {
             match word.split_once('=') {
                 Some(("name", name)) => self.name = plain(name),
                 Some(("zone", zone)) => self.zone = plain(zone),
                 Some(("accounts", accounts)) => self.accounts = accounts == "yes",
+                Some(("upstream", name)) => self.upstreams.push(name.to_owned()),
                 _ => {}
             }
         }
@@ -89,6 +97,16 @@ pub(crate) fn agent(name: &str, accounts: bool, zone: &str) -> String {
     let version = env!("CARGO_PKG_VERSION");
     let zone = if zone.is_empty() { String::new() } else { format!(" zone={zone}") };
     format!("dockless/{version} name={name} accounts={}{zone}", if accounts { "yes" } else { "no" })
+}
+
+/// Adds the registries that this node mirrors to its description, as many as fit.
+pub(crate) fn with_upstreams(mut agent: String, upstreams: &[String]) -> String {
+    for word in upstreams.iter().map(|name| format!(" upstream={name}")) {
+        if agent.len() + word.len() <= AGENT_BYTES_MAX {
+            agent.push_str(&word);
+        }
+    }
+    agent
 }
 
 #[cfg(test)]

@@ -143,6 +143,7 @@ async fn honest(
         name: format!("node-{number}"),
         accounts: false,
         zone: String::new(),
+        upstreams: Vec::new(),
         lookups: lookups.clone(),
     };
     let (own, listen) = (settings.key.id(), vec![multiaddr(address(network, number))]);

@@ -28,6 +28,7 @@ fn settings(number: u8, secret: u8, bootstrap: &[SocketAddr]) -> Settings {
         name: format!("node-{number}"),
         accounts: false,
         zone: String::new(),
+        upstreams: Vec::new(),
         lookups: LookupCounters::default(),
     }
 }

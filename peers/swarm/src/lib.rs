@@ -12,6 +12,7 @@ mod copies;
 mod download;
 mod holders;
 mod names;
+mod ownership;
 mod pieces;
 mod positions;
 mod requests;

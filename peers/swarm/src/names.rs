@@ -374,6 +374,10 @@ impl Names for Swarm {
         }
     }
 
+    fn mirrors_of(&self, repository: &RepositoryName) -> Vec<NodeId> {
+        self.running().map(|running| running.mirrors_of(repository)).unwrap_or_default()
+    }
+
     async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest) {
         let Some(running) = self.running() else { return };
         if !running.sharing.is_shared(repository) {

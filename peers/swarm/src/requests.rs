@@ -122,6 +122,9 @@ impl Running {
         request: &Request,
     ) -> Result<Response, Error> {
         let reading = request.method == Method::GET || request.method == Method::HEAD;
+        if let Some(repository) = request.repository() {
+            self.registry.check_visibility(&repository, None).await;
+        }
         let readable = request.repository().filter(|name| self.sharing.may_read(member, name));
         match request.path.as_str() {
             "changes" if reading => match readable {
@@ -153,7 +156,10 @@ impl Running {
             "fetch" if request.method == Method::POST => {
                 let context = serde_json::from_slice::<FetchRequest>(&request.body).ok();
                 let context = context.filter(|context| self.sharing.may_read(member, &context.repository));
-                let begun = context.is_some_and(|context| self.fetch(context));
+                let begun = match context {
+                    Some(context) => self.fetch_for(member, context).await,
+                    None => false,
+                };
                 Ok(if begun { Response::json(&true) } else { Response::unknown() })
             }
             path if reading => match path.strip_prefix("blobs/").and_then(|text| Digest::parse(text).ok()) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use dockless_discovery::Member;
 use dockless_meta::{NameChange, NodeId};
 use dockless_oci::RepositoryName;
-use dockless_registry::{Access, Principal};
+use dockless_registry::{Access, Principal, Registry};
 
 use crate::settings::{Private, Settings};
 
@@ -14,6 +14,7 @@ use crate::settings::{Private, Settings};
 pub(crate) struct Sharing {
     pub(crate) settings: Arc<Settings>,
     pub(crate) access: Arc<Access>,
+    pub(crate) registry: Registry,
 }
 
 impl Sharing {
@@ -29,7 +30,7 @@ impl Sharing {
         if !self.settings.share.iter().any(|pattern| pattern.matches(name)) {
             return false;
         }
-        self.access.may_pull(&Principal::Anonymous, name)
+        (self.access.may_pull(&Principal::Anonymous, name) && !self.registry.is_private_upstream(repository))
             || (self.settings.private == Private::Members && member.is_some_and(|member| member.accounts))
     }
 

@@ -87,7 +87,7 @@ impl Source for SwarmSource {
         }
         let mut members = running.holders(&context.repository).await;
         // Content with a digest can be verified. For a tag, the member must be trusted.
-        members.retain(|member| digest.is_some() || running.sharing.trusts_names_of(member));
+        members.retain(|member| digest.is_some() || running.may_resolve(member, &context.repository));
         let path = format!("/v2/{}/manifests/{reference}", context.repository);
         let ask = async |member: &Member| {
             let answer = running.client.get(&member.node, &path, MANIFEST_MAX).await;
@@ -139,7 +139,7 @@ impl Source for SwarmSource {
     async fn tags(&self, context: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {
         let Some(running) = self.about(&context.repository) else { return Ok(None) };
         let mut members = running.holders(&context.repository).await;
-        members.retain(|member| running.sharing.trusts_names_of(member));
+        members.retain(|member| running.may_resolve(member, &context.repository));
         let path = format!("/peer/v1/engine-tags?repository={}", context.repository);
         let lists = running.lists(&members, &path).await;
         let tags: Vec<Tag> = lists.iter().filter_map(|name| Tag::parse(name).ok()).collect();

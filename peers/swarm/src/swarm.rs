@@ -288,7 +288,11 @@ impl Swarm {
                 SwarmError::Start(StartError::Other("the node has no registry yet".to_owned()))
             })?;
         let key = self.state.key().await?;
-        let sharing = Sharing { settings: self.settings.clone(), access: self.access.clone() };
+        let sharing = Sharing {
+            settings: self.settings.clone(),
+            access: self.access.clone(),
+            registry: registry.clone(),
+        };
         let settings = dockless_discovery::Settings {
             secret: token.secret.clone(),
             former: self.state.former(self.runtime.clock.unix_ms(), &token).await?,
@@ -301,6 +305,7 @@ impl Swarm {
             name: self.settings.name.clone(),
             accounts: sharing.has_accounts(),
             zone: self.settings.zone.clone(),
+            upstreams: registry.upstream_names(),
             lookups: self.lookups.clone(),
         };
         let (discovery, mut incoming) = self.take_place(settings).await?;

@@ -10,13 +10,16 @@ use futures_util::stream::{self, BoxStream};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use reqwest::Response;
 
-use crate::client::{Request, UpstreamClient};
+use crate::client::{Request, SPOOL_MAX, STALL_MAX, UpstreamClient};
 
 /// The maximum number of consecutive interruptions without progress.
 const BREAKS_MAX: u32 = 4;
 
 /// The pause after the first interruption. Doubles after each further one.
 const REST_MIN: Duration = Duration::from_millis(250);
+
+/// Until this many bytes have arrived, silence means spooling. Virus scanners send the headers and a few bytes early.
+const TRICKLED_BYTES_MAX: u64 = 64 << 10;
 
 /// A download with a known size.
 pub(crate) struct Download {
@@ -79,8 +82,10 @@ impl Download {
                 self.answer.insert(answer)
             }
         };
+        // If a new connection is silent too, the server is busy, and another request would only make it start over.
+        let limit = if self.offset < TRICKLED_BYTES_MAX || self.breaks > 0 { SPOOL_MAX } else { STALL_MAX };
         loop {
-            let mut bytes = self.client.next(answer).await?.ok_or("returned an incomplete blob")?;
+            let mut bytes = self.client.next(answer, limit).await?.ok_or("returned an incomplete blob")?;
             let known = (self.offset - *at).min(bytes.len() as u64);
             *at += bytes.len() as u64;
             if *at > self.size {

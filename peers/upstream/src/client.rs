@@ -1,6 +1,9 @@
 //! HTTP requests to one registry, with logins, redirects and error messages.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+mod absence;
+mod authenticate;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -11,9 +14,8 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use reqwest::{Response, Url};
 
 use crate::address::UpstreamAddress;
-use crate::challenge::Challenge;
-use crate::limits::{Limits, Pulls};
-use crate::login::{Account, Credentials, Issued, Logins, is_trusted};
+use crate::limits::{Limits, Operation, Pulls};
+use crate::login::{Account, AccountFiles, Logins};
 use crate::upstream::{Settings, UpstreamMetrics};
 
 /// The time limit for connecting.
@@ -23,26 +25,22 @@ const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// need seconds.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
-/// The maximum pause in the body of a response. Shorter than the patience of the code that waits for a transfer, so
-/// that it can continue on another connection.
-const STALL_MAX: Duration = Duration::from_secs(8);
+/// How long a blob may take to begin. Proxy repositories and virus scanners fetch all of it before they pass it on.
+pub(crate) const SPOOL_MAX: Duration = Duration::from_secs(10 * 60);
+
+/// The maximum pause in the body of a response. A download then continues on another connection.
+pub(crate) const STALL_MAX: Duration = Duration::from_secs(8);
 
 /// The maximum number of redirects for a request. Storage services need one or two.
 const REDIRECTS_MAX: usize = 5;
-
-/// The media type of a form.
-const FORM: &str = "application/x-www-form-urlencoded";
-
-/// The maximum size of the response of a token server.
-const TOKEN_BYTES_MAX: usize = 64 << 10;
 
 /// Sends requests to one registry.
 pub(crate) struct UpstreamClient {
     http: reqwest::Client,
     pub(crate) runtime: Runtime,
     pub(crate) address: UpstreamAddress,
-    /// The logins, sorted by the length of their paths, the longest first.
-    accounts: Vec<Account>,
+    accounts: Mutex<Vec<Account>>,
+    account_files: Option<Arc<dyn AccountFiles>>,
     token_server: Option<String>,
     via: Option<HeaderValue>,
     logins: Logins,
@@ -61,6 +59,17 @@ pub(crate) struct Request<'a> {
     pub(crate) headers: HeaderMap,
 }
 
+impl Request<'_> {
+    fn operation(&self) -> Operation {
+        match self.rest.split('/').next() {
+            Some("manifests") if self.method == Method::HEAD => Operation::HeadManifest,
+            Some("manifests") => Operation::GetManifest,
+            Some("blobs") => Operation::Blob,
+            _ => Operation::List,
+        }
+    }
+}
+
 impl UpstreamClient {
     /// A client for the registry in `settings`. Does not connect yet.
     pub(crate) fn new(
@@ -75,32 +84,44 @@ impl UpstreamClient {
         };
         let builder = dockless_http::client(options).map_err(|error| error.to_string())?;
         let http = builder.connect_timeout(CONNECT_MAX).build().map_err(|error| plain(&error))?;
-        let Settings { address, mut accounts, token_server, via, .. } = settings;
+        let Settings { address, accounts, account_files, token_server, via, .. } = settings;
         let via = via.and_then(|via| HeaderValue::from_str(&via).ok());
-        accounts.sort_by_key(|account| std::cmp::Reverse(account.path.len()));
-        let (logins, limits, problem) = (Logins::default(), Limits::default(), Mutex::default());
-        Ok(Self { http, runtime, address, accounts, token_server, via, logins, limits, metrics, problem })
+        let accounts = Mutex::new(accounts);
+        let (logins, limits, problem) = (Logins::new(), Limits::default(), Mutex::default());
+        Ok(Self {
+            http,
+            runtime,
+            address,
+            accounts,
+            account_files,
+            token_server,
+            via,
+            logins,
+            limits,
+            metrics,
+            problem,
+        })
     }
 
     /// Sends a request; `None` if the registry does not have the content.
     pub(crate) async fn send(&self, request: Request<'_>) -> Result<Option<Response>, SourceError> {
-        if let Some(pause) = self.limits.pause(&request.method, self.runtime.clock.monotonic()) {
-            return Err(
-                self.unavailable(&format!("accepts no more requests for {} s", pause.as_secs().max(1)))
-            );
-        }
-        let answer = timeout(&*self.runtime.clock, ANSWER_MAX, self.log_in_and_send(&request)).await;
-        let answer = answer.unwrap_or_else(|_| Err(format!("does not answer within {ANSWER_MAX:?}")));
-        let answer = answer.map_err(|why| self.unavailable(&why))?;
+        let answer = self.exchange(&request).await?;
         match answer.status() {
             StatusCode::NOT_FOUND => {
-                *self.problem() = None;
+                if !self.is_from_registry(answer).await {
+                    return Err(self.unavailable("answers 404, also for /v2/: no registry is behind it"));
+                }
+                *lock(&self.problem) = None;
                 Ok(None)
             }
             status if status.is_success() => {
-                *self.problem() = None;
+                *lock(&self.problem) = None;
                 Ok(Some(answer))
             }
+            StatusCode::FORBIDDEN if is_web_page(&answer) => {
+                Err(self.refused("answers 403 with a web page: a firewall or proxy may block it"))
+            }
+            status @ StatusCode::TOO_MANY_REQUESTS => Err(self.refused(&format!("answers {status}"))),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 let repository = request.repository;
                 let who = match self.account(repository) {
@@ -118,69 +139,56 @@ impl UpstreamClient {
         }
     }
 
+    /// Sends a request within the rate limits and a time limit, and returns the response whatever its status.
+    pub(crate) async fn exchange(&self, request: &Request<'_>) -> Result<Response, SourceError> {
+        let operation = request.operation();
+        if let Some(pause) = self.limits.pause(operation, self.runtime.clock.monotonic()) {
+            let seconds = pause.as_secs().max(1);
+            return Err(self.refused(&format!("accepts no more requests of this kind for {seconds} s")));
+        }
+        let limit = if operation == Operation::Blob { SPOOL_MAX } else { ANSWER_MAX };
+        self.within(limit, Box::pin(self.follow(request))).await.map_err(|why| self.unavailable(&why))
+    }
+
+    async fn within<T>(
+        &self,
+        limit: Duration,
+        work: impl Future<Output = Result<T, String>>,
+    ) -> Result<T, String> {
+        let done = timeout(&*self.runtime.clock, limit, work).await;
+        done.unwrap_or_else(|_| Err(format!("does not answer within {limit:?}")))
+    }
+
     /// The most recent error, unless a later request succeeded.
     pub(crate) fn last_problem(&self) -> Option<String> {
-        self.problem().clone()
-    }
-
-    /// The account for a repository.
-    fn account(&self, repository: &str) -> Option<&Account> {
-        self.accounts.iter().find(|account| account.is_for(repository))
-    }
-
-    /// The credentials for a repository.
-    async fn credentials(&self, repository: &str) -> Result<Option<Credentials>, String> {
-        match self.account(repository).map(|account| &account.credentials) {
-            Some(Credentials::Program(program)) => {
-                let asked = program.ask(&self.runtime).await;
-                asked.map(Some).map_err(|why| format!("wants a login: {why}"))
-            }
-            known => Ok(known.cloned()),
-        }
+        lock(&self.problem).clone()
     }
 
     /// Records that the whole registry is unavailable.
     pub(crate) fn unavailable(&self, why: &str) -> SourceError {
+        SourceError::Unavailable(self.note_problem(why))
+    }
+
+    /// Records a failure that must not keep other requests from being sent.
+    pub(crate) fn refused(&self, why: &str) -> SourceError {
+        SourceError::Refused(self.note_problem(why))
+    }
+
+    fn note_problem(&self, why: &str) -> String {
         let why = format!("{} {why}", self.address.url.host_str().unwrap_or_default());
-        *self.problem() = Some(why.clone());
-        SourceError::Unavailable(why)
+        lock(&self.problem).insert(why).clone()
     }
 
-    fn problem(&self) -> MutexGuard<'_, Option<String>> {
-        self.problem.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Whether a URL belongs to the registry itself.
+    fn is_own(&self, url: &Url) -> bool {
+        url.origin() == self.address.url.origin()
     }
 
-    async fn log_in_and_send(&self, request: &Request<'_>) -> Result<Response, String> {
-        let now = self.runtime.clock.monotonic();
-        let known = self.logins.find(request.repository, now);
-        let answer = self.follow(request, known.as_ref()).await?;
-        // If another server rejected the request after a redirect, this login does not apply.
-        if answer.status() != StatusCode::UNAUTHORIZED || answer.url().origin() != self.address.url.origin() {
-            return Ok(answer);
-        }
-        match self.log_in(request.repository, answer.headers()).await? {
-            Some(authorization) => self.follow(request, Some(&authorization)).await,
-            None => Ok(answer),
-        }
-    }
-
-    /// Sends a request and follows redirects. Only the registry itself gets `authorization`.
-    async fn follow(
-        &self,
-        request: &Request<'_>,
-        authorization: Option<&HeaderValue>,
-    ) -> Result<Response, String> {
+    /// Sends a request and follows redirects.
+    async fn follow(&self, request: &Request<'_>) -> Result<Response, String> {
         let mut url = self.url(request)?;
         for _ in 0..=REDIRECTS_MAX {
-            let mut sent = self.http.request(request.method.clone(), url.clone());
-            sent = sent.headers(request.headers.clone());
-            if url.origin() == self.address.url.origin() {
-                let own = [(header::VIA, self.via.as_ref()), (header::AUTHORIZATION, authorization)];
-                let own = own.into_iter().filter_map(|(name, value)| Some((name, value?.clone())));
-                sent = sent.headers(own.collect());
-            }
-            let answer = sent.send().await.map_err(|error| plain(&error))?;
-            self.learn(&request.method, &answer);
+            let answer = self.log_in_and_send(request, &url).await?;
             let location =
                 answer.headers().get(header::LOCATION).filter(|_| answer.status().is_redirection());
             let Some(location) = location else { return Ok(answer) };
@@ -196,14 +204,56 @@ impl UpstreamClient {
         Err(format!("redirects more than {REDIRECTS_MAX} times"))
     }
 
+    /// Sends a request to one server, and logs in there at most once.
+    async fn log_in_and_send(&self, request: &Request<'_>, url: &Url) -> Result<Response, String> {
+        let is_rejected =
+            |answer: &Response| matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+        let repository = request.repository;
+        let cached = self.logins.find(url, repository, self.runtime.clock.monotonic());
+        let mut answer = self.send_once(request, url, cached.as_ref()).await?;
+        if cached.is_some() && is_rejected(&answer) {
+            self.logins.forget(url, repository);
+            // Amazon ECR answers an expired password with 403, and challenges only requests without one.
+            if !answer.headers().contains_key(header::WWW_AUTHENTICATE) {
+                answer = self.send_once(request, url, None).await?;
+            }
+        }
+        // A challenge is answer enough for `/v2/`.
+        if !is_rejected(&answer) || request.rest.is_empty() {
+            return Ok(answer);
+        }
+        let login = self.within(ANSWER_MAX, self.log_in(repository, &answer)).await?;
+        let Some((authorization, until)) = login else { return Ok(answer) };
+        let answer = self.send_once(request, url, Some(&authorization)).await?;
+        if !is_rejected(&answer) {
+            self.logins.keep(url, repository, authorization, until);
+        }
+        Ok(answer)
+    }
+
+    async fn send_once(
+        &self,
+        request: &Request<'_>,
+        url: &Url,
+        authorization: Option<&HeaderValue>,
+    ) -> Result<Response, String> {
+        let mut headers = request.headers.clone();
+        headers.extend(self.via.clone().filter(|_| self.is_own(url)).map(|via| (header::VIA, via)));
+        headers.extend(authorization.map(|value| (header::AUTHORIZATION, value.clone())));
+        let sent = self.http.request(request.method.clone(), url.clone()).headers(headers);
+        let answer = sent.send().await.map_err(|error| plain(&error))?;
+        self.learn(request.operation(), &answer);
+        Ok(answer)
+    }
+
     /// Evaluates the headers of a response.
-    fn learn(&self, method: &Method, answer: &Response) {
+    fn learn(&self, operation: Operation, answer: &Response) {
         let (name, status) = (self.address.name(), answer.status());
         let labels = [("upstream", name.to_owned()), ("status", status.as_str().to_owned())];
         self.metrics.requests.get_or_create(&labels).inc();
-        if answer.url().origin() == self.address.url.origin() {
+        if self.is_own(answer.url()) {
             let clock = &self.runtime.clock;
-            self.limits.learn(method, status, answer.headers(), (clock.monotonic(), clock.unix_ms()));
+            self.limits.learn(operation, status, answer.headers(), (clock.monotonic(), clock.unix_ms()));
         }
         if let Some(Pulls { left, .. }) = self.limits.pulls() {
             let gauge = self.metrics.pulls_left.get_or_create(&[("upstream", name.to_owned())]).clone();
@@ -217,84 +267,10 @@ impl UpstreamClient {
         self.address.url.join(&path).map_err(|_| format!("does not accept the path {path}"))
     }
 
-    /// The `Authorization` for a registry that rejected a request; `None` if there is no suitable login.
-    async fn log_in(&self, repository: &str, refused: &HeaderMap) -> Result<Option<HeaderValue>, String> {
-        let now = self.runtime.clock.monotonic();
-        let Some(challenge) = Challenge::of(refused) else { return Ok(None) };
-        let credentials = self.credentials(repository).await?;
-        let (authorization, until) = match challenge {
-            Challenge::Basic => match &credentials {
-                Some(credentials) => {
-                    let basic = credentials.basic();
-                    (
-                        basic.ok_or("requires a password, but the node has only an identity token")?,
-                        Duration::MAX,
-                    )
-                }
-                None => return Ok(None),
-            },
-            Challenge::Bearer { realm, service, scope } => {
-                let realm =
-                    self.address.url.join(&realm).map_err(|_| "does not name a valid token server")?;
-                let scope = scope.unwrap_or_else(|| {
-                    if repository.is_empty() {
-                        "registry:catalog:*".to_owned()
-                    } else {
-                        format!("repository:{repository}:pull")
-                    }
-                });
-                match self.token(&realm, (service.as_deref(), &scope), credentials.as_ref()).await? {
-                    Some(issued) => issued.authorization(now).ok_or("returned an invalid token")?,
-                    None => return Ok(None),
-                }
-            }
-        };
-        self.logins.keep(repository, &authorization, until);
-        Ok(Some(authorization))
-    }
-
-    /// Requests a token from the server at `realm`; `None` if it rejects the login.
-    async fn token(
-        &self,
-        realm: &Url,
-        (service, scope): (Option<&str>, &str),
-        credentials: Option<&Credentials>,
-    ) -> Result<Option<Issued>, String> {
-        let host = realm.host_str().unwrap_or_default().to_owned();
-        if credentials.is_some() && !is_trusted(&self.address, realm, self.token_server.as_deref()) {
-            return Err(format!(
-                "requires sending the password to another host, {host}: if that is correct, set it in `token_server` of this \
-                 upstream"
-            ));
-        }
-        let request = match credentials {
-            Some(Credentials::IdentityToken(token)) => {
-                let form = form(service, scope, token);
-                self.http.post(realm.clone()).header(header::CONTENT_TYPE, FORM).body(form)
-            }
-            known => {
-                let basic = known.and_then(Credentials::basic).map(|basic| (header::AUTHORIZATION, basic));
-                self.http.get(with_scope(realm, service, scope)).headers(basic.into_iter().collect())
-            }
-        };
-        let failed = |why: String| format!("uses the token server {host}, which {why}");
-        let answer = request.send().await.map_err(|error| failed(plain(&error)))?;
-        match answer.status() {
-            status if status.is_success() => {
-                let body = self.collect(answer, TOKEN_BYTES_MAX).await.map_err(failed)?;
-                let read =
-                    serde_json::from_slice(&body).map_err(|_| failed("returned no token".to_owned()))?;
-                Ok(Some(read))
-            }
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Ok(None),
-            status => Err(failed(format!("answers {status}"))),
-        }
-    }
-
-    /// The next bytes of a response; `None` at the end.
-    pub(crate) async fn next(&self, answer: &mut Response) -> Result<Option<Bytes>, String> {
-        let next = timeout(&*self.runtime.clock, STALL_MAX, answer.chunk()).await;
-        let next = next.map_err(|_| format!("sent nothing for {STALL_MAX:?}"))?;
+    /// The next bytes of a response, if they come within `limit`; `None` at the end.
+    pub(crate) async fn next(&self, answer: &mut Response, limit: Duration) -> Result<Option<Bytes>, String> {
+        let next = timeout(&*self.runtime.clock, limit, answer.chunk()).await;
+        let next = next.map_err(|_| format!("sent nothing for {limit:?}"))?;
         let next = next.map_err(|error| plain(&error))?;
         if let Some(bytes) = &next {
             let labels = [("upstream", self.address.name().to_owned())];
@@ -306,7 +282,7 @@ impl UpstreamClient {
     /// The complete body of a response, if it has at most `bytes_max` bytes.
     pub(crate) async fn collect(&self, mut answer: Response, bytes_max: usize) -> Result<Bytes, String> {
         let mut all = BytesMut::new();
-        while let Some(bytes) = self.next(&mut answer).await? {
+        while let Some(bytes) = self.next(&mut answer, STALL_MAX).await? {
             if all.len() + bytes.len() > bytes_max {
                 return Err(format!("returned more than {bytes_max} bytes"));
             }
@@ -316,27 +292,13 @@ impl UpstreamClient {
     }
 }
 
-/// The URL for a token with the given scopes.
-fn with_scope(realm: &Url, service: Option<&str>, scope: &str) -> Url {
-    let mut realm = realm.clone();
-    let mut query = realm.query_pairs_mut();
-    query.extend_pairs(service.map(|service| ("service", service)));
-    query.extend_pairs(scope.split(' ').map(|scope| ("scope", scope)));
-    drop(query);
-    realm
+/// Whether a response is HTML, which gateways send and registries do not.
+pub(crate) fn is_web_page(answer: &Response) -> bool {
+    answer.headers().get(header::CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"text/html"))
 }
 
-/// The body of a request that exchanges an identity token for an access token (Docker's OAuth2 specification).
-fn form(service: Option<&str>, scope: &str, token: &str) -> String {
-    // Only the query of this URL is used, because it has the same encoding as a form.
-    let Ok(mut form) = Url::parse("http://form") else { return String::new() };
-    let fields = [("grant_type", "refresh_token"), ("client_id", "dockless"), ("refresh_token", token)];
-    let mut pairs = form.query_pairs_mut();
-    pairs.extend_pairs(fields).extend_pairs(service.map(|service| ("service", service)));
-    // OAuth2 expects all scopes in one field.
-    pairs.append_pair("scope", scope);
-    drop(pairs);
-    form.query().unwrap_or_default().to_owned()
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Describes a connection error without the URL, which may contain a signature.

@@ -22,6 +22,9 @@ const QUOTED_CHARS_MAX: usize = 200;
 /// The user name with which a program marks an identity token.
 const TOKEN_USER: &str = "<token>";
 
+/// What a program prints if it has no login for a registry (docker-credential-helpers, `credentials/error.go`).
+const NOT_FOUND: &[u8] = b"credentials not found in native keychain";
+
 /// A credential helper and the name of a registry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CredentialProgram {
@@ -66,11 +69,11 @@ impl CredentialProgram {
         &self.program
     }
 
-    /// Runs the program, which is found in `PATH` and gets the environment of the node.
+    /// Runs the program, which is found in `PATH` and gets the environment of the node. `None` if it has no login.
     ///
     /// # Errors
-    /// A description of the problem, if there is no login.
-    pub(crate) async fn ask(&self, runtime: &Runtime) -> Result<Credentials, String> {
+    /// A description of the problem, if the program fails.
+    pub(crate) async fn ask(&self, runtime: &Runtime) -> Result<Option<Credentials>, String> {
         let Self { program, registry } = self;
         let mut command = Command::new(program);
         command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -98,10 +101,14 @@ impl CredentialProgram {
 }
 
 /// Parses the output. Programs also print errors there.
-fn read(answer: &[u8]) -> Result<Credentials, String> {
+fn read(answer: &[u8]) -> Result<Option<Credentials>, String> {
     match serde_json::from_slice(answer) {
-        Ok(Answer { username, secret }) if username == TOKEN_USER => Ok(Credentials::IdentityToken(secret)),
-        Ok(Answer { username, secret: password }) => Ok(Credentials::Password { username, password }),
+        Ok(Answer { secret, .. }) if secret.is_empty() => Ok(None),
+        Ok(Answer { username, secret }) if username == TOKEN_USER => {
+            Ok(Some(Credentials::IdentityToken(secret)))
+        }
+        Ok(Answer { username, secret: password }) => Ok(Some(Credentials::Password { username, password })),
+        Err(_) if answer.trim_ascii() == NOT_FOUND => Ok(None),
         // The output may contain a part of a login, so it is not quoted.
         Err(_) if answer.trim_ascii_start().starts_with(b"{") => {
             Err("it returned an invalid login".to_owned())
@@ -115,7 +122,7 @@ mod tests {
     use super::*;
 
     /// Uses a program with this script.
-    async fn ask(script: &str) -> Result<Credentials, String> {
+    async fn ask(script: &str) -> Result<Option<Credentials>, String> {
         let directory = tempfile::tempdir().unwrap();
         let program = directory.path().join("program");
         // Another process writes the file: if this one did, a concurrent fork could inherit the open file, and the
@@ -131,19 +138,23 @@ mod tests {
     #[tokio::test]
     async fn a_program_returns_passwords_and_identity_tokens() {
         let get = r#"[ "$1" = get ] && printf '{"ServerURL":"x","Username":"%s","Secret":"%s"}' "#;
-        let password = ask(&format!("{get} you \"$(cat)\"")).await.unwrap();
+        let password = ask(&format!("{get} you \"$(cat)\"")).await.unwrap().unwrap();
         let Credentials::Password { username, password } = password else { panic!("{password:?}") };
         assert_eq!((username.as_str(), password.as_str()), ("you", "registry.lan:5000"));
-        let token = ask(&format!("{get} '<token>' abc")).await.unwrap();
+        let token = ask(&format!("{get} '<token>' abc")).await.unwrap().unwrap();
         assert!(token == Credentials::IdentityToken("abc".to_owned()));
     }
 
     #[tokio::test]
+    async fn a_store_without_a_login_means_anonymous() {
+        assert_eq!(ask("echo 'credentials not found in native keychain'; exit 1").await, Ok(None));
+        assert_eq!(ask(r#"echo '{"Username":"","Secret":""}'"#).await, Ok(None));
+    }
+
+    #[tokio::test]
     async fn errors_of_a_program_are_reported() {
-        let missing = ask("echo 'credentials not found in native keychain'; exit 1").await.unwrap_err();
-        assert!(
-            missing.ends_with("no login for registry.lan:5000: credentials not found in native keychain")
-        );
+        let locked = ask("echo 'the keychain is locked'; exit 1").await.unwrap_err();
+        assert!(locked.ends_with("no login for registry.lan:5000: the keychain is locked"));
         let half = ask(r#"printf '{"Secret":"hunter2"'"#).await.unwrap_err();
         assert!(!half.contains("hunter2"), "{half}");
         let none = CredentialProgram::new("is-not-installed", "x").unwrap().ask(&Runtime::real()).await;

@@ -20,6 +20,6 @@ mod upstream;
 pub use accounts::accounts;
 pub use address::{UpstreamAddress, UpstreamAddressError};
 pub use credential_program::CredentialProgram;
-pub use login::{Account, Credentials};
+pub use login::{Account, AccountFiles, Credentials};
 pub use public::PublicBlobs;
 pub use upstream::{FRESH_FOR, Settings, UpstreamMetrics, UpstreamRegistry};

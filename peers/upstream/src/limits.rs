@@ -1,9 +1,10 @@
 //! Rate limits of a registry: the remaining pulls, and pauses that it requests.
 
+use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use http::{HeaderMap, Method, StatusCode, header};
+use http::{HeaderMap, StatusCode, header};
 
 /// The pause after a registry returned 429 without `Retry-After`.
 const PAUSE: Duration = Duration::from_secs(30);
@@ -21,9 +22,16 @@ pub(crate) struct Limits(Mutex<State>);
 #[derive(Default)]
 struct State {
     pulls: Option<Pulls>,
-    /// The end of the pause for `GET`. docker.io does not count `HEAD`, which has its own.
-    get_after: Duration,
-    head_after: Duration,
+    paused_until: HashMap<Operation, Duration>,
+}
+
+/// The kinds of requests that registries limit separately. docker.io counts only [`Operation::GetManifest`] as a pull.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum Operation {
+    GetManifest,
+    HeadManifest,
+    Blob,
+    List,
 }
 
 /// The pulls that a registry allows.
@@ -41,7 +49,7 @@ impl Limits {
     /// Evaluates a response. `now` is the monotonic time, `unix_ms` is in milliseconds since 1970.
     pub(crate) fn learn(
         &self,
-        method: &Method,
+        operation: Operation,
         status: StatusCode,
         headers: &HeaderMap,
         (now, unix_ms): (Duration, u64),
@@ -63,17 +71,17 @@ impl Limits {
             _ => return,
         };
         let until = now + pause.min(PAUSE_MAX);
-        if *method == Method::HEAD {
-            // If the registry rejects `HEAD`, it rejects all requests.
-            state.head_after = until;
+        // A `GET` would only be a more expensive way to ask the same.
+        let implied = (operation == Operation::HeadManifest).then_some(Operation::GetManifest);
+        for operation in implied.into_iter().chain([operation]) {
+            let end = state.paused_until.entry(operation).or_default();
+            *end = until.max(*end);
         }
-        state.get_after = until;
     }
 
     /// The remaining pause for a request; `None` if it may be sent.
-    pub(crate) fn pause(&self, method: &Method, now: Duration) -> Option<Duration> {
-        let state = self.state();
-        let after = if *method == Method::HEAD { state.head_after } else { state.get_after };
+    pub(crate) fn pause(&self, operation: Operation, now: Duration) -> Option<Duration> {
+        let after = *self.state().paused_until.get(&operation)?;
         Some(after.saturating_sub(now)).filter(|left| !left.is_zero())
     }
 
@@ -109,11 +117,12 @@ mod tests {
         pairs.collect()
     }
 
-    fn pauses(status: u16, retry: &'static str, method: &Method) -> [Option<u64>; 2] {
+    fn pauses(status: u16, retry: &'static str, operation: Operation) -> [Option<u64>; 3] {
         let limits = Limits::default();
         let retry = headers(&[("retry-after", retry)]);
-        limits.learn(method, StatusCode::from_u16(status).unwrap(), &retry, NOW);
-        [Method::GET, Method::HEAD].map(|method| limits.pause(&method, NOW.0).map(|pause| pause.as_secs()))
+        limits.learn(operation, StatusCode::from_u16(status).unwrap(), &retry, NOW);
+        [Operation::GetManifest, Operation::HeadManifest, Operation::Blob]
+            .map(|other| limits.pause(other, NOW.0).map(|pause| pause.as_secs()))
     }
 
     #[test]
@@ -128,17 +137,21 @@ mod tests {
             (500, "5", None),
             (200, "5", None),
         ] {
-            assert_eq!(pauses(status, retry, &Method::GET), [expected, None], "{status} {retry}");
+            assert_eq!(
+                pauses(status, retry, Operation::GetManifest),
+                [expected, None, None],
+                "{status} {retry}"
+            );
         }
-        assert_eq!(pauses(429, "7", &Method::HEAD), [Some(7), Some(7)]);
+        assert_eq!(pauses(429, "7", Operation::HeadManifest), [Some(7), Some(7), None]);
     }
 
     #[test]
     fn the_remaining_pulls_are_reported() {
         let limits = Limits::default();
         let said = headers(&[("ratelimit-limit", "100;w=21600"), ("ratelimit-remaining", "76;w=21600")]);
-        limits.learn(&Method::HEAD, StatusCode::OK, &said, NOW);
-        limits.learn(&Method::GET, StatusCode::OK, &HeaderMap::new(), NOW);
+        limits.learn(Operation::HeadManifest, StatusCode::OK, &said, NOW);
+        limits.learn(Operation::GetManifest, StatusCode::OK, &HeaderMap::new(), NOW);
         let expected = Pulls { left: 76, limit: 100, within: Duration::from_secs(21_600) };
         assert_eq!(limits.pulls(), Some(expected));
     }

@@ -2,13 +2,13 @@
 //!
 //! A password is sent only to its registry and to the token server of that registry, a token only to the registry.
 
-use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use dockless_runtime::Lru;
+use dockless_runtime::disk::Disk;
 use http::HeaderValue;
 use reqwest::Url;
 use serde::Deserialize;
@@ -36,6 +36,15 @@ pub struct Account {
     pub path: String,
     /// The credentials for the registry.
     pub credentials: Credentials,
+}
+
+/// Logins in files, which other programs may renew while the node runs.
+pub trait AccountFiles: fmt::Debug + Send + Sync {
+    /// Reads the current logins. Blocks.
+    ///
+    /// # Errors
+    /// Why a file cannot be used.
+    fn read(&self, disk: &dyn Disk) -> Result<Vec<Account>, String>;
 }
 
 /// Credentials of this node.
@@ -92,9 +101,8 @@ impl Credentials {
     }
 }
 
-/// The cached tokens for a registry.
-#[derive(Default)]
-pub(crate) struct Logins(Mutex<HashMap<String, Login>>);
+/// The cached values of `Authorization`, by origin and repository.
+pub(crate) struct Logins(Lru<(String, String), Login>);
 
 #[derive(Clone)]
 struct Login {
@@ -111,24 +119,28 @@ pub(crate) struct Issued {
 }
 
 impl Logins {
-    /// The value of `Authorization` for a request about a repository.
-    pub(crate) fn find(&self, repository: &str, now: Duration) -> Option<HeaderValue> {
-        let known = self.known();
-        known.get(repository).filter(|login| now < login.until).map(|login| login.authorization.clone())
+    pub(crate) fn new() -> Self {
+        Self(Lru::new(TOKENS_MAX))
     }
 
-    /// Caches `authorization` for requests about a repository.
-    pub(crate) fn keep(&self, repository: &str, authorization: &HeaderValue, until: Duration) {
-        let mut known = self.known();
-        if known.len() >= TOKENS_MAX {
-            known.clear();
-        }
-        known.insert(repository.to_owned(), Login { authorization: authorization.clone(), until });
+    /// The value of `Authorization` for a request to `url` about a repository.
+    pub(crate) fn find(&self, url: &Url, repository: &str, now: Duration) -> Option<HeaderValue> {
+        self.0.get(&key(url, repository)).filter(|login| now < login.until).map(|login| login.authorization)
     }
 
-    fn known(&self) -> MutexGuard<'_, HashMap<String, Login>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Caches `authorization` for requests to the origin of `url` about a repository.
+    pub(crate) fn keep(&self, url: &Url, repository: &str, authorization: HeaderValue, until: Duration) {
+        self.0.insert(key(url, repository), Login { authorization, until });
     }
+
+    /// Forgets a value that was rejected.
+    pub(crate) fn forget(&self, url: &Url, repository: &str) {
+        self.0.remove(&key(url, repository));
+    }
+}
+
+fn key(url: &Url, repository: &str) -> (String, String) {
+    (url.origin().ascii_serialization(), repository.to_owned())
 }
 
 impl Issued {
@@ -136,7 +148,7 @@ impl Issued {
     pub(crate) fn authorization(self, now: Duration) -> Option<(HeaderValue, Duration)> {
         let token = self.token.or(self.access_token).filter(|token| !token.is_empty())?;
         let lifetime = Duration::from_secs(self.expires_in.unwrap_or(LIFETIME));
-        Some((secret(&format!("Bearer {token}"))?, now + lifetime.saturating_sub(SPARED)))
+        Some((secret(&format!("Bearer {token}"))?, now.saturating_add(lifetime.saturating_sub(SPARED))))
     }
 }
 

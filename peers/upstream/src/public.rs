@@ -9,7 +9,7 @@ use dockless_runtime::Runtime;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use reqwest::Response;
 
-use crate::client::{Request, UpstreamClient};
+use crate::client::{Request, STALL_MAX, UpstreamClient};
 use crate::upstream::{Settings, UpstreamMetrics};
 
 /// Reads blobs without a login. Registries that want a token get an anonymous one.
@@ -23,7 +23,7 @@ impl PublicBlobs {
     /// # Errors
     /// If the settings contradict each other.
     pub fn new(runtime: Runtime, settings: Settings) -> Result<Self, String> {
-        let settings = Settings { accounts: Vec::new(), ..settings };
+        let settings = Settings { accounts: Vec::new(), account_files: None, ..settings };
         Ok(Self { client: UpstreamClient::new(runtime, settings, UpstreamMetrics::default())? })
     }
 
@@ -69,8 +69,11 @@ impl PublicBlobs {
         let length = length.map_err(|error| error.to_string())?;
         let mut bytes = BytesMut::with_capacity(length);
         while bytes.len() < length {
-            let mut next =
-                self.client.next(&mut answer).await?.ok_or("the registry ended a blob too early")?;
+            let mut next = self
+                .client
+                .next(&mut answer, STALL_MAX)
+                .await?
+                .ok_or("the registry ended a blob too early")?;
             let skip = usize::try_from(skipped).unwrap_or(usize::MAX).min(next.len());
             skipped -= skip as u64;
             let _ = next.split_to(skip);

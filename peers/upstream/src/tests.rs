@@ -2,6 +2,7 @@
 
 mod eviction;
 mod fixture;
+mod lists;
 mod logins;
 mod mock;
 mod tags;

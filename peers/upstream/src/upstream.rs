@@ -23,9 +23,9 @@ use serde::de::DeserializeOwned;
 
 use crate::address::UpstreamAddress;
 use crate::blob::Download;
-use crate::client::{Request, UpstreamClient};
+use crate::client::{Request, SPOOL_MAX, UpstreamClient, is_web_page};
 use crate::limits::Pulls;
-use crate::login::Account;
+use crate::login::{Account, AccountFiles};
 use crate::name;
 
 /// How long a tag is cached by default: half of the time that many pipelines need to build the next image. Causes 12
@@ -37,6 +37,9 @@ const ABSENCE_HOLDS: Duration = Duration::from_secs(10);
 
 /// The maximum number of names in a list.
 const LISTED_MAX: usize = 100_000;
+
+/// The maximum number of pages of a list: [`LISTED_MAX`] names at the smallest usual page size, 50.
+const PAGES_MAX: usize = 2_000;
 
 /// The maximum size of a page of a list. Some registries return all names at once.
 const PAGE_BYTES_MAX: usize = 16 << 20;
@@ -56,6 +59,10 @@ pub struct Settings {
     pub fresh_for: Duration,
     /// The logins of this node. The one with the longest matching path is used.
     pub accounts: Vec<Account>,
+    /// Where `accounts` are read again before each login.
+    pub account_files: Option<Arc<dyn AccountFiles>>,
+    /// Whether other members of a swarm may read copies that needed a login or the client certificate.
+    pub share_private: bool,
     /// The host of a token server that may get the password, if it differs from the host of the registry.
     pub token_server: Option<String>,
     /// Trusted certificates in addition to those of this machine: of authorities or of the registry itself, in PEM
@@ -77,6 +84,8 @@ impl Settings {
             address,
             fresh_for: FRESH_FOR,
             accounts: Vec::new(),
+            account_files: None,
+            share_private: false,
             token_server: None,
             ca: None,
             identity: None,
@@ -112,6 +121,8 @@ impl UpstreamMetrics {
 /// A registry that this node mirrors.
 pub struct UpstreamRegistry {
     client: Arc<UpstreamClient>,
+    /// A client without credentials, if private repositories must be told from public ones.
+    anonymous: Option<UpstreamClient>,
     traits: SourceTraits,
     fresh_for: Duration,
 }
@@ -129,8 +140,16 @@ impl UpstreamRegistry {
             private: false,
         };
         let fresh_for = settings.fresh_for;
+        let has_credentials = !settings.accounts.is_empty() || settings.identity.is_some();
+        let anonymous = (has_credentials && !settings.share_private).then(|| {
+            let settings =
+                Settings { accounts: Vec::new(), account_files: None, identity: None, ..settings.clone() };
+            // The rate limit of anonymous callers must not show up as that of the node.
+            let metrics = UpstreamMetrics { pulls_left: Family::default(), ..metrics.clone() };
+            UpstreamClient::new(runtime.clone(), settings, metrics)
+        });
         let client = Arc::new(UpstreamClient::new(runtime, settings, metrics.clone())?);
-        Ok(Arc::new(Self { client, traits, fresh_for }))
+        Ok(Arc::new(Self { client, anonymous: anonymous.transpose()?, traits, fresh_for }))
     }
 
     /// The name of a repository in the registry.
@@ -143,7 +162,7 @@ impl UpstreamRegistry {
     }
 
     /// Reads all pages of a list of names and removes duplicates. `None` if there is no such list. `read` extracts the
-    /// names of a page.
+    /// names of a page. A list that cannot be read to its end is an error.
     async fn list<T: DeserializeOwned>(
         &self,
         repository: &str,
@@ -151,23 +170,26 @@ impl UpstreamRegistry {
         read: fn(T) -> Option<Vec<String>>,
     ) -> Result<Option<BTreeSet<String>>, SourceError> {
         let (mut names, mut rest) = (BTreeSet::new(), list.to_owned());
-        loop {
+        let mut visited = BTreeSet::new();
+        while names.len() <= LISTED_MAX && visited.len() < PAGES_MAX && visited.insert(rest.clone()) {
             let request = Request { method: Method::GET, repository, rest: &rest, headers: HeaderMap::new() };
-            let Some(answer) = self.client.send(request).await? else { return Ok(None) };
+            let Some(answer) = self.client.send(request).await? else {
+                return if rest == list {
+                    Ok(None)
+                } else {
+                    Err(self.client.refused("lacks a page of a list"))
+                };
+            };
             let next = next_page(answer.headers());
             let page = self.client.collect(answer, PAGE_BYTES_MAX).await;
             let page = page.map_err(|why| self.client.unavailable(&why))?;
             let page: T = serde_json::from_slice(&page)
                 .map_err(|error| self.client.unavailable(&format!("returned an invalid list: {error}")))?;
-            let known = names.len();
             names.extend(read(page).unwrap_or_default());
-            match next {
-                Some(query) if names.len() > known && names.len() < LISTED_MAX => {
-                    rest = format!("{list}?{query}");
-                }
-                _ => return Ok(Some(names)),
-            }
+            let Some(query) = next else { return Ok(Some(names)) };
+            rest = format!("{list}?{query}");
         }
+        Err(self.client.refused(&format!("returned a list that does not end after {} names", names.len())))
     }
 
     async fn get_manifest(
@@ -177,13 +199,13 @@ impl UpstreamRegistry {
         reference: &Reference,
     ) -> Result<Option<Response>, SourceError> {
         let Some(repository) = self.there(repository) else { return Ok(None) };
-        let mut headers = HeaderMap::new();
-        for accepted in ACCEPTED {
-            headers.append(header::ACCEPT, HeaderValue::from_static(accepted));
-        }
-        let rest = format!("manifests/{reference}");
-        self.client.send(Request { method, repository: &repository, rest: &rest, headers }).await
+        self.client.send(manifest_request(method, &repository, &format!("manifests/{reference}"))).await
     }
+}
+
+fn manifest_request<'a>(method: Method, repository: &'a str, rest: &'a str) -> Request<'a> {
+    let headers = ACCEPTED.map(|accepted| (header::ACCEPT, HeaderValue::from_static(accepted)));
+    Request { method, repository, rest, headers: headers.into_iter().collect() }
 }
 
 #[derive(Deserialize)]
@@ -223,7 +245,12 @@ impl dockless_registry::Upstream for UpstreamRegistry {
     async fn catalog(&self) -> Vec<RepositoryName> {
         let names = self.list("", "_catalog", |page: Catalog| page.repositories).await;
         let names = names.ok().flatten().unwrap_or_default();
-        let here = |name: &String| RepositoryName::parse(&format!("{}/{name}", self.traits.label)).ok();
+        let prefix = self.client.address.url.path().trim_matches('/');
+        let here = |name: &String| {
+            let inner =
+                if prefix.is_empty() { name } else { name.strip_prefix(prefix)?.strip_prefix('/')? };
+            RepositoryName::parse(&format!("{}/{inner}", self.traits.label)).ok()
+        };
         names.iter().filter_map(here).collect()
     }
 
@@ -256,6 +283,36 @@ impl dockless_registry::Upstream for UpstreamRegistry {
         // Some registries return the digest only with the manifest.
         let manifest = self.manifest(&RequestContext::anonymous(repository), &reference).await?;
         Ok(manifest.map(|manifest| manifest.digest))
+    }
+
+    async fn confirm_deletion(&self, repository: &RepositoryName, tag: &Tag) -> Result<(), SourceError> {
+        let (there, rest) = (self.there(repository).unwrap_or_default(), format!("manifests/{tag}"));
+        let answer = self.client.exchange(&manifest_request(Method::GET, &there, &rest)).await?;
+        if self.client.says_unknown(answer).await {
+            return Ok(());
+        }
+        Err(self.client.refused("answers 404 for a cached tag, but not with the error code of a registry"))
+    }
+
+    async fn has_blob(&self, repository: &RepositoryName, digest: &Digest) -> bool {
+        let Some(there) = self.there(repository) else { return false };
+        let rest = format!("blobs/{digest}");
+        let request =
+            Request { method: Method::HEAD, repository: &there, rest: &rest, headers: HeaderMap::new() };
+        self.client.exchange(&request).await.is_ok_and(|answer| is_content(&answer))
+    }
+
+    fn may_be_private(&self) -> bool {
+        self.anonymous.is_some()
+    }
+
+    async fn is_public(&self, repository: &RepositoryName, manifest: &Digest) -> Result<bool, SourceError> {
+        let Some(there) = self.there(repository) else { return Ok(false) };
+        let Some(anonymous) = &self.anonymous else { return Ok(true) };
+        match anonymous.send(manifest_request(Method::HEAD, &there, &format!("manifests/{manifest}"))).await {
+            Err(SourceError::Denied(_)) => Ok(false),
+            answer => Ok(answer?.is_some_and(|answer| is_content(&answer))),
+        }
     }
 }
 
@@ -313,7 +370,7 @@ impl Source for UpstreamRegistry {
             })));
         }
         let bytes = stream::try_unfold((self.client.clone(), answer), |(client, mut answer)| async move {
-            let next = client.next(&mut answer).await.map_err(|why| client.unavailable(&why))?;
+            let next = client.next(&mut answer, SPOOL_MAX).await.map_err(|why| client.unavailable(&why))?;
             Ok(next.map(|bytes| (bytes, (client, answer))))
         });
         Ok(Some(SourceBlob::Foreign { size: None, bytes: bytes.boxed() }))
@@ -343,9 +400,15 @@ impl Source for UpstreamRegistry {
     }
 }
 
+/// Whether a response describes the requested content. The login page of a gateway also has the status 200.
+fn is_content(answer: &Response) -> bool {
+    answer.status().is_success() && !is_web_page(answer)
+}
+
 /// The query of the next page of a list. Its host is ignored, because it could be another one.
 fn next_page(headers: &HeaderMap) -> Option<String> {
-    let link = headers.get(header::LINK)?.to_str().ok()?;
-    let (address, _) = link.strip_prefix('<')?.split_once('>')?;
+    let values = headers.get_all(header::LINK).iter().filter_map(|value| value.to_str().ok());
+    let mut links = values.flat_map(|value| value.split('<')).filter_map(|link| link.split_once('>'));
+    let (address, _) = links.find(|(_, relation)| relation.contains("next") || !relation.contains("rel"))?;
     address.split_once('?').map(|(_, query)| query.to_owned())
 }

@@ -11,8 +11,8 @@ mod uploads;
 
 use dockless_oci::endpoint::{Endpoint, EndpointError, parse_path};
 use dockless_oci::{Digest, ErrorCode, RepositoryName};
+use dockless_registry::BlobContent;
 use dockless_registry::access::Action;
-use dockless_registry::{BlobContent, Error};
 use http::{Method, Response, StatusCode, header};
 
 use crate::auth::challenge::RequiredScope;
@@ -106,11 +106,7 @@ pub(crate) async fn answer(call: &mut Call<'_>, endpoint: &Endpoint) -> Answer {
 
 /// Refuses a push to a repository that holds copies of another registry: the next look there would undo it.
 pub(crate) fn check_not_mirrored(call: &Call<'_>, repository: &RepositoryName) -> Result<(), ApiError> {
-    if !call.registry.is_mirrored(repository) {
-        return Ok(());
-    }
-    let why = format!("{repository} is a copy of what another registry holds: push it there");
-    Err(Error::Denied(why).into())
+    Ok(call.registry.check_not_mirrored(repository)?)
 }
 
 /// Sends content that is no blob of its own, whole or in ranges.

@@ -11,8 +11,11 @@ use super::arrival::{Arrival, HELD_BACK_BYTES};
 use super::in_place::InPlace;
 use super::question::Question;
 use super::reply::Reply;
+use super::reuse::{Reused, link_joined};
 use super::tracked_source::TrackedSource;
-use super::transfer::{IN_PLACE_WITHIN, Incoming, PROGRESS_WITHIN, Transfer, TransferError, bytes_of};
+use super::transfer::{
+    IN_PLACE_WITHIN, Incoming, PROGRESS_WITHIN, Transfer, TransferError, UPSTREAM_WITHIN, bytes_of,
+};
 use super::verify;
 use crate::cache::ITEM_BYTES_MAX;
 use crate::content::{BlobBody, BlobContent, Manifest};
@@ -82,6 +85,11 @@ impl SourceRequest {
 
     /// Requests a blob, which is then read in place or from the store.
     pub(super) async fn blob(self, digest: Digest) -> Reply<Found> {
+        match self.reuse(&digest).await {
+            Some(Reused::Stored(blob)) => return content(blob, &digest).await,
+            Some(Reused::Arriving(arrival)) => return Reply::Good(Found::Arriving(arrival)),
+            None => {}
+        }
         match self.tracked.source.blob(&self.context, &digest).await {
             Ok(None) => Reply::No,
             Err(error) => Reply::Failed(error),
@@ -129,6 +137,9 @@ impl SourceRequest {
             let what = format!("{from} has another size of the blob {digest} than its manifest says");
             return Err(TransferError::Source(SourceError::Refused(what)));
         }
+        if let Some(arrival) = self.join_download(&digest) {
+            return Ok(Arriving::Readable(arrival));
+        }
         let clock = inner.runtime.clock.clone();
         let is_small = size <= (ITEM_BYTES_MAX as u64).max(HELD_BACK_BYTES);
         let mut transfer =
@@ -156,7 +167,12 @@ impl SourceRequest {
         transfer.arrival = Some(arrival.clone());
         let (runtime, followed) = (inner.runtime.clone(), arrival.clone());
         runtime.spawn("blob from another node", async move {
-            let taken = transfer.run().await;
+            let mut taken = transfer.run().await;
+            if taken.is_ok()
+                && let Err(error) = link_joined(&inner, &followed, &repository, &digest).await
+            {
+                taken = Err(error.into());
+            }
             let damaged = matches!(&taken, Err(TransferError::Source(SourceError::Damaged(_))));
             verdict(!damaged);
             if damaged {
@@ -196,6 +212,11 @@ impl SourceRequest {
 
     /// Copies a blob into the repository; returns its size.
     pub(super) async fn copy(self, digest: Digest) -> Reply<u64> {
+        match self.reuse(&digest).await {
+            Some(Reused::Stored(blob)) => return Reply::Good(blob.size),
+            Some(Reused::Arriving(arrival)) => return Reply::Promise(size_once_whole(arrival)),
+            None => {}
+        }
         let transfer = match self.tracked.source.blob(&self.context, &digest).await {
             Ok(None) => return Reply::No,
             Err(error) => return Reply::Failed(error),
@@ -234,7 +255,9 @@ impl SourceRequest {
 
     fn transfer(self, digest: Digest, link: bool, size: Option<u64>, bytes: Incoming) -> Transfer {
         let repository = self.context.repository;
-        let (inner, tracked, progress_within) = (self.inner, self.tracked, PROGRESS_WITHIN);
+        let (inner, tracked) = (self.inner, self.tracked);
+        let progress_within =
+            if tracked.source.upstream().is_some() { UPSTREAM_WITHIN } else { PROGRESS_WITHIN };
         let link = link && tracked.traits.kind != SourceKind::Cluster;
         Transfer {
             inner,

@@ -3,15 +3,17 @@
 //! Clients get bytes before the digest of the whole blob is verified. The end of the blob is held back until then, so
 //! that no download of wrong bytes completes. It need not be durable by then.
 
-use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::Clock;
-use dockless_store::{Blob, BlobRead, BlobStore, StoreError, UploadId};
+use dockless_store::{Blob, BlobRead, BlobStore, Sent, StoreError, UploadId};
 use tokio::sync::watch;
 
 /// The number of bytes at the end of a blob that are held back until its digest is verified.
@@ -46,6 +48,8 @@ pub(crate) struct Arrival {
     pub(super) from: Arc<str>,
     /// As in [`StreamedBlob::ahead`](crate::StreamedBlob::ahead).
     ahead: Option<Arc<dyn BlobRead>>,
+    /// The file of the upload, if the store has one. Readers that are slower than the source are served from it.
+    pub(super) upload_file: OnceLock<Option<Arc<dyn BlobRead>>>,
     blobs: Arc<dyn BlobStore>,
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
@@ -62,6 +66,8 @@ struct State {
     /// Whether all bytes are in the store and have the right digest.
     is_verified: bool,
     end: Option<Result<Blob, String>>,
+    /// Further repositories that get the blob; `None` once it is too late to join.
+    joined: Option<BTreeSet<RepositoryName>>,
     readers: usize,
     unread_since: Duration,
 }
@@ -77,6 +83,18 @@ impl Arrivals {
     /// The running transfer of a blob into a repository.
     pub(crate) fn find(&self, repository: &RepositoryName, digest: &Digest) -> Option<Arc<Arrival>> {
         lock(&self.under_way).get(&(repository.clone(), digest.clone()))?.upgrade()
+    }
+
+    /// A running transfer of a blob into any of some repositories.
+    pub(super) fn find_among(
+        &self,
+        digest: &Digest,
+        among: impl Fn(&RepositoryName) -> bool,
+    ) -> Option<Arc<Arrival>> {
+        let under_way = lock(&self.under_way);
+        let mut same =
+            under_way.iter().filter(|((repository, other), _)| other == digest && among(repository));
+        same.find_map(|(_, arrival)| arrival.upgrade())
     }
 
     /// How many bytes of a blob have been received for a repository.
@@ -120,9 +138,20 @@ impl Arrival {
         blobs: Arc<dyn BlobStore>,
         clock: Arc<dyn Clock>,
     ) -> Arc<Self> {
-        let state = State { unread_since: clock.monotonic(), ..State::default() };
+        let state =
+            State { unread_since: clock.monotonic(), joined: Some(BTreeSet::new()), ..State::default() };
         let changed = watch::Sender::new(());
-        Arc::new(Self { size, source, from, ahead, blobs, clock, state: Mutex::new(state), changed })
+        Arc::new(Self {
+            size,
+            source,
+            from,
+            ahead,
+            upload_file: OnceLock::new(),
+            blobs,
+            clock,
+            state: Mutex::new(state),
+            changed,
+        })
     }
 
     /// The blob for another reader.
@@ -144,6 +173,16 @@ impl Arrival {
             // An error means that the sender is gone, and this holds it.
             let _ = changed.changed().await;
         }
+    }
+
+    /// Asks for the blob to be added to another repository too; `false` if it is too late.
+    pub(super) fn join(&self, repository: &RepositoryName) -> bool {
+        self.state().joined.as_mut().map(|joined| joined.insert(repository.clone())).is_some()
+    }
+
+    /// The repositories that have joined. No more can.
+    pub(super) fn close_joining(&self) -> BTreeSet<RepositoryName> {
+        self.state().joined.take().unwrap_or_default()
     }
 
     /// Records the upload that the bytes are written to, from the first one.
@@ -205,6 +244,18 @@ impl Arrival {
         if state.is_verified { self.size } else { self.size.saturating_sub(HELD_BACK_BYTES) }
     }
 
+    /// The beginning of the blob that may be served from a file now, if it includes `offset`.
+    fn on_disk(&self, offset: u64) -> Option<Blob> {
+        let state = self.state();
+        let blob = match &state.end {
+            Some(end) => end.as_ref().ok()?.clone(),
+            None => {
+                Blob::new(state.recent_from.min(self.open_until(&state)), self.upload_file.get()?.clone()?)
+            }
+        };
+        (offset < blob.size).then_some(blob)
+    }
+
     /// Bytes from memory that may be served now.
     fn recent(&self, state: &State, offset: u64, max: usize) -> Option<Bytes> {
         let open_until = self.open_until(state);
@@ -241,12 +292,22 @@ impl Drop for Reader {
 #[async_trait]
 impl BlobRead for Reader {
     fn try_read(&self, offset: u64, max: usize) -> Option<Result<Bytes, StoreError>> {
-        let state = self.0.state();
-        match &state.end {
-            Some(Ok(blob)) => blob.clone().try_read(offset, max),
-            Some(Err(_)) => None,
-            None => self.0.recent(&state, offset, max).map(Ok),
+        match self.0.on_disk(offset) {
+            Some(blob) => blob.try_read(offset, max),
+            None => self.0.recent(&self.0.state(), offset, max).map(Ok),
         }
+    }
+
+    fn sendable(&self, offset: u64, max: usize) -> usize {
+        self.0.on_disk(offset).map_or(0, |blob| blob.sendable(offset, max))
+    }
+
+    fn try_send(&self, socket: BorrowedFd<'_>, offset: u64, max: usize) -> io::Result<Option<Sent>> {
+        self.0.on_disk(offset).map_or(Ok(None), |blob| blob.try_send(socket, offset, max))
+    }
+
+    fn verifies_ranges(&self) -> bool {
+        self.0.state().is_verified
     }
 
     async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
@@ -254,6 +315,9 @@ impl BlobRead for Reader {
         let mut ahead = self.0.ahead.as_ref();
         loop {
             changed.mark_unchanged();
+            if let Some(blob) = self.0.on_disk(offset) {
+                return blob.read(offset, max).await;
+            }
             let (end, upload, open_until, is_there, is_far) = {
                 let state = self.0.state();
                 let open_until = self.0.open_until(&state);

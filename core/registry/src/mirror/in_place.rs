@@ -41,6 +41,10 @@ impl BlobRead for InPlace {
         Some(self.blob.try_read(offset, max)?.map_err(|error| self.told(error)))
     }
 
+    fn verifies_ranges(&self) -> bool {
+        false
+    }
+
     async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
         self.blob.read(offset, max).await.map_err(|error| self.told(error))
     }

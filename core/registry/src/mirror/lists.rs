@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_oci::{RepositoryName, Tag};
-use dockless_runtime::{BoxFuture, timeout};
+use dockless_runtime::{BoxFuture, Lru, timeout};
 use futures_util::future::join_all;
 
 use super::Mirror;
@@ -17,6 +17,25 @@ use crate::source::{Principal, RequestContext, SourceError, SourceKind};
 /// How long a list waits for a source. Slower sources are left out, because lists may be incomplete.
 const LIST_MAX: Duration = Duration::from_secs(5);
 
+/// The time limit for the complete list of an upstream registry: 1,000 pages at 0.3 s each.
+const UPSTREAM_LIST_MAX: Duration = Duration::from_secs(300);
+
+/// How long such a list is kept for a client that reads it page by page.
+const PAGING_MAX: Duration = Duration::from_secs(60);
+
+/// The maximum number of kept lists, and of their tags in total: some 10 MB.
+const KEPT_LISTS_MAX: usize = 100;
+const KEPT_TAGS_MAX: u64 = 200_000;
+
+/// The latest complete tag lists of mirrored repositories, and when they were read.
+pub(super) struct TagLists(Lru<RequestContext, (Duration, Arc<[Tag]>)>);
+
+impl TagLists {
+    pub(super) fn new() -> Self {
+        Self(Lru::with_cost(KEPT_LISTS_MAX, KEPT_TAGS_MAX))
+    }
+}
+
 /// The lists of all sources that answered.
 struct Collected<T> {
     lists: Vec<T>,
@@ -24,11 +43,48 @@ struct Collected<T> {
 }
 
 impl Mirror {
+    /// Like [`Mirror::available_tags`], but the upstream registry of a mirrored repository must return its whole list.
+    pub(crate) async fn tags(&self, context: &RequestContext) -> Result<Vec<Tag>, Error> {
+        let Some(upstream) = self.upstream_of(&context.repository) else {
+            return self.available_tags(context).await;
+        };
+        let listed =
+            timeout(&*self.inner.runtime.clock, UPSTREAM_LIST_MAX, upstream.source.tags(context)).await;
+        let late = |_| Err(SourceError::Unavailable(format!("no list within {UPSTREAM_LIST_MAX:?}")));
+        let listed = listed
+            .unwrap_or_else(late)
+            .map_err(|error| unanswered(&[(upstream.traits.label.clone(), error)]))?;
+        upstream.listed();
+        let others =
+            |tracked: &TrackedSource| tracked.source.is_present() && tracked.source.upstream().is_none();
+        let others = self.ask_all(others, |tracked| tracked.source.tags(context)).await;
+        let lists: Vec<Vec<Tag>> = others.lists.into_iter().chain([listed]).flatten().collect();
+        if lists.is_empty() { Err(Error::NameUnknown) } else { Ok(lists.concat()) }
+    }
+
+    /// Like [`Mirror::tags`]. A client that `continues` with a later page gets the list that was read for its first.
+    pub(crate) async fn paged_tags(
+        &self,
+        context: &RequestContext,
+        continues: bool,
+    ) -> Result<Arc<[Tag]>, Error> {
+        let (clock, kept) = (&self.inner.runtime.clock, &self.tag_lists.0);
+        if continues
+            && let Some((read_at, tags)) = kept.get(context)
+            && clock.monotonic() < read_at + PAGING_MAX
+        {
+            return Ok(tags);
+        }
+        let tags: Arc<[Tag]> = self.tags(context).await?.into();
+        kept.insert_with_cost(context.clone(), (clock.monotonic(), tags.clone()), tags.len() as u64);
+        Ok(tags)
+    }
+
     /// The tags that sources have for a repository, unsorted and possibly with duplicates. Sources that fail are left
     /// out.
     ///
     /// [`Error::NameUnknown`] if no source has the repository, [`Error::Unavailable`] if no source answered.
-    pub(crate) async fn tags(&self, context: &RequestContext) -> Result<Vec<Tag>, Error> {
+    pub(crate) async fn available_tags(&self, context: &RequestContext) -> Result<Vec<Tag>, Error> {
         let about = |tracked: &TrackedSource| tracked.is_asked_about(&context.repository);
         let collected = self.ask_all(about, |tracked| tracked.source.tags(context)).await;
         let answered = !collected.lists.is_empty() || collected.problems.is_empty();

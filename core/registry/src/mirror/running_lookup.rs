@@ -173,9 +173,13 @@ impl<T: Send + 'static> RunningLookup<T> {
     fn end(&mut self, outcome: Outcome) -> Result<Won<T>, LookupError> {
         let was_denied = self.problems.iter().any(|(_, error)| matches!(error, SourceError::Denied(_)));
         let denied = was_denied.then(|| self.question.context.principal.clone());
+        // That other sources lack the content of an upstream registry does not mean that it is gone there.
+        let mut upstreams = self.sources.iter().filter(|tracked| tracked.source.upstream().is_some());
+        let is_unproven =
+            upstreams.any(|tracked| self.problems.iter().any(|(label, _)| *label == tracked.traits.label));
         match (outcome, self.won.take()) {
             (Outcome::Won(source), Some(content)) => Ok(Won { content, source, from: None }),
-            (Outcome::Absent, _) => {
+            (Outcome::Absent, _) if !is_unproven => {
                 let error = match self.question.kind {
                     Kind::Manifest => Error::ManifestUnknown,
                     Kind::Blob => Error::BlobUnknown,

@@ -43,7 +43,10 @@ impl Selection {
                 match tracked.admit(now) {
                     (Availability::Paused, _) => selection.left_out.push(tracked.paused_error()),
                     (availability, probe) => {
-                        selection.probes.extend(probe);
+                        // A registry may spool a blob for minutes, and a probe would lock out all other requests.
+                        let may_spool =
+                            question.kind == Kind::Blob && tracked.traits.kind == SourceKind::Upstream;
+                        selection.probes.extend(probe.filter(|_| !may_spool));
                         let unreadable = tracked.is_known_to_be_unreadable(question, now);
                         let availability =
                             if unreadable { availability.max(Availability::Doubtful) } else { availability };

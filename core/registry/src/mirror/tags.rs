@@ -19,6 +19,10 @@ use crate::source::{RequestContext, SourceError};
 /// How long a failure is remembered. A pull asks for a tag two or three times and should wait only once.
 const FAILURE_HOLDS: Duration = Duration::from_secs(2);
 
+/// How long an answer is used while the image of a moved tag is incomplete. Each pull asks again, so that it gets the
+/// previous image if the registry is down by then.
+const MOVING_HOLDS: Duration = Duration::from_secs(1);
+
 /// The maximum number of remembered answers, about 300 bytes each. If there are more, all are forgotten.
 const CHECKS_MAX: usize = 20_000;
 
@@ -45,9 +49,11 @@ struct Check {
 enum Outcome {
     /// The tag in the ledger is current.
     Current,
+    /// The tag has moved to an image that is not complete here yet.
+    Moving,
     /// The tag does not exist there.
     Absent,
-    /// The upstream registry denied access.
+    /// The upstream registry denied access, and there is no copy.
     Denied(String),
     /// The upstream registry did not answer.
     Unanswered,
@@ -56,7 +62,7 @@ enum Outcome {
 impl Outcome {
     fn freshness(self) -> Result<Freshness, Error> {
         match self {
-            Self::Current => Ok(Freshness::Current),
+            Self::Current | Self::Moving => Ok(Freshness::Current),
             Self::Absent => Err(Error::ManifestUnknown),
             Self::Denied(why) => Err(Error::Denied(why)),
             Self::Unanswered => Ok(Freshness::Stale),
@@ -86,8 +92,8 @@ impl TagChecks {
 impl Registry {
     /// Updates a tag of an upstream registry, unless the last answer is fresh. Does nothing for other tags.
     ///
-    /// [`Error::ManifestUnknown`] if the tag does not exist there, [`Error::Denied`] if this node may not read it. If
-    /// the registry does not answer, the copy here is [`Freshness::Stale`].
+    /// [`Error::ManifestUnknown`] if the tag does not exist there, [`Error::Denied`] if this node may not read it and
+    /// has no copy. After any other failure, the copy here is [`Freshness::Stale`].
     pub(crate) async fn refresh_mirrored(
         &self,
         repository: &RepositoryName,
@@ -154,9 +160,14 @@ impl Registry {
         let Some(upstream) = tracked.source.upstream() else { return Outcome::Current };
         let (availability, _probe) = tracked.admit(began);
         if availability == Availability::Paused {
+            self.mirror.successors.withdraw(repository, tag);
             return Outcome::Unanswered;
         }
-        let answer = upstream.resolve(repository, tag).await;
+        let has_copy = self.inner.view().is_ok_and(|view| matches!(view.tag(repository, tag), Ok(Some(_))));
+        let answer = match upstream.resolve(repository, tag).await {
+            Ok(None) if has_copy => upstream.confirm_deletion(repository, tag).await.map(|()| None),
+            answer => answer,
+        };
         let now = clock.monotonic();
         let took = now.saturating_sub(began);
         let question =
@@ -165,7 +176,8 @@ impl Registry {
             Ok(Some(digest)) => {
                 tracked.answered(took, "yes");
                 match self.point_mirrored(repository, tag, digest).await {
-                    Ok(()) => (Outcome::Current, upstream.fresh_for()),
+                    Ok(Outcome::Current) => (Outcome::Current, upstream.fresh_for()),
+                    Ok(outcome) => (outcome, MOVING_HOLDS.min(upstream.fresh_for())),
                     Err(error) => {
                         tracing::warn!(%repository, %tag, %error, "a tag stays as it was: its new image cannot be had");
                         (Outcome::Unanswered, FAILURE_HOLDS)
@@ -174,7 +186,7 @@ impl Registry {
             }
             Ok(None) => {
                 tracked.lacks(&question, now, took);
-                if let Err(error) = self.drop_mirrored(repository, tag).await {
+                if has_copy && let Err(error) = self.drop_mirrored(repository, tag).await {
                     tracing::warn!(%repository, %tag, %error, "a tag that is gone upstream cannot be removed");
                 }
                 (Outcome::Absent, tracked.traits.absence_holds)
@@ -182,43 +194,61 @@ impl Registry {
             Err(error) => {
                 tracked.failed(&question, now, took, &error);
                 match error {
+                    SourceError::Denied(why) if has_copy => {
+                        tracing::warn!(%repository, %tag, %why, "access is denied upstream, so the copy is served");
+                        (Outcome::Unanswered, tracked.traits.absence_holds)
+                    }
                     SourceError::Denied(why) => (Outcome::Denied(why), tracked.traits.absence_holds),
                     _ => (Outcome::Unanswered, FAILURE_HOLDS),
                 }
             }
         };
+        if outcome != Outcome::Moving {
+            self.mirror.successors.withdraw(repository, tag);
+        }
         self.mirror.tags.note(question, Check { outcome: outcome.clone(), holds_until: now + holds });
         outcome
     }
 
-    /// Sets a tag to a manifest, which is copied first if necessary.
+    /// Sets a tag to a manifest, which is copied first if necessary, unless that would give up a complete image.
     async fn point_mirrored(
         &self,
         repository: &RepositoryName,
         tag: &Tag,
         digest: Digest,
+    ) -> Result<Outcome, Error> {
+        self.look_up(&RequestContext::by_owner(repository), &Reference::Digest(digest.clone())).await?;
+        let previous = self.inner.view()?.tag(repository, tag)?;
+        if let Some(previous) = previous.filter(|previous| *previous != digest)
+            && let Some(handover) = self.plan_handover(repository, tag, previous, &digest).await?
+        {
+            return Ok(if self.begin_handover(handover) { Outcome::Moving } else { Outcome::Unanswered });
+        }
+        let _changing = self.inner.lock_repository(repository).await;
+        self.set_mirrored(repository, tag, digest).await?;
+        Ok(Outcome::Current)
+    }
+
+    /// Stores a tag and ends its handover. The caller has locked the repository.
+    pub(super) async fn set_mirrored(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        digest: Digest,
     ) -> Result<(), Error> {
-        let view = self.inner.view()?;
-        let held = view.manifest_head(repository, &digest)?.is_some();
-        if held && view.tag(repository, tag)?.as_ref() == Some(&digest) {
-            return Ok(());
+        if self.inner.view()?.tag(repository, tag)?.as_ref() != Some(&digest) {
+            let (repository, tag) = (repository.clone(), tag.clone());
+            // Only the upstream registry decides whether its tags move.
+            self.inner.submit(Command::SetTag { repository, tag, digest, immutable: false }).await??;
         }
-        if !held {
-            let context = RequestContext::by_owner(repository);
-            let manifest = self.mirror.manifest(&context, &Reference::Digest(digest.clone())).await?.content;
-            self.keep_copy(repository, &manifest).await?;
-        }
-        let immutable = self.settings().is_immutable(repository, tag);
-        let (repository, tag) = (repository.clone(), tag.clone());
-        self.inner.submit(Command::SetTag { repository, tag, digest, immutable }).await??;
+        self.mirror.successors.remove(repository, tag);
         Ok(())
     }
 
     /// Deletes the copy of a tag that no longer exists upstream.
     async fn drop_mirrored(&self, repository: &RepositoryName, tag: &Tag) -> Result<(), Error> {
-        if self.inner.view()?.tag(repository, tag)?.is_none() {
-            return Ok(());
-        }
+        let _changing = self.inner.lock_repository(repository).await;
+        self.mirror.successors.remove(repository, tag);
         let command = Command::DeleteTag { repository: repository.clone(), tag: tag.clone(), only_if: None };
         match self.inner.submit(command).await? {
             Ok(_) | Err(Rejection::TagUnknown) => Ok(()),

@@ -23,6 +23,9 @@ use crate::source::{ArrivingFile, SourceError, SourceKind};
 /// A transfer fails if it receives less than [`PROGRESS_BYTES`] within this time.
 pub(super) const PROGRESS_WITHIN: Duration = Duration::from_secs(20);
 
+/// The same for an upstream registry, which may spool a blob for ten minutes. Its source resumes stalled downloads.
+pub(super) const UPSTREAM_WITHIN: Duration = Duration::from_secs(11 * 60);
+
 /// The same for a blob that is read in place. The source reads each file of a layer completely before it sends the
 /// first byte of it; this is enough for a file of 180 GB at 100 MB/s.
 pub(super) const IN_PLACE_WITHIN: Duration = Duration::from_secs(30 * 60);
@@ -217,7 +220,12 @@ impl Transfer {
                 return Err(damaged(format!("the blob {} has more bytes than were stated", self.digest)));
             }
             if let Some(arrival) = &self.arrival {
-                arrival.received(part.clone(), self.inner.blobs.upload(id).await?.offset);
+                let written = self.inner.blobs.upload(id).await?.offset;
+                if written > 0 && arrival.upload_file.get().is_none() {
+                    let file = self.inner.blobs.open_upload(id).await?;
+                    arrival.upload_file.get_or_init(|| file);
+                }
+                arrival.received(part.clone(), written);
                 self.check_readers(arrival)?;
             }
             writer.write(part).await.map_err(|error| match error {

@@ -18,8 +18,8 @@ use crate::client::request;
 use crate::swarm::Running;
 use crate::wire::FetchRequest;
 
-/// How long to wait for the answer of the member that should fetch a blob.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// How long to wait for the answer of the member that should fetch a blob. It answers once the blob has begun.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// How long the upstream registry may take to begin to send a blob.
 const BEGUN_WITHIN: Duration = Duration::from_secs(10);
@@ -42,7 +42,8 @@ impl Running {
     ) -> Option<(Member, u64)> {
         let is_far = match holder {
             Some(holder) => !self.is_near(holder),
-            None => self.registry.is_mirrored(repository),
+            // A blob that another repository has here needs no download.
+            None => self.registry.is_mirrored(repository) && !self.has_blob(digest),
         };
         if !is_far || self.pieces.is_fetched_here(digest) {
             return None;
@@ -71,8 +72,33 @@ impl Running {
         Some((manifest, size))
     }
 
+    fn has_blob(&self, digest: &Digest) -> bool {
+        let holders = self.registry.snapshot().and_then(|view| Ok(view.blob_holders(digest, None, 1)?));
+        holders.is_ok_and(|holders| !holders.is_empty())
+    }
+
+    /// Fetches a blob for a member, and returns whether the member can rely on that. It cannot if the upstream registry
+    /// refuses this node, is still spooling, or needed a login: then it must ask the registry itself.
+    pub(crate) async fn fetch_for(self: &Arc<Self>, member: Option<&Member>, asked: FetchRequest) -> bool {
+        let (repository, digest) = (asked.repository.clone(), asked.digest.clone());
+        if !self.registry.is_mirrored(&repository) {
+            return self.fetch(asked);
+        }
+        self.registry.check_visibility(&repository, Some(&asked.manifest)).await;
+        if !self.sharing.may_read(member, &repository) || !self.fetch(asked) {
+            return false;
+        }
+        let clock = &self.runtime.clock;
+        let until = clock.monotonic() + BEGUN_WITHIN;
+        let has_begun = || self.pieces.find(&digest).is_some() || self.has_blob(&digest);
+        while !has_begun() && self.pieces.is_fetched_here(&digest) && clock.monotonic() < until {
+            clock.sleep(CHECK_EVERY).await;
+        }
+        has_begun() && self.sharing.may_read(member, &repository)
+    }
+
     /// Fetches a blob for other members. Returns `false` if this node neither mirrors the repository nor is in a zone.
-    pub(crate) fn fetch(self: &Arc<Self>, asked: FetchRequest) -> bool {
+    fn fetch(self: &Arc<Self>, asked: FetchRequest) -> bool {
         if !self.registry.is_mirrored(&asked.repository) && self.sharing.settings.zone.is_empty() {
             return false;
         }

@@ -101,6 +101,14 @@ impl Node {
         Err(error)
     }
 
+    /// Pulls the tag `1` with everything that it references, and returns its digest.
+    pub(super) async fn pull(&self, repository: &str) -> Result<Digest, Error> {
+        let (digest, _) = self.manifest(repository, "1").await?;
+        let reference = Reference::Digest(digest.clone());
+        self.registry.prefetch(&context(repository).repository, &reference, &Default::default()).await?;
+        Ok(digest)
+    }
+
     /// Pulls a blob completely.
     pub(super) async fn blob(&self, repository: &str, digest: &Digest) -> Result<Bytes, Error> {
         let content = self.registry.blob(&context(repository), digest).await?;
@@ -115,6 +123,17 @@ impl Node {
             }
         }
     }
+}
+
+/// Waits until a condition holds.
+pub(super) async fn until(holds: impl AsyncFn() -> bool) {
+    for _ in 0..3_000 {
+        if holds().await {
+            return;
+        }
+        Runtime::real().clock.sleep(Duration::from_millis(20)).await;
+    }
+    panic!("the condition does not hold after a minute");
 }
 
 pub(super) fn context(repository: &str) -> RequestContext {
@@ -149,5 +168,5 @@ pub(super) fn answer(offers: &[Offer], head: &Head) -> Reply {
     {
         return Reply::new(200, bytes.clone()).from(head);
     }
-    Reply::new(404, "{}")
+    Reply::unknown()
 }

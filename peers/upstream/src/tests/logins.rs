@@ -1,11 +1,14 @@
 //! Logins: which servers get a password or a token.
 
+use std::sync::{Arc, Mutex};
+
 use dockless_registry::Error;
 use dockless_registry::conformance::Offer;
+use dockless_runtime::disk::Disk;
 
 use super::fixture::{Node, answer, layer, settings};
 use super::mock::{Mock, Reply};
-use crate::{Account, Credentials, Settings};
+use crate::{Account, AccountFiles, Credentials, Settings};
 
 fn with_login(address: &str) -> Settings {
     Settings { accounts: vec![Account::with_password("", "you", "hunter2")], ..settings(address) }
@@ -21,7 +24,7 @@ fn offer() -> Offer {
 /// A registry that requires a token of the server at `realm`, which is valid for `uses` requests.
 async fn with_tokens(realm: String, uses: usize) -> Mock {
     let offers = [offer()];
-    let counts = std::sync::Mutex::new(std::collections::HashMap::<String, usize>::new());
+    let counts = Mutex::new(std::collections::HashMap::<String, usize>::new());
     Mock::start(move |head| {
         let token = head.header("authorization").to_owned();
         let mut counts = counts.lock().unwrap();
@@ -126,7 +129,7 @@ async fn a_redirect_does_not_forward_password_or_token() {
 async fn the_login_with_the_longest_path_is_used() {
     let registry = Mock::start(|head| match head.header("authorization") {
         "" => Reply::new(401, "{}").header("www-authenticate", "Basic realm=\"mock\""),
-        _ => Reply::new(404, "{}"),
+        _ => Reply::unknown(),
     })
     .await;
     let accounts = [("", "all", "a"), ("you", "you", "b"), ("yo", "other", "c")];
@@ -163,4 +166,50 @@ async fn the_error_for_a_rejected_login_names_the_user() {
     };
     assert!(why.contains("the user you") && !why.contains("hunter2"), "{why}");
     assert_eq!(registry.heard().len(), 2, "the password must be tried only once");
+}
+
+/// A password that the registry and the file of the node agree on.
+#[derive(Debug)]
+struct Renewed(Mutex<Account>);
+
+impl AccountFiles for Renewed {
+    fn read(&self, _: &dyn Disk) -> Result<Vec<Account>, String> {
+        Ok(vec![self.0.lock().unwrap().clone()])
+    }
+}
+
+#[tokio::test]
+async fn an_expired_password_is_read_again() {
+    for status in [401, 403] {
+        let file = Arc::new(Renewed(Mutex::new(Account::with_password("", "AWS", "morning"))));
+        let (valid, offers) = (file.clone(), [offer()]);
+        let registry = Mock::start(move |head| match head.header("authorization") {
+            "" => Reply::new(401, "{}").header("www-authenticate", "Basic realm=\"mock\""),
+            given if valid.0.lock().unwrap().credentials.basic().unwrap() == given => answer(&offers, head),
+            _ => Reply::new(status, "{}"),
+        })
+        .await;
+        let address = format!("hub={}", registry.url());
+        let node = Node::new(vec![Settings { account_files: Some(file.clone()), ..settings(&address) }]);
+        node.manifest("hub/you/app", "1").await.unwrap();
+        *file.0.lock().unwrap() = Account::with_password("", "AWS", "evening");
+        node.pull("hub/you/app").await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_registry_behind_a_redirect_gets_its_own_anonymous_token() {
+    let tokens = token_server().await;
+    let other = with_tokens(format!("{}/token", tokens.url()), 9).await;
+    let to = other.url();
+    let front = Mock::start(move |head| match head.header("authorization") {
+        BASIC => Reply::new(307, "").header("location", format!("{to}{}", head.target)),
+        _ => Reply::new(401, "{}").header("www-authenticate", "Basic realm=\"mock\""),
+    })
+    .await;
+    Node::new(vec![with_login(&format!("hub={}", front.url()))]).pull("hub/you/app").await.unwrap();
+    assert_eq!(tokens.heard().len(), 1);
+    for (server, foreign) in [(tokens, "Basic"), (other, "Basic"), (front, "Bearer")] {
+        assert!(server.heard().iter().all(|head| !head.header("authorization").starts_with(foreign)));
+    }
 }

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_runtime::Runtime;
@@ -40,6 +41,8 @@ pub(super) struct Reply {
     headers: Vec<(String, String)>,
     body: Bytes,
     end: End,
+    /// The silence before the head, and again before the body.
+    delay: Duration,
 }
 
 /// How the body of a response ends.
@@ -56,7 +59,17 @@ pub(super) enum End {
 
 impl Reply {
     pub(super) fn new(status: u16, body: impl Into<Bytes>) -> Self {
-        Self { status, headers: Vec::new(), body: body.into(), end: End::Whole }
+        Self { status, headers: Vec::new(), body: body.into(), end: End::Whole, delay: Duration::ZERO }
+    }
+
+    /// The 404 of a registry.
+    pub(super) fn unknown() -> Self {
+        Self::new(404, r#"{"errors":[{"code":"MANIFEST_UNKNOWN"}]}"#)
+            .header("docker-distribution-api-version", "registry/2.0")
+    }
+
+    pub(super) fn delay(self, delay: Duration) -> Self {
+        Self { delay, ..self }
     }
 
     pub(super) fn header(mut self, name: &str, value: impl Into<String>) -> Self {
@@ -147,7 +160,9 @@ async fn read(mut stream: TcpStream) -> Option<(TcpStream, Head)> {
 }
 
 async fn write(stream: &mut TcpStream, reply: Reply, is_head: bool) -> std::io::Result<()> {
-    let Reply { status, headers, body, end } = reply;
+    let Reply { status, headers, body, end, delay } = reply;
+    let clock = Runtime::real().clock;
+    clock.sleep(delay).await;
     let mut head =
         format!("HTTP/1.1 {status} Mock\r\ncontent-length: {}\r\nconnection: close\r\n", body.len());
     for (name, value) in headers {
@@ -157,6 +172,7 @@ async fn write(stream: &mut TcpStream, reply: Reply, is_head: bool) -> std::io::
     if is_head {
         return Ok(());
     }
+    clock.sleep(delay).await;
     let sent = match end {
         End::Whole => body.len(),
         End::Cut(sent) | End::Reset(sent) | End::Silent(sent) => sent.min(body.len()),

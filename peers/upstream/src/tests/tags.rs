@@ -2,11 +2,14 @@
 
 use std::sync::{Arc, Mutex};
 
+use dockless_oci::{Digest, Tag};
 use dockless_registry::conformance::Offer;
 use dockless_registry::{Error, Freshness, Source as _};
 
-use super::fixture::{Node, answer, layer, settings};
-use super::mock::{Mock, Reply};
+use super::fixture::{Node, answer, context, layer, settings, until};
+use super::mock::{End, Mock, Reply};
+
+const APP: &str = "docker.io/library/app";
 
 /// A registry whose responses can be changed by tests.
 struct Changing {
@@ -14,18 +17,27 @@ struct Changing {
     offers: Arc<Mutex<Vec<Offer>>>,
     /// Returned instead of the normal response.
     fault: Arc<Mutex<Option<Reply>>>,
+    /// The part of `METHOD TARGET` that selects the requests with the fault.
+    faulty: Arc<Mutex<String>>,
 }
 
 impl Changing {
     async fn start() -> Self {
         let offers = Arc::new(Mutex::new(vec![image(1)]));
         let fault: Arc<Mutex<Option<Reply>>> = Arc::default();
-        let (now, instead) = (offers.clone(), fault.clone());
+        let faulty: Arc<Mutex<String>> = Arc::default();
+        let (now, instead, part) = (offers.clone(), fault.clone(), faulty.clone());
         let mock = Mock::start(move |head| {
-            let fault = instead.lock().unwrap().clone();
+            let is_faulty = format!("{} {}", head.method, head.target).contains(&*part.lock().unwrap());
+            let fault = instead.lock().unwrap().clone().filter(|_| is_faulty);
             fault.unwrap_or_else(|| answer(&now.lock().unwrap(), head))
         });
-        Self { mock: mock.await, offers, fault }
+        Self { mock: mock.await, offers, fault, faulty }
+    }
+
+    fn fail(&self, part: &str, reply: Reply) {
+        *self.faulty.lock().unwrap() = part.to_owned();
+        *self.fault.lock().unwrap() = Some(reply);
     }
 
     fn node(&self) -> Node {
@@ -102,7 +114,7 @@ async fn rate_limits_of_the_registry_are_shown() {
     let limits = |reply: Reply| {
         reply.header("ratelimit-limit", "100;w=21600").header("ratelimit-remaining", "7;w=21600")
     };
-    *registry.fault.lock().unwrap() = Some(limits(Reply::new(404, "{}")));
+    *registry.fault.lock().unwrap() = Some(limits(Reply::unknown()));
     assert_eq!(node.manifest("docker.io/app", "1").await, Err(Error::ManifestUnknown));
     let status = node.upstreams[0].status().await;
     assert_eq!((status.problem, status.note.as_deref()), (None, Some("allows 7 more pulls, 100 within 6 h")));
@@ -139,8 +151,93 @@ async fn a_pushed_image_hides_the_upstream_one_with_the_same_name() {
         bytes: manifest.bytes.clone(),
         if_match: None,
     };
-    node.registry.put_manifest(&super::fixture::context("app"), request).await.unwrap();
+    node.registry.put_manifest(&context("app"), request).await.unwrap();
     assert_eq!(node.manifest("app", "1").await.unwrap().0, *digest);
     assert_eq!(node.manifest("app", "2").await, Err(Error::ManifestUnknown));
     assert_ne!(node.manifest("docker.io/app", "1").await.unwrap().0, *digest);
+}
+
+fn stored_tag(node: &Node) -> Option<Digest> {
+    node.registry.snapshot().unwrap().tag(&context(APP).repository, &Tag::parse("1").unwrap()).unwrap()
+}
+
+#[tokio::test]
+async fn a_copy_survives_gateways_and_failed_logins() {
+    let registry = Changing::start().await;
+    let node = registry.node();
+    let digest = node.pull(APP).await.unwrap();
+    let page = |status| Reply::new(status, "<html>").header("content-type", "text/html");
+    for reply in [
+        page(200),
+        page(403),
+        page(404),
+        page(404).header("docker-distribution-api-version", "registry/2.0"),
+        Reply::new(404, r#"{"message":"no Route matched"}"#),
+        Reply::new(401, "{}").header("www-authenticate", "Basic realm=\"mock\""),
+        Reply::new(403, r#"{"errors":[{"code":"DENIED"}]}"#),
+    ] {
+        for part in ["", "/manifests/"] {
+            registry.fail(part, reply.clone());
+            node.wait(1_000);
+            assert_eq!(node.manifest(APP, "1").await, Ok((digest.clone(), Freshness::Stale)), "{reply:?}");
+        }
+    }
+    registry.fail("", page(404));
+    assert!(matches!(node.manifest(APP, "2").await, Err(Error::Unavailable(_))));
+}
+
+#[tokio::test]
+async fn a_registry_of_static_files_can_lack_a_tag() {
+    let files = Mock::start(|head| Reply::new(if head.target == "/v2/" { 200 } else { 404 }, "")).await;
+    let node = Node::new(vec![settings(&format!("docker.io={}", files.url()))]);
+    assert_eq!(node.manifest(APP, "1").await, Err(Error::ManifestUnknown));
+}
+
+#[tokio::test]
+async fn a_successor_is_served_only_while_the_registry_answers() {
+    let registry = Changing::start().await;
+    let node = registry.node();
+    let old = node.pull(APP).await.unwrap();
+    *registry.offers.lock().unwrap() = vec![image(2)];
+    registry.fail("/blobs/", Reply::new(200, layer(2, 4_000)).end(End::Silent(0)));
+    node.wait(301);
+    assert_ne!(node.manifest(APP, "1").await.unwrap().0, old);
+    assert_eq!(stored_tag(&node), Some(old.clone()));
+    registry.fail("", Reply::new(503, ""));
+    node.wait(2);
+    assert_eq!(node.pull(APP).await, Ok(old));
+}
+
+#[tokio::test]
+async fn a_tag_moves_once_its_successor_is_complete() {
+    let next = Offer::new("library/app").index("1", &[&[layer(2, 4_000)]]);
+    let new = next.tags.values().next().unwrap().clone();
+    let inner = next.manifests.keys().find(|digest| **digest != new).unwrap();
+    for (part, reply) in [("/blobs/", Reply::unknown()), (inner.as_str(), Reply::new(429, "{}"))] {
+        let registry = Changing::start().await;
+        let node = registry.node();
+        let old = node.pull(APP).await.unwrap();
+        *registry.offers.lock().unwrap() = vec![next.clone()];
+        registry.fail(part, reply);
+        node.wait(301);
+        until(async || node.manifest(APP, "1").await == Ok((old.clone(), Freshness::Stale))).await;
+        *registry.fault.lock().unwrap() = None;
+        node.wait(31);
+        node.manifest(APP, "1").await.unwrap();
+        until(async || stored_tag(&node) == Some(new.clone())).await;
+        registry.fail("", Reply::new(503, ""));
+        assert_eq!(node.pull(APP).await, Ok(new.clone()));
+    }
+}
+
+#[tokio::test]
+async fn a_pull_limit_does_not_stop_layers() {
+    let registry = Changing::start().await;
+    let node = registry.node();
+    let (digest, _) = node.manifest(APP, "1").await.unwrap();
+    registry.fail("/manifests/", Reply::new(429, "{}").header("retry-after", "21600"));
+    for tag in ["2", "3", "4", "5"] {
+        assert!(matches!(node.manifest(APP, tag).await, Err(Error::Unavailable(_))));
+    }
+    assert_eq!(node.pull(APP).await, Ok(digest));
 }

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_oci::Digest;
 use dockless_registry::conformance::Offer;
 use futures_util::future::join_all;
 
-use super::fixture::{Node, answer, layer, settings};
+use super::fixture::{Node, answer, context, layer, settings, until};
 use super::mock::{End, Head, Mock, Reply};
 
 const SIZE: u32 = 1_000_000;
@@ -119,4 +120,37 @@ async fn pulled_images_are_served_when_the_registry_is_down() {
     for (digest, bytes) in offer().blobs {
         assert!(node.blob("hub/app", &digest).await.unwrap() == bytes);
     }
+}
+
+#[tokio::test]
+async fn a_registry_may_spool_a_layer_for_a_minute() {
+    let (digest, bytes) = large();
+    let mock = Mock::start(move |_| Reply::new(200, bytes.clone()).delay(Duration::from_secs(1))).await;
+    let node = Node::hurried(vec![settings(&format!("hub={}", mock.url()))], 30);
+    assert!(node.blob("hub/app", &digest).await.unwrap() == large().1);
+    assert_eq!(mock.heard().len(), 1);
+}
+
+#[tokio::test]
+async fn a_base_layer_is_downloaded_once_for_the_repositories_that_have_it() {
+    let (digest, bytes) = large();
+    let mut offers = ["a", "b", "c", "thief"].map(|name| Offer::new(name).image("1", &[layer(1, SIZE)]));
+    offers[3].blobs.clear();
+    let mock = Mock::start(move |head| {
+        let is_slow = head.target.starts_with("/v2/a/blobs/");
+        answer(&offers, head).delay(Duration::from_millis(if is_slow { 500 } else { 0 }))
+    })
+    .await;
+    let node = Node::new(vec![settings(&format!("hub={}", mock.url()))]);
+    for name in ["hub/a", "hub/b", "hub/c", "hub/thief"] {
+        node.manifest(name, "1").await.unwrap();
+    }
+    let _under_way = node.registry.blob(&context("hub/a"), &digest).await.unwrap();
+    for name in ["hub/b", "hub/c"] {
+        assert!(node.blob(name, &digest).await.unwrap() == bytes);
+        let repository = context(name).repository;
+        until(async || node.registry.snapshot().unwrap().blob(&repository, &digest).unwrap().is_some()).await;
+    }
+    assert_eq!(mock.count("GET", digest.as_str()), 1);
+    assert!(node.blob("hub/thief", &digest).await.is_err(), "a mention in a manifest grants nothing");
 }

@@ -151,6 +151,7 @@ pub(super) async fn set_tag(
     let registry = call.registry;
     let wrong = |message: String| ApiError::bad(ErrorCode::ManifestInvalid, message);
     let new: NewTag = serde_json::from_slice(&bytes).map_err(|error| wrong(error.to_string()))?;
+    registry.check_not_mirrored(repository)?;
     let source = new.from_repository.as_ref().unwrap_or(repository);
     if source != repository {
         call.require(source, Action::Pull)?;

@@ -28,7 +28,7 @@ pub(super) async fn tags(call: &Call<'_>, repository: &RepositoryName) -> Answer
     call.require(repository, Action::Pull)?;
     let (n, last, registry) = (call.query.page_size()?, call.query.get("last"), call.registry);
     let read = |context: RequestContext| -> BoxFuture<'_, _> {
-        Box::pin(async move { registry.tags(&context, n, last).await })
+        Box::pin(async move { registry.all_tags(&context, n, last).await })
     };
     let page = meant::read(call, repository, None, read).await?;
     let tags: Vec<String> = page.items.iter().map(ToString::to_string).collect();

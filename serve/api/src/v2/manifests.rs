@@ -70,7 +70,7 @@ fn warned(mut response: Response<ResponseBody>, freshness: Freshness) -> Respons
             "110 - \"no other member of the swarm answers: this is the newest version that this node knows\""
         }
         Freshness::Stale => {
-            "110 - \"the upstream registry does not answer: this is the newest version that this node has\""
+            "110 - \"the upstream registry does not answer or deliver: this is the newest version that this node has\""
         }
     };
     reply::set(response.headers_mut(), header::WARNING, text);

@@ -1,0 +1,116 @@
+//! Which mirrored repositories needed the credentials of this node, and so are private in a swarm.
+//!
+//! Many nodes log in only for a higher rate limit, so the registry is asked whether it shows a repository to anonymous
+//! callers too. Until it has said so, the repository is private.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::{Lru, SingleFlight, timeout};
+use futures_util::FutureExt as _;
+use tokio::sync::Semaphore;
+
+use crate::registry::Registry;
+use crate::upstream::Upstream;
+
+/// The maximum number of remembered answers, about 150 bytes each.
+const REPOSITORIES_MAX: usize = 20_000;
+
+/// The minimum time between two checks of a repository, so that the manifests of one pull cause one.
+const CHECK_HOLDS: Duration = Duration::from_secs(10);
+
+/// The time limit for a check, which a pull may wait for.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+/// The maximum number of checks in the background. A list of repositories would otherwise start one for each.
+const BACKGROUND_MAX: usize = 4;
+
+/// The answers of upstream registries to anonymous requests.
+pub(super) struct Visibilities {
+    known: Lru<RepositoryName, Visibility>,
+    under_way: SingleFlight<RepositoryName, ()>,
+    background: Arc<Semaphore>,
+}
+
+#[derive(Clone, Copy)]
+struct Visibility {
+    /// `None` if the registry has never answered.
+    is_public: Option<bool>,
+    checked_at: Duration,
+}
+
+impl Visibilities {
+    pub(super) fn new() -> Self {
+        let background = Arc::new(Semaphore::new(BACKGROUND_MAX));
+        Self { known: Lru::new(REPOSITORIES_MAX), under_way: SingleFlight::default(), background }
+    }
+
+    fn is_public(&self, repository: &RepositoryName) -> Option<bool> {
+        self.known.get(repository)?.is_public
+    }
+}
+
+impl Registry {
+    /// Whether a repository may have content that its upstream registry hides from anonymous callers. If that is
+    /// unknown, as after a restart, the registry is asked in the background.
+    pub fn is_private_upstream(&self, repository: &RepositoryName) -> bool {
+        if self.upstream_with_credentials(repository).is_none() {
+            return false;
+        }
+        let visibilities = &self.mirror.visibilities;
+        if let Some(is_public) = visibilities.is_public(repository) {
+            return !is_public;
+        }
+        if self.inner.view().is_ok_and(|view| matches!(view.repository_exists(repository), Ok(false))) {
+            return false;
+        }
+        if let Ok(permit) = visibilities.background.clone().try_acquire_owned() {
+            let (this, repository) = (self.clone(), repository.clone());
+            self.inner.runtime.spawn("visibility of a copy", async move {
+                this.check_visibility(&repository, None).await;
+                drop(permit);
+            });
+        }
+        true
+    }
+
+    /// Updates [`Registry::is_private_upstream`] on a member of a swarm: if it is unknown, or before a `new` manifest
+    /// is stored, because the repository may have become private.
+    pub async fn check_visibility(&self, repository: &RepositoryName, new: Option<&Digest>) {
+        let Some(manifest) = self.manifest_to_check(repository, new) else { return };
+        let (this, name) = (self.clone(), repository.clone());
+        let check = async move {
+            let Some(upstream) = this.upstream_with_credentials(&name) else { return };
+            let (clock, visibilities) = (&*this.inner.runtime.clock, &this.mirror.visibilities);
+            let answer = timeout(clock, ANSWER_MAX, upstream.is_public(&name, &manifest)).await;
+            let before = visibilities.is_public(&name);
+            let is_public = answer.ok().and_then(Result::ok).or(before);
+            if is_public == Some(false) && before != is_public {
+                tracing::info!(repository = %name, "a copy that needed credentials is not open to the swarm");
+            }
+            visibilities.known.insert(name, Visibility { is_public, checked_at: clock.monotonic() });
+        };
+        self.mirror.visibilities.under_way.join(repository.clone(), || check.boxed()).await;
+    }
+
+    /// The manifest to request anonymously; `None` if no check is due.
+    fn manifest_to_check(&self, repository: &RepositoryName, new: Option<&Digest>) -> Option<Digest> {
+        self.upstream_with_credentials(repository)?;
+        if let Some(known) = self.mirror.visibilities.known.get(repository) {
+            let is_recent = self.inner.runtime.clock.monotonic() < known.checked_at + CHECK_HOLDS;
+            if is_recent || (known.is_public.is_some() && new.is_none()) {
+                return None;
+            }
+        }
+        let view = self.inner.view().ok()?;
+        view.member().ok()??;
+        // Registries delete untagged manifests, which would look like a refusal.
+        let tagged = || Some(view.tags(repository, None, 1).ok()?.pop()?.1);
+        new.cloned().or_else(tagged).or_else(|| view.manifests(repository, None, 1).ok()?.pop())
+    }
+
+    fn upstream_with_credentials(&self, repository: &RepositoryName) -> Option<&dyn Upstream> {
+        self.mirror.upstream_of(repository)?.source.upstream().filter(|upstream| upstream.may_be_private())
+    }
+}

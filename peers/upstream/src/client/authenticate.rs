@@ -1,0 +1,143 @@
+//! Answers the challenge of a registry with a password or a token.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use http::{HeaderValue, StatusCode, header};
+use reqwest::{Response, Url};
+
+use super::{UpstreamClient, lock, plain};
+use crate::challenge::Challenge;
+use crate::login::{Account, Credentials, Issued, is_trusted};
+
+/// The media type of a form.
+const FORM: &str = "application/x-www-form-urlencoded";
+
+/// The maximum size of the response of a token server.
+const TOKEN_BYTES_MAX: usize = 64 << 10;
+
+impl UpstreamClient {
+    /// The account with the longest path that matches a repository.
+    pub(super) fn account(&self, repository: &str) -> Option<Account> {
+        let accounts = lock(&self.accounts);
+        let matching = accounts.iter().filter(|account| account.is_for(repository));
+        matching.min_by_key(|account| Reverse(account.path.len())).cloned()
+    }
+
+    /// The current credentials for a repository. Files are read and helpers are run each time, because passwords expire.
+    async fn credentials(&self, repository: &str) -> Result<Option<Credentials>, String> {
+        if let Some(files) = self.account_files.clone() {
+            let disk = self.runtime.disk.clone();
+            let read = self.runtime.blocking("upstream logins", move || files.read(&*disk)).await;
+            match read.map_err(|lost| lost.to_string())? {
+                Ok(accounts) => *lock(&self.accounts) = accounts,
+                // The file may be half written.
+                Err(error) => {
+                    tracing::warn!(upstream = self.address.name(), %error, "the previous login is used");
+                }
+            }
+        }
+        match self.account(repository).map(|account| account.credentials) {
+            Some(Credentials::Program(program)) => {
+                program.ask(&self.runtime).await.map_err(|why| format!("wants a login: {why}"))
+            }
+            known => Ok(known),
+        }
+    }
+
+    /// The `Authorization` for a server that rejected a request, and when it expires; `None` if there is no suitable
+    /// login. Another registry, reached by a redirect, only gets an anonymous token.
+    pub(super) async fn log_in(
+        &self,
+        repository: &str,
+        refused: &Response,
+    ) -> Result<Option<(HeaderValue, Duration)>, String> {
+        let (now, url) = (self.runtime.clock.monotonic(), refused.url());
+        let Some(challenge) = Challenge::of(refused.headers()) else { return Ok(None) };
+        let credentials = if self.is_own(url) { self.credentials(repository).await? } else { None };
+        match challenge {
+            Challenge::Basic => {
+                let Some(credentials) = credentials else { return Ok(None) };
+                let basic = credentials.basic();
+                let basic = basic.ok_or("requires a password, but the node has only an identity token")?;
+                Ok(Some((basic, Duration::MAX)))
+            }
+            Challenge::Bearer { realm, service, scope } => {
+                let realm = url.join(&realm).map_err(|_| "does not name a valid token server")?;
+                let scope = scope.unwrap_or_else(|| default_scope(url));
+                let issued = self.token(&realm, (service.as_deref(), &scope), credentials.as_ref()).await?;
+                let Some(issued) = issued else { return Ok(None) };
+                Ok(Some(issued.authorization(now).ok_or("returned an invalid token")?))
+            }
+        }
+    }
+
+    /// Requests a token from the server at `realm`; `None` if it rejects the login.
+    async fn token(
+        &self,
+        realm: &Url,
+        (service, scope): (Option<&str>, &str),
+        credentials: Option<&Credentials>,
+    ) -> Result<Option<Issued>, String> {
+        let host = realm.host_str().unwrap_or_default().to_owned();
+        if credentials.is_some() && !is_trusted(&self.address, realm, self.token_server.as_deref()) {
+            return Err(format!(
+                "requires sending the password to another host, {host}: if that is correct, set it in `token_server` of this \
+                 upstream"
+            ));
+        }
+        let request = match credentials {
+            Some(Credentials::IdentityToken(token)) => {
+                let form = form(service, scope, token);
+                self.http.post(realm.clone()).header(header::CONTENT_TYPE, FORM).body(form)
+            }
+            known => {
+                let basic = known.and_then(Credentials::basic).map(|basic| (header::AUTHORIZATION, basic));
+                self.http.get(with_scope(realm, service, scope)).headers(basic.into_iter().collect())
+            }
+        };
+        let failed = |why: String| format!("uses the token server {host}, which {why}");
+        let answer = request.send().await.map_err(|error| failed(plain(&error)))?;
+        match answer.status() {
+            status if status.is_success() => {
+                let body = self.collect(answer, TOKEN_BYTES_MAX).await.map_err(failed)?;
+                let read =
+                    serde_json::from_slice(&body).map_err(|_| failed("returned no token".to_owned()))?;
+                Ok(Some(read))
+            }
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Ok(None),
+            status => Err(failed(format!("answers {status}"))),
+        }
+    }
+}
+
+/// The scope for `/v2/REPOSITORY/KIND/REFERENCE` or the catalog. A redirect may have renamed the repository.
+fn default_scope(url: &Url) -> String {
+    match url.path().strip_prefix("/v2/").and_then(|path| path.rsplitn(3, '/').nth(2)) {
+        Some(repository) => format!("repository:{repository}:pull"),
+        None => "registry:catalog:*".to_owned(),
+    }
+}
+
+/// The URL for a token with the given scopes.
+fn with_scope(realm: &Url, service: Option<&str>, scope: &str) -> Url {
+    let mut realm = realm.clone();
+    let mut query = realm.query_pairs_mut();
+    query.extend_pairs(service.map(|service| ("service", service)));
+    query.extend_pairs(scope.split(' ').map(|scope| ("scope", scope)));
+    drop(query);
+    realm
+}
+
+/// The body of a request that exchanges an identity token for an access token (Docker's OAuth2 specification).
+fn form(service: Option<&str>, scope: &str, token: &str) -> String {
+    // Only the query of this URL is used, because it has the same encoding as a form.
+    let Ok(mut form) = Url::parse("http://form") else { return String::new() };
+    let fields = [("grant_type", "refresh_token"), ("client_id", "dockless"), ("refresh_token", token)];
+    let mut pairs = form.query_pairs_mut();
+    pairs.extend_pairs(fields).extend_pairs(service.map(|service| ("service", service)));
+    // OAuth2 expects all scopes in one field.
+    pairs.append_pair("scope", scope);
+    drop(pairs);
+    form.query().unwrap_or_default().to_owned()
+}
