@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use clap::Args;
-use dockless_meta::{Ledger as _, LedgerError, LocalLedger, Replica, View};
+use dockless_meta::{Command, Ledger as _, LedgerError, LocalLedger, Replica, View};
 use dockless_oci::digest::Hasher;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::Runtime;
@@ -37,6 +37,9 @@ Reads every blob and compares it with its digest. Nothing is changed without
 A blob that is damaged or missing comes back with the next push of its image,
 or from another node of the swarm or cluster.
 
+On a member of a cluster, --repair removes nothing: the cluster may use files
+that this node has not listed yet. Garbage collection decides about them later.
+
 Exits with 1 when something is damaged or missing.")]
 pub(crate) struct Fsck {
     /// Put damaged files aside, and remove those that nothing uses
@@ -57,6 +60,8 @@ enum State {
     Damaged,
     /// No image refers to it.
     Unused,
+    /// The tables of a cluster member do not list it. The raft log may, here or on other members.
+    Unlisted,
 }
 
 #[derive(Serialize)]
@@ -99,7 +104,7 @@ impl Fsck {
         }
         let ledger = self.open_ledger(&runtime, &directory.ledger()).await?;
         let view = ledger.view().map_err(|error| broken(&error))?;
-        let report = self.check(&runtime.disk, &directory.store(), &view)?;
+        let report = self.check(&runtime.disk, &directory.store(), &view, State::Unused)?;
         drop(view);
         ledger.stop().await.map_err(|error| broken(&error))?;
         self.tell(&report)
@@ -115,7 +120,13 @@ impl Fsck {
         let settings = dockless_meta::Settings::default();
         let replica = Replica::open(runtime.clone(), directory.ledger(), settings);
         let replica = replica.map_err(|error| Failure::failed(error.to_string()))?;
-        let report = self.check(&runtime.disk, &directory.store(), &replica.view())?;
+        let report = self.check(&runtime.disk, &directory.store(), &replica.view(), State::Unlisted)?;
+        for finding in
+            report.findings.iter().filter(|finding| self.repair && finding.state == State::Unlisted)
+        {
+            let expect = Command::ExpectBlob { digest: finding.digest.clone() };
+            replica.apply_local(runtime.clock.unix_ms(), &expect).map_err(|error| broken(&error))?;
+        }
         replica.close().map_err(|error| broken(&error))?;
         self.tell(&report)
     }
@@ -143,7 +154,14 @@ impl Fsck {
         opened.map_err(|error| Failure::failed(error.to_string()))
     }
 
-    fn check(&self, disk: &Arc<dyn Disk>, store: &Path, view: &View) -> Result<Report, Failure> {
+    /// `unknown` is the state of a file that `view` does not list.
+    fn check(
+        &self,
+        disk: &Arc<dyn Disk>,
+        store: &Path,
+        view: &View,
+        unknown: State,
+    ) -> Result<Report, Failure> {
         let total = view.totals().map_err(|error| broken(&error))?.bytes;
         let progress = Progress::of(total);
         let mut report = Report { blobs: 0, bytes: 0, findings: Vec::new(), repaired: self.repair };
@@ -181,19 +199,23 @@ impl Fsck {
             if view.orphan(&digest).map_err(|error| broken(&error))?.is_some() {
                 continue;
             }
-            if self.repair {
+            if self.repair && unknown == State::Unused {
                 let path = blob_path(store, &digest);
                 disk.remove(&path).map_err(|error| {
                     Failure::failed(format!("cannot remove `{}`: {error}", path.display()))
                 })?;
             }
-            report.findings.push(Finding { state: State::Unused, digest, repositories: Vec::new() });
+            report.findings.push(Finding { state: unknown, digest, repositories: Vec::new() });
         }
         Ok(report)
     }
 
     fn tell(&self, report: &Report) -> Result<(), Failure> {
-        let lost = report.findings.iter().filter(|finding| finding.state != State::Unused).count();
+        let lost = report
+            .findings
+            .iter()
+            .filter(|finding| matches!(finding.state, State::Missing | State::Damaged))
+            .count();
         if self.node.json {
             output::json(report)?;
         } else {
@@ -203,6 +225,7 @@ impl Fsck {
                     State::Missing => "missing",
                     State::Damaged => "damaged",
                     State::Unused => "unused",
+                    State::Unlisted => "unlisted",
                 };
                 let names: Vec<_> = repositories.iter().map(RepositoryName::as_str).collect();
                 table.row(vec![state.to_owned(), digest.to_string(), names.join(", ")]);
@@ -217,7 +240,7 @@ impl Fsck {
             return Ok(());
         }
         let hint = if self.repair {
-            "push the images again, or start the node and let it fetch them from its swarm"
+            "push the images again, or start the node and let it fetch them from its swarm or cluster"
         } else {
             "run it with --repair, then push the images again"
         };
