@@ -140,6 +140,13 @@ impl Access {
         Self { signer: Some(signer), ..self }
     }
 
+    /// Signs new tokens with a key that all members of a cluster share; with `None`, again with the node's own.
+    pub fn set_cluster_key(&self, key: Option<&[u8; KEY_BYTES]>) {
+        if let Some(guard) = &self.guard {
+            guard.signer.set_cluster_key(key);
+        }
+    }
+
     /// Where clients get their tokens, if not from this node.
     pub fn token_realm(&self) -> Option<&str> {
         self.settings.token_server.as_ref().map(|server| server.realm.as_str())
@@ -282,7 +289,7 @@ impl Access {
         let user = claims.sub.as_deref().ok_or(Refusal::Invalid)?;
         let Known { caller, proof } =
             guard.known(user, claims.via.as_deref()).await.ok_or(Refusal::Invalid)?;
-        if claims.password.as_deref() != Some(&guard.signer.fingerprint(proof.as_bytes())) {
+        if !guard.signer.has_fingerprint(&claims, proof.as_bytes()) {
             return Err(Refusal::Invalid);
         }
         if lifetime.is_some_and(|lifetime| claims.iat.saturating_add(lifetime.as_secs()) <= guard.now_s()) {
@@ -389,7 +396,7 @@ impl Access {
         if let Some(user) = &claims.sub {
             let Known { proof, .. } =
                 guard.known(user, claims.via.as_deref()).await.ok_or(Refusal::Invalid)?;
-            if claims.password.as_deref() != Some(&guard.signer.fingerprint(proof.as_bytes())) {
+            if !guard.signer.has_fingerprint(&claims, proof.as_bytes()) {
                 return Err(Refusal::Invalid);
             }
         }

@@ -3,6 +3,8 @@
 //! Only tokens in the exact format written here are accepted: a fixed header, so that a token cannot choose how it is
 //! verified, and base64url without padding (RFC 7515, section 2). The signature is checked before anything is parsed.
 
+use std::sync::{PoisonError, RwLock};
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dockless_oci::hex;
@@ -23,9 +25,10 @@ pub const KEY_BYTES: usize = 32;
 const HEADER: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9";
 
 /// Signs and verifies tokens.
-#[derive(Clone)]
 pub(super) struct Signer {
     mac: Hmac<Sha256>,
+    /// Signs tokens while the node is in a cluster. Those that the node signed before stay valid.
+    cluster: RwLock<Option<Hmac<Sha256>>>,
 }
 
 /// The claims of a token. Times are in seconds since 1970.
@@ -78,7 +81,22 @@ pub(super) struct InvalidToken;
 
 impl Signer {
     pub(super) fn new(key: &[u8; KEY_BYTES]) -> Self {
-        Self { mac: Hmac::new_from_slice(key).expect("HMAC takes keys of any length") }
+        Self { mac: keyed(key), cluster: RwLock::default() }
+    }
+
+    pub(super) fn set_cluster_key(&self, key: Option<&[u8; KEY_BYTES]>) {
+        *self.cluster.write().unwrap_or_else(PoisonError::into_inner) = key.map(keyed);
+    }
+
+    /// The keys whose tokens are accepted.
+    fn accepted(&self) -> impl Iterator<Item = Hmac<Sha256>> {
+        let cluster = self.cluster.read().unwrap_or_else(PoisonError::into_inner).clone();
+        cluster.into_iter().chain([self.mac.clone()])
+    }
+
+    /// The key for new tokens.
+    fn current(&self) -> Hmac<Sha256> {
+        self.cluster.read().unwrap_or_else(PoisonError::into_inner).as_ref().unwrap_or(&self.mac).clone()
     }
 
     /// Signs the claims; `None` if the token would be longer than [`TOKEN_BYTES_MAX`].
@@ -106,9 +124,9 @@ impl Signer {
         }
         let (signed, signature) = token.rsplit_once('.').ok_or(InvalidToken)?;
         let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| InvalidToken)?;
-        let mut mac = self.mac.clone();
-        mac.update(signed.as_bytes());
-        mac.verify_slice(&signature).map_err(|_| InvalidToken)?;
+        if !self.accepted().any(|mac| mac.chain_update(signed).verify_slice(&signature).is_ok()) {
+            return Err(InvalidToken);
+        }
         let claims =
             signed.strip_prefix(HEADER).and_then(|rest| rest.strip_prefix('.')).ok_or(InvalidToken)?;
         let claims = URL_SAFE_NO_PAD.decode(claims).map_err(|_| InvalidToken)?;
@@ -117,11 +135,12 @@ impl Signer {
 
     /// A fingerprint of a secret (such as a password hash) that does not reveal it: 128 bits in hexadecimal.
     pub(super) fn fingerprint(&self, secret: &[u8]) -> String {
-        // No token begins with this prefix, so a signature can never equal a fingerprint.
-        let mut mac = self.mac.clone();
-        mac.update(b"fingerprint\0");
-        mac.update(secret);
-        hex::encode(&mac.finalize().into_bytes()[..16])
+        fingerprint(self.current(), secret)
+    }
+
+    /// Whether verified claims contain the fingerprint of this secret.
+    pub(super) fn has_fingerprint(&self, claims: &Claims, secret: &[u8]) -> bool {
+        self.accepted().any(|mac| claims.password == Some(fingerprint(mac, secret)))
     }
 
     /// The secret for signatures of the holder of a token with this id and hash: 160 bits in hexadecimal, as many characters as
@@ -134,10 +153,19 @@ impl Signer {
     }
 
     fn signature(&self, signed: &[u8]) -> [u8; 32] {
-        let mut mac = self.mac.clone();
+        let mut mac = self.current();
         mac.update(signed);
         mac.finalize().into_bytes().into()
     }
+}
+
+fn keyed(key: &[u8; KEY_BYTES]) -> Hmac<Sha256> {
+    Hmac::new_from_slice(key).expect("HMAC takes keys of any length")
+}
+
+fn fingerprint(mac: Hmac<Sha256>, secret: &[u8]) -> String {
+    // No token begins with this prefix, so a signature can never equal a fingerprint.
+    hex::encode(&mac.chain_update(b"fingerprint\0").chain_update(secret).finalize().into_bytes()[..16])
 }
 
 impl std::fmt::Debug for Signer {
