@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use rustls::pki_types::ServerName;
+use rustls::server::Acceptor;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector};
 
 use crate::certificate::{Certificates, node_behind};
 use crate::discovery::StartError;
@@ -66,6 +67,23 @@ impl SecureChannel {
         let stream = self.server.accept(socket).await?;
         let node = node_behind(stream.get_ref().1.peer_certificates()).ok_or_else(nameless)?;
         Ok((node, Box::new(stream)))
+    }
+
+    /// As [`SecureChannel::accept`], with the one of `channels` whose secret the other node uses; also returns its index.
+    ///
+    /// # Errors
+    /// As [`SecureChannel::connect`].
+    pub async fn accept_any<S>(channels: &[Self], socket: S) -> io::Result<(usize, NodeId, PeerStream)>
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+        let is_meant = |channel: &Self| start.client_hello().server_name() == Some(&*channel.name.to_str());
+        let unknown = || io::Error::new(io::ErrorKind::PermissionDenied, "the node has another secret");
+        let index = channels.iter().position(is_meant).ok_or_else(unknown)?;
+        let stream = start.into_stream(channels[index].server.config().clone()).await?;
+        let node = node_behind(stream.get_ref().1.peer_certificates()).ok_or_else(nameless)?;
+        Ok((index, node, Box::new(stream)))
     }
 }
 
