@@ -289,6 +289,7 @@ async fn open_registry(
     });
     cluster.attach(registry.clone(), own_blobs);
     cluster.register(metrics);
+    cluster::share_logins(settings, &cluster, access.clone());
     webhooks::start(runtime, settings, &cluster)?;
     if !engines.is_empty() {
         let (registry, clock) = (registry.clone(), runtime.clock.clone());

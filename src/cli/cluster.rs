@@ -31,8 +31,18 @@ enum Commands {
     /// Print the command with which another node is added
     #[command(visible_alias = "add")]
     Token(Plain),
-    /// Remove a node; it keeps its images and goes on alone
+    /// Remove a node; it keeps its images, and goes on alone unless its configuration names the cluster
     Remove(Remove),
+    /// Replace the secret on all members, and print the new join command
+    ///
+    /// All members must be running. The old token admits no node afterwards, and users have to log in again unless
+    /// `access.token_key` is set.
+    Rotate(Plain),
+    /// Make this node the only member of a cluster that has lost most of its nodes for good
+    ///
+    /// Run it on a running survivor, once the lost nodes are switched off. Changes that never reached this node are lost.
+    /// Other nodes then join with empty data directories.
+    Recover(Plain),
 }
 
 #[derive(Args)]
@@ -66,7 +76,11 @@ impl Cluster {
     /// Asks the node and prints what it says.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let node = match &self.command {
-            Commands::Create(plain) | Commands::Status(plain) | Commands::Token(plain) => &plain.node,
+            Commands::Create(plain)
+            | Commands::Status(plain)
+            | Commands::Token(plain)
+            | Commands::Rotate(plain)
+            | Commands::Recover(plain) => &plain.node,
             Commands::Join(join) => &join.node,
             Commands::Remove(remove) => &remove.node,
         };
@@ -78,6 +92,8 @@ impl Cluster {
                 let body = json!({ "node": remove.name, "force": remove.force });
                 client.post("cluster/remove", &body).await?
             }
+            Commands::Rotate(_) => client.post("cluster/rotate", &json!({})).await?,
+            Commands::Recover(_) => client.post("cluster/recover", &json!({})).await?,
             Commands::Status(_) => client.get("cluster").await?,
             Commands::Token(_) => client.get("cluster/token").await?,
         };
@@ -85,18 +101,25 @@ impl Cluster {
             return output::json(&answer);
         }
         match &self.command {
-            Commands::Create(_) | Commands::Token(_) => output::text(&format!(
+            Commands::Create(_) | Commands::Token(_) | Commands::Rotate(_) => output::text(&format!(
                 "dockless cluster join {}\n",
                 answer["token"].as_str().unwrap_or_default()
             )),
-            Commands::Join(_) | Commands::Remove(_) | Commands::Status(_) => output::text(&status(&answer)),
+            Commands::Join(_) | Commands::Remove(_) | Commands::Status(_) | Commands::Recover(_) => {
+                output::text(&status(&answer))
+            }
         }
     }
 }
 
 /// The state of the cluster for people.
 fn status(answer: &Value) -> String {
+    let problems = answer["problems"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let problems: String = problems.flat_map(|problem| ["warning: ", problem, "\n"]).collect();
     if answer["joined"] != Value::Bool(true) {
+        if !problems.is_empty() {
+            return problems;
+        }
         return "this node is in no cluster; `dockless cluster create` begins one\n".to_owned();
     }
     let mut table = Table::new(&["NODE", "ID", "STATE", ">CHANGE", ">TO COPY", "ADDRESS"]);
@@ -104,6 +127,9 @@ fn status(answer: &Value) -> String {
         let word = |name: &str| member[name].as_str().unwrap_or_default().to_owned();
         let number = |name: &str| member[name].as_u64().map_or_else(|| "-".to_owned(), |n| n.to_string());
         let mut state = if member["connected"] == true { word("role") } else { "away".to_owned() };
+        if member["connected"] == true && member["following"] == false && answer["writable"] == true {
+            state.push_str(", behind");
+        }
         if member["own"] == true {
             state.push_str(", this node");
         }
@@ -112,9 +138,9 @@ fn status(answer: &Value) -> String {
     }
     let mut text = table.render();
     if answer["writable"] != Value::Bool(true) {
-        text.push_str("\nMost nodes do not answer: pushes are refused, and pulls go on.\n");
+        text.push_str("\nThis node does not follow a majority: pushes are refused, and pulls go on.\n");
     }
-    text
+    text + &problems
 }
 
 #[cfg(test)]

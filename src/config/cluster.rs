@@ -1,7 +1,7 @@
 //! The node's part in a cluster, as the configuration describes it.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use dockless_api::tls::machine_names;
 use dockless_cluster::{Token, TokenError};
@@ -23,8 +23,9 @@ const PORT: u16 = 5001;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Cluster {
-    /// The token of the cluster that an empty node joins when it starts, as `dockless cluster token` prints it. Without
-    /// effect on a node that is in the cluster already. Everybody who has it can join.
+    /// The token of the cluster that an empty node joins when it starts, as `dockless cluster token` prints it. Everybody
+    /// who has it can join. Changing it does not replace the secret of a cluster: `dockless cluster rotate` does. A node with
+    /// this setting takes no pushes after it was removed.
     pub(crate) token: Option<Secret>,
     /// A file with the value of `cluster.token`.
     pub(crate) token_file: Option<PathBuf>,
@@ -82,7 +83,14 @@ impl Cluster {
 
 impl Settings {
     /// The settings of the cluster.
-    pub(crate) fn cluster(&self, disk: &dyn Disk) -> dockless_cluster::Settings {
+    ///
+    /// # Errors
+    /// As [`Settings::cluster_token`].
+    pub(crate) fn cluster(
+        &self,
+        disk: &dyn Disk,
+        data: &Path,
+    ) -> Result<dockless_cluster::Settings, ConfigError> {
         let everywhere = [IpAddr::from(Ipv4Addr::UNSPECIFIED), IpAddr::from(Ipv6Addr::UNSPECIFIED)];
         let listen = match self.cluster.listen.as_slice() {
             [] => everywhere.map(|address| SocketAddr::new(address, PORT)).to_vec(),
@@ -92,7 +100,9 @@ impl Settings {
             [] => own_addresses(&listen, &machine_names(disk, &[])),
             named => named.iter().filter_map(|name| dockless_swarm::address(name)).collect(),
         };
-        dockless_cluster::Settings {
+        Ok(dockless_cluster::Settings {
+            token: self.cluster_token(disk)?,
+            policy: (&self.registry(data)).into(),
             listen,
             advertise,
             name: rustix::system::uname().nodename().to_string_lossy().into_owned(),
@@ -100,7 +110,7 @@ impl Settings {
                 Acknowledge::Majority => dockless_cluster::Acknowledge::Majority,
                 Acknowledge::Local => dockless_cluster::Acknowledge::Local,
             },
-        }
+        })
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use dockless_api::{SwarmAnswer, SwarmRequest};
 use dockless_cluster::{Cluster, ClusterError};
 use dockless_oci::Digest;
+use dockless_registry::access::Access;
 use dockless_runtime::Runtime;
 use dockless_store::DataDirectory;
 use http::{Method, StatusCode};
@@ -33,11 +34,19 @@ pub(super) async fn open(
     directory: &DataDirectory,
 ) -> Result<Arc<Cluster>, Failure> {
     let ledger = (directory.ledger(), settings.ledger());
-    let opened = Cluster::open(runtime.clone(), settings.cluster(&*runtime.disk), ledger, directory.raft());
+    let settings = settings.cluster(&*runtime.disk, directory.path())?;
+    let opened = Box::pin(Cluster::open(runtime.clone(), settings, ledger, directory.raft()));
     opened.await.map_err(|error| match error {
         ClusterError::Open(error) => Failure::failed(format!("cannot open the ledger: {error}")),
         error => Failure::failed(format!("cannot go on in the cluster: {error}")),
     })
+}
+
+/// Makes the login tokens of each member valid on all of them, unless the operator has chosen a key.
+pub(super) fn share_logins(settings: &Settings, cluster: &Cluster, access: Arc<Access>) {
+    if settings.access.token_key.is_none() && settings.access.token_key_file.is_none() {
+        cluster.on_login_key(move |key| access.set_cluster_key(key.as_ref()));
+    }
 }
 
 /// Lets an empty node join the cluster from the settings.
@@ -46,7 +55,9 @@ pub(super) async fn join(
     settings: &Settings,
     cluster: &Arc<Cluster>,
 ) -> Result<(), Failure> {
-    let Some(token) = settings.cluster_token(&*runtime.disk)? else { return Ok(()) };
+    let Some(token) = settings.cluster_token(&*runtime.disk)?.filter(|_| !cluster.is_joined()) else {
+        return Ok(());
+    };
     let joined = match settings.cluster.founders.as_slice() {
         [] => cluster.join_once_reachable(token).await,
         _ => cluster.found(token).await,
@@ -68,6 +79,9 @@ pub(super) async fn administer(cluster: &Arc<Cluster>, request: &SwarmRequest) -
                 | ClusterError::NotEmpty
                 | ClusterError::Unreachable(_)
                 | ClusterError::NotRemoved(_)
+                | ClusterError::NotRotated(_)
+                | ClusterError::NotRecovered(_)
+                | ClusterError::Refused(_)
                 | ClusterError::Listen { .. } => StatusCode::CONFLICT,
                 _ => StatusCode::INTERNAL_SERVER_ERROR,
             };
@@ -96,6 +110,11 @@ async fn answer(cluster: &Arc<Cluster>, request: &SwarmRequest) -> Result<Option
         "join" if writing => {
             let Ok(Join { token }) = serde_json::from_slice(&request.body) else { return Ok(None) };
             cluster.join(token.parse()?).await?;
+            json!(cluster.status().await)
+        }
+        "rotate" if writing => json!({ "token": cluster.rotate().await?.to_string() }),
+        "recover" if writing => {
+            cluster.recover().await?;
             json!(cluster.status().await)
         }
         "remove" if writing => {

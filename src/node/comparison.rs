@@ -51,7 +51,12 @@ impl Comparison {
             for (repository, digest) in pulled.into_iter().chain(due) {
                 // Most clients look up the digest of a tag and pull that.
                 let tags = self.ledger.view().and_then(|view| view.tags_of(&repository, &digest, TAGS_MAX));
-                let Ok(tags) = tags else { return };
+                let tags = match tags {
+                    Ok(tags) => tags,
+                    // The node is joining a cluster.
+                    Err(dockless_meta::LedgerError::Unavailable(_)) => continue,
+                    Err(_) => return,
+                };
                 for tag in tags {
                     self.compare(&repository, &tag, &digest).await;
                 }

@@ -149,6 +149,8 @@ impl Registry {
 
     /// One run, until the time `until` on the monotonic clock.
     async fn run_collector(&self, wait: Wait, until: Option<Duration>) -> Result<Collected, Error> {
+        // A member that does not follow its cluster cannot know which of its files are in use.
+        self.inner.writable()?;
         self.inner.note_pulls().await?;
         let tags = self.apply_retention(until).await?;
         Ok(Collected { tags, ..self.inner.collect(wait, until).await? })

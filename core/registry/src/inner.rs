@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::future::Future;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use dockless_meta::command::{Command, Rejection};
@@ -20,6 +20,7 @@ use crate::error::Error;
 use crate::gc::forecast::Space;
 use crate::gc::pulled::RecentPulls;
 use crate::gc::wanted::Wanted;
+use crate::membership::Membership;
 use crate::mirror::arrival::Arrivals;
 use crate::objects::GatheredObjects;
 use crate::quota::Quotas;
@@ -60,6 +61,7 @@ pub(crate) struct Inner {
     pub(crate) calculating_space: tokio::sync::Mutex<()>,
     known_space: Mutex<Option<(Duration, Space)>>,
     missing: Mutex<HashSet<Digest>>,
+    pub(crate) membership: OnceLock<Weak<dyn Membership>>,
     stop: ShutdownTrigger,
     stopping: Shutdown,
 }
@@ -93,6 +95,7 @@ impl Inner {
             file_locks: (0..FILE_LOCKS).map(|_| RwLock::default()).collect(),
             repository_locks: (0..REPOSITORY_LOCKS).map(|_| tokio::sync::Mutex::default()).collect(),
             missing: Mutex::default(),
+            membership: OnceLock::new(),
             stop,
             stopping,
         }
@@ -183,6 +186,10 @@ impl Inner {
     /// Forgets that the file of a blob was missing.
     pub(crate) fn note_present(&self, digest: &Digest) {
         self.missing.lock().unwrap_or_else(PoisonError::into_inner).remove(digest);
+    }
+
+    pub(crate) fn all_missing(&self) -> Vec<Digest> {
+        self.missing.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
     }
 
     pub(crate) fn is_missing(&self, digest: &Digest) -> bool {

@@ -372,6 +372,11 @@ impl Registry {
         self.inner.note_missing(digest);
     }
 
+    /// The blobs whose files were found missing or damaged, and have not been replaced since.
+    pub fn damaged_blobs(&self) -> Vec<Digest> {
+        self.inner.all_missing()
+    }
+
     /// Reads a manifest from the cache, or from the ledger with verification.
     async fn load_manifest(
         &self,

@@ -1,6 +1,5 @@
 //! A node's way into a cluster, and its state there.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -13,18 +12,20 @@ use dockless_registry::Registry;
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::remove_tree;
 use dockless_store::BlobStore;
-use futures_util::future::join_all;
 use serde::Serialize;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
 
 use crate::entry::{Members, Node, Position, Progress, to_json};
 use crate::identity::Identity;
+use crate::keyring::{Keyring, OnLoginKey};
 use crate::ledger::RaftLedger;
 use crate::member::{Content, Member, Parts};
 use crate::message::{Answer, Request};
 use crate::node_ledger::NodeLedger;
 use crate::peers::Peers;
+use crate::profile::{Profile, Versions};
+use crate::roster::Exclusion;
 use crate::server;
 use crate::settings::Settings;
 use crate::token::{Token, TokenError};
@@ -44,8 +45,11 @@ const JOINED_WITHIN: Duration = Duration::from_secs(50);
 /// How long another node may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// How long it may take to make this node a member.
-const JOIN_MAX: Duration = Duration::from_secs(60);
+/// How long a member may take to dial this node and to say so.
+const PROBE_MAX: Duration = Duration::from_secs(10);
+
+/// How long this node may take to learn of a committed removal.
+const REMOVAL_SEEN_WITHIN: Duration = Duration::from_secs(5);
 
 /// How long a node that starts waits for a member.
 const REACHABLE_WITHIN: Duration = Duration::from_secs(60);
@@ -78,7 +82,9 @@ pub enum ClusterError {
     #[error(transparent)]
     Token(#[from] TokenError),
     /// No member answers.
-    #[error("no node of the cluster answers ({0}): check that one runs, and that this machine reaches it")]
+    #[error(
+        "no node of the cluster answers ({0}): check that one runs, that this machine reaches it, and that the token is the current one"
+    )]
     Unreachable(String),
     /// It cannot listen for the others.
     #[error(
@@ -105,6 +111,15 @@ pub enum ClusterError {
     /// A node cannot be removed now.
     #[error("the node was not removed: {0}")]
     NotRemoved(String),
+    /// The cluster would not take this node.
+    #[error("this node cannot join: {0}")]
+    Refused(String),
+    /// The secret cannot be replaced now.
+    #[error("the secret was not replaced: {0}")]
+    NotRotated(String),
+    /// This node cannot become the only member.
+    #[error("the cluster was not recovered: {0}")]
+    NotRecovered(String),
     /// The others did not make it a member yet.
     #[error(
         "the cluster has not taken this node in yet ({0}); it goes on trying, see `dockless cluster status`"
@@ -143,9 +158,10 @@ pub struct Cluster {
     directory: PathBuf,
     ledger: OnceLock<Arc<NodeLedger>>,
     content: Arc<OnceLock<Content>>,
-    member: RwLock<Option<(Arc<Member>, Token)>>,
-    /// Held while the node joins a cluster.
-    changing: tokio::sync::Mutex<()>,
+    member: RwLock<Option<Arc<Member>>>,
+    on_login_key: OnLoginKey,
+    /// Held while the node joins, leaves or recovers a cluster.
+    pub(crate) changing: tokio::sync::Mutex<()>,
 }
 
 impl std::fmt::Debug for Cluster {
@@ -163,6 +179,8 @@ pub struct Status {
     pub writable: bool,
     /// Its nodes.
     pub members: Vec<MemberStatus>,
+    /// What the operator should correct, as sentences.
+    pub problems: Vec<String>,
 }
 
 /// How one node of the cluster is.
@@ -182,6 +200,10 @@ pub struct MemberStatus {
     pub applied: Option<u64>,
     /// Blobs that it still has to copy.
     pub missing_blobs: Option<u64>,
+    /// Whether it keeps up with a leader.
+    pub following: bool,
+    /// Its release, if it answers and announces one.
+    pub release: Option<String>,
     /// Where it listens.
     pub addresses: Vec<String>,
 }
@@ -207,6 +229,7 @@ impl Cluster {
             ledger: OnceLock::new(),
             content: Arc::default(),
             member: RwLock::default(),
+            on_login_key: Arc::default(),
             changing: tokio::sync::Mutex::default(),
         });
         let (within, place) = (runtime.clone(), cluster.directory.clone());
@@ -215,19 +238,42 @@ impl Cluster {
             match runtime.blocking("read the cluster", identity).await.map_err(io::Error::other)?? {
                 None => NodeLedger::alone(runtime.clone(), cluster.open_alone().await?),
                 Some(identity) => {
-                    let listeners = bind(&cluster.settings.listen)?;
-                    let (within, place) = (runtime.clone(), cluster.ledger_directory.clone());
-                    let tables = cluster.tables.clone();
-                    let open = move || Replica::open(within, place, tables);
-                    let replica =
-                        runtime.blocking("open the tables", open).await.map_err(io::Error::other)??;
-                    let member = cluster.start(&identity, Arc::new(replica), listeners).await?;
-                    member.recover().await;
-                    NodeLedger::in_cluster(runtime.clone(), RaftLedger(member))
+                    NodeLedger::in_cluster(runtime.clone(), RaftLedger(cluster.resume(&identity).await?))
                 }
             };
         let _ = cluster.ledger.set(ledger);
+        if let Some(member) = cluster.member() {
+            if cluster.may_go_alone(&member) {
+                cluster.go_on_alone().await?;
+            } else if let Some(token) = &cluster.settings.token
+                && !member.keyring.accepts(&token.secret)
+                // Otherwise the difference is reported as a problem.
+                && cluster.adopt_secret(&member, token).await.is_ok()
+            {
+                member.catch_up().await;
+            }
+        }
         Ok(cluster)
+    }
+
+    /// Starts a member from its files.
+    pub(crate) async fn resume(self: &Arc<Self>, identity: &Identity) -> Result<Arc<Member>, ClusterError> {
+        let (runtime, place, tables) =
+            (self.runtime.clone(), self.ledger_directory.clone(), self.tables.clone());
+        let open = move || Replica::open(runtime, place, tables);
+        let replica = self.runtime.blocking("open the tables", open).await.map_err(io::Error::other)??;
+        let member = self.start(identity, Arc::new(replica), bind(&self.settings.listen)?).await?;
+        member.catch_up().await;
+        Ok(member)
+    }
+
+    /// Calls `tell` with the key for login tokens that all members share, now and whenever it changes; with `None` when the
+    /// node leaves its cluster. A second call has no effect.
+    pub fn on_login_key(&self, tell: impl Fn(Option<[u8; 32]>) + Send + Sync + 'static) {
+        let _ = self.on_login_key.set(Box::new(tell));
+        if let Some(member) = self.member() {
+            member.keyring.publish_login_key();
+        }
     }
 
     async fn open_alone(&self) -> Result<Arc<LocalLedger>, OpenError> {
@@ -241,7 +287,8 @@ impl Cluster {
     }
 
     /// Sets the content of this node, from which the others copy. Until then it gives them none.
-    pub fn attach(&self, registry: Registry, blobs: Arc<dyn BlobStore>) {
+    pub fn attach(self: &Arc<Self>, registry: Registry, blobs: Arc<dyn BlobStore>) {
+        registry.set_membership(Arc::<Self>::downgrade(self));
         // A second call has no effect.
         let _ = self.content.set(Content { registry, blobs });
     }
@@ -255,12 +302,11 @@ impl Cluster {
     /// Whether this node does what one node does for all: the leader of a cluster, or a node alone.
     #[must_use]
     pub fn delivers(&self) -> bool {
-        self.member().is_none_or(|member| member.look().leads)
+        self.member().is_none_or(|member| member.leads())
     }
 
     pub(crate) fn member(&self) -> Option<Arc<Member>> {
-        let member = self.member.read().unwrap_or_else(PoisonError::into_inner);
-        member.as_ref().map(|(member, _)| member.clone())
+        self.member.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The token for other nodes to join.
@@ -268,9 +314,8 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError::Alone`].
     pub fn token(&self) -> Result<Token, ClusterError> {
-        let member = self.member.read().unwrap_or_else(PoisonError::into_inner);
-        let (member, token) = member.as_ref().ok_or(ClusterError::Alone)?;
-        Ok(Token { secret: token.secret.clone(), addresses: member.node.addresses.clone() })
+        let member = self.member().ok_or(ClusterError::Alone)?;
+        Ok(Token { addresses: member.node.addresses.clone(), ..member.keyring.identity().token })
     }
 
     /// Begins a cluster with this node, which keeps its data, as the first member. Called again, it returns the same token.
@@ -294,31 +339,39 @@ impl Cluster {
         self.token()
     }
 
-    /// Joins the cluster of a token. Only an empty node can.
+    /// Joins the cluster of a token. Only an empty node can. A member that has lost touch with its cluster takes the addresses
+    /// and the secret from the token.
     ///
     /// # Errors
     /// [`ClusterError`]; the node then goes on alone, except after [`ClusterError::Waiting`].
     pub async fn join(self: &Arc<Self>, token: Token) -> Result<(), ClusterError> {
         let _alone = self.changing.lock().await;
-        if let Ok(own) = self.token() {
-            return if own.secret == token.secret { Ok(()) } else { Err(ClusterError::Member) };
+        if let Some(member) = self.member() {
+            if let Some(exclusion) = member.exclusion() {
+                return Err(ClusterError::Refused(exclusion.to_string()));
+            }
+            if !member.keyring.accepts(&token.secret) {
+                self.adopt_secret(&member, &token).await?;
+            }
+            *member.seeds.lock().unwrap_or_else(PoisonError::into_inner) = token.addresses;
+            member.catch_up().await;
+            return Ok(());
         }
         let identity = Identity::new(&self.runtime, token);
         self.reach(&identity).await?;
         self.enter(&identity, Begin::Joiner).await?;
         let member = self.member().ok_or(ClusterError::Alone)?;
-        let until = self.runtime.clock.monotonic() + JOINED_WITHIN;
-        while !is_voter(&member) {
-            if self.runtime.clock.monotonic() > until {
-                return Err(ClusterError::Waiting("it takes longer than 50 seconds".to_owned()));
-            }
-            self.runtime.clock.sleep(LOOK_EVERY).await;
+        let is_settled = |members: Members| members.voters.len() == 1 && members.is_voter(member.id);
+        let has_joined = || member.check().is_ok() && member.applied_members().is_some_and(is_settled);
+        if !member.wait_until(JOINED_WITHIN, has_joined).await {
+            return Err(ClusterError::Waiting("it takes longer than 50 seconds".to_owned()));
         }
+        member.survey().await;
         Ok(())
     }
 
-    /// Removes a node, by its name or the beginning of its id. It keeps its images and goes on alone. Unless `force` is
-    /// set, most of the others must have all images.
+    /// Removes a node, by its name or the beginning of its id. It keeps its images, and goes on alone unless its
+    /// configuration names the cluster. Unless `force` is set, most of the others must have all images.
     ///
     /// # Errors
     /// [`ClusterError`].
@@ -330,17 +383,39 @@ impl Cluster {
         };
         let named: Vec<u64> = nodes.iter().filter(is_named).map(|(id, _)| *id).collect();
         let [id] = named[..] else { return Err(ClusterError::NoSuchNode(node.to_owned())) };
-        member.remove(id, force).await.map_err(ClusterError::NotRemoved)?;
-        if id == member.id { self.go_on_alone().await } else { Ok(()) }
+        let is_removed = || match id == member.id {
+            true => member.exclusion() == Some(Exclusion::Removed),
+            false => !member.has_member(id),
+        };
+        let leader = member.leader();
+        let mut answer = member.remove(id, force).await;
+        // A leader that is removed hands over first, and may stop before it has answered.
+        if answer.is_err()
+            && (member.leader() != leader || leader.is_none_or(|leader| leader.node_id == id))
+            && !member.wait_until(ANSWER_MAX, is_removed).await
+        {
+            answer = member.remove(id, force).await;
+        }
+        if !is_removed() {
+            answer.map_err(ClusterError::NotRemoved)?;
+            member.wait_until(REMOVAL_SEEN_WITHIN, is_removed).await;
+        }
+        self.go_on_alone().await
     }
 
-    /// Lets a node that was removed go on with what it has.
+    /// Whether the cluster has committed the removal of this node, and its configuration lets it be a registry of its own.
+    fn may_go_alone(&self, member: &Member) -> bool {
+        member.exclusion() == Some(Exclusion::Removed) && self.settings.token.is_none()
+    }
+
+    /// Lets a node that was removed go on with what it has. No effect on any other node.
     async fn go_on_alone(self: &Arc<Self>) -> Result<(), ClusterError> {
         let _alone = self.changing.lock().await;
-        let Some(member) = self.member() else { return Ok(()) };
+        let Some(member) = self.member().filter(|member| self.may_go_alone(member)) else { return Ok(()) };
+        member.roster.save().await?;
         let ledger = self.ledger();
         let switch = ledger.switch().await;
-        switch.pause()?;
+        switch.pause(member.replica.view());
         self.leave_member(&member).await;
         let (runtime, directory) = (self.runtime.clone(), self.directory.clone());
         let tables = self.ledger_directory.clone();
@@ -366,7 +441,8 @@ impl Cluster {
         let until = self.runtime.clock.monotonic() + REACHABLE_WITHIN;
         loop {
             match self.join(token.clone()).await {
-                Err(ClusterError::Unreachable(_)) if self.runtime.clock.monotonic() < until => {}
+                Err(ClusterError::Unreachable(_) | ClusterError::Refused(_))
+                    if self.runtime.clock.monotonic() < until => {}
                 // It goes on trying.
                 Err(ClusterError::Waiting(_)) => return Ok(()),
                 joined => return joined,
@@ -375,17 +451,29 @@ impl Cluster {
         }
     }
 
-    /// Makes sure that a member answers before anything is changed here.
-    async fn reach(&self, identity: &Identity) -> Result<(), ClusterError> {
+    /// Connections under an identity that is not that of a running member.
+    pub(crate) fn peers_for(&self, identity: &Identity) -> Result<Arc<Peers>, ClusterError> {
         let channel = SecureChannel::new(&identity.token.secret, &identity.key(), PROTOCOL)?;
-        let peers = Peers::new(self.runtime.clone(), Arc::new(channel));
-        match peers
-            .ask(&inviting(&identity.token), &Request::Look { from: identity.id }, &[], ANSWER_MAX)
-            .await
-        {
-            Ok(_) => Ok(()),
-            Err(error) => Err(ClusterError::Unreachable(error.to_string())),
+        Ok(Peers::new(self.runtime.clone(), self.node(identity).key, Arc::new(channel)))
+    }
+
+    /// Makes sure that this node and a member reach each other before anything is changed here.
+    async fn reach(&self, identity: &Identity) -> Result<(), ClusterError> {
+        let (peers, inviting) = (self.peers_for(identity)?, Node::at(identity.token.addresses.clone()));
+        let look = Request::Look { from: identity.id, announcement: None };
+        let seen = match peers.ask(&inviting, &look, &[], ANSWER_MAX).await {
+            Ok(Answer::Seen(seen)) => seen,
+            Ok(_) => return Err(ClusterError::Unreachable("the node of the token is no member".to_owned())),
+            Err(error) => return Err(ClusterError::Unreachable(error.to_string())),
+        };
+        refuse(&self.ledger().view()?, Begin::Joiner)?;
+        let probe = Request::Probe { node: self.node(identity), versions: Versions::OWN };
+        if seen.versions().messages < probe.version() {
+            return Ok(());
         }
+        let channel = SecureChannel::new(&identity.token.secret, &identity.key(), PROTOCOL)?;
+        let probing = Box::pin(peers.order(&inviting, &probe, PROBE_MAX));
+        self.while_greeting(&channel, probing).await?.map_err(ClusterError::Refused)
     }
 
     /// Lets the raft take over from the ledger of the node alone. After an error that one goes on.
@@ -433,10 +521,7 @@ impl Cluster {
                     let index = replica_here.view().index();
                     // As if this node had led from the beginning.
                     let position = Position { term: 1, leader: kept.id, index };
-                    let members = Members {
-                        voters: vec![BTreeSet::from([kept.id])],
-                        nodes: BTreeMap::from([(kept.id, node)]),
-                    };
+                    let members = Members::only(kept.id, node);
                     let (applied, members_since) = (Some(position), Some(position));
                     let progress = Progress { applied, members_since, members };
                     replica_here.apply(&[], index, &to_json(&progress))?;
@@ -449,29 +534,24 @@ impl Cluster {
         };
         self.runtime.blocking("begin a cluster", prepare).await.map_err(io::Error::other)??;
         let member = self.start(identity, replica, listeners).await?;
-        if begin == Begin::Founder {
-            let until = self.runtime.clock.monotonic() + FOUNDED_WITHIN;
-            while !member.look().leads {
-                if self.runtime.clock.monotonic() > until {
-                    self.leave_member(&member).await;
-                    return Err(ClusterError::Files(io::Error::other(
-                        "the first node did not become the leader",
-                    )));
-                }
-                self.runtime.clock.sleep(LOOK_EVERY).await;
-            }
+        if begin == Begin::Founder && !member.wait_until(FOUNDED_WITHIN, || member.check().is_ok()).await {
+            self.leave_member(&member).await;
+            return Err(ClusterError::Files(io::Error::other("the first node did not become the leader")));
         }
         Ok(member)
     }
 
     async fn leave_member(&self, member: &Member) {
         *self.member.write().unwrap_or_else(PoisonError::into_inner) = None;
+        if let Some(tell) = self.on_login_key.get() {
+            tell(None);
+        }
         if let Err(error) = member.stop().await {
             tracing::warn!(%error, "the raft did not end cleanly");
         }
     }
 
-    fn node(&self, identity: &Identity) -> Node {
+    pub(crate) fn node(&self, identity: &Identity) -> Node {
         Node {
             key: identity.key().id().to_string(),
             name: self.settings.name.clone(),
@@ -485,12 +565,18 @@ impl Cluster {
         replica: Arc<Replica>,
         listeners: Vec<TcpListener>,
     ) -> Result<Arc<Member>, ClusterError> {
-        let channel = SecureChannel::new(&identity.token.secret, &identity.key(), PROTOCOL)?;
+        let (secret, seeds) =
+            self.settings.token.clone().map(|token| (token.secret, token.addresses)).unzip();
+        let (runtime, directory) = (self.runtime.clone(), self.directory.clone());
+        let keyring = Keyring::new(runtime, directory, identity.clone(), secret, self.on_login_key.clone())?;
         let parts = Parts {
             runtime: self.runtime.clone(),
             id: identity.id,
             node: self.node(identity),
-            peers: Peers::new(self.runtime.clone(), Arc::new(channel.clone())),
+            peers: Peers::new(self.runtime.clone(), self.node(identity).key, keyring.clone()),
+            keyring,
+            profile: Profile::new(self.settings.policy.clone()),
+            seeds: seeds.unwrap_or_default(),
             replica,
             directory: self.directory.clone(),
             content: self.content.clone(),
@@ -498,16 +584,17 @@ impl Cluster {
         };
         let member = Member::start(parts).await?;
         for listener in listeners {
-            self.runtime.spawn("cluster listener", server::run(member.clone(), channel.clone(), listener));
+            self.runtime.spawn("cluster listener", server::run(member.clone(), listener));
         }
-        let token = identity.token.clone();
-        self.runtime.spawn("cluster membership", ask_to_join(member.clone(), token.clone()));
-        *self.member.write().unwrap_or_else(PoisonError::into_inner) = Some((member.clone(), token));
+        member.keyring.publish_login_key();
+        self.runtime.spawn("cluster membership", member.clone().keep_membership());
+        *self.member.write().unwrap_or_else(PoisonError::into_inner) = Some(member.clone());
         let (cluster, removed) = (self.clone(), member.clone());
         self.runtime.spawn("cluster removal", async move {
+            let mut roster = removed.roster.current.subscribe();
             tokio::select! {
                 () = removed.stopping.requested() => return,
-                () = removed.removed.notified() => {}
+                _ = roster.wait_for(|roster| roster.exclusion.is_some()) => {}
             }
             // A node that starts has no ledger yet.
             while cluster.ledger.get().is_none() {
@@ -523,12 +610,16 @@ impl Cluster {
     /// How the cluster is. Asks all nodes.
     pub async fn status(&self) -> Status {
         let Some(member) = self.member() else { return Status::default() };
-        let members = member.members();
+        let problems = member.problems();
+        if member.exclusion() == Some(Exclusion::Removed) {
+            return Status { problems, ..Status::default() };
+        }
+        let (members, applied) = (member.members(), member.applied());
         let leader = member.leader().map(|leader| leader.node_id);
-        let (own, voters) = (member.id, &members.voters);
-        let ask = async |id: &u64, node: &Node| {
-            let seen = member.look_at(node).await;
-            let role = match voters.iter().all(|voters| voters.contains(id)) {
+        let running = member.look_at_all(&members).await;
+        let describe = |(id, node): (&u64, &Node)| {
+            let seen = running.get(id);
+            let role = match members.is_voter(*id) {
                 false => "joining",
                 true if leader == Some(*id) && seen.is_some() => "leader",
                 true => "follower",
@@ -536,27 +627,20 @@ impl Cluster {
             MemberStatus {
                 id: id.to_string(),
                 name: node.name.clone(),
-                own: *id == own,
+                own: *id == member.id,
                 connected: seen.is_some(),
                 role,
                 applied: seen.map(|seen| seen.applied),
-                missing_blobs: seen.map(|seen| seen.missing),
+                // A node cannot count the blobs of entries that it lacks.
+                missing_blobs: seen.map(|seen| seen.missing.max(u64::from(seen.applied < applied))),
+                following: seen.is_some_and(|seen| seen.writable),
+                release: seen.and_then(|seen| Some(seen.announcement.as_ref()?.profile.release.clone())),
                 addresses: node.addresses.clone(),
             }
         };
-        let asking: Vec<_> = members.nodes.iter().map(|(id, node)| ask(id, node)).collect();
-        Status { joined: true, writable: member.check().is_ok(), members: join_all(asking).await }
+        let members = members.nodes.iter().map(describe).collect();
+        Status { joined: true, writable: member.check().is_ok(), members, problems }
     }
-}
-
-/// The members whose addresses are in a token.
-fn inviting(token: &Token) -> Node {
-    Node { addresses: token.addresses.clone(), ..Node::default() }
-}
-
-fn is_voter(member: &Member) -> bool {
-    let voters = member.members().voters;
-    !voters.is_empty() && voters.iter().all(|voters| voters.contains(&member.id))
 }
 
 /// Why a node cannot begin so.
@@ -573,28 +657,6 @@ fn refuse(view: &View, begin: Begin) -> Result<(), ClusterError> {
 /// Whether a node has no images.
 pub(crate) fn is_empty(view: &View) -> Result<bool, LedgerError> {
     Ok(view.repositories(None, 1)?.is_empty() && view.blobs(None, 1)?.is_empty())
-}
-
-/// Asks the members to take this node in, or to note its new addresses, until they did.
-async fn ask_to_join(member: Arc<Member>, token: Token) {
-    let inviting = inviting(&token);
-    let is_known = || is_voter(&member) && member.members().nodes.get(&member.id) == Some(&member.node);
-    while !is_known() && !member.stopping.is_requested() {
-        let asked = if member.leader().is_some() {
-            member.admit(member.id, member.node.clone(), member.returns).await
-        } else {
-            let request = Request::Join { id: member.id, node: member.node.clone(), returns: member.returns };
-            match member.peers.ask(&inviting, &request, &[], JOIN_MAX).await {
-                Ok(Answer::Refused { why }) => Err(why),
-                Ok(_) => Ok(()),
-                Err(error) => Err(error.to_string()),
-            }
-        };
-        if let Err(why) = asked {
-            tracing::debug!(why, "the cluster has not taken this node in yet");
-        }
-        member.pause(ASK_EVERY).await;
-    }
 }
 
 /// Listens for the other nodes.

@@ -9,12 +9,14 @@ use dockless_meta::event::EVENTS_PAGE_MAX;
 use dockless_meta::{Event, LedgerError, PutManifest, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::Error;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt as _, StreamExt as _};
 
-use crate::entry::Node;
+use crate::entry::{Members, Node};
 use crate::member::Member;
-use crate::message::{Answer, Request};
+use crate::message::Request;
+use crate::server::APPLIED_WITHIN;
 use crate::settings::Acknowledge;
 
 /// Blobs that are copied at the same time.
@@ -32,8 +34,14 @@ const SPREAD_MAX: Duration = Duration::from_secs(60);
 /// How soon another node is asked again that could not copy a blob.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// How often blobs are tried again that no node could give.
+/// How often blobs are tried again that no node could give, or that were found damaged.
 const MISSING_RETRY: Duration = Duration::from_secs(5);
+
+/// How long a node may take to confirm that it holds every blob.
+const CONFIRM_MAX: Duration = Duration::from_secs(30);
+
+/// How long a check of all files counts that took longer than its caller waited, so that the next attempt succeeds.
+const SLOW_CHECK_VALID: Duration = Duration::from_secs(600);
 
 /// Copies what this node lacks: first of everything in the ledger, then of each push.
 pub(crate) async fn run(member: Arc<Member>) {
@@ -61,6 +69,7 @@ pub(crate) async fn run(member: Arc<Member>) {
         let is_idle = after == Some(until);
         after = Some(until);
         missing.extend(wanted);
+        missing.extend(member.content.get().into_iter().flat_map(|content| content.registry.damaged_blobs()));
         member.missing.store(missing.len() as u64, Ordering::Relaxed);
         missing = member.copy_all(missing).await;
         member.missing.store(missing.len() as u64, Ordering::Relaxed);
@@ -68,11 +77,10 @@ pub(crate) async fn run(member: Arc<Member>) {
         if !is_idle {
             continue;
         }
-        let retry = if missing.is_empty() { Duration::MAX } else { MISSING_RETRY };
         tokio::select! {
             () = member.stopping.requested() => {}
             _ = applied.changed() => {}
-            () = member.runtime.clock.sleep(retry.min(Duration::from_secs(3600))) => {}
+            () = member.runtime.clock.sleep(MISSING_RETRY) => {}
         }
     }
 }
@@ -91,6 +99,10 @@ async fn all(member: &Member, view: &View) -> Option<(Vec<Digest>, u64)> {
             }
         }
     }
+}
+
+pub(crate) fn has_no_blobs(view: &View) -> bool {
+    view.blobs(None, 1).is_ok_and(|blobs| blobs.is_empty())
 }
 
 /// The blobs that were linked after a command; `None` if that is no longer known.
@@ -144,8 +156,17 @@ impl Member {
     /// Makes sure that the files of some blobs of a repository are here.
     pub(crate) async fn hold(&self, repository: &RepositoryName, digests: &[Digest]) -> Result<(), String> {
         let registry = &self.content.get().ok_or("this node is starting")?.registry;
-        let holding: Vec<_> =
-            digests.iter().map(|digest| registry.hold_blob(repository, digest).boxed()).collect();
+        let hold = async |digest: &Digest| {
+            let held = registry.hold_blob(repository, digest).await;
+            // No member has it, so clients must be told to push it again.
+            if held == Err(Error::BlobUnknown)
+                && matches!(self.replica.view().blob(repository, digest), Ok(Some(_)))
+            {
+                registry.report_damaged(digest);
+            }
+            held
+        };
+        let holding: Vec<_> = digests.iter().map(|digest| hold(digest).boxed()).collect();
         let mut holding = stream::iter(holding).buffer_unordered(AT_ONCE);
         while let Some(held) = holding.next().await {
             held.map_err(|error| error.to_string())?;
@@ -153,46 +174,113 @@ impl Member {
         Ok(())
     }
 
-    /// Waits until the blobs of a manifest are on a majority of the nodes.
-    pub(crate) async fn spread(&self, put: &PutManifest) -> Result<(), LedgerError> {
-        let members = self.members();
-        let needed = members.voters.iter().map(|voters| voters.len() / 2 + 1).max().unwrap_or(1);
-        if self.acknowledge == Acknowledge::Local || needed == 1 {
+    /// Checks that the file of every blob is here, and copies those that are not.
+    pub(crate) async fn hold_all(&self) -> Result<(), String> {
+        let mut slow_check = self.slow_check.lock().await;
+        let (view, began) = (self.replica.view(), self.runtime.clock.monotonic());
+        if has_no_blobs(&view) {
             return Ok(());
         }
-        let view = self.replica.view();
-        let mut digests = HashSet::new();
-        for reference in &put.facts.references {
-            let is_here = reference.kind == ReferenceKind::Blob && !reference.foreign;
-            if is_here && view.blob(&put.repository, &reference.digest)?.is_some() {
-                digests.insert(reference.digest.clone());
-            }
+        let recent = slow_check.filter(|(at, _)| began.saturating_sub(*at) < SLOW_CHECK_VALID);
+        let (mut wanted, index) = match recent.and_then(|(_, index)| linked_since(&view, index)) {
+            Some(since) => since,
+            None => all(self, &view).await.ok_or("this node cannot list its blobs")?,
+        };
+        drop(view);
+        wanted.extend(self.content.get().into_iter().flat_map(|content| content.registry.damaged_blobs()));
+        let missing = self.copy_all(wanted.into_iter().collect()).await;
+        if !missing.is_empty() {
+            return Err(format!("{} blobs are missing", missing.len()));
         }
+        let now = self.runtime.clock.monotonic();
+        if now.saturating_sub(began) > CONFIRM_MAX / 2 {
+            *slow_check = Some((now, index));
+        }
+        Ok(())
+    }
+
+    /// Whether a member confirms that it holds every blob of the entries up to `applied`.
+    pub(crate) async fn is_complete(&self, id: u64, node: &Node, applied: u64) -> bool {
+        let request = Request::HoldAll { applied };
+        if id == self.id {
+            self.hold_all().await.is_ok()
+        } else if self.understands(id, &request) {
+            self.peers.order(node, &request, CONFIRM_MAX).await.is_ok()
+        } else {
+            self.look_at(node).await.is_some_and(|seen| seen.applied >= applied && seen.missing == 0)
+        }
+    }
+
+    /// The blobs of a manifest that its repository has.
+    async fn linked_blobs(&self, put: &PutManifest) -> Result<Vec<Digest>, LedgerError> {
+        let references = put.facts.references.iter();
+        let blobs =
+            references.filter(|reference| reference.kind == ReferenceKind::Blob && !reference.foreign);
+        let blobs: HashSet<&Digest> = blobs.map(|reference| &reference.digest).collect();
+        let linked = || -> Result<Vec<Digest>, LedgerError> {
+            let (view, mut linked) = (self.replica.view(), Vec::new());
+            for digest in &blobs {
+                linked.extend(view.blob(&put.repository, digest)?.map(|_| (*digest).clone()));
+            }
+            Ok(linked)
+        };
+        let found = linked()?;
+        if found.len() == blobs.len() {
+            return Ok(found);
+        }
+        // The others may have been pushed through another member a moment ago.
+        let latest = self.look_at_all(&self.members()).await.values().map(|seen| seen.applied).max();
+        self.reach(latest.unwrap_or(0), APPLIED_WITHIN).await.map_err(LedgerError::Unavailable)?;
+        linked()
+    }
+
+    /// Waits until the blobs of a manifest are on a majority of the nodes, also those that the client did not upload.
+    pub(crate) async fn spread(&self, put: &PutManifest) -> Result<(), LedgerError> {
+        let digests = self.linked_blobs(put).await?;
         if digests.is_empty() {
             return Ok(());
         }
-        let digests: Vec<Digest> = digests.into_iter().collect();
-        let voters = members.voters.last().into_iter().flatten();
-        let nodes = voters.filter_map(|id| Some((*id, members.nodes.get(id)?)));
-        let until = self.runtime.clock.monotonic() + SPREAD_MAX;
-        let applied = view.index();
-        drop(view);
-        let holding = nodes.map(|(id, node)| {
-            let node = (id != self.id).then_some(node);
-            self.holds(node, &put.repository, &digests, applied, until).boxed()
-        });
-        let mut holding: FuturesUnordered<_> = holding.collect();
-        let mut held = 0;
-        while let Some(holds) = holding.next().await {
-            held += usize::from(holds);
-            if held >= needed {
-                return Ok(());
-            }
+        let members = self.members();
+        let held = if self.acknowledge == Acknowledge::Local || members.is_quorum(&BTreeSet::from([self.id]))
+        {
+            self.hold(&put.repository, &digests).await.is_ok()
+        } else {
+            self.quorum_holds(&members, &put.repository, &digests).await
+        };
+        if held {
+            return Ok(());
         }
         self.check()?;
-        Err(LedgerError::Unavailable(format!(
-            "the layers are on {held} nodes of the cluster, and must be on {needed}: push again in a moment"
-        )))
+        // The holders are away. The client uploads these blobs in its next attempt instead of skipping them.
+        if let Some(content) = self.content.get() {
+            for digest in &digests {
+                if matches!(content.blobs.open(digest).await, Ok(None)) {
+                    content.registry.report_damaged(digest);
+                }
+            }
+        }
+        Err(LedgerError::Unavailable(
+            "the layers are on too few nodes of the cluster: push again in a moment".to_owned(),
+        ))
+    }
+
+    async fn quorum_holds(&self, members: &Members, repository: &RepositoryName, digests: &[Digest]) -> bool {
+        let (applied, until) = (self.applied(), self.runtime.clock.monotonic() + SPREAD_MAX);
+        let mut holding = FuturesUnordered::new();
+        for (id, node) in &members.nodes {
+            if members.voters.iter().any(|voters| voters.contains(id)) {
+                let holds = self.holds((*id != self.id).then_some(node), repository, digests, applied, until);
+                holding.push(holds.map(|holds| holds.then_some(*id)).boxed());
+            }
+        }
+        let mut holders = BTreeSet::new();
+        while let Some(holder) = holding.next().await {
+            holders.extend(holder);
+            if members.is_quorum(&holders) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Whether a node has some blobs before `until`; without a node, this one.
@@ -216,12 +304,7 @@ impl Member {
                     Some(node) => {
                         let repository = repository.to_string();
                         let request = Request::Hold { repository, digests: digests.to_vec(), applied };
-                        match self.peers.ask(node, &request, &[], left).await {
-                            Ok(Answer::Done) => Ok(()),
-                            Ok(Answer::Refused { why }) => Err(why),
-                            Ok(_) => Err("an answer to another question".to_owned()),
-                            Err(error) => Err(error.to_string()),
-                        }
+                        self.peers.order(node, &request, left).await
                     }
                 };
                 match held {

@@ -52,6 +52,26 @@ pub(crate) struct Node {
     pub(crate) addresses: Vec<String>,
 }
 
+impl Node {
+    /// Whichever other node listens at these addresses.
+    pub(crate) fn at(addresses: Vec<String>) -> Self {
+        Self { addresses, ..Self::default() }
+    }
+
+    /// The node in a message for the operator. Host names need not be unique.
+    pub(crate) fn label(&self, id: u64) -> String {
+        format!("node {} ({id})", self.name)
+    }
+
+    /// The refusal for a joining node that cannot be dialled.
+    pub(crate) fn unreachable(&self) -> String {
+        format!(
+            "the members cannot reach the node at {}: open that port, or correct `cluster.advertise`",
+            self.addresses.join(", ")
+        )
+    }
+}
+
 /// The place of an entry in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Position {
@@ -99,6 +119,23 @@ impl From<Ballot> for Vote {
 pub(crate) struct Members {
     pub(crate) voters: Vec<BTreeSet<u64>>,
     pub(crate) nodes: BTreeMap<u64, Node>,
+}
+
+impl Members {
+    /// A cluster of one.
+    pub(crate) fn only(id: u64, node: Node) -> Self {
+        Self { voters: vec![BTreeSet::from([id])], nodes: BTreeMap::from([(id, node)]) }
+    }
+
+    pub(crate) fn is_voter(&self, id: u64) -> bool {
+        !self.voters.is_empty() && self.voters.iter().all(|voters| voters.contains(&id))
+    }
+
+    /// Whether these nodes are a majority of each set of voters.
+    pub(crate) fn is_quorum(&self, ids: &BTreeSet<u64>) -> bool {
+        let is_majority = |voters: &BTreeSet<u64>| voters.intersection(ids).count() > voters.len() / 2;
+        !self.voters.is_empty() && self.voters.iter().all(is_majority)
+    }
 }
 
 impl From<&Membership<u64, Node>> for Members {

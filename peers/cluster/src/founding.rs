@@ -77,17 +77,7 @@ impl Cluster {
         let clock = self.runtime.clock.clone();
         let mut say_at = clock.monotonic() + SAY_EVERY;
         while !self.is_joined() {
-            let asked = {
-                let listeners = bind(&self.settings.listen)?;
-                let greeting = Greeting { joined: false, has_images: !is_empty(&self.ledger().view()?)? };
-                let answering = join_all(
-                    listeners.iter().map(|listener| greet(&*clock, &channel, listener, greeting).boxed()),
-                );
-                tokio::select! {
-                    asked = self.ask_founders(&channel, own_key, &token) => asked,
-                    _ = answering => return Err(ClusterError::Files(io::Error::other("no address to listen on"))),
-                }
-            };
+            let asked = self.while_greeting(&channel, self.ask_founders(&channel, own_key, &token)).await?;
             match asked {
                 Ok(Step::Begin) => return self.begin(token.secret).await.map(drop),
                 Ok(Step::Join(member)) => {
@@ -95,8 +85,9 @@ impl Cluster {
                     match self.join(Token { secret: token.secret.clone(), addresses }).await {
                         // It goes on trying.
                         Err(ClusterError::Waiting(_)) => return Ok(()),
-                        Err(ClusterError::Unreachable(why)) => {
+                        Err(ClusterError::Unreachable(why) | ClusterError::Refused(why)) => {
                             tracing::info!(why, "the cluster did not take this node in yet");
+                            clock.sleep(ASK_EVERY).await;
                         }
                         joined => return joined,
                     }
@@ -113,6 +104,22 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+
+    /// Does `work` while this node, which is no member yet, answers on the cluster's port.
+    pub(crate) async fn while_greeting<T>(
+        &self,
+        channel: &SecureChannel,
+        work: impl Future<Output = T>,
+    ) -> Result<T, ClusterError> {
+        let (clock, listeners) = (&*self.runtime.clock, bind(&self.settings.listen)?);
+        let greeting = Greeting { joined: false, has_images: !is_empty(&self.ledger().view()?)? };
+        let answering: Vec<_> =
+            listeners.iter().map(|listener| greet(clock, channel, listener, greeting).boxed()).collect();
+        tokio::select! {
+            done = work => Ok(done),
+            _ = join_all(answering) => Err(ClusterError::Files(io::Error::other("no address to listen on"))),
+        }
     }
 
     /// Asks the founders until something can be done, or for a while; then the error names those that do not answer.

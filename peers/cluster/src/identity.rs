@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use dockless_discovery::NodeKey;
+use dockless_discovery::{NodeKey, SECRET_BYTES, Secret};
 use dockless_oci::hex;
 use dockless_runtime::disk::{create_dir_durable, read_file, remove_durable, write_file_durable};
 use dockless_runtime::{Disk, Runtime};
@@ -29,6 +29,8 @@ pub(crate) struct Identity {
     pub(crate) id: u64,
     seed: [u8; 32],
     pub(crate) token: Token,
+    /// Secrets of unfinished rotations, newest first.
+    pub(crate) staged: Vec<Secret>,
 }
 
 /// The file.
@@ -38,6 +40,8 @@ struct Stored {
     id: u64,
     key: String,
     token: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    staged: Vec<[u8; SECRET_BYTES]>,
 }
 
 const VERSION: u32 = 1;
@@ -50,7 +54,22 @@ impl Identity {
         runtime.entropy.fill(&mut seed);
         // JSON readers of other languages lose digits above 2^53.
         let id = (u64::from_le_bytes(id) >> 11).max(1);
-        Self { id, seed, token }
+        Self { id, seed, token, staged: Vec::new() }
+    }
+
+    /// The secrets that the node accepts, the current one first.
+    pub(crate) fn secrets(&self) -> impl Iterator<Item = &Secret> {
+        std::iter::once(&self.token.secret).chain(&self.staged)
+    }
+
+    /// Makes this the only secret.
+    pub(crate) fn set_secret(&mut self, secret: Secret) {
+        self.token.secret = secret;
+        self.staged.clear();
+    }
+
+    pub(crate) fn renew_key(&mut self, runtime: &Runtime) {
+        runtime.entropy.fill(&mut self.seed);
     }
 
     /// The key of its certificate.
@@ -69,13 +88,15 @@ impl Identity {
             let what = format!("{} is damaged, or a later release wrote it", path.display());
             io::Error::new(ErrorKind::InvalidData, what)
         };
-        let stored: Stored = serde_json::from_slice(&bytes).map_err(|_| bad())?;
-        let seed = hex::decode(&stored.key).and_then(|seed| seed.try_into().ok());
-        let token = stored.token.parse().ok();
-        match (stored.version, seed, token) {
-            (VERSION, Some(seed), Some(token)) => Ok(Some(Self { id: stored.id, seed, token })),
-            _ => Err(bad()),
-        }
+        Self::parse(&bytes).map(Some).ok_or_else(bad)
+    }
+
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
+        let stored =
+            serde_json::from_slice::<Stored>(bytes).ok().filter(|stored| stored.version == VERSION)?;
+        let seed = hex::decode(&stored.key)?.try_into().ok()?;
+        let staged = stored.staged.into_iter().map(Secret).collect();
+        Some(Self { id: stored.id, seed, token: stored.token.parse().ok()?, staged })
     }
 
     /// Removes it, durably. From then on the node is in no cluster. Blocks.
@@ -91,6 +112,7 @@ impl Identity {
             id: self.id,
             key: hex::encode(&self.seed),
             token: self.token.to_string(),
+            staged: self.staged.iter().map(|secret| secret.0).collect(),
         };
         write_file_durable(&*runtime.disk, &directory.join(FILE), &serde_json::to_vec(&stored)?, true)
     }

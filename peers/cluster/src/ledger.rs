@@ -78,6 +78,7 @@ impl RaftLedger {
         let until = clock.monotonic() + OUTCOME_MAX;
         loop {
             member.check()?;
+            member.check_record(&record).map_err(LedgerError::Unavailable)?;
             if clock.monotonic() > until {
                 return Err(unconfirmed());
             }
@@ -190,7 +191,7 @@ impl RaftLedger {
 
 #[async_trait]
 impl Ledger for RaftLedger {
-    async fn submit(&self, command: Command) -> Result<Applied, LedgerError> {
+    async fn submit(&self, mut command: Command) -> Result<Applied, LedgerError> {
         if let Err(rejection) = check_limits(&command) {
             return Ok(Applied { index: 0, outcome: Err(rejection) });
         }
@@ -208,6 +209,9 @@ impl Ledger for RaftLedger {
             Command::PutManifest(put) => member.spread(put).await?,
             _ => {}
         }
+        if let Some(outcome) = member.protect(&mut command)? {
+            return Ok(Applied { index: 0, outcome });
+        }
         self.propose(&command).await
     }
 
@@ -220,6 +224,8 @@ impl Ledger for RaftLedger {
         if self.member().stopping.is_requested() {
             return Err(LedgerError::Stopped);
         }
+        // Empty tables would deny every image of the cluster.
+        self.member().check_admitted()?;
         Ok(self.member().replica.view())
     }
 
@@ -228,7 +234,10 @@ impl Ledger for RaftLedger {
     }
 
     async fn events(&self, after: u64, limit: usize) -> Result<Vec<(u64, Event)>, LedgerError> {
-        let view = self.view()?;
+        let view = match self.view() {
+            Err(LedgerError::Unavailable(_)) => return Ok(Vec::new()),
+            view => view?,
+        };
         let read = self.member().runtime.blocking("ledger-events", move || view.events(after, limit)).await;
         read.map_err(|error| LedgerError::Failed(error.to_string()))?
     }

@@ -24,7 +24,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::entry::{
-    Ballot, Entry, FormatError, LogId, Position, Types, Vote, decode_entry, encode_entry, from_json, to_json,
+    Ballot, Entry, FormatError, LeaderId, LogId, Members, Position, Types, Vote, decode_entry, encode_entry,
+    from_json, to_json,
 };
 
 /// Writes that may wait. Beyond, the raft waits, too.
@@ -69,7 +70,7 @@ pub(crate) struct RaftLog {
 }
 
 #[derive(Default)]
-struct State {
+pub(crate) struct State {
     entries: BTreeMap<u64, Entry>,
     bytes: usize,
     vote: Option<Vote>,
@@ -100,6 +101,17 @@ impl Done {
 }
 
 impl State {
+    /// Takes in a record of the journal. `visit` gets those of [`RaftLog::append_local`].
+    pub(crate) fn replay(&mut self, record: &[u8], visit: &mut dyn FnMut(&[u8])) -> Result<(), LogError> {
+        match record.split_first() {
+            Some((&ENTRY, entry)) => self.insert(decode_entry(&Bytes::copy_from_slice(entry))?),
+            Some((&MARK, mark)) => self.redo(from_json(mark, "record")?),
+            Some((&LOCAL, local)) => visit(local),
+            _ => return Err(FormatError("record").into()),
+        }
+        Ok(())
+    }
+
     fn insert(&mut self, entry: Entry) {
         self.bytes += size(&entry);
         if let Some(before) = self.entries.insert(entry.log_id.index, entry) {
@@ -115,7 +127,7 @@ impl State {
                 self.bytes -= gone.values().map(size).sum::<usize>();
             }
             Mark::Purge(position) => {
-                let kept = self.entries.split_off(&(position.index + 1));
+                let kept = self.entries.split_off(&position.index.saturating_add(1));
                 let gone = std::mem::replace(&mut self.entries, kept);
                 self.bytes -= gone.values().map(size).sum::<usize>();
                 self.purged = Some(position.into());
@@ -178,15 +190,7 @@ impl RaftLog {
             directory,
             SEGMENT_BYTES,
             first - 1,
-            &mut |_, record: &[u8]| -> Result<(), LogError> {
-                match record.split_first() {
-                    Some((&ENTRY, entry)) => state.insert(decode_entry(&Bytes::copy_from_slice(entry))?),
-                    Some((&MARK, mark)) => state.redo(from_json(mark, "record")?),
-                    Some((&LOCAL, local)) => visit(local),
-                    _ => return Err(FormatError("record").into()),
-                }
-                Ok(())
-            },
+            &mut |_, record: &[u8]| state.replay(record, visit),
         )?;
         let is_long = Arc::new(AtomicBool::new(journal.segment_count() > 1));
         let (queue, writes) = mpsc::channel(QUEUE_MAX);
@@ -205,6 +209,24 @@ impl RaftLog {
         let mut bytes = vec![LOCAL];
         bytes.extend_from_slice(record);
         self.durable(vec![bytes], false).await
+    }
+
+    /// The last entry.
+    pub(crate) fn last(&self) -> Option<LogId> {
+        let state = self.state();
+        state.entries.values().next_back().map(|entry| entry.log_id).or(state.purged)
+    }
+
+    /// Appends a membership that no quorum has agreed on, in a new term of node `id`. The raft must have ended, and the log
+    /// must be opened again afterwards.
+    pub(crate) async fn force_members(&self, id: u64, members: Members) -> io::Result<()> {
+        let last = self.last().ok_or_else(|| io::Error::other("the log of the cluster is empty"))?;
+        let voted = self.state().vote.map_or(0, |vote| vote.leader_id.term);
+        let leader_id = LeaderId { term: voted.max(last.leader_id.term) + 1, node_id: id };
+        let vote = Mark::Vote(Vote { leader_id, committed: false }.into());
+        let log_id = LogId { leader_id, index: last.index + 1 };
+        let entry = Entry { log_id, payload: EntryPayload::Membership(members.try_into()?) };
+        self.durable(vec![mark_record(&vote), entry_record(&entry)], false).await
     }
 
     /// Bytes of the commands in memory.
@@ -360,9 +382,8 @@ impl RaftLogStorage<Types> for RaftLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
-        let state = self.state();
-        let last = state.entries.values().next_back().map(|entry| entry.log_id);
-        Ok(LogState { last_purged_log_id: state.purged, last_log_id: last.or(state.purged) })
+        let last_log_id = self.last();
+        Ok(LogState { last_purged_log_id: self.state().purged, last_log_id })
     }
 
     async fn get_log_reader(&mut self) -> Self {

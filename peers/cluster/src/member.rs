@@ -1,31 +1,35 @@
 //! This node while it is in a cluster: its raft, and the tasks beside it.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use dockless_meta::{LedgerError, Replica, record};
 use dockless_registry::Registry;
-use dockless_runtime::{Runtime, Shutdown, ShutdownTrigger, shutdown, timeout};
+use dockless_runtime::{Runtime, Shutdown, ShutdownTrigger, shutdown};
 use dockless_store::BlobStore;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
-use openraft::{ChangeMembers, Config, Instant as _, SnapshotPolicy};
-use tokio::sync::{Notify, watch};
+use openraft::{Config, Instant as _, SnapshotPolicy};
+use tokio::sync::watch;
 
 use crate::copies;
 use crate::entry::{LeaderId, Members, Node, Progress, Proposal, Raft, from_json};
+use crate::keyring::Keyring;
 use crate::log::RaftLog;
 use crate::machine::{Machine, Tickets};
 use crate::message::{Answer, Proposed, Request, Seen};
 use crate::network::Network;
 use crate::peers::Peers;
+use crate::profile::Profile;
+use crate::rollback::ElectionFloor;
+use crate::roster::{Exclusion, RosterFile};
 use crate::settings::Acknowledge;
 use crate::visible::Visible;
 
@@ -43,7 +47,7 @@ const CUT_AFTER_BYTES: usize = 64 << 20;
 const KEPT_ENTRIES_MIN: u64 = 16;
 
 /// A leader that no majority answered for this time refuses writes.
-const ANSWERED_WITHIN: Duration = Duration::from_millis(1_500);
+pub(crate) const ANSWERED_WITHIN: Duration = Duration::from_millis(1_500);
 
 /// How often a node finds out whether a majority agrees, and after which time without one it refuses writes: an election
 /// takes about a second.
@@ -53,11 +57,11 @@ const AGREED_WITHIN: Duration = Duration::from_secs(3);
 /// How often changes become durable in the tables.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(1);
 
-/// How long a node that starts waits for what it had applied before it was stopped.
+/// How long a node that starts waits until it follows its cluster.
 const RECOVERY_MAX: Duration = Duration::from_secs(5);
 
-/// How long a new member may take to get the state of the cluster until it has to ask again.
-const ADMIT_MAX: Duration = Duration::from_secs(50);
+/// The polling interval while waiting for a state of the raft.
+const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// How long after a proposal the same one may come again, on another connection.
 const REPEATED_WITHIN: Duration = Duration::from_secs(60);
@@ -82,6 +86,10 @@ pub(crate) struct Parts {
     pub(crate) directory: PathBuf,
     pub(crate) content: Arc<OnceLock<Content>>,
     pub(crate) acknowledge: Acknowledge,
+    pub(crate) profile: Profile,
+    pub(crate) keyring: Arc<Keyring>,
+    /// Addresses of members from the configuration.
+    pub(crate) seeds: Vec<String>,
 }
 
 /// The tickets of the latest proposals that this node got as the leader of a term. One that was lost with its term may
@@ -117,8 +125,6 @@ pub(crate) struct Member {
     pub(crate) runtime: Runtime,
     pub(crate) id: u64,
     pub(crate) node: Node,
-    /// Whether it was a member before it started.
-    pub(crate) returns: bool,
     pub(crate) peers: Arc<Peers>,
     pub(crate) raft: Raft,
     pub(crate) log: RaftLog,
@@ -129,20 +135,33 @@ pub(crate) struct Member {
     pub(crate) snapshots: PathBuf,
     pub(crate) content: Arc<OnceLock<Content>>,
     pub(crate) acknowledge: Acknowledge,
+    pub(crate) profile: Profile,
+    pub(crate) keyring: Arc<Keyring>,
     /// Blobs that this node still has to copy.
     pub(crate) missing: AtomicU64,
     /// The number of the last entry whose blobs are counted in `missing`.
     pub(crate) compared: AtomicU64,
     pub(crate) visible: Visible,
     proposed: Mutex<ProposedTickets>,
-    /// When a majority last agreed on a leader.
-    agreed: Mutex<Duration>,
-    /// One node at a time becomes a member.
-    admitting: tokio::sync::Mutex<()>,
+    /// When a slow check of all files ended, and the last entry that it covered.
+    pub(crate) slow_check: tokio::sync::Mutex<Option<(Duration, u64)>>,
+    /// When this node last had everything that a leader with a majority had.
+    agreed: Mutex<Option<Duration>>,
+    /// Whether a leader with a majority answered the last look.
+    sees_leader: AtomicBool,
+    /// Held by the leader while it changes the members or the secret.
+    pub(crate) changing_members: tokio::sync::Mutex<()>,
     /// One snapshot at a time is received.
     pub(crate) installing: tokio::sync::Mutex<()>,
-    /// Notified when the cluster has removed this node.
-    pub(crate) removed: Notify,
+    pub(crate) roster: RosterFile,
+    pub(crate) seeds: Mutex<Vec<String>>,
+    pub(crate) election_floor: Arc<ElectionFloor>,
+    /// Whether the other members were asked since the start.
+    pub(crate) has_surveyed: AtomicBool,
+    /// Whether they know another running node by this one's key.
+    pub(crate) is_duplicate: AtomicBool,
+    /// Whether the leader sent a record of a later release.
+    pub(crate) is_outdated: AtomicBool,
     stop: ShutdownTrigger,
     pub(crate) stopping: Shutdown,
 }
@@ -157,6 +176,8 @@ fn config() -> Result<Arc<Config>, openraft::ConfigError> {
         // A leader sends entries before its own disk has them. If it led again in the same term after a power cut, it would
         // write other entries under the numbers that the others have already.
         enable_leader_restore: Some(false),
+        // A follower whose disk was rolled back gets the entries again; see `rollback`.
+        allow_log_reversion: Some(true),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(CUT_AFTER_ENTRIES),
         max_in_snapshot_log_to_keep: KEPT_ENTRIES,
         // A node that is further behind gets the whole state.
@@ -169,7 +190,21 @@ fn config() -> Result<Arc<Config>, openraft::ConfigError> {
 impl Member {
     /// Starts the raft and everything beside it.
     pub(crate) async fn start(parts: Parts) -> io::Result<Arc<Self>> {
-        let Parts { runtime, id, node, peers, replica, directory, content, acknowledge } = parts;
+        let Parts {
+            runtime,
+            id,
+            node,
+            peers,
+            replica,
+            directory,
+            content,
+            acknowledge,
+            profile,
+            keyring,
+            seeds,
+        } = parts;
+        let roster = RosterFile::open(&runtime, &directory).await?;
+        let election_floor = Arc::new(ElectionFloor::unknown());
         let (within, tables, place) = (runtime.clone(), replica.clone(), directory.join("log"));
         let open = move || {
             let durable = tables.clone();
@@ -193,19 +228,28 @@ impl Member {
             runtime: runtime.clone(),
             peers: peers.clone(),
             replica: replica.clone(),
+            election_floor: election_floor.clone(),
             outgoing: directory.join("outgoing"),
         };
         let config = config().map_err(io::Error::other)?;
         let raft = Raft::new(id, config, network, log.clone(), machine).await.map_err(io::Error::other)?;
         let (stop, stopping) = shutdown();
         // The raft publishes its members only after a moment.
-        let progress = replica.progress().map_err(io::Error::other)?;
-        let progress =
-            progress.map(|row| from_json::<Progress>(&row, "progress in the tables")).transpose()?;
-        let returns = progress.is_some_and(|progress| progress.members.nodes.contains_key(&id));
+        if replica.progress().map_err(io::Error::other)?.is_some() {
+            let wait = raft.wait(None);
+            wait.metrics(|metrics| metrics.last_applied.is_some(), "start")
+                .await
+                .map_err(io::Error::other)?;
+        }
         let member = Arc::new(Self {
-            agreed: Mutex::new(runtime.clock.monotonic()),
-            admitting: tokio::sync::Mutex::default(),
+            agreed: Mutex::default(),
+            sees_leader: AtomicBool::new(false),
+            has_surveyed: AtomicBool::new(false),
+            is_duplicate: AtomicBool::new(false),
+            is_outdated: AtomicBool::new(false),
+            seeds: Mutex::new(seeds),
+            slow_check: tokio::sync::Mutex::default(),
+            changing_members: tokio::sync::Mutex::default(),
             installing: tokio::sync::Mutex::default(),
             missing: AtomicU64::new(0),
             compared: AtomicU64::new(0),
@@ -214,7 +258,6 @@ impl Member {
             runtime,
             id,
             node,
-            returns,
             peers,
             raft,
             log,
@@ -224,24 +267,44 @@ impl Member {
             snapshots,
             content,
             acknowledge,
-            removed: Notify::new(),
+            profile,
+            keyring,
+            roster,
+            election_floor,
             stop,
             stopping,
         });
         let runtime = &member.runtime;
         runtime.spawn("cluster majority", member.clone().watch_majority());
+        runtime.spawn("cluster survey", member.clone().keep_surveying());
         runtime.spawn("cluster visibility", member.clone().watch_visible());
         runtime.spawn("cluster tables", member.clone().keep_tables());
         runtime.spawn("cluster copies", copies::run(member.clone()));
         Ok(member)
     }
 
-    /// Waits until everything is applied that was before the last stop. Without a majority the node goes on with what it
-    /// has.
-    pub(crate) async fn recover(&self) {
-        if self.raft.wait_for_recovery(Some(RECOVERY_MAX)).await.is_err() {
+    /// Waits until this node follows its cluster. Without a majority it goes on with what it has.
+    pub(crate) async fn catch_up(&self) {
+        if !self.wait_until(RECOVERY_MAX, || self.check().is_ok() || self.exclusion().is_some()).await {
             tracing::warn!("no majority of the cluster answers: this node serves what it has");
         }
+    }
+
+    /// Waits for a condition, at most for `limit` and until the stop; returns whether it holds.
+    pub(crate) async fn wait_until(&self, limit: Duration, holds: impl Fn() -> bool) -> bool {
+        let until = self.runtime.clock.monotonic() + limit;
+        while !holds() {
+            if self.stopping.is_requested() || self.runtime.clock.monotonic() > until {
+                return false;
+            }
+            self.pause(POLL_EVERY).await;
+        }
+        true
+    }
+
+    /// The number of the last applied entry.
+    pub(crate) fn applied(&self) -> u64 {
+        *self.replica.applied().borrow()
     }
 
     /// The leader of whom this node knows, with its term.
@@ -257,13 +320,71 @@ impl Member {
         self.raft.metrics().borrow_watched().membership_config.membership().into()
     }
 
-    /// Whether a majority has agreed that a node is a member.
+    /// The members without this node.
+    pub(crate) fn others(&self) -> BTreeMap<u64, Node> {
+        let mut nodes = self.members().nodes;
+        nodes.remove(&self.id);
+        nodes
+    }
+
+    /// The members as of the last applied entry; `None` if the tables do not say.
+    pub(crate) fn applied_members(&self) -> Option<Members> {
+        let row = self.replica.progress().ok()??;
+        Some(from_json::<Progress>(&row, "progress in the tables").ok()?.members)
+    }
+
+    /// Whether a node is or may become a member, by the log and the tables of this node.
     pub(crate) fn has_member(&self, id: u64) -> bool {
-        self.raft.metrics().borrow_watched().committed_membership_config.membership().get_node(&id).is_some()
+        self.members().nodes.contains_key(&id)
+            || self.applied_members().is_none_or(|members| members.nodes.contains_key(&id))
+    }
+
+    /// Whether this node has ever had the state of its cluster.
+    pub(crate) fn is_admitted(&self) -> bool {
+        if self.roster.get().admitted {
+            return true;
+        }
+        let admitted = self.applied_members().is_some_and(|members| members.nodes.contains_key(&self.id));
+        if admitted {
+            self.roster.update(|roster| roster.admitted = true);
+        }
+        admitted
+    }
+
+    /// Refuses until this node has had the state of its cluster.
+    pub(crate) fn check_admitted(&self) -> Result<(), LedgerError> {
+        match self.is_admitted() {
+            true => Ok(()),
+            false => Err(LedgerError::Unavailable(
+                "this node has not joined its cluster yet: try again later".to_owned(),
+            )),
+        }
+    }
+
+    /// Why this node takes no part in the cluster.
+    pub(crate) fn exclusion(&self) -> Option<Exclusion> {
+        let duplicate = self.is_duplicate.load(Ordering::Relaxed).then_some(Exclusion::Duplicate);
+        self.roster.get().exclusion.or(duplicate)
+    }
+
+    /// Ends this node's part in the cluster for good.
+    pub(crate) fn exclude(&self, exclusion: Exclusion) {
+        self.election_floor.set(None);
+        self.roster.update(|roster| roster.exclusion = roster.exclusion.or(Some(exclusion)));
+    }
+
+    /// Whether other members are known to serve pulls better than this node.
+    pub(crate) fn is_left_behind(&self) -> bool {
+        !self.is_admitted()
+            || self.exclusion().is_some()
+            || self.sees_leader.load(Ordering::Relaxed) && self.check().is_err()
     }
 
     /// Whether this node leads and a majority answered it a moment ago.
-    fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
+        if self.exclusion().is_some() {
+            return false;
+        }
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         // Nobody answers the only voter of a cluster.
@@ -278,21 +399,29 @@ impl Member {
 
     /// The status of this node.
     pub(crate) fn look(&self) -> Seen {
-        let applied = *self.replica.applied().borrow();
+        let applied = self.applied();
+        let is_compared = match self.content.get() {
+            Some(_) => self.compared.load(Ordering::Relaxed) >= applied,
+            None => copies::has_no_blobs(&self.replica.view()),
+        };
         let missing = self.missing.load(Ordering::Relaxed);
-        let is_compared = self.compared.load(Ordering::Relaxed) >= applied || self.content.get().is_none();
+        let writable = self.check().is_ok();
         Seen {
             leader: self.leader().map(|leader| leader.node_id),
             leads: self.leads(),
             applied,
             // The next entries may have blobs that this node lacks.
-            missing: if is_compared { missing } else { missing.max(1) },
-            writable: self.check().is_ok(),
+            missing: if is_compared && !self.is_left_behind() { missing } else { missing.max(1) },
+            writable,
             knows_you: true,
+            excludes_you: None,
+            excluded: self.exclusion().is_some(),
+            last: self.log.last().map(Into::into),
+            announcement: Some(self.announcement()),
         }
     }
 
-    /// Whether the cluster takes changes.
+    /// Whether this node follows a cluster that takes changes.
     pub(crate) fn check(&self) -> Result<(), LedgerError> {
         if self.stopping.is_requested() {
             return Err(LedgerError::Stopped);
@@ -300,22 +429,34 @@ impl Member {
         if let Err(fatal) = &self.raft.metrics().borrow_watched().running_state {
             return Err(LedgerError::Failed(fatal.to_string()));
         }
-        let agreed = *self.agreed.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.runtime.clock.monotonic().saturating_sub(agreed) > AGREED_WITHIN {
-            return Err(LedgerError::Unavailable(
-                "the cluster takes no changes, because most of its nodes do not answer: try again later"
-                    .to_owned(),
-            ));
+        if let Some(exclusion) = self.exclusion() {
+            return Err(LedgerError::Unavailable(exclusion.to_string()));
         }
-        Ok(())
+        self.check_admitted()?;
+        let agreed = *self.agreed.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_recent = |at: Duration| self.runtime.clock.monotonic().saturating_sub(at) <= AGREED_WITHIN;
+        if agreed.is_some_and(is_recent) && self.has_surveyed.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let why = match self.sees_leader.load(Ordering::Relaxed) {
+            true => "this node is behind its cluster: try another node, or again later",
+            false => "the cluster takes no changes, because most of its nodes do not answer: try again later",
+        };
+        Err(LedgerError::Unavailable(why.to_owned()))
     }
 
-    /// Notes that a majority agrees now.
+    /// Notes that this node follows a majority now.
     pub(crate) fn note_agreement(&self) {
-        *self.agreed.lock().unwrap_or_else(PoisonError::into_inner) = self.runtime.clock.monotonic();
+        *self.agreed.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.runtime.clock.monotonic());
     }
 
-    /// Checks regularly whether a majority follows a leader.
+    /// The last entry that the leader has applied, if it has a majority and counts this node as a member.
+    async fn leader_progress(&self, leader: LeaderId) -> Option<u64> {
+        let seen = self.look_at(self.members().nodes.get(&leader.node_id)?).await?;
+        (seen.leads && seen.knows_you).then_some(seen.applied)
+    }
+
+    /// Checks regularly whether this node keeps up with a leader that a majority follows.
     async fn watch_majority(self: Arc<Self>) {
         let mut known = None;
         while !self.stopping.is_requested() {
@@ -323,36 +464,34 @@ impl Member {
                 tracing::error!(%error, "this node does not follow its cluster any more");
                 return;
             }
-            let leader = self.leader().map(|leader| leader.node_id);
-            let leads = match leader {
-                None => false,
-                Some(id) if id == self.id => self.leads(),
-                Some(id) => match self.members().nodes.get(&id) {
-                    Some(node) => {
-                        let seen = self.look_at(node).await;
-                        // One that was removed while it was away still knows its old leader.
-                        seen.is_some_and(|seen| seen.leads && seen.knows_you)
-                    }
-                    None => false,
-                },
+            let leader = self.leader();
+            let goal = match leader {
+                Some(leader) => self.leader_progress(leader).await.map(|index| (leader.term, index)),
+                None => None,
             };
-            if leads {
+            self.sees_leader.store(goal.is_some(), Ordering::Relaxed);
+            // A new leader has all acknowledged changes only after the first entry of its own term.
+            if let Some((term, index)) = goal
+                && self
+                    .wait_until(AGREED_WITHIN, || *self.term.borrow() >= term && self.applied() >= index)
+                    .await
+            {
                 self.note_agreement();
                 if known != leader {
                     known = leader;
-                    let name =
-                        leader.and_then(|id| self.members().nodes.remove(&id)).unwrap_or_default().name;
-                    tracing::info!(leader = name, "the cluster has a leader");
+                    let node = leader.and_then(|leader| self.members().nodes.remove(&leader.node_id));
+                    tracing::info!(leader = node.unwrap_or_default().name, "the cluster has a leader");
                 }
-            } else if self.check().is_err() {
-                if known.take().is_some() {
-                    tracing::warn!(
-                        "most nodes of the cluster do not answer: changes are refused, pulls go on"
-                    );
-                }
-                self.find_out_whether_removed().await;
+            } else if let Err(LedgerError::Unavailable(why)) = self.check()
+                && known.take().is_some()
+            {
+                tracing::warn!(why, "changes are refused, pulls go on");
             }
-            self.pause(LOOK_EVERY).await;
+            if goal.is_some() {
+                self.pause(LOOK_EVERY).await;
+            } else {
+                self.wait_until(LOOK_EVERY, || self.leader() != leader).await;
+            }
         }
     }
 
@@ -361,24 +500,21 @@ impl Member {
         if node.key == self.node.key {
             return Some(self.look());
         }
-        match self.peers.ask(node, &Request::Look { from: self.id }, &[], ANSWERED_WITHIN).await {
+        match self
+            .peers
+            .ask(node, &Request::Look { from: self.id, announcement: None }, &[], ANSWERED_WITHIN)
+            .await
+        {
             Ok(Answer::Seen(seen)) => Some(seen),
             _ => None,
         }
     }
 
-    /// A node that was away when it was removed finds a cluster that works without it.
-    async fn find_out_whether_removed(&self) {
-        let members = self.members();
-        if !members.voters.iter().all(|voters| voters.contains(&self.id)) {
-            return;
-        }
-        let others = members.nodes.iter().filter(|(id, _)| **id != self.id);
-        let looking: Vec<_> = others.map(|(_, node)| self.look_at(node).boxed()).collect();
-        let seen = join_all(looking).await;
-        if seen.into_iter().flatten().any(|seen| seen.writable && !seen.knows_you) {
-            self.removed.notify_one();
-        }
+    /// The status of each of these members that answers.
+    pub(crate) async fn look_at_all(&self, members: &Members) -> BTreeMap<u64, Seen> {
+        let looking: Vec<_> = members.nodes.values().map(|node| self.look_at(node).boxed()).collect();
+        let answers = members.nodes.keys().zip(join_all(looking).await);
+        answers.filter_map(|(id, seen)| Some((*id, seen?))).collect()
     }
 
     /// Makes changes durable in the tables, and cuts the log when it takes much memory.
@@ -415,7 +551,7 @@ impl Member {
     /// Appends a proposal to the log if this node is still the leader of the term `leader`. Since no node leads again in
     /// the same term after a restart, its memory is enough to do so once.
     pub(crate) async fn propose(&self, leader: LeaderId, proposal: Proposal) -> Proposed {
-        if !self.leads() {
+        if !self.leads() || self.check_record(&proposal.record).is_err() {
             return Proposed::Refused;
         }
         let ticket = proposal.ticket;
@@ -436,103 +572,6 @@ impl Member {
         }
     }
 
-    /// Makes a node a member, once it has the state of the cluster. Other nodes than the leader pass this on to it.
-    pub(crate) async fn admit(&self, id: u64, node: Node, returns: bool) -> Result<(), String> {
-        if !self.leads() {
-            return self.ask_leader(&Request::Join { id, node, returns }).await;
-        }
-        let _alone = self.admitting.lock().await;
-        let members = self.members();
-        if returns && !members.nodes.contains_key(&id) {
-            return Err("the node was removed from the cluster while it was away".to_owned());
-        }
-        let is_voter = members.voters.iter().all(|voters| voters.contains(&id));
-        if is_voter && members.nodes.get(&id) == Some(&node) {
-            return Ok(());
-        }
-        if is_voter {
-            let moved = ChangeMembers::SetNodes(BTreeMap::from([(id, node)]));
-            let moved = self.raft.change_membership(moved, true).await;
-            return moved.map(drop).map_err(|error| error.to_string());
-        }
-        tracing::info!(node = node.name, "a node joins the cluster");
-        let mut voters = members.voters.last().cloned().unwrap_or_default();
-        voters.insert(id);
-        for (old, known) in &members.nodes {
-            // The same machine with an empty disk. Its old id has voted, and must not come back.
-            if *old != id && known.addresses == node.addresses && self.look_at(known).await.is_none() {
-                tracing::info!(node = known.name, "it replaces the node that was there before");
-                voters.remove(old);
-            }
-        }
-        let admit = async {
-            self.raft.add_learner(id, node, true).await.map_err(|error| error.to_string())?;
-            let voters = ChangeMembers::ReplaceAllVoters(voters);
-            self.raft.change_membership(voters, false).await.map_err(|error| error.to_string())
-        };
-        let admitted = timeout(&*self.runtime.clock, ADMIT_MAX, admit).await;
-        admitted.map_err(|_| "the node does not have the state of the cluster yet".to_owned())??;
-        Ok(())
-    }
-
-    /// Passes a request on to the leader.
-    async fn ask_leader(&self, request: &Request) -> Result<(), String> {
-        let leader = self.leader().ok_or("the cluster has no leader at present")?.node_id;
-        let leader = self.members().nodes.remove(&leader).filter(|_| leader != self.id);
-        let leader = leader.ok_or("the cluster has no leader at present")?;
-        match self.peers.ask(&leader, request, &[], ADMIT_MAX + ANSWERED_WITHIN).await {
-            Ok(Answer::Done) => Ok(()),
-            Ok(Answer::Refused { why }) => Err(why),
-            Ok(_) => Err("the leader sent an unexpected answer".to_owned()),
-            Err(error) => Err(format!("the leader does not answer: {error}")),
-        }
-    }
-
-    /// Removes a node from the cluster. Other nodes than the leader pass this on to it, and the leader does so when it is
-    /// the one to go.
-    pub(crate) async fn remove(&self, id: u64, force: bool) -> Result<(), String> {
-        let members = self.members();
-        let Some(node) = members.nodes.get(&id) else { return Ok(()) };
-        let mut voters = members.voters.last().cloned().unwrap_or_default();
-        let is_voter = voters.remove(&id);
-        if voters.is_empty() {
-            return Err("it is the only node of the cluster".to_owned());
-        }
-        if id == self.id && self.leads() {
-            self.hand_over().await;
-        }
-        if id == self.id || !self.leads() {
-            return self.ask_leader(&Request::Remove { id, force }).await;
-        }
-        if !force {
-            self.are_complete(&voters, &members).await?;
-        }
-        let _alone = self.admitting.lock().await;
-        tracing::info!(node = node.name, "a node leaves the cluster");
-        let ids = BTreeSet::from([id]);
-        let change = match is_voter {
-            true => ChangeMembers::RemoveVoters(ids),
-            false => ChangeMembers::RemoveNodes(ids),
-        };
-        self.raft.change_membership(change, false).await.map_err(|error| error.to_string())?;
-        // One that does not answer finds out when it returns.
-        let _ = self.peers.ask(node, &Request::Leave, &[], ANSWERED_WITHIN).await;
-        Ok(())
-    }
-
-    /// Whether most of these nodes have every blob.
-    async fn are_complete(&self, voters: &BTreeSet<u64>, members: &Members) -> Result<(), String> {
-        let nodes = voters.iter().filter_map(|id| members.nodes.get(id));
-        let looking: Vec<_> = nodes.map(|node| self.look_at(node).boxed()).collect();
-        let complete = join_all(looking).await.into_iter().flatten().filter(|seen| seen.missing == 0).count();
-        if complete > voters.len() / 2 {
-            return Ok(());
-        }
-        Err(format!(
-            "only {complete} of the other nodes have all images: wait, or remove it all the same with --force"
-        ))
-    }
-
     /// Hands over to another leader and ends the raft. What was agreed on is durable then.
     pub(crate) async fn stop(&self) -> Result<(), LedgerError> {
         if self.stopping.is_requested() {
@@ -542,6 +581,9 @@ impl Member {
             self.hand_over().await;
         }
         self.stop.trigger();
+        if let Err(error) = self.roster.save().await {
+            tracing::warn!(%error, "cannot store what is known about the other members");
+        }
         let ended = self.raft.shutdown().await;
         let replica = self.replica.clone();
         let closed = self.runtime.blocking("raft-close", move || replica.close()).await;
@@ -549,13 +591,15 @@ impl Member {
         closed.map_err(|error| LedgerError::Failed(error.to_string()))?
     }
 
-    async fn hand_over(&self) {
+    /// Makes the running voter with the longest log the leader.
+    pub(crate) async fn hand_over(&self) {
         let members = self.members();
+        let running = self.look_at_all(&members).await;
         let next = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             let others = metrics.replication.iter().flatten();
-            let voters = others.filter(|(id, _)| members.voters.iter().all(|voters| voters.contains(id)));
+            let voters = others.filter(|(id, _)| members.is_voter(**id) && running.contains_key(id));
             voters
                 .filter(|(id, _)| **id != self.id)
                 .max_by_key(|(_, at)| at.map(|at| at.index))
@@ -565,14 +609,9 @@ impl Member {
         if self.raft.trigger().transfer_leader(next).await.is_err() {
             return;
         }
-        let clock = &*self.runtime.clock;
-        let moved = async {
-            while self.leader().is_none_or(|leader| leader.node_id == self.id) {
-                clock.sleep(Duration::from_millis(10)).await;
-            }
-        };
         // Otherwise the others elect one.
-        let _ = timeout(clock, HAND_OVER_MAX, moved).await;
+        self.wait_until(HAND_OVER_MAX, || self.leader().is_some_and(|leader| leader.node_id != self.id))
+            .await;
     }
 }
 

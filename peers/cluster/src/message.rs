@@ -3,11 +3,13 @@
 //! ```text
 //! length u32 | length of the header u32 | header, JSON | parts: length u32 | bytes
 //! ```
-//! Integers are little-endian. Releases ignore fields of the header that they do not know.
+//! Integers are little-endian. Releases ignore fields of the header that they do not know. A new kind of request gets a
+//! new [`Request::version`], and is sent only to members that have announced it.
 
 use std::io;
 
 use bytes::Bytes;
+use dockless_discovery::SECRET_BYTES;
 use dockless_oci::Digest;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -15,6 +17,9 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::entry::{Ballot, Node, Position, Progress, from_json, to_json};
 use crate::founding::Greeting;
+use crate::profile::{Announcement, Versions};
+use crate::roster::Exclusion;
+use crate::rotation::Phase;
 use crate::uploads::{HeldUpload, UploadProblem};
 
 /// The longest message: entries for some MiB and one of the longest commands.
@@ -44,12 +49,22 @@ pub(crate) enum Request {
     },
     /// Remove a node from the cluster; with `force` also while the others lack blobs.
     Remove { id: u64, force: bool },
-    /// The cluster has removed the receiver, which goes on alone.
+    /// The cluster has committed the removal of the receiver.
     Leave,
     /// Return whether the receiver is in the cluster yet.
     Greet,
     /// Return the status of the receiver, and whether the sender is a member.
-    Look { from: u64 },
+    Look {
+        from: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        announcement: Option<Box<Announcement>>,
+    },
+    /// Say whether a node could join, which includes dialling it.
+    Probe { node: Node, versions: Versions },
+    /// Answer once the disk holds every blob of the entries up to `applied`.
+    HoldAll { applied: u64 },
+    /// Take a step in replacing the secret.
+    Rotate { phase: Phase, secret: [u8; SECRET_BYTES] },
     /// Answer once the entries up to `applied` are applied.
     Follow { applied: u64 },
     /// Copy these blobs of a repository, once the entries up to `applied` are applied; answered when they are on the disk.
@@ -64,6 +79,32 @@ pub(crate) enum Request {
     ReadUpload { id: String },
     /// Delete an upload.
     CancelUpload { id: String },
+}
+
+impl Request {
+    /// The first version of the messages that has this request.
+    pub(crate) const fn version(&self) -> u8 {
+        match self {
+            Self::Append { .. }
+            | Self::Vote { .. }
+            | Self::Install { .. }
+            | Self::Lead { .. }
+            | Self::Propose { .. }
+            | Self::Join { .. }
+            | Self::Remove { .. }
+            | Self::Leave
+            | Self::Greet
+            | Self::Look { .. }
+            | Self::Follow { .. }
+            | Self::Hold { .. }
+            | Self::Read { .. }
+            | Self::FindUpload { .. }
+            | Self::WriteUpload { .. }
+            | Self::ReadUpload { .. }
+            | Self::CancelUpload { .. } => 1,
+            Self::Probe { .. } | Self::HoldAll { .. } | Self::Rotate { .. } => 2,
+        }
+    }
 }
 
 /// The answer.
@@ -121,7 +162,7 @@ pub(crate) enum Proposed {
 }
 
 /// The status of a node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Seen {
     /// The leader that a majority follows, as far as the node knows.
     pub(crate) leader: Option<u64>,
@@ -133,8 +174,27 @@ pub(crate) struct Seen {
     pub(crate) missing: u64,
     /// Whether it accepts changes.
     pub(crate) writable: bool,
-    /// Whether the sender of the request is a member.
+    /// False only if the node is sure that the sender of the request is no member.
     pub(crate) knows_you: bool,
+    /// Why the sender of the request must take no part.
+    #[serde(default)]
+    pub(crate) excludes_you: Option<Exclusion>,
+    /// Whether the node itself takes no part.
+    #[serde(default)]
+    pub(crate) excluded: bool,
+    /// The end of its log.
+    #[serde(default)]
+    pub(crate) last: Option<Position>,
+    /// Absent in the answers of earlier releases.
+    #[serde(default)]
+    pub(crate) announcement: Option<Box<Announcement>>,
+}
+
+impl Seen {
+    /// What the node understands.
+    pub(crate) fn versions(&self) -> Versions {
+        self.announcement.as_ref().map_or(Versions::BASELINE, |announcement| announcement.profile.versions)
+    }
 }
 
 /// Sends a message.

@@ -46,10 +46,10 @@ impl Collector for ClusterCollector {
     }
 }
 
-fn figures(member: &Member) -> [(&'static str, &'static str, u64); 7] {
+fn figures(member: &Member) -> [(&'static str, &'static str, u64); 8] {
+    let (seen, problems) = (member.look(), member.problems().len());
     let metrics = member.raft.metrics();
     let raft = metrics.borrow_watched();
-    let seen = member.look();
     [
         ("cluster_term", "Election term that the node is in", raft.current_term),
         ("cluster_log_index", "Last change in the log of the node", raft.last_log_index.unwrap_or_default()),
@@ -62,6 +62,7 @@ fn figures(member: &Member) -> [(&'static str, &'static str, u64); 7] {
         ("cluster_missing_blobs", "Blobs that the node still has to copy", seen.missing),
         ("cluster_leads", "1 if the node leads the cluster", u64::from(seen.leads)),
         ("cluster_writable", "1 if the cluster takes changes", u64::from(seen.writable)),
+        ("cluster_problems", "Problems that the status of the cluster reports on this node", problems as u64),
     ]
 }
 

@@ -24,6 +24,7 @@ use crate::entry::{Node, Progress, Types, Vote, encode_entry};
 use crate::machine::State;
 use crate::message::{self, Answer, Appended, Request};
 use crate::peers::{Peers, exchange};
+use crate::rollback::ElectionFloor;
 
 /// How long a node may take to store entries.
 const APPEND_MAX: Duration = Duration::from_secs(10);
@@ -46,6 +47,7 @@ pub(crate) struct Network {
     pub(crate) runtime: Runtime,
     pub(crate) peers: Arc<Peers>,
     pub(crate) replica: Arc<Replica>,
+    pub(crate) election_floor: Arc<ElectionFloor>,
     /// Where snapshots are written before they are sent.
     pub(crate) outgoing: PathBuf,
 }
@@ -104,6 +106,10 @@ impl Link {
         request: VoteRequest<Types>,
         only_asked: bool,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.network
+            .election_floor
+            .check(request.last_log_id)
+            .map_err(|why| unreachable(io::Error::other(why)))?;
         let request = Request::Vote {
             vote: request.vote.into(),
             last: request.last_log_id.map(Into::into),

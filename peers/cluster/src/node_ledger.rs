@@ -100,9 +100,8 @@ impl Switch<'_> {
     }
 
     /// Lets readers see the last state of the cluster's ledger while this node leaves it.
-    pub(crate) fn pause(&self) -> Result<(), LedgerError> {
-        self.set(Current::Between(self.ledger.view()?));
-        Ok(())
+    pub(crate) fn pause(&self, last: View) {
+        self.set(Current::Between(last));
     }
 
     pub(crate) fn join(&self, ledger: RaftLedger) {

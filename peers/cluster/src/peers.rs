@@ -43,18 +43,35 @@ impl Dial for SecureChannel {
 pub(crate) struct Peers {
     runtime: Runtime,
     dial: Arc<dyn Dial>,
+    own_key: String,
+    /// The addresses that members last announced, by key. The raft learns them only with a quorum, and its links not at all.
+    announced: Mutex<HashMap<String, Vec<String>>>,
     idle: Mutex<HashMap<String, Vec<PeerStream>>>,
 }
 
 impl Peers {
-    pub(crate) fn new(runtime: Runtime, dial: Arc<dyn Dial>) -> Arc<Self> {
-        Arc::new(Self { runtime, dial, idle: Mutex::default() })
+    pub(crate) fn new(runtime: Runtime, own_key: String, dial: Arc<dyn Dial>) -> Arc<Self> {
+        Arc::new(Self { runtime, dial, own_key, announced: Mutex::default(), idle: Mutex::default() })
+    }
+
+    pub(crate) fn announced(&self, node: &Node) -> Option<Vec<String>> {
+        self.announced.lock().unwrap_or_else(PoisonError::into_inner).get(&node.key).cloned()
+    }
+
+    pub(crate) fn set_announced(&self, node: &Node, addresses: &[String]) {
+        self.announced
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(node.key.clone(), addresses.to_vec());
     }
 
     /// A new connection to a node, by the first of its addresses that answers with its key.
     pub(crate) async fn connect(&self, node: &Node) -> io::Result<PeerStream> {
         let key = Some(node.key.as_str()).filter(|key| !key.is_empty());
-        let attempts = node.addresses.iter().map(|address| self.connect_to(address, key).boxed());
+        let mut addresses = self.announced(node).unwrap_or_default();
+        addresses.retain(|address| !node.addresses.contains(address));
+        let attempts =
+            addresses.iter().chain(&node.addresses).map(|address| self.connect_to(address, key).boxed());
         let attempts: Vec<_> = attempts.collect();
         if attempts.is_empty() {
             return Err(io::Error::new(io::ErrorKind::NotFound, "the node has no address"));
@@ -66,7 +83,8 @@ impl Peers {
 
     async fn connect_to(&self, address: &str, key: Option<&str>) -> io::Result<PeerStream> {
         let (found, stream) = self.dial.dial(address).await?;
-        if key.is_some_and(|key| found != key) {
+        // An address such as that of a container bridge exists on every machine, and leads back here.
+        if found == self.own_key || key.is_some_and(|key| found != key) {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
                 format!("another node answers at {address}"),
@@ -98,10 +116,21 @@ impl Peers {
         let (answer, stream) = timeout(&*self.runtime.clock, limit, asked).await.map_err(late)??;
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         let of_node = idle.entry(node.key.clone()).or_default();
-        if of_node.len() < IDLE_MAX {
+        // Without a key, the next request may be for another node.
+        if !node.key.is_empty() && of_node.len() < IDLE_MAX {
             of_node.push(stream);
         }
         Ok(answer)
+    }
+
+    /// As [`Peers::ask`], for a request that is either done or refused.
+    pub(crate) async fn order(&self, node: &Node, request: &Request, limit: Duration) -> Result<(), String> {
+        match self.ask(node, request, &[], limit).await {
+            Ok(Answer::Done) => Ok(()),
+            Ok(Answer::Refused { why }) => Err(why),
+            Ok(_) => Err("another node sent an unexpected answer".to_owned()),
+            Err(error) => Err(format!("{} does not answer: {error}", node.addresses.join(", "))),
+        }
     }
 
     fn take_idle(&self, node: &Node) -> Option<PeerStream> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_discovery::{PeerStream, SecureChannel};
+use dockless_discovery::{PeerStream, Secret, SecureChannel};
 use dockless_meta::snapshot;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::disk::{create_dir_durable, remove_durable, write_all_at};
@@ -22,7 +22,8 @@ use crate::entry::{LeaderId, LogId, Progress, Proposal, Types, Vote, decode_entr
 use crate::founding::Greeting;
 use crate::machine::State;
 use crate::member::Member;
-use crate::message::{self, Answer, Appended, Request, Seen};
+use crate::message::{self, Answer, Appended, Request};
+use crate::roster::Exclusion;
 use crate::visible::SHOWN_WITHIN;
 
 /// Connections of other nodes at the same time: those of the raft, and some hundred transfers.
@@ -32,13 +33,13 @@ const CONNECTIONS_MAX: usize = 1_024;
 const STALL_MAX: Duration = Duration::from_secs(20);
 
 /// How long this node may take to apply what another one has applied already.
-const APPLIED_WITHIN: Duration = Duration::from_secs(10);
+pub(crate) const APPLIED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Bytes of a snapshot that are written at once.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// Accepts connections until the node leaves the cluster or stops.
-pub(crate) async fn run(member: Arc<Member>, channel: SecureChannel, listener: TcpListener) {
+pub(crate) async fn run(member: Arc<Member>, listener: TcpListener) {
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let Ok(permit) = connections.clone().acquire_owned().await else { return };
@@ -55,11 +56,11 @@ pub(crate) async fn run(member: Arc<Member>, channel: SecureChannel, listener: T
                 continue;
             }
         };
-        let (member, channel) = (member.clone(), channel.clone());
+        let member = member.clone();
         member.runtime.clone().spawn("cluster connection", async move {
             let _permit = permit;
             let stopping = member.stopping.clone();
-            let served = serve(&member, &channel, socket);
+            let served = serve(&member, socket);
             tokio::select! {
                 () = stopping.requested() => {}
                 served = served => match served {
@@ -72,24 +73,33 @@ pub(crate) async fn run(member: Arc<Member>, channel: SecureChannel, listener: T
     }
 }
 
-async fn serve(member: &Member, channel: &SecureChannel, socket: TcpStream) -> io::Result<()> {
+async fn serve(member: &Member, socket: TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the handshake took too long");
-    let accepted = timeout(&*member.runtime.clock, SecureChannel::HANDSHAKE_MAX, channel.accept(socket));
-    let (_, stream) = accepted.await.map_err(late)??;
-    answer_all(member, stream).await
+    let accepted =
+        timeout(&*member.runtime.clock, SecureChannel::HANDSHAKE_MAX, member.keyring.accept(socket));
+    let (key, secret, stream) = accepted.await.map_err(late)??;
+    answer_all(member, &key, &secret, stream).await
 }
 
-/// Answers requests until the other node closes the connection.
-pub(crate) async fn answer_all(member: &Member, mut stream: PeerStream) -> io::Result<()> {
+/// Answers the node with `key` until it closes the connection, or the secret of its handshake is replaced.
+pub(crate) async fn answer_all(
+    member: &Member,
+    key: &str,
+    secret: &Secret,
+    mut stream: PeerStream,
+) -> io::Result<()> {
     loop {
         let (request, parts) = message::receive(&mut stream).await?;
+        if !member.keyring.accepts(secret) {
+            return Ok(());
+        }
         match request {
             Request::Read { digest, offset } => member.send_blob(&mut stream, &digest, offset).await?,
             Request::ReadUpload { id } => member.send_upload(&mut stream, &id).await?,
             Request::WriteUpload { id, at } => member.receive_upload(&mut stream, &id, at).await?,
             request => {
-                let answer = match member.answer(&mut stream, request, parts).await {
+                let answer = match member.answer(key, &mut stream, request, parts).await {
                     Ok(answer) => answer,
                     Err(why) => Answer::Refused { why },
                 };
@@ -106,13 +116,20 @@ fn text(error: impl std::fmt::Display) -> String {
 impl Member {
     async fn answer(
         &self,
+        key: &str,
         stream: &mut PeerStream,
         request: Request,
         parts: Vec<Bytes>,
     ) -> Result<Answer, String> {
+        if let Some(exclusion) = self.exclusion()
+            && !matches!(request, Request::Look { .. })
+        {
+            return Err(format!("the node that was asked says: {exclusion}"));
+        }
         Ok(match request {
             Request::Append { vote, previous, committed } => {
-                let entries = parts.iter().map(decode_entry).collect::<Result<_, _>>().map_err(text)?;
+                let entries = parts.iter().map(decode_entry).collect::<Result<Vec<_>, _>>().map_err(text)?;
+                self.check_entries(previous.map(Into::into), &entries)?;
                 let request = AppendEntriesRequest {
                     vote: vote.into(),
                     prev_log_id: previous.map(Into::into),
@@ -127,6 +144,7 @@ impl Member {
                 })
             }
             Request::Vote { vote, last, transfer, only_asked } => {
+                self.election_floor.check(last.map(Into::into))?;
                 let request = VoteRequest {
                     vote: vote.into(),
                     last_log_id: last.map(Into::into),
@@ -166,10 +184,30 @@ impl Member {
                 Answer::Done
             }
             Request::Leave => {
-                self.removed.notify_one();
+                self.exclude(Exclusion::Removed);
+                self.roster.save().await.map_err(text)?;
                 Answer::Done
             }
-            Request::Look { from } => Answer::Seen(Seen { knows_you: self.has_member(from), ..self.look() }),
+            Request::Look { from, announcement } => {
+                Answer::Seen(self.answer_look(key, from, announcement).await)
+            }
+            Request::Probe { node, versions } => {
+                self.check_joiner(versions)?;
+                self.peers.connect(&node).await.map_err(|_| node.unreachable())?;
+                Answer::Done
+            }
+            Request::HoldAll { applied } => {
+                self.reach(applied, APPLIED_WITHIN).await?;
+                self.hold_all().await?;
+                Answer::Done
+            }
+            Request::Rotate { phase, secret } => {
+                if !self.others().values().any(|node| node.key == key) {
+                    return Err("only a member can replace the secret".to_owned());
+                }
+                self.rotate(phase, Secret(secret)).await?;
+                Answer::Done
+            }
             Request::Follow { applied } => {
                 self.reach(applied, SHOWN_WITHIN).await?;
                 Answer::Done
@@ -193,7 +231,7 @@ impl Member {
     }
 
     /// Waits until this node has applied the entries up to `index`.
-    async fn reach(&self, index: u64, limit: Duration) -> Result<(), String> {
+    pub(crate) async fn reach(&self, index: u64, limit: Duration) -> Result<(), String> {
         let mut applied = self.replica.applied();
         let reached = applied.wait_for(|applied| *applied >= index);
         let reached = timeout(&*self.runtime.clock, limit, reached).await;
@@ -248,10 +286,11 @@ impl Member {
 
     /// Sends a blob, verified as it is for clients. A connection that ends early tells that it is damaged.
     async fn send_blob(&self, stream: &mut PeerStream, digest: &Digest, mut offset: u64) -> io::Result<()> {
-        let blob = match self.content.get() {
-            Some(content) => content.blobs.open(digest).await.map_err(io::Error::other)?,
-            None => None,
+        let Some(content) = self.content.get() else {
+            return message::send(stream, &Answer::Refused { why: "the node is starting".to_owned() }, &[])
+                .await;
         };
+        let blob = content.blobs.open(digest).await.map_err(io::Error::other)?;
         let size = blob.as_ref().map(|blob| blob.size);
         message::send(stream, &Answer::Blob { size }, &[]).await?;
         let Some(blob) = blob else { return Ok(()) };

@@ -2,6 +2,9 @@
 
 use std::net::SocketAddr;
 
+use crate::profile::Policy;
+use crate::token::Token;
+
 /// When a push is acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Acknowledge {
@@ -23,4 +26,8 @@ pub struct Settings {
     pub name: String,
     /// When a push is acknowledged.
     pub acknowledge: Acknowledge,
+    /// The cluster that the configuration names. With it, the node never goes on alone.
+    pub token: Option<Token>,
+    /// What the node keeps and accepts.
+    pub policy: Policy,
 }

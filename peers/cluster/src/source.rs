@@ -50,6 +50,14 @@ impl ClusterSource {
         };
         Arc::new(Self { cluster, traits })
     }
+
+    /// The answer for what the ledger of this node lacks. Only a node that follows its cluster knows that it is absent.
+    fn absent<T>(&self) -> Result<Option<T>, SourceError> {
+        match self.cluster.member().map(|member| member.check()) {
+            Some(Err(error)) => Err(SourceError::Refused(error.to_string())),
+            _ => Ok(None),
+        }
+    }
 }
 
 #[async_trait]
@@ -59,12 +67,14 @@ impl Source for ClusterSource {
     }
 
     fn is_present(&self) -> bool {
-        self.cluster.member().is_some_and(|member| member.members().nodes.len() > 1)
+        self.cluster
+            .member()
+            .is_some_and(|member| member.members().nodes.len() > 1 || member.check().is_err())
     }
 
     /// All nodes have the same manifests.
     async fn manifest(&self, _: &RequestContext, _: &Reference) -> Result<Option<Manifest>, SourceError> {
-        Ok(None)
+        self.absent()
     }
 
     async fn blob(
@@ -75,7 +85,7 @@ impl Source for ClusterSource {
         let Some(member) = self.cluster.member() else { return Ok(None) };
         let linked = member.replica.view().blob(&context.repository, digest);
         if linked.map_err(|error| SourceError::Unavailable(error.to_string()))?.is_none() {
-            return Ok(None);
+            return self.absent();
         }
         let mut download = Download { member, digest: digest.clone(), offset: 0, failed: Vec::new() };
         let Some((stream, size, from)) = download.find().await? else { return Ok(None) };
@@ -97,7 +107,7 @@ impl Source for ClusterSource {
     }
 
     async fn tags(&self, _: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {
-        Ok(None)
+        self.absent()
     }
 
     async fn repositories(&self, _: &Principal) -> Result<Vec<RepositoryName>, SourceError> {
@@ -148,6 +158,7 @@ impl Download {
             let request = Request::Read { digest: self.digest.clone(), offset: self.offset };
             match exchange(&mut stream, &request, &[]).await? {
                 Answer::Blob { size } => Ok(size.map(|size| (stream, size))),
+                Answer::Refused { why } => Err(io::Error::other(why)),
                 _ => Err(io::Error::new(io::ErrorKind::InvalidData, "an answer to another question")),
             }
         };

@@ -1,5 +1,6 @@
 //! Clusters within the test process, over real sockets and files.
 
+mod membership;
 mod simulation;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

@@ -103,10 +103,18 @@ impl Webhook {
         }
     }
 
+    fn check_running(&self) -> Result<(), Ended> {
+        match self.ledger.view() {
+            // A node that is joining a cluster has no view yet.
+            Ok(_) | Err(LedgerError::Unavailable(_)) => Ok(()),
+            Err(_) => Err(Ended::Stopped),
+        }
+    }
+
     async fn deliver(&self) -> Result<(), Ended> {
         while !(self.is_active)() {
             self.runtime.clock.sleep(LOOK_EVERY).await;
-            self.ledger.view().map_err(|_| Ended::Stopped)?;
+            self.check_running()?;
         }
         let mut applied = self.ledger.applied();
         let now = *applied.borrow_and_update();
@@ -184,7 +192,7 @@ impl Webhook {
             tracing::warn!(url = self.settings.url, problem, again_in = ?pause, "a webhook was not accepted");
             self.runtime.clock.sleep(pause).await;
             pause = (pause * 2).min(RETRY_MAX);
-            self.ledger.view().map_err(|_| Ended::Stopped)?;
+            self.check_running()?;
             if !(self.is_active)() {
                 return Err(Ended::Inactive);
             }

@@ -47,14 +47,19 @@ pub(crate) async fn reasons(
     Ok(reasons)
 }
 
-/// `GET /readyz`: `503` with reasons if the node is not ready for requests.
+/// `GET /readyz`: `503` with reasons if the node is not ready for requests. `for_pulls` ignores what only prevents
+/// changes, such as a cluster without a quorum.
 pub(crate) async fn readyz(
     registry: &Registry,
     runtime: &Runtime,
     draining: bool,
+    for_pulls: bool,
     problems: Vec<(&'static str, String)>,
 ) -> Result<Response<ResponseBody>, ApiError> {
-    let reasons = reasons(registry, runtime, draining).await?;
+    let mut reasons = reasons(registry, runtime, draining).await?;
+    if for_pulls && registry.serves_pulls() {
+        reasons.retain(|reason| reason.code == STOPPING);
+    }
     let ready = reasons.is_empty();
     let reasons: Vec<_> =
         reasons.iter().map(|reason| json!({ "code": reason.code, "message": reason.message })).collect();

@@ -92,7 +92,7 @@ impl Registry {
     /// Applies the retention rules; returns the number of removed tags.
     pub(super) async fn apply_retention(&self, until: Option<Duration>) -> Result<u64, Error> {
         let (mut removed, mut after) = (0, None::<String>);
-        if self.settings().retention.is_empty() {
+        if self.settings().retention.is_empty() || !self.inner.members_share_retention() {
             return Ok(0);
         }
         loop {

@@ -76,9 +76,9 @@ spec:
           livenessProbe:
             httpGet: { path: /healthz, port: registry, scheme: {{ $scheme }} }
             failureThreshold: 6
-          # Not /readyz: a node whose cluster has lost its majority still serves pulls.
+          # A node whose cluster has lost its majority still serves pulls; one that is empty, behind or removed does not.
           readinessProbe:
-            httpGet: { path: /healthz, port: registry, scheme: {{ $scheme }} }
+            httpGet: { path: "/readyz?for=pulls", port: registry, scheme: {{ $scheme }} }
             periodSeconds: 5
           resources: {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dockless_discovery::PeerStream;
+use dockless_discovery::{PeerStream, Secret};
 use dockless_meta::conformance::sample;
 use dockless_meta::event::EVENTS_PAGE_MAX;
 use dockless_meta::{Event, Ledger as _, Replica, Settings};
@@ -25,13 +25,19 @@ use futures_util::stream::{self, StreamExt as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, split};
 
 use crate::entry::{Members, Node, Position, Progress, to_json};
+use crate::identity::Identity;
+use crate::keyring::Keyring;
 use crate::ledger::RaftLedger;
 use crate::member::{Member, Parts};
 use crate::peers::{Dial, Peers};
+use crate::profile::{Policy, Profile};
 use crate::server;
 use crate::settings::Acknowledge;
+use crate::token::Token;
 
 const NODES: u64 = 3;
+
+const SECRET: Secret = Secret([7; 32]);
 
 /// Clients, each with a tag of its own.
 const CLIENTS: usize = 4;
@@ -141,7 +147,7 @@ impl Dial for Port {
         let member = running.member.clone();
         running.member.runtime.spawn("cluster connection", async move {
             // An error ends the connection, as in the real server.
-            let _ = server::answer_all(&member, Box::new(far)).await;
+            let _ = server::answer_all(&member, &from.to_string(), &SECRET, Box::new(far)).await;
         });
         Ok((to.to_string(), Box::new(near)))
     }
@@ -241,10 +247,14 @@ impl World {
             network: self.network.clone(),
             runtime: runtime.clone(),
         };
+        let identity = Identity::new(&runtime, Token { secret: SECRET, addresses: Vec::new() });
         let parts = Parts {
+            keyring: Keyring::new(runtime.clone(), "/raft".into(), identity, None, Arc::default()).unwrap(),
+            profile: Profile::new(Policy::default()),
+            seeds: Vec::new(),
             id,
             node: node(id),
-            peers: Peers::new(runtime.clone(), Arc::new(port)),
+            peers: Peers::new(runtime.clone(), id.to_string(), Arc::new(port)),
             replica: Arc::new(Replica::open(runtime.clone(), "/ledger".into(), tables()).unwrap()),
             directory: "/raft".into(),
             content: Arc::default(),
@@ -371,11 +381,26 @@ async fn run(seed: u64, mutate: &dyn Fn(&SimDisk)) -> Result<(), String> {
     };
     let (known, done) = futures_util::future::join(join_all(clients), faults).await;
     let outcome = match (done, known.into_iter().collect::<Result<Vec<_>, _>>()) {
-        (Ok(()), Ok(known)) => check(&world, &known).await,
+        (Ok(()), Ok(known)) => tokio::select! {
+            checked = check(&world, &known) => checked,
+            why = exclusion(&world) => Err(why),
+        },
         (Err(why), _) | (_, Err(why)) => Err(why),
     };
     (1..=NODES).for_each(|id| world.crash(id, &mut random));
     outcome
+}
+
+/// Waits until a node excludes itself. Nobody is removed here, so it has found the leader's log to contradict its tables.
+async fn exclusion(world: &World) -> String {
+    loop {
+        if let Some(why) =
+            lock(&world.network.running).values().find_map(|running| running.member.exclusion())
+        {
+            return format!("the nodes have different histories: {why}");
+        }
+        world.runtime.clock.sleep(Duration::from_millis(50)).await;
+    }
 }
 
 async fn check(world: &World, known: &[Known]) -> Result<(), String> {

@@ -70,7 +70,9 @@ impl Handler {
             path if path == "/v2" || path.starts_with("/v2/") => {
                 self.answer_v2((path, query), (parts, connection), body, origin, record).await
             }
-            "/healthz" | "/readyz" | "/metrics" => self.answer_health(&path, &parts.method, record).await,
+            "/healthz" | "/readyz" | "/metrics" => {
+                self.answer_health(&path, &query, &parts.method, record).await
+            }
             path if path.starts_with("/admin/v1/") || path.starts_with("/api/v1/") => {
                 self.answer_api((path, query), (parts, connection), body, origin, record).await
             }
@@ -277,6 +279,7 @@ impl Handler {
     async fn answer_health(
         &self,
         path: &str,
+        query: &Query,
         method: &Method,
         record: &mut RequestRecord,
     ) -> Result<Response<ResponseBody>, ApiError> {
@@ -290,7 +293,8 @@ impl Handler {
             _ => {
                 let draining = self.draining.load(Ordering::Relaxed);
                 let problems = health::problems(&self.access, self.tls.as_deref());
-                health::readyz(&self.registry, &self.runtime, draining, problems).await
+                let for_pulls = query.get("for") == Some("pulls");
+                health::readyz(&self.registry, &self.runtime, draining, for_pulls, problems).await
             }
         }
     }

@@ -1,0 +1,203 @@
+//! Changes of the membership: a node joins, moves or is removed. The leader makes one change at a time, and none after
+//! which the running members would be no quorum.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_runtime::timeout;
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+use openraft::ChangeMembers;
+use openraft::async_runtime::watch::WatchReceiver as _;
+
+use crate::entry::{Members, Node};
+use crate::member::{ANSWERED_WITHIN, Member};
+use crate::message::Request;
+use crate::profile::Versions;
+
+/// How long a new member may take to get the state of the cluster until it has to ask again.
+const CATCH_UP_MAX: Duration = Duration::from_secs(40);
+
+/// How long the commit of a membership may take.
+const COMMIT_MAX: Duration = Duration::from_secs(10);
+
+/// How long a request that was passed on to the leader may take; less than a command waits for its node.
+const FORWARDED_MAX: Duration = Duration::from_secs(52);
+
+/// How often a node that the cluster does not know as it is asks again.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+
+impl Member {
+    /// Keeps this node a voter with its current addresses. As the leader, completes a change that its predecessor began.
+    pub(crate) async fn keep_membership(self: Arc<Self>) {
+        let inviting = Node::at(self.keyring.identity().token.addresses);
+        let (mut attempt, mut reported) = (0, false);
+        while !self.stopping.is_requested() {
+            let members = self.members();
+            let is_known = members.is_voter(self.id) && members.nodes.get(&self.id) == Some(&self.node);
+            let is_leaving = members.voters.len() > 1 && members.voters[0].contains(&self.id);
+            let done = if members.voters.len() > 1 && self.leads() {
+                let _alone = self.changing_members.lock().await;
+                self.change_members(ChangeMembers::AddVoterIds(BTreeSet::new())).await.map(drop)
+            } else if is_known || is_leaving || self.exclusion().is_some() {
+                Ok(())
+            } else if self.check().is_ok() {
+                self.admit(self.id, self.node.clone(), true).await
+            } else {
+                let mut contacts = vec![inviting.clone()];
+                contacts.extend(self.others().into_values().chain(self.seeds()));
+                let request =
+                    Request::Join { id: self.id, node: self.node.clone(), returns: self.is_admitted() };
+                attempt += 1;
+                self.peers.order(&contacts[(attempt - 1) % contacts.len()], &request, FORWARDED_MAX).await
+            };
+            match done {
+                Err(why) if !reported => {
+                    tracing::info!(why, "the cluster has not updated its members yet");
+                    reported = true;
+                }
+                Err(why) => tracing::debug!(why, "the cluster has not updated its members yet"),
+                Ok(()) => reported = false,
+            }
+            self.pause(ASK_EVERY).await;
+        }
+    }
+
+    /// Refuses a node that could not apply the records that the log may contain.
+    pub(crate) fn check_joiner(&self, versions: Versions) -> Result<(), String> {
+        match versions.records >= self.roster.get().records_in_use {
+            true => Ok(()),
+            false => Err("the cluster runs a newer release: upgrade the node first".to_owned()),
+        }
+    }
+
+    /// Makes a node a voter once it has the state of the cluster, or notes its new addresses. Other nodes than the leader
+    /// pass this on to it.
+    pub(crate) async fn admit(&self, id: u64, node: Node, returns: bool) -> Result<(), String> {
+        if !self.leads() {
+            return self.ask_leader(&Request::Join { id, node, returns }).await;
+        }
+        let _alone = self.changing_members.lock().await;
+        let members = self.members();
+        match members.nodes.get(&id) {
+            None if returns => {
+                return Err("the node was removed from the cluster while it was away".to_owned());
+            }
+            Some(known) if *known == node && members.is_voter(id) => return Ok(()),
+            Some(known) if known.key != node.key => return Err("another member has this id".to_owned()),
+            Some(known) if id != self.id => {
+                self.note_addresses(known, &node.addresses)
+                    .await
+                    .map_err(|duplicate| duplicate.to_string())?;
+            }
+            _ => {}
+        }
+        let seen = self.look_at(&node).await.ok_or_else(|| node.unreachable())?;
+        self.check_joiner(seen.versions())?;
+        let index =
+            self.change_members(ChangeMembers::SetNodes(BTreeMap::from([(id, node.clone())]))).await?;
+        if members.is_voter(id) {
+            return Ok(());
+        }
+        self.note_profile(id, seen.announcement.map(|announcement| announcement.profile));
+        tracing::info!(node = node.name, "a node joins the cluster");
+        // openraft's own wait accepts a learner that lags by thousands of entries, even one that has received none.
+        if !self.wait_until(CATCH_UP_MAX, || self.replicated_to(id) >= Some(index)).await {
+            return Err("the node does not have the state of the cluster yet".to_owned());
+        }
+        let members = self.members();
+        let running = self.look_at_all(&members).await;
+        if !running.contains_key(&id) {
+            return Err(node.unreachable());
+        }
+        let mut voters = members.voters.last().cloned().unwrap_or_default();
+        voters.insert(id);
+        for (old, known) in &members.nodes {
+            // The same machine with an empty disk. Its old id has voted, and must not come back.
+            if known.addresses == node.addresses && !running.contains_key(old) {
+                tracing::info!(node = known.name, "it replaces the node that was there before");
+                if !voters.remove(old) {
+                    self.change_members(ChangeMembers::RemoveNodes(BTreeSet::from([*old]))).await?;
+                }
+            }
+        }
+        self.change_members(ChangeMembers::ReplaceAllVoters(voters)).await.map(drop)
+    }
+
+    /// The last entry that a node has confirmed to this leader.
+    fn replicated_to(&self, id: u64) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.replication.as_ref()?.get(&id)?.map(|at| at.index)
+    }
+
+    /// Commits a change; returns the number of its entry.
+    async fn change_members(&self, change: ChangeMembers<u64, Node>) -> Result<u64, String> {
+        let changed =
+            timeout(&*self.runtime.clock, COMMIT_MAX, self.raft.change_membership(change, false)).await;
+        let changed = changed
+            .map_err(|_| "the members did not confirm the change in time: it may still take effect")?;
+        Ok(changed.map_err(|error| error.to_string())?.log_id.index)
+    }
+
+    /// Passes a request on to the leader.
+    pub(crate) async fn ask_leader(&self, request: &Request) -> Result<(), String> {
+        let leader = self.leader().and_then(|leader| self.others().remove(&leader.node_id));
+        self.peers.order(&leader.ok_or("the cluster has no leader at present")?, request, FORWARDED_MAX).await
+    }
+
+    /// Removes a node from the cluster. Other nodes than the leader pass this on to it, and the leader does so when it is
+    /// the one to go.
+    pub(crate) async fn remove(&self, id: u64, force: bool) -> Result<(), String> {
+        if self.members().voters.last().is_some_and(|voters| voters.iter().eq([&id])) {
+            return Err("it is the only node of the cluster".to_owned());
+        }
+        if id == self.id && self.leads() {
+            self.hand_over().await;
+        }
+        if id == self.id || !self.leads() {
+            return self.ask_leader(&Request::Remove { id, force }).await;
+        }
+        let _alone = self.changing_members.lock().await;
+        let mut remaining = self.members();
+        let Some(node) = remaining.nodes.remove(&id) else { return Ok(()) };
+        let is_voter = remaining.voters.iter().any(|voters| voters.contains(&id));
+        for voters in &mut remaining.voters {
+            voters.remove(&id);
+        }
+        if !remaining.is_quorum(&self.look_at_all(&remaining).await.into_keys().collect()) {
+            return Err(
+                "the others would have no majority: first start or remove those that are away".to_owned()
+            );
+        }
+        if !force {
+            self.check_complete(&remaining).await?;
+        }
+        tracing::info!(node = node.name, "a node leaves the cluster");
+        let ids = BTreeSet::from([id]);
+        let change =
+            if is_voter { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
+        self.change_members(change).await?;
+        // One that does not answer finds out when it returns.
+        let _ = self.peers.order(&node, &Request::Leave, ANSWERED_WITHIN).await;
+        Ok(())
+    }
+
+    /// Refuses unless a quorum of `members` confirms that it holds every blob.
+    async fn check_complete(&self, members: &Members) -> Result<(), String> {
+        let applied = self.applied();
+        let asking: Vec<_> =
+            members.nodes.iter().map(|(id, node)| self.is_complete(*id, node, applied).boxed()).collect();
+        let answers = members.nodes.keys().zip(join_all(asking).await);
+        let complete: BTreeSet<u64> =
+            answers.filter_map(|(id, is_complete)| is_complete.then_some(*id)).collect();
+        if members.is_quorum(&complete) {
+            return Ok(());
+        }
+        Err(format!(
+            "only {} of the other nodes have all images: wait, or remove it all the same with --force",
+            complete.len()
+        ))
+    }
+}

@@ -1,0 +1,111 @@
+//! What a member announces about itself: the formats that it understands, and the settings that all members should share.
+
+use std::time::Duration;
+
+use dockless_meta::record;
+use dockless_registry::access::Pattern;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::entry::Node;
+
+/// The newest versions that a release understands. It understands all earlier ones too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Versions {
+    /// Of the ledger's records.
+    pub(crate) records: u8,
+    /// Of the requests between members ([`Request::version`](crate::message::Request::version)).
+    pub(crate) messages: u8,
+}
+
+impl Versions {
+    /// This release.
+    pub(crate) const OWN: Self = Self { records: record::v4::VERSION, messages: 2 };
+    /// Releases that announce nothing. Also assumed for a member that has not answered yet.
+    pub(crate) const BASELINE: Self = Self { records: 4, messages: 1 };
+}
+
+/// A member's release and settings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Profile {
+    pub(crate) release: String,
+    pub(crate) versions: Versions,
+    pub(crate) policy: Policy,
+}
+
+impl Profile {
+    pub(crate) fn new(policy: Policy) -> Self {
+        Self { release: env!("CARGO_PKG_VERSION").to_owned(), versions: Versions::OWN, policy }
+    }
+}
+
+/// A profile with the current addresses of its member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Announcement {
+    pub(crate) node: Node,
+    pub(crate) profile: Profile,
+}
+
+/// The settings that decide what a member keeps and accepts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Policy {
+    /// Patterns of repositories and of tags.
+    pub(crate) immutable: Vec<(String, String)>,
+    pub(crate) grace: Duration,
+    /// `None` means never.
+    pub(crate) untagged_after: Option<Duration>,
+    /// Only compared, as are the quotas.
+    pub(crate) retention: Vec<Value>,
+    quotas: Vec<Value>,
+}
+
+impl From<&dockless_registry::Settings> for Policy {
+    fn from(settings: &dockless_registry::Settings) -> Self {
+        let immutable = settings.immutable_tags.iter();
+        let mut immutable: Vec<_> =
+            immutable.map(|rule| (rule.repositories.to_string(), rule.tags.to_string())).collect();
+        immutable.sort();
+        let retention = settings.retention.iter().map(|rule| {
+            let keep = &rule.keep;
+            let mut tags: Vec<_> = keep.tags.iter().map(Pattern::as_str).collect();
+            tags.sort_unstable();
+            json!([rule.repositories, keep.newest, keep.pushed_within, keep.pulled_within, tags])
+        });
+        let quotas = settings.quotas.iter().map(|quota| json!([quota.repositories, quota.bytes, quota.each]));
+        Self {
+            immutable,
+            grace: settings.gc_grace,
+            untagged_after: settings.gc_untagged_after,
+            retention: retention.collect(),
+            quotas: quotas.collect(),
+        }
+    }
+}
+
+impl Policy {
+    /// The configuration keys in which two policies differ.
+    pub(crate) fn differences(&self, other: &Self) -> Vec<&'static str> {
+        let keys = [
+            ("`tags.immutable`", self.immutable != other.immutable),
+            ("`gc.grace`", self.grace != other.grace),
+            ("`gc.untagged_after`", self.untagged_after != other.untagged_after),
+            ("`gc.retention`", self.retention != other.retention),
+            ("`storage.quotas`", self.quotas != other.quotas),
+        ];
+        keys.into_iter().filter_map(|(key, differs)| differs.then_some(key)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_announced_record_version_is_the_newest_that_is_decoded() {
+        let is_unknown =
+            |version| matches!(record::decode(0, &[version]), Err(record::RecordError::Version(_)));
+        assert!(!is_unknown(Versions::OWN.records));
+        assert!(is_unknown(Versions::OWN.records + 1), "announce the new version in `Versions::OWN`");
+    }
+}

@@ -1,0 +1,128 @@
+//! A member deletes nothing that the settings of another member protect. Its own settings are enforced by its registry.
+
+use std::time::Duration;
+
+use dockless_meta::{Command, Event, LedgerError, Rejection, UnusedCause, View};
+use dockless_oci::manifest::ReferenceKind;
+use dockless_oci::{Digest, RepositoryName, Tag};
+use dockless_registry::Membership;
+use dockless_registry::access::Pattern;
+
+use crate::cluster::Cluster;
+use crate::member::Member;
+use crate::profile::Policy;
+
+/// Tags of one manifest that are checked for immutable ones. A manifest with more is kept.
+const TAGS_CHECKED_MAX: usize = 10_000;
+
+/// The outcome of a command that is not proposed.
+type Verdict = Option<Result<Vec<Event>, Rejection>>;
+
+impl Member {
+    /// The policies of other members that are not this node's; `None` for one that is unknown.
+    fn other_policies(&self) -> Vec<Option<Policy>> {
+        let (others, roster) = (self.others(), self.roster.get());
+        let policies = others.keys().map(|id| roster.profiles.get(id).map(|profile| &profile.policy));
+        policies
+            .filter(|policy| *policy != Some(&self.profile.policy))
+            .map(|policy| policy.cloned())
+            .collect()
+    }
+
+    /// Applies the other members' settings to a command. Returns its outcome if it must not be proposed.
+    pub(crate) fn protect(&self, command: &mut Command) -> Result<Verdict, LedgerError> {
+        let policies = self.other_policies();
+        if policies.is_empty() {
+            return Ok(None);
+        }
+        let (view, own) = (self.replica.view(), &self.profile.policy);
+        let immutable_in = |repository: &RepositoryName| ImmutableTags::new(own, &policies, repository);
+        match command {
+            Command::SetTag { repository, tag, immutable, .. } => {
+                *immutable |= immutable_in(repository).contains(tag);
+                Ok(None)
+            }
+            Command::PutManifest(put) => {
+                let immutable = immutable_in(&put.repository);
+                put.immutable_tags |=
+                    !put.tags.is_empty() && put.tags.iter().all(|tag| immutable.contains(tag));
+                immutable.check(&view, &put.tags, Some(&put.digest))
+            }
+            Command::DeleteTag { repository, tag, .. } => {
+                immutable_in(repository).check(&view, std::slice::from_ref(tag), None)
+            }
+            Command::DeleteManifest { repository, digest } => {
+                let immutable = immutable_in(repository);
+                let tags = view.tags_of(repository, digest, TAGS_CHECKED_MAX)?;
+                if tags.len() == TAGS_CHECKED_MAX && !immutable.patterns.is_empty() {
+                    return Ok(Some(Err(Rejection::TooLarge { limit: "10,000 tags that may be immutable" })));
+                }
+                immutable.check(&view, &tags, None)
+            }
+            Command::RemoveUnused { repository, digest, kind, .. } => {
+                let Some(unused) = view.unused_since(*kind, repository, digest)? else { return Ok(None) };
+                let is_untagged = *kind == ReferenceKind::Manifest && unused.cause != UnusedCause::Released;
+                let kept_for = |policy: Option<&Policy>| match is_untagged {
+                    true => policy.and_then(|policy| policy.untagged_after).unwrap_or(Duration::MAX),
+                    false => policy.unwrap_or(own).grace,
+                };
+                let longest =
+                    policies.iter().map(|policy| kept_for(policy.as_ref())).max().unwrap_or_default();
+                let used_ms = unused.since_ms.max(view.pulled(repository, digest)?.unwrap_or(0));
+                let age = Duration::from_millis(self.runtime.clock.unix_ms().saturating_sub(used_ms));
+                Ok((longest > kept_for(Some(own)) && age < longest).then(|| Ok(Vec::new())))
+            }
+            _ => Ok(None),
+        }
+    }
+}
+
+/// The tags of a repository that only other members make immutable.
+struct ImmutableTags {
+    repository: RepositoryName,
+    /// `None` is a pattern of a later release, which may match any tag.
+    patterns: Vec<Option<Pattern>>,
+}
+
+impl ImmutableTags {
+    fn new(own: &Policy, others: &[Option<Policy>], repository: &RepositoryName) -> Self {
+        let rules = others.iter().flatten().flat_map(|policy| &policy.immutable);
+        let patterns = rules
+            .filter(|rule| !own.immutable.contains(rule))
+            .filter(|(names, _)| {
+                Pattern::parse(names).ok().is_none_or(|names| names.matches(repository.as_str()))
+            })
+            .map(|(_, tags)| Pattern::parse_tags(tags).ok());
+        Self { repository: repository.clone(), patterns: patterns.collect() }
+    }
+
+    fn contains(&self, tag: &Tag) -> bool {
+        self.patterns
+            .iter()
+            .any(|pattern| pattern.as_ref().is_none_or(|pattern| pattern.matches(tag.as_str())))
+    }
+
+    /// Rejects moving one of `tags` to `target`, or deleting it if there is no target.
+    fn check(&self, view: &View, tags: &[Tag], target: Option<&Digest>) -> Result<Verdict, LedgerError> {
+        for tag in tags.iter().filter(|tag| self.contains(tag)) {
+            if let Some(current) = view.tag(&self.repository, tag)?.filter(|current| Some(current) != target)
+            {
+                return Ok(Some(Err(Rejection::TagImmutable { tag: tag.clone(), current })));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl Membership for Cluster {
+    fn shares_retention(&self) -> bool {
+        let Some(member) = self.member() else { return true };
+        let own = &member.profile.policy;
+        let agrees = |other: Policy| other.retention == own.retention && other.immutable == own.immutable;
+        member.other_policies().into_iter().all(|other| other.is_some_and(agrees))
+    }
+
+    fn is_left_behind(&self) -> bool {
+        self.member().is_some_and(|member| member.is_left_behind())
+    }
+}

@@ -1,0 +1,95 @@
+//! Makes a cluster of one from a member whose cluster has lost its quorum for good.
+//!
+//! The survivor appends a membership with itself as the only voter to its log. It then elects itself and commits the whole
+//! log, including entries that were acknowledged without its knowledge. It takes a new key, so that the raft of the former
+//! members cannot reach it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use dockless_meta::LedgerError;
+use tokio::sync::oneshot;
+
+use crate::cluster::{Cluster, ClusterError};
+use crate::entry::{LogId, Members};
+use crate::ledger::RaftLedger;
+use crate::member::Member;
+
+impl Cluster {
+    /// Makes this node the only member. The token stays valid, and other nodes join empty.
+    ///
+    /// # Errors
+    /// [`ClusterError::NotRecovered`] if the cluster has a quorum or a better survivor; nothing was changed then.
+    pub async fn recover(self: &Arc<Self>) -> Result<(), ClusterError> {
+        // In a task of its own: a caller that disconnects must not leave the raft stopped.
+        let (cluster, (done, result)) = (self.clone(), oneshot::channel());
+        self.runtime
+            .spawn("cluster recovery", async move { drop(done.send(cluster.become_only_member().await)) });
+        result.await.map_err(|_| LedgerError::Stopped)?
+    }
+
+    async fn become_only_member(self: &Arc<Self>) -> Result<(), ClusterError> {
+        let _alone = self.changing.lock().await;
+        let member = self.member().ok_or(ClusterError::Alone)?;
+        member.check_survivor().await.map_err(ClusterError::NotRecovered)?;
+        let former = member.others();
+        member.roster.update(|roster| roster.superseded.extend(former.keys()));
+        member.roster.save().await?;
+
+        let ledger = self.ledger();
+        let switch = ledger.switch().await;
+        switch.pause(member.replica.view());
+        let restarted = async {
+            member.stop().await?;
+            member.keyring.change(|identity| identity.renew_key(&self.runtime)).await?;
+            let identity = member.keyring.identity();
+            member.log.force_members(identity.id, Members::only(identity.id, self.node(&identity))).await?;
+            self.resume(&identity).await
+        };
+        match restarted.await {
+            Ok(recovered) => switch.join(RaftLedger(recovered)),
+            Err(error) => {
+                // A stopped member makes the node unready.
+                switch.join(RaftLedger(member));
+                return Err(ClusterError::NotRecovered(format!("{error}; restart the node and try again")));
+            }
+        }
+        tracing::warn!(
+            former_members = former.len(),
+            "the cluster was recovered with this node as its only member"
+        );
+        Ok(())
+    }
+}
+
+impl Member {
+    async fn check_survivor(&self) -> Result<(), String> {
+        if let Some(exclusion) = self.exclusion() {
+            return Err(exclusion.to_string());
+        }
+        if !self.is_admitted() {
+            return Err(
+                "this node never had the data of the cluster: run the command on one that has".to_owned()
+            );
+        }
+        let members = self.members();
+        let mut running = self.look_at_all(&members).await;
+        running.retain(|_, seen| !seen.excluded);
+        let ids: BTreeSet<u64> = running.keys().copied().collect();
+        if members.is_quorum(&ids) || running.iter().any(|(id, seen)| *id != self.id && seen.leads) {
+            return Err(
+                "a majority of the members answers: use `dockless cluster remove` for lost ones".to_owned()
+            );
+        }
+        let own = self.log.last();
+        for (id, seen) in &running {
+            if seen.last.map(LogId::from) > own || seen.applied > own.map_or(0, |own| own.index) {
+                return Err(format!(
+                    "{} has later changes: run the command there",
+                    members.nodes[id].label(*id)
+                ));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,61 @@
+//! Guards against a disk that was rolled back to a snapshot, or a binary to an earlier release. Raft assumes that a node
+//! never forgets what it acknowledged, and can apply every entry.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use openraft::EntryPayload;
+use openraft::async_runtime::watch::WatchReceiver as _;
+
+use crate::entry::{Entry, LogId};
+use crate::member::Member;
+use crate::profile::Versions;
+use crate::roster::Exclusion;
+
+/// The last entry that a running member has applied. This node supports no candidate with a shorter log, itself included.
+///
+/// In plain raft such a candidate cannot win. With the vote of a rolled-back node it could, and would drop acknowledged
+/// changes.
+pub(crate) struct ElectionFloor(AtomicU64);
+
+impl ElectionFloor {
+    /// Admits nobody until the other members were asked.
+    pub(crate) const fn unknown() -> Self {
+        Self(AtomicU64::new(u64::MAX))
+    }
+
+    /// `None` admits nobody.
+    pub(crate) fn set(&self, index: Option<u64>) {
+        self.0.store(index.unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    /// Refuses a candidate whose log ends too early.
+    pub(crate) fn check(&self, last: Option<LogId>) -> Result<(), &'static str> {
+        match last.map_or(0, |last| last.index) >= self.0.load(Ordering::Relaxed) {
+            true => Ok(()),
+            false => Err("the candidate may lack changes that another member has applied"),
+        }
+    }
+}
+
+impl Member {
+    /// Refuses entries that this node could not apply, before they get into its log.
+    pub(crate) fn check_entries(&self, previous: Option<LogId>, entries: &[Entry]) -> Result<(), String> {
+        let applied = self.raft.metrics().borrow_watched().last_applied;
+        let replaces_applied = |id: LogId| {
+            applied.is_some_and(|applied| id.index <= applied.index && id.leader_id > applied.leader_id)
+        };
+        if previous.into_iter().chain(entries.iter().map(|entry| entry.log_id)).any(replaces_applied) {
+            self.exclude(Exclusion::Diverged);
+            return Err(Exclusion::Diverged.to_string());
+        }
+        let is_newer = |entry: &Entry| match &entry.payload {
+            EntryPayload::Normal(proposal) => proposal.record.first() > Some(&Versions::OWN.records),
+            _ => false,
+        };
+        if entries.iter().any(is_newer) {
+            self.is_outdated.store(true, Ordering::Relaxed);
+            return Err("this node needs a newer release".to_owned());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,104 @@
+//! What a member has learned outside the raft log and must still know after a restart.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use dockless_runtime::Runtime;
+use dockless_runtime::disk::{read_file, write_file_durable};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, watch};
+
+use crate::entry::{from_json, to_json};
+use crate::profile::Profile;
+
+const FILE: &str = "roster.json";
+
+/// Enough for dozens of members with thousands of rules each.
+const FILE_BYTES_MAX: usize = 16 << 20;
+
+/// Why a node takes no part in its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Exclusion {
+    #[error(
+        "this node was removed from its cluster: start it without `cluster.token` and `cluster.founders` to use it \
+         alone, or with an empty data directory to join again"
+    )]
+    Removed,
+    #[error(
+        "the cluster was recovered without this node: export the images that only it has, then join again with an \
+         empty data directory"
+    )]
+    Superseded,
+    #[error(
+        "this node has changes that the other members have lost: export the images that only it has, then join again \
+         with an empty data directory"
+    )]
+    Diverged,
+    /// The only exclusion that ends by itself, so it is not stored.
+    #[error(
+        "another running node has a copy of this data directory: stop one of them, and let it join with an empty data \
+         directory"
+    )]
+    Duplicate,
+}
+
+/// The content of the file.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Roster {
+    /// Whether this node has ever applied a membership that contains it.
+    pub(crate) admitted: bool,
+    pub(crate) exclusion: Option<Exclusion>,
+    /// The last announcement of each other member. It stays in force while the member is away.
+    pub(crate) profiles: BTreeMap<u64, Profile>,
+    /// The newest record version that all members understood at some time, so that the log may contain it.
+    pub(crate) records_in_use: u8,
+    /// The members that a recovery on this node left behind.
+    pub(crate) superseded: BTreeSet<u64>,
+}
+
+/// A roster and its file.
+pub(crate) struct RosterFile {
+    runtime: Runtime,
+    path: PathBuf,
+    pub(crate) current: watch::Sender<Roster>,
+    saved: Mutex<Roster>,
+}
+
+impl RosterFile {
+    pub(crate) async fn open(runtime: &Runtime, directory: &Path) -> io::Result<Self> {
+        let path = directory.join(FILE);
+        let (disk, place) = (runtime.disk.clone(), path.clone());
+        let read = runtime.blocking("read the roster", move || read_file(&*disk, &place, FILE_BYTES_MAX));
+        let roster = match read.await.map_err(io::Error::other)? {
+            Err(error) if error.kind() == ErrorKind::NotFound => Roster::default(),
+            read => from_json(&read?, FILE)?,
+        };
+        let current = watch::Sender::new(roster.clone());
+        Ok(Self { runtime: runtime.clone(), path, current, saved: Mutex::new(roster) })
+    }
+
+    pub(crate) fn get(&self) -> watch::Ref<'_, Roster> {
+        self.current.borrow()
+    }
+
+    /// Changes the roster in memory; [`RosterFile::save`] makes that durable.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Roster)) {
+        self.current.send_modify(change);
+    }
+
+    /// Writes the file if the roster has changed.
+    pub(crate) async fn save(&self) -> io::Result<()> {
+        let mut saved = self.saved.lock().await;
+        let roster = self.get().clone();
+        if roster != *saved {
+            let (disk, path, bytes) = (self.runtime.disk.clone(), self.path.clone(), to_json(&roster));
+            let write = move || write_file_durable(&*disk, &path, &bytes, true);
+            self.runtime.blocking("write the roster", write).await.map_err(io::Error::other)??;
+            *saved = roster;
+        }
+        Ok(())
+    }
+}

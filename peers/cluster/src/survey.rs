@@ -1,0 +1,242 @@
+//! Members exchange announcements directly, because this must work without a quorum. The answers tell a member the
+//! addresses, releases and settings of the others, and whether it still belongs to the cluster.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+
+use crate::entry::Node;
+use crate::member::Member;
+use crate::message::{Answer, Request, Seen};
+use crate::profile::{Announcement, Profile, Versions};
+use crate::roster::Exclusion;
+
+/// The interval of surveys, which bounds how long a changed address or setting stays unknown.
+const SURVEY_EVERY: Duration = Duration::from_secs(1);
+
+/// How long a member may take to answer. The first election after a start waits this long for a dead machine.
+const ANSWER_MAX: Duration = Duration::from_millis(1_500);
+
+/// How long the previous address of a member may take to answer; within the sender's [`ANSWER_MAX`].
+const PREVIOUS_ADDRESS_MAX: Duration = Duration::from_secs(1);
+
+/// Whether an answer proves that the cluster has committed the removal of a member that has applied `applied` entries.
+///
+/// A node that is behind may not have heard of the member yet. Earlier releases also deny every member while they start, so
+/// only their leader is believed.
+fn proves_removal(seen: &Seen, applied: u64) -> bool {
+    !seen.knows_you && seen.applied >= applied && (seen.leads || seen.announcement.is_some())
+}
+
+impl Member {
+    /// Surveys until the stop, and logs each new problem once.
+    pub(crate) async fn keep_surveying(self: Arc<Self>) {
+        let mut reported = Vec::new();
+        while !self.stopping.is_requested() {
+            self.survey().await;
+            let problems = self.problems();
+            for problem in problems.iter().filter(|problem| !reported.contains(*problem)) {
+                tracing::warn!("{problem}");
+            }
+            reported = problems;
+            self.pause(SURVEY_EVERY).await;
+        }
+    }
+
+    /// Exchanges announcements with all other members.
+    pub(crate) async fn survey(&self) {
+        // In this order, so that `applied` includes the admission.
+        let (was_admitted, applied) = (self.is_admitted(), self.applied());
+        let others = self.others();
+        let asking: Vec<_> = others.values().map(|node| self.announce_to(node).boxed()).collect();
+        let answers = join_all(asking).await;
+        let (mut committed, mut is_duplicate, mut silent) = (0, false, Vec::new());
+        for ((id, node), seen) in others.iter().zip(answers) {
+            let Some(seen) = seen else {
+                silent.push(Node::at(node.addresses.clone()));
+                continue;
+            };
+            if was_admitted && proves_removal(&seen, applied) {
+                self.exclude(Exclusion::Removed);
+            }
+            is_duplicate |= seen.excludes_you == Some(Exclusion::Duplicate);
+            if !seen.excluded {
+                committed = committed.max(seen.applied);
+            }
+            self.note_profile(*id, seen.announcement.map(|announcement| announcement.profile));
+        }
+        self.is_duplicate.store(is_duplicate, Ordering::Relaxed);
+        self.election_floor.set(self.exclusion().is_none().then_some(committed));
+        if was_admitted && !silent.is_empty() {
+            self.search(silent).await;
+        }
+        let others = self.others();
+        let understood = others.keys().map(|id| self.versions_of(*id).records);
+        let understood = understood.fold(Versions::OWN.records, u8::min);
+        self.roster.update(|roster| {
+            roster.profiles.retain(|id, _| others.contains_key(id));
+            if was_admitted {
+                roster.records_in_use = roster.records_in_use.max(understood);
+            }
+        });
+        if !self.stopping.is_requested()
+            && let Err(error) = self.roster.save().await
+        {
+            tracing::warn!(%error, "cannot store what is known about the other members");
+        }
+        self.has_surveyed.store(true, Ordering::Relaxed);
+    }
+
+    /// Announces this node to whoever listens at the addresses of silent members and at the seeds. That reaches members
+    /// that have moved, and one that has recovered the cluster under a new key.
+    async fn search(&self, mut places: Vec<Node>) {
+        places.extend(self.seeds());
+        places.sort_by(|one, other| one.addresses.cmp(&other.addresses));
+        places.dedup();
+        let asking: Vec<_> = places.iter().map(|place| self.announce_to(place).boxed()).collect();
+        let mut answers = join_all(asking).await.into_iter().flatten();
+        if answers.any(|seen| seen.excludes_you == Some(Exclusion::Superseded)) {
+            self.exclude(Exclusion::Superseded);
+        }
+    }
+
+    /// Addresses at which the operator said that members listen.
+    pub(crate) fn seeds(&self) -> Vec<Node> {
+        let seeds = self.seeds.lock().unwrap_or_else(PoisonError::into_inner);
+        seeds.iter().map(|address| Node::at(vec![address.clone()])).collect()
+    }
+
+    pub(crate) fn announcement(&self) -> Box<Announcement> {
+        Box::new(Announcement { node: self.node.clone(), profile: self.profile.clone() })
+    }
+
+    /// The status and announcement of another node; `None` if it does not answer.
+    async fn announce_to(&self, node: &Node) -> Option<Seen> {
+        let request = Request::Look { from: self.id, announcement: Some(self.announcement()) };
+        match self.peers.ask(node, &request, &[], ANSWER_MAX).await {
+            Ok(Answer::Seen(seen)) => Some(seen),
+            _ => None,
+        }
+    }
+
+    /// Answers [`Request::Look`] of the node whose handshake proved `key`.
+    pub(crate) async fn answer_look(
+        &self,
+        key: &str,
+        from: u64,
+        announced: Option<Box<Announcement>>,
+    ) -> Seen {
+        // A node that was still empty during a recovery joins afterwards under the same id.
+        let was_left_behind = self.roster.get().superseded.contains(&from);
+        let mut excludes_you = (was_left_behind && !self.has_member(from)).then_some(Exclusion::Superseded);
+        if let Some(announced) = announced
+            && let Some(known) = self.others().get(&from).filter(|known| known.key == key)
+        {
+            match self.note_addresses(known, &announced.node.addresses).await {
+                Ok(()) => self.note_profile(from, Some(announced.profile)),
+                Err(exclusion) => excludes_you = Some(exclusion),
+            }
+        }
+        let seen = self.look();
+        // Only a node that follows the cluster can say who is not in it.
+        let knows_you = !seen.writable || self.has_member(from);
+        Seen { knows_you, excludes_you, ..seen }
+    }
+
+    /// Accepts the addresses that a member announces, unless another process with its key runs at the previous ones.
+    pub(crate) async fn note_addresses(&self, known: &Node, addresses: &[String]) -> Result<(), Exclusion> {
+        if self.peers.announced(known).as_deref().unwrap_or(&known.addresses) != addresses {
+            let request = Request::Look { from: self.id, announcement: None };
+            if let Ok(Answer::Seen(seen)) = self.peers.ask(known, &request, &[], PREVIOUS_ADDRESS_MAX).await
+                && seen.announcement.is_some_and(|running| running.node.addresses != addresses)
+            {
+                return Err(Exclusion::Duplicate);
+            }
+        }
+        self.peers.set_announced(known, addresses);
+        Ok(())
+    }
+
+    /// `None` stands for a release that announces nothing, also after a downgrade.
+    pub(crate) fn note_profile(&self, id: u64, profile: Option<Profile>) {
+        self.roster.update(|roster| match profile {
+            Some(profile) => drop(roster.profiles.insert(id, profile)),
+            None => drop(roster.profiles.remove(&id)),
+        });
+    }
+
+    /// What a member is known to understand.
+    pub(crate) fn versions_of(&self, id: u64) -> Versions {
+        if id == self.id {
+            return Versions::OWN;
+        }
+        self.roster.get().profiles.get(&id).map_or(Versions::BASELINE, |profile| profile.versions)
+    }
+
+    /// Whether a member is known to understand a request.
+    pub(crate) fn understands(&self, id: u64, request: &Request) -> bool {
+        self.versions_of(id).messages >= request.version()
+    }
+
+    /// Refuses a record that some member could not apply, since that would stop its raft.
+    pub(crate) fn check_record(&self, record: &[u8]) -> Result<(), String> {
+        let version = record.first().copied().unwrap_or(u8::MAX);
+        match self.members().nodes.iter().find(|(id, _)| self.versions_of(**id).records < version) {
+            Some((id, node)) => Err(format!(
+                "this change needs a newer release on {}: upgrade all members first",
+                node.label(*id)
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// What the operator should correct, as sentences.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        if let Some(exclusion) = self.exclusion() {
+            return vec![exclusion.to_string()];
+        }
+        let mut problems = self.keyring.problems();
+        if self.is_outdated.load(Ordering::Relaxed) {
+            problems.push("the cluster uses records of a newer release: upgrade this node".to_owned());
+        }
+        for (id, node) in self.others() {
+            let differences = self
+                .roster
+                .get()
+                .profiles
+                .get(&id)
+                .map(|other| self.profile.policy.differences(&other.policy));
+            match differences {
+                None => problems.push(format!(
+                    "the settings of {} are unknown until it runs this release: meanwhile, this node lets no image expire",
+                    node.label(id)
+                )),
+                Some(keys) if keys.is_empty() => {}
+                Some(keys) => problems.push(format!(
+                    "{} differs from this node in {}: give all members the same settings; meanwhile, what any of them \
+                     protects is kept",
+                    node.label(id),
+                    keys.join(", ")
+                )),
+            }
+        }
+        problems
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_node_that_is_not_behind_proves_a_removal() {
+        let leader = Seen { leads: true, writable: true, applied: 9, ..Seen::default() };
+        assert!(proves_removal(&leader, 9));
+        assert!(!proves_removal(&leader, 10));
+        assert!(!proves_removal(&Seen { knows_you: true, ..leader.clone() }, 9));
+        assert!(!proves_removal(&Seen { leads: false, ..leader }, 9));
+    }
+}
