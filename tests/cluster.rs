@@ -1,5 +1,9 @@
 //! Clusters of the real binary: three processes that agree on one state, and lose nothing when some of them are killed.
 
+pub(crate) mod machine;
+mod operations;
+mod upgrade;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -80,23 +84,24 @@ impl Node {
         .await;
     }
 
-    /// Pushes as docker does, which tries again after errors of the server.
     async fn push(&self, repository: &str, tag: &str, image: &Image) {
-        for blob in image.blobs() {
-            let target = format!("/v2/{repository}/blobs/uploads/?digest={}", blob.digest);
-            until("a blob is not taken", async || {
-                self.client().post(&target).body(blob.bytes.clone()).send().await.status == 201
-            })
-            .await;
-        }
-        let target = format!("/v2/{repository}/manifests/{tag}");
-        until("a manifest is not taken", async || {
-            let client = self.client();
-            let put = client.put(&target).header("content-type", OCI_MANIFEST);
-            put.body(image.manifest.bytes.clone()).send().await.status == 201
+        push(&self.client(), repository, tag, image).await;
+    }
+}
+
+/// Pushes as docker does, which tries again after errors of the server.
+async fn push(client: &Client, repository: &str, tag: &str, image: &Image) {
+    for blob in image.blobs() {
+        let target = format!("/v2/{repository}/blobs/uploads/?digest={}", blob.digest);
+        until("a blob is not taken", async || {
+            client.post(&target).body(blob.bytes.clone()).send().await.status == 201
         })
         .await;
     }
+    until("a manifest is not taken", async || {
+        client.put_manifest(repository, tag, &image.manifest).await.status == 201
+    })
+    .await;
 }
 
 /// Three nodes, of which the first had an image before.

@@ -37,7 +37,7 @@ fn upload() -> Vec<u8> {
 }
 
 /// Pulls an image with all blobs and checks their digests.
-async fn pull(client: &Client, repository: &str, reference: &str, digest: &str) {
+pub(crate) async fn pull(client: &Client, repository: &str, reference: &str, digest: &str) {
     let manifest = client.get(&format!("/v2/{repository}/manifests/{reference}")).send().await.expect(200);
     assert_eq!(Digest::sha256(&manifest.body).as_str(), digest, "{repository}:{reference}");
     let manifest = manifest.json();
