@@ -76,6 +76,8 @@ fn filter(settings: &Log) -> Targets {
     let foreign = if level == LevelFilter::TRACE { level } else { level.min(LevelFilter::WARN) };
     let noisy = if level == LevelFilter::TRACE { level } else { LevelFilter::OFF };
     let targets = Targets::new().with_default(foreign).with_target(RAFT, noisy).with_target(OBJECTS, noisy);
+    // It logs an error for each query on a machine without IPv6 multicast.
+    let targets = targets.with_target("libp2p_mdns", noisy);
     let targets =
         targets.with_target(OWN, level).with_target(ACCESS, level).with_target(TRACES, LevelFilter::OFF);
     if settings.access { targets } else { targets.with_target(ACCESS, LevelFilter::OFF) }

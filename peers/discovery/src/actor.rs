@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use dockless_meta::NodeId;
@@ -18,7 +19,7 @@ use libp2p::kad::{self, GetProvidersOk, QueryId, QueryResult};
 use libp2p::multiaddr::Protocol;
 use libp2p::swarm::behaviour::toggle::Toggle;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
-use libp2p::swarm::{ConnectionId, NetworkBehaviour, SwarmEvent};
+use libp2p::swarm::{ConnectionId, DialError, NetworkBehaviour, SwarmEvent};
 use libp2p::{Multiaddr, PeerId, StreamProtocol, Swarm, dcutr, identify, mdns, ping, relay, swarm};
 use tokio::sync::{mpsc, oneshot};
 
@@ -103,6 +104,8 @@ pub(crate) struct Behaviour {
     identify: identify::Behaviour,
     ping: ping::Behaviour,
     mdns: Toggle<mdns::tokio::Behaviour>,
+    /// One instance of mDNS covers only one IP version.
+    mdns_v6: Toggle<mdns::tokio::Behaviour>,
     stream: libp2p_stream::Behaviour,
     http: HttpStreams,
     relay: relay::Behaviour,
@@ -146,9 +149,10 @@ pub(crate) fn behaviour(
         // Other members immediately learn the relay of this node.
         .with_push_listen_addr_updates(true);
     let ping = ping::Config::new().with_interval(PING_EVERY).with_timeout(PING_MAX);
-    let mdns = match settings.mdns {
-        true => Some(mdns::tokio::Behaviour::new(mdns::Config::default(), own)?),
-        false => None,
+    let mdns = |enable_ipv6: bool| {
+        let listens = settings.listen.iter().any(|address| address.is_ipv6() == enable_ipv6);
+        let config = mdns::Config { enable_ipv6, ..mdns::Config::default() };
+        (settings.mdns && listens).then(|| mdns::tokio::Behaviour::new(config, own)).transpose()
     };
     let relay = relay::Config {
         max_circuit_bytes: 0,
@@ -161,7 +165,8 @@ pub(crate) fn behaviour(
         kademlia,
         identify: identify::Behaviour::new(identify),
         ping: ping::Behaviour::new(ping),
-        mdns: mdns.into(),
+        mdns: mdns(false)?.into(),
+        mdns_v6: mdns(true)?.into(),
         stream: libp2p_stream::Behaviour::new(),
         http,
         relay: relay::Behaviour::new(own, relay),
@@ -375,6 +380,14 @@ impl Actor {
                 tracing::debug!(member = ?node_of(&remote_peer_id), ?result, "hole punching ended");
             }
             SwarmEvent::NewListenAddr { address, .. } => self.listens_on(address),
+            SwarmEvent::ExpiredListenAddr { address, .. } => {
+                if let Some(socket) = socket_address(&address)
+                    && !self.settings.advertise.contains(&socket)
+                {
+                    self.shared.addresses().retain(|own| *own != socket);
+                    self.swarm.remove_external_address(&address);
+                }
+            }
             SwarmEvent::Behaviour(BehaviourEvent::Identify(identify::Event::Received {
                 peer_id,
                 info,
@@ -395,7 +408,10 @@ impl Actor {
                 // The ping failed, so the member is gone although TCP has not detected it.
                 self.swarm.close_connection(connection);
             }
-            SwarmEvent::Behaviour(BehaviourEvent::Mdns(mdns::Event::Discovered(found))) => {
+            SwarmEvent::Behaviour(
+                BehaviourEvent::Mdns(mdns::Event::Discovered(found))
+                | BehaviourEvent::MdnsV6(mdns::Event::Discovered(found)),
+            ) => {
                 for (peer, _) in found {
                     self.dial_neighbour(&peer);
                 }
@@ -411,6 +427,11 @@ impl Actor {
                     self.settings.lookups.requests.inc_by(stats.num_requests().into());
                 }
                 self.answer(id, result, step.last);
+            }
+            SwarmEvent::OutgoingConnectionError { error: DialError::LocalPeerId { address }, .. } => {
+                if let Some(address) = socket_address(&address) {
+                    self.shared.found_own_key(address);
+                }
             }
             SwarmEvent::OutgoingConnectionError { peer_id, error, .. } => {
                 tracing::debug!(?peer_id, %error, "a member cannot be reached");
@@ -449,6 +470,10 @@ impl Actor {
         let now_ms = self.runtime.clock.unix_ms();
         let before = self.with_member(peer, |member| {
             let before = member.connected;
+            if !before {
+                member.begin_session(now_ms);
+                (member.protocol, member.instance) = (0, 0);
+            }
             member.relayed = is_relayed;
             member.connected = true;
             member.seen_ms = now_ms;
@@ -478,7 +503,12 @@ impl Actor {
     }
 
     fn lost(&mut self, peer: &PeerId) {
-        self.with_member(peer, |member| member.connected = false);
+        let now_ms = self.runtime.clock.unix_ms();
+        self.with_member(peer, |member| (member.connected, member.seen_ms) = (false, now_ms));
+        if self.links.is_empty() {
+            // All addresses may have changed, and the bootstrap names may have the new ones.
+            self.bootstrap = Retry::at_once();
+        }
         if let Some(node) = node_of(peer) {
             self.shared.forget_route(&node);
             tracing::info!(member = ?node, "a member of the swarm disconnected");
@@ -501,10 +531,17 @@ impl Actor {
             let direct = sockets.iter().copied().map(multiaddr).collect();
             self.dial_if(PeerCondition::NotDialing, peer, direct);
         }
+        let now_ms = self.runtime.clock.unix_ms();
         self.with_member(peer, |member| {
+            let before = member.instance;
             member.describe(&info.agent_version);
-            sockets.iter().for_each(|address| member.names(*address));
+            // It restarted before its old connection timed out.
+            if before != 0 && before != member.instance {
+                member.begin_session(now_ms);
+            }
+            member.announces(&sockets);
         });
+        self.shared.tell();
         if !info.protocols.contains(&KADEMLIA) {
             return;
         }
@@ -670,32 +707,41 @@ impl Actor {
 
     /// Connects to the addresses in the configuration.
     async fn dial_names(&mut self) {
+        let mut names_others = false;
         for name in self.settings.bootstrap.clone() {
             let addresses = match tokio::net::lookup_host(&name).await {
                 Ok(addresses) => addresses,
                 Err(error) => {
                     tracing::debug!(%name, %error, "a name of `swarm.bootstrap` has no address now");
+                    names_others = true;
                     continue;
                 }
             };
             for address in addresses {
+                if self.shared.addresses().contains(&address) {
+                    continue;
+                }
+                names_others |= !self.shared.own_key_at().contains_key(&address);
                 let known = self.shared.members();
                 let is_known =
                     known.values().any(|member| member.connected && member.addresses.contains(&address));
                 drop(known);
-                if !is_known && !self.settings.listen.contains(&address) {
+                if !is_known {
                     // If this leads to a connected member, the handshake detects it.
                     let _ = self.swarm.dial(DialOpts::unknown_peer_id().address(multiaddr(address)).build());
                 }
             }
         }
+        self.shared.names_others.store(names_others, Ordering::Relaxed);
     }
 
     /// Nodes that were discovered on the LAN and are not connected. mDNS reports them only once, so failed attempts
     /// must be repeated.
     fn missing_neighbours(&self) -> Vec<NodeId> {
-        let Some(mdns) = self.swarm.behaviour().mdns.as_ref() else { return Vec::new() };
-        let missing = mdns.discovered_nodes().filter(|peer| !self.swarm.is_connected(peer));
+        let Behaviour { mdns, mdns_v6, .. } = self.swarm.behaviour();
+        let found =
+            mdns.as_ref().into_iter().chain(mdns_v6.as_ref()).flat_map(|mdns| mdns.discovered_nodes());
+        let missing = found.filter(|peer| !self.swarm.is_connected(peer));
         missing.filter_map(node_of).collect()
     }
 
@@ -731,6 +777,7 @@ impl Actor {
             let oldest = oldest?.node;
             members.remove(&oldest);
         }
-        Some(change(members.entry(node).or_insert_with(|| Member::new(node))))
+        let new = || Member { met_ms: self.runtime.clock.unix_ms(), ..Member::new(node) };
+        Some(change(members.entry(node).or_insert_with(new)))
     }
 }

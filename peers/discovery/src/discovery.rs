@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -40,6 +40,9 @@ const DIRECT_WITHIN: Duration = Duration::from_secs(1);
 
 /// How long HTTP then keeps using the existing connection.
 const INDIRECT_FOR: Duration = Duration::from_secs(300);
+
+/// The maximum number of remembered addresses with the key of this node. One clone among them is enough to notice.
+const OWN_KEY_ADDRESSES_MAX: usize = 16;
 
 /// Settings of a node in its swarm.
 #[derive(Clone, Debug)]
@@ -102,6 +105,7 @@ pub enum StartError {
 #[derive(Clone)]
 pub struct Discovery {
     own: NodeId,
+    instance: u64,
     runtime: Runtime,
     certificates: Certificates,
     commands: mpsc::Sender<Command>,
@@ -114,6 +118,10 @@ pub(crate) struct Shared {
     members: Mutex<BTreeMap<NodeId, Member>>,
     /// The known addresses of this node.
     addresses: Mutex<Vec<SocketAddr>>,
+    /// Other addresses at which the key of this node answered, and whether each is still to be checked for a clone.
+    own_key_at: Mutex<BTreeMap<SocketAddr, bool>>,
+    /// Whether the bootstrap names may lead to another node than this one.
+    pub(crate) names_others: AtomicBool,
     changed: watch::Sender<u64>,
     /// Members that exchange HTTP with this node over libp2p connections.
     routes: Mutex<HashMap<NodeId, Arc<Route>>>,
@@ -161,9 +169,25 @@ impl Shared {
         self.members.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn addresses(&self) -> MutexGuard<'_, Vec<SocketAddr>> {
+        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn own_key_at(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, bool>> {
+        self.own_key_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn found_own_key(&self, address: SocketAddr) {
+        let mut known = self.own_key_at();
+        if known.len() >= OWN_KEY_ADDRESSES_MAX {
+            known.pop_last();
+        }
+        known.insert(address, true);
+    }
+
     /// Adds an address of this node.
     pub(crate) fn listens_on(&self, address: SocketAddr) {
-        let mut addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut addresses = self.addresses();
         if !addresses.contains(&address) {
             addresses.push(address);
         }
@@ -230,24 +254,29 @@ impl Discovery {
         let shared = Arc::new(Shared {
             members: Mutex::new(members),
             addresses: Mutex::default(),
+            own_key_at: Mutex::default(),
+            names_others: AtomicBool::new(!settings.bootstrap.is_empty()),
             changed: watch::Sender::new(0),
             routes: Mutex::default(),
         });
         let http = HttpStreams { http, clock: runtime.clock.clone(), shared: shared.clone() };
-        let agent = agent(&settings.name, settings.accounts, &settings.zone);
+        let mut random = [0; 8];
+        runtime.entropy.fill(&mut random);
+        let instance = u64::from_le_bytes(random);
+        let agent = agent(&settings.name, settings.accounts, &settings.zone, instance);
         let agent = with_upstreams(agent, &settings.upstreams);
         let behaviour = actor::behaviour(&settings, agent, relay, http).map_err(|error| other(&error))?;
         let streams = behaviour.streams();
         let asking = streams.clone().accept(DIAL_BACK).map_err(|error| other(&error))?;
         let (commands, requests) = mpsc::channel(COMMANDS_MAX);
         let actor = Actor::new(runtime.clone(), settings, behaviour, transport(secure), shared.clone());
-        let actor = actor.listen(listen).await.map_err(|error| other(&error))?;
+        let actor = Box::pin(actor.listen(listen)).await.map_err(|error| other(&error))?;
         runtime.spawn("discovery", actor.run(requests));
         let answering =
             dial_back::answer(asking, runtime.clock.clone(), certificates.clone(), shared.clone());
         runtime.spawn("members that ask to be dialled", answering);
         let runtime = runtime.clone();
-        Ok((Self { own, runtime, certificates, commands, streams, shared }, incoming))
+        Ok((Self { own, instance, runtime, certificates, commands, streams, shared }, incoming))
     }
 
     /// The id of this node.
@@ -256,11 +285,48 @@ impl Discovery {
         self.own
     }
 
+    /// The random number that distinguishes this start of the node from others.
+    #[must_use]
+    pub fn instance(&self) -> u64 {
+        self.instance
+    }
+
+    /// Whether the bootstrap names may lead to another node than this one.
+    #[must_use]
+    pub fn expects_members(&self) -> bool {
+        self.shared.names_others.load(Ordering::Relaxed)
+    }
+
+    /// Removes the disconnected members for which `has_left` is true. A member that connects again is listed again.
+    pub fn forget(&self, has_left: impl Fn(&Member) -> bool) {
+        let mut members = self.shared.members();
+        let before = members.len();
+        members.retain(|_, member| member.connected || !has_left(member));
+        if members.len() < before {
+            self.shared.tell();
+        }
+    }
+
+    /// HTTP connections to the addresses at which the key of this node has answered since the last call. Each leads to a
+    /// clone, or to this node through a forwarded port.
+    pub async fn connect_to_own_key(&self) -> Vec<PeerStream> {
+        let mut addresses = Vec::new();
+        for (address, is_new) in self.shared.own_key_at().iter_mut() {
+            addresses.extend(std::mem::take(is_new).then_some(*address));
+        }
+        let mut streams = Vec::new();
+        for address in addresses {
+            let dialled = dial::direct(&*self.runtime.clock, &self.certificates, self.own, &[address]).await;
+            streams.extend(dialled.ok().map(|(_, stream)| stream));
+        }
+        streams
+    }
+
     /// The addresses of this node for other machines, as far as they are known; loopback addresses only if there are no
     /// others.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        let mut addresses = self.shared.addresses.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut addresses = self.shared.addresses().clone();
         if addresses.iter().any(|address| !address.ip().is_loopback()) {
             addresses.retain(|address| !address.ip().is_loopback());
         }
@@ -329,7 +395,7 @@ impl Discovery {
     pub fn closest_of(&self, key: &[u8], nodes: impl Iterator<Item = NodeId>, count: usize) -> Vec<NodeId> {
         let key = KBucketKey::new(key.to_vec());
         let mut nodes: Vec<_> = nodes.collect();
-        nodes.sort_by_key(|node| KBucketKey::from(peer_of(node)).distance(&key));
+        nodes.sort_by_cached_key(|node| KBucketKey::from(peer_of(node)).distance(&key));
         nodes.dedup();
         nodes.truncate(count);
         nodes

@@ -26,6 +26,6 @@ mod transport;
 pub use channel::SecureChannel;
 pub use discovery::{Discovery, LookupCounters, Settings, StartError};
 pub use identity::{NodeKey, verify};
-pub use member::Member;
+pub use member::{Member, PROTOCOL};
 pub use secret::{Former, SECRET_BYTES, Secret};
 pub use transport::{Incoming, IncomingStream, PeerStream};

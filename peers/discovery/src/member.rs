@@ -14,6 +14,9 @@ const NAME_CHARS_MAX: usize = 64;
 /// The maximum length of a description. libp2p drops Identify messages above 4 KiB, addresses and key included.
 const AGENT_BYTES_MAX: usize = 2 << 10;
 
+/// The version of the requests between members that this node understands. Version 2 adds replica offers and heartbeats.
+pub const PROTOCOL: u32 = 2;
+
 /// A member of the swarm, as this node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
@@ -35,6 +38,15 @@ pub struct Member {
     pub relayed: bool,
     /// When it was last connected, in milliseconds since 1970.
     pub seen_ms: u64,
+    /// When this node first met it, in milliseconds since 1970.
+    pub met_ms: u64,
+    /// When it last connected or restarted, in milliseconds since 1970. Its disk may have been replaced or restored
+    /// between two sessions, so facts about its content hold for one session only.
+    pub session_ms: u64,
+    /// A random number that it chooses at each start; 0 if unknown.
+    pub instance: u64,
+    /// The [`PROTOCOL`] that it announced; 0 until it has described itself.
+    pub protocol: u32,
     /// The round-trip time of a packet.
     pub round_trip: Option<Duration>,
 }
@@ -53,6 +65,10 @@ impl Member {
             connected: false,
             relayed: false,
             seen_ms: 0,
+            met_ms: 0,
+            session_ms: 0,
+            instance: 0,
+            protocol: 0,
             round_trip: None,
         }
     }
@@ -64,22 +80,32 @@ impl Member {
         self.addresses.truncate(ADDRESSES_MAX);
     }
 
-    /// Adds an address that the member announced.
-    pub(crate) fn names(&mut self, address: SocketAddr) {
-        if self.addresses.len() < ADDRESSES_MAX && !self.addresses.contains(&address) {
-            self.addresses.push(address);
+    /// Takes the addresses that the member announced. They displace all earlier ones but the one that worked last.
+    pub(crate) fn announces(&mut self, addresses: &[SocketAddr]) {
+        let earlier = self.addresses.split_off(self.addresses.len().min(1));
+        for address in addresses.iter().chain(&earlier) {
+            if self.addresses.len() < ADDRESSES_MAX && !self.addresses.contains(address) {
+                self.addresses.push(*address);
+            }
         }
+    }
+
+    pub(crate) fn begin_session(&mut self, now_ms: u64) {
+        self.session_ms = now_ms.max(self.session_ms + 1);
     }
 
     /// Parses the description that a member sends. It is shown to users, so only harmless characters are kept.
     pub(crate) fn describe(&mut self, agent: &str) {
         self.upstreams.clear();
+        (self.protocol, self.instance) = (1, 0);
         for word in agent.split(' ') {
             match word.split_once('=') {
                 Some(("name", name)) => self.name = plain(name),
                 Some(("zone", zone)) => self.zone = plain(zone),
                 Some(("accounts", accounts)) => self.accounts = accounts == "yes",
                 Some(("upstream", name)) => self.upstreams.push(name.to_owned()),
+                Some(("protocol", version)) => self.protocol = version.parse().unwrap_or(1),
+                Some(("instance", number)) => self.instance = number.parse().unwrap_or(0),
                 _ => {}
             }
         }
@@ -93,10 +119,13 @@ fn plain(name: &str) -> String {
 }
 
 /// The description of this node for other members, which [`Member::describe`] parses.
-pub(crate) fn agent(name: &str, accounts: bool, zone: &str) -> String {
+pub(crate) fn agent(name: &str, accounts: bool, zone: &str, instance: u64) -> String {
     let version = env!("CARGO_PKG_VERSION");
     let zone = if zone.is_empty() { String::new() } else { format!(" zone={zone}") };
-    format!("dockless/{version} name={name} accounts={}{zone}", if accounts { "yes" } else { "no" })
+    let accounts = if accounts { "yes" } else { "no" };
+    format!(
+        "dockless/{version} name={name} accounts={accounts}{zone} protocol={PROTOCOL} instance={instance}"
+    )
 }
 
 /// Adds the registries that this node mirrors to its description, as many as fit.
@@ -116,20 +145,24 @@ mod tests {
     #[test]
     fn the_description_of_a_member_contains_only_safe_characters() {
         let mut member = Member::new(NodeId([1; 32]));
-        member.describe(&agent("host-1.lan", true, "rack-7"));
+        member.describe(&agent("host-1.lan", true, "rack-7", 9));
+        assert_eq!((member.protocol, member.instance), (PROTOCOL, 9));
         let described = (member.name.as_str(), member.accounts, member.zone.as_str());
         assert_eq!(described, ("host-1.lan", true, "rack-7"));
         member.describe("x name=\u{1b}[31mred accounts=maybe =");
         assert_eq!((member.name.as_str(), member.accounts), ("31mred", false));
+        assert_eq!(member.protocol, 1, "earlier releases announce no version");
     }
 
     #[test]
     fn the_last_working_address_comes_first() {
         let mut member = Member::new(NodeId([1; 32]));
         let at = |port| SocketAddr::from(([192, 0, 2, 1], port));
-        (1..=10).for_each(|port| member.names(at(port)));
+        member.announces(&(1..=10).map(at).collect::<Vec<_>>());
         member.reached_at(at(20));
         member.reached_at(at(3));
         assert_eq!((member.addresses[0], member.addresses[1], member.addresses.len()), (at(3), at(20), 8));
+        member.announces(&[at(30)]);
+        assert_eq!(member.addresses[..2], [at(3), at(30)], "a full list takes a new address");
     }
 }

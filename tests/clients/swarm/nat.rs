@@ -10,6 +10,7 @@ use dockless_testkit::process::binary;
 use serde_json::Value;
 
 use crate::inside::ethernet::{Ethernet, inside};
+use crate::inside::network::ip;
 use crate::inside::tool::Tool;
 use crate::inside::{Daemon, Flavour, Layout, Sandbox};
 
@@ -172,4 +173,19 @@ fn nodes_on_one_lan_connect_after_a_firewall_is_removed() {
     hosts.iter().for_each(|host| nft(host, "delete table ip guard\n"));
     a.reaches(&b.id(), false);
     b.reaches(&a.id(), false);
+}
+
+#[test]
+fn nodes_meet_again_after_all_their_ipv6_addresses_changed() {
+    let (sandbox, mut net) = (Sandbox::new(), Ethernet::new());
+    let hosts = [net.host("a", "198.51.100.1"), net.host("b", "198.51.100.2")];
+    for prefix in ["fd00:1", "fd00:2"] {
+        for (host, number) in hosts.iter().zip(1..) {
+            ip(&format!("-n {host} addr flush dev outside scope global"));
+            ip(&format!("-n {host} addr add {prefix}::{number}/64 dev outside nodad"));
+        }
+        let [a, b] = hosts.clone().map(|host| Member::start(&sandbox, host, Some("[fd00:1::1]:5001")));
+        a.reaches(&b.id(), false);
+        b.reaches(&a.id(), false);
+    }
 }
