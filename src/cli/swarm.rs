@@ -38,6 +38,8 @@ enum Action {
     Rotate(Rotate),
     /// Leave the swarm; what only this node has is handed to others first
     Leave(Leave),
+    /// Remove a member that is gone for good from the lists of all members
+    Forget(Forget),
     /// Show which members have a repository, or a manifest or blob by its digest
     Lookup(Lookup),
     /// Show the large layers that are exchanged with other members now: speed, and who sends and receives
@@ -78,6 +80,15 @@ struct Leave {
 }
 
 #[derive(Args)]
+struct Forget {
+    /// The member, by its name or the beginning of its id
+    #[arg(value_name = "NODE")]
+    member: String,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+#[derive(Args)]
 struct Lookup {
     /// The name of a repository, or a digest
     #[arg(value_name = "REPOSITORY|DIGEST")]
@@ -103,6 +114,9 @@ impl Swarm {
             Action::Leave(leave) => {
                 (&leave.node, "POST", "swarm/leave".to_owned(), json!({ "force": leave.force }))
             }
+            Action::Forget(forget) => {
+                (&forget.node, "POST", "swarm/forget".to_owned(), json!({ "member": forget.member }))
+            }
             Action::Lookup(lookup) => {
                 let kind = if lookup.what.contains(':') { "providers" } else { "repositories" };
                 (&lookup.node, "GET", format!("swarm/{kind}/{}", lookup.what), Value::Null)
@@ -121,6 +135,7 @@ impl Swarm {
             )),
             Action::Leave(_) => output::text("left the swarm; the images of this node stay here\n"),
             Action::Join(_) | Action::Status(_) => output::text(&status(&answer)),
+            Action::Forget(forget) => output::text(&format!("forgot {}\n", forget.member)),
             Action::Top(_) => Ok(()),
             Action::Lookup(lookup) => {
                 let providers = answer["providers"].as_array().map(Vec::as_slice).unwrap_or_default();
@@ -159,8 +174,13 @@ fn status(answer: &Value) -> String {
             answer["too_few_copies"]
         ));
         for one in repositories {
-            text.push_str(&format!("  {} ({})\n", one["name"].as_str().unwrap_or_default(), one["copies"]));
+            let name = one["name"].as_str().unwrap_or_default();
+            let problem = one["problem"].as_str().map(|problem| format!(": {problem}")).unwrap_or_default();
+            text.push_str(&format!("  {name} ({}){problem}\n", one["copies"]));
         }
+    }
+    if let Some(count @ 1..) = answer["copies_away"].as_u64() {
+        text.push_str(&format!("\n{count} repositories rely on copies on members that are away\n"));
     }
     text
 }

@@ -48,7 +48,8 @@ pub(crate) struct Swarm {
     pub(crate) mdns: bool,
     /// How many nodes store each pushed repository; 1 stores it only where it was pushed.
     pub(crate) copies: usize,
-    /// How many nodes must have a push before it is acknowledged. A push waits at most one minute for them.
+    /// How many nodes must have a push before it is acknowledged. Without them, the push fails with 503 after 50
+    /// seconds, or after ten minutes while a member is still copying.
     pub(crate) acknowledge: usize,
     /// How long a node may be unreachable before other nodes replace its copies.
     pub(crate) absent_after: Period,

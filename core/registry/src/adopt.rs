@@ -48,13 +48,21 @@ impl Registry {
         self.adopt_manifest(&context, digest, DEPTH_MAX, Purpose::Copy).await
     }
 
-    /// Copies a manifest from another node, without what it references.
-    pub(crate) async fn keep_copy(
-        &self,
-        repository: &RepositoryName,
-        manifest: &Manifest,
-    ) -> Result<(), Error> {
+    /// Copies a manifest from another node, without what it references. The caller has verified its digest.
+    pub async fn keep_copy(&self, repository: &RepositoryName, manifest: &Manifest) -> Result<(), Error> {
         let put = self.copied(repository, manifest.clone())?;
+        self.store_copy(put).await
+    }
+
+    async fn store_copy(&self, put: PutManifest) -> Result<(), Error> {
+        let name = Reference::Digest(put.digest.clone());
+        let change = self.inner.view()?.change(&put.repository, &name)?;
+        if let Some(names) = &self.names
+            && change.is_some_and(|change| change.target.is_none())
+        {
+            // Another node has a manifest that was deleted, so it may have been pushed again.
+            names.refresh(&put.repository, Some(&[name])).await;
+        }
         self.inner.submit(Command::CopyManifest(put)).await??;
         Ok(())
     }
@@ -130,7 +138,7 @@ impl Registry {
             // copied.
             Purpose::Copy => {
                 if !held {
-                    self.inner.submit(Command::CopyManifest(put)).await??;
+                    self.store_copy(put).await?;
                 }
                 self.adopt_references(context.clone(), facts, depth, purpose).await
             }

@@ -68,7 +68,7 @@ impl Registry {
         {
             return Err(Error::HeldElsewhere { by: by.to_owned() });
         }
-        deleted
+        self.unless_unreachable(&context.repository, Some(reference), deleted).await
     }
 
     /// Deletes a tag, but not its manifest.

@@ -4,7 +4,7 @@
 //! through both lists, and the ledger checks each entry again when it is removed. Content that a client was told to
 //! exist ([`Registry::want`]) is kept until its push had time to finish.
 
-mod copies;
+pub(crate) mod copies;
 mod eviction;
 pub mod forecast;
 pub mod plan;

@@ -24,6 +24,7 @@ use crate::membership::Membership;
 use crate::mirror::arrival::Arrivals;
 use crate::objects::GatheredObjects;
 use crate::quota::Quotas;
+use crate::replica::PromisedBlobs;
 use crate::scrub::ScrubStatus;
 use crate::settings::Settings;
 use crate::statistics::Statistics;
@@ -48,6 +49,7 @@ pub(crate) struct Inner {
     pub(crate) statistics: Statistics,
     pub(crate) arrivals: Arrivals,
     pub(crate) gathered: GatheredObjects,
+    pub(crate) promised: PromisedBlobs,
     /// Content that unfinished pushes rely on, for garbage collection.
     pub(crate) wanted: Wanted,
     pub(crate) recent_pulls: RecentPulls,
@@ -85,6 +87,7 @@ impl Inner {
             statistics,
             arrivals: Arrivals::default(),
             gathered: GatheredObjects::default(),
+            promised: PromisedBlobs::default(),
             wanted: Wanted::default(),
             recent_pulls: RecentPulls::default(),
             quotas,

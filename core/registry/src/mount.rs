@@ -83,7 +83,7 @@ impl Registry {
             && self.mirror.size(&RequestContext::by_owner(owner), digest).await.is_ok()
     }
 
-    async fn has_file(&self, digest: &Digest) -> Result<bool, Error> {
+    pub(crate) async fn has_file(&self, digest: &Digest) -> Result<bool, Error> {
         if self.inner.is_missing(digest) {
             return Ok(false);
         }

@@ -29,7 +29,21 @@ pub trait Names: Send + Sync {
 
     /// Announces that this node changed names or received content. Returns when the required number of nodes have
     /// copies.
-    async fn changed(&self, repository: &RepositoryName);
+    ///
+    /// # Errors
+    /// Too few nodes confirmed a copy in time, as a message for the user.
+    async fn changed(&self, repository: &RepositoryName) -> Result<(), String>;
+
+    /// Confirms that a tag or digest that was not found does not exist; without a name, that the lists of the
+    /// repository are complete.
+    ///
+    /// # Errors
+    /// Nodes that may have it are unreachable, as a message for the user.
+    async fn confirm_absent(
+        &self,
+        repository: &RepositoryName,
+        name: Option<&Reference>,
+    ) -> Result<(), String>;
 
     /// The other nodes that mirror the upstream registry of a repository, and whose tags this node trusts.
     fn mirrors_of(&self, repository: &RepositoryName) -> Vec<NodeId>;

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use dockless_meta::is_object_tag;
 use dockless_meta::view::View;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use futures_util::stream::{self, StreamExt as _};
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
 use crate::error::Error;
 use crate::registry::Registry;
@@ -45,10 +45,11 @@ impl Registry {
 
     /// Updates the list of the objects in a repository from other nodes.
     ///
-    /// Objects that only unreachable nodes have are left out.
+    /// [`Error::Unavailable`] if unreachable nodes may have objects that the list would lack.
     pub async fn gather_objects(&self, repository: &RepositoryName) -> Result<(), Error> {
         let Some(names) = &self.names else { return Ok(()) };
         names.refresh(repository, None).await;
+        self.confirm_absent(repository, None).await?;
         let view = self.inner.view()?;
         let complete_until = self.inner.gathered.lock().get(repository).copied();
         let missing = match complete_until {
@@ -62,17 +63,15 @@ impl Registry {
         let context = RequestContext::by_owner(repository);
         let copying = missing.into_iter().map(|digest| async {
             let reference = Reference::Digest(digest);
-            match self.manifest_elsewhere(&context, &reference).await {
-                Ok(_) => true,
-                // It was deleted meanwhile, or the nodes that have it are away and may return.
-                Err(Error::ManifestUnknown) => false,
-                Err(error) => {
-                    tracing::warn!(%repository, %reference, %error, "an object of another node is not listed");
-                    false
-                }
+            let found = self.manifest_elsewhere(&context, &reference).await;
+            match self.unless_unreachable(repository, Some(&reference), found).await {
+                Ok(_) => Ok(true),
+                // It was deleted meanwhile.
+                Err(Error::ManifestUnknown) => Ok(false),
+                Err(error) => Err(error),
             }
         });
-        let copied: Vec<bool> = stream::iter(copying).buffer_unordered(AT_ONCE).collect().await;
+        let copied: Vec<bool> = stream::iter(copying).buffer_unordered(AT_ONCE).try_collect().await?;
         if copied.into_iter().all(|copied| copied) {
             let mut gathered = self.inner.gathered.lock();
             if gathered.len() >= REMEMBERED_MAX {

@@ -61,13 +61,14 @@ impl Registry {
     ) -> Result<(Manifest, Origin), Error> {
         let successor = self.successor(&context.repository, reference);
         let reference = successor.as_ref().unwrap_or(reference);
-        match self.manifest_here(&context.repository, reference).await {
+        let found = match self.manifest_here(&context.repository, reference).await {
             Err(Error::ManifestUnknown) if !self.mirror.is_empty() => {
-                let (manifest, source) = self.manifest_elsewhere(context, reference).await?;
-                Ok((manifest, Origin::Source(source)))
+                let found = self.manifest_elsewhere(context, reference).await;
+                found.map(|(manifest, source)| (manifest, Origin::Source(source)))
             }
             here => here,
-        }
+        };
+        self.unless_unreachable(&context.repository, Some(reference), found).await
     }
 
     /// A manifest from a source, with the position of the source.
@@ -192,7 +193,8 @@ impl Registry {
         context: &RequestContext,
         reference: &Reference,
     ) -> Result<ManifestHead, Error> {
-        let head = self.find_head(context, reference).await?;
+        let found = self.find_head(context, reference).await;
+        let head = self.unless_unreachable(&context.repository, Some(reference), found).await?;
         if let Reference::Tag(tag) = reference {
             let (repository, tag, digest) = (context.repository.clone(), tag.clone(), head.digest.clone());
             self.pulls.looked_up(Lookup { repository, tag, digest });
@@ -231,8 +233,10 @@ impl Registry {
     ) -> Result<(BlobContent, Delivery), Error> {
         let began = self.inner.runtime.clock.monotonic();
         let (content, origin, from) = match self.blob_here(&context.repository, digest).await {
-            Err(Error::BlobUnknown) if !self.mirror.is_empty() => {
-                let won = self.mirror.blob(context, digest).await?;
+            Err(Error::BlobUnknown) => {
+                let (name, found) =
+                    (Reference::Digest(digest.clone()), self.mirror.blob(context, digest).await);
+                let won = self.unless_unreachable(&context.repository, Some(&name), found).await?;
                 (won.content, Origin::Source(won.source), won.from)
             }
             here => {
@@ -294,7 +298,7 @@ impl Registry {
                 tracing::debug!(repository = %context.repository, %digest, %error, "a blob is told to be unknown");
                 Err(Error::BlobUnknown)
             }
-            size => size,
+            size => size.inspect(|_| self.inner.promised.note(&context.repository, digest)),
         }
     }
 

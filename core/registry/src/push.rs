@@ -80,6 +80,7 @@ impl Registry {
         let names: Vec<Reference> = tags.iter().cloned().map(Reference::Tag).collect();
         self.before_change(repository, names, Some(&digest)).await?;
         self.adopt(context, &parsed.facts).await?;
+        self.secure_layers(context, &parsed.facts).await?;
         let missing = self.count_missing(repository, &digest, &parsed.facts).await?;
         let subject = parsed.facts.subject.clone();
         let used: Vec<Digest> = parsed.facts.references.iter().map(|used| used.digest.clone()).collect();
@@ -101,7 +102,7 @@ impl Registry {
             self.inner.statistics.push(Content::Tag);
         }
         self.inner.statistics.push(Content::Manifest);
-        self.changed(repository).await;
+        self.replicated(repository).await?;
         Ok(PutDone { digest, tags, subject, missing })
     }
 
@@ -117,10 +118,11 @@ impl Registry {
         others.before_change(repository, &names).await.map_err(Error::Unavailable)
     }
 
-    /// Tells other nodes that names were changed here.
+    /// Tells other nodes that names were deleted here. Too few copies are no error, because a client cannot repeat a
+    /// deletion.
     pub(crate) async fn changed(&self, repository: &RepositoryName) {
-        if let Some(others) = &self.names {
-            others.changed(repository).await;
+        if let Err(error) = self.replicated(repository).await {
+            tracing::warn!(%repository, %error, "a deletion has not reached enough members yet");
         }
     }
 

@@ -23,14 +23,18 @@ impl Registry {
             names.refresh(&context.repository, None).await;
         }
         let here = self.tags_here(&context.repository, limit, last);
-        if self.mirror.is_empty() {
-            return here;
-        }
-        match (here, self.mirror.available_tags(context).await) {
-            (Ok(here), elsewhere) => Ok(here.merged(elsewhere.unwrap_or_default(), last, limit)),
-            (Err(Error::NameUnknown), elsewhere) => Ok(Page::default().merged(elsewhere?, last, limit)),
-            (Err(error), _) => Err(error),
-        }
+        let listed = if self.mirror.is_empty() {
+            here
+        } else {
+            match (here, self.mirror.available_tags(context).await) {
+                (Ok(here), elsewhere) => Ok(here.merged(elsewhere.unwrap_or_default(), last, limit)),
+                (Err(Error::NameUnknown), elsewhere) => {
+                    elsewhere.map(|tags| Page::default().merged(tags, last, limit))
+                }
+                (Err(error), _) => Err(error),
+            }
+        };
+        self.unless_unreachable(&context.repository, None, listed).await
     }
 
     /// Like [`Registry::tags`], but for a mirrored repository the list of its registry is complete, or there is an
@@ -89,7 +93,9 @@ impl Registry {
         digest: &Digest,
     ) -> Result<(), Error> {
         self.inner.writable()?;
-        self.before_change(repository, vec![Reference::Tag(tag.clone())], None).await?;
+        self.before_change(repository, vec![Reference::Tag(tag.clone())], Some(digest)).await?;
+        let facts = self.inner.view()?.facts(repository, digest)?.unwrap_or_default();
+        self.secure_layers(&RequestContext::by_owner(repository), &facts).await?;
         let immutable = self.settings().is_immutable(repository, tag);
         let (tag, digest) = (tag.clone(), digest.clone());
         let command = Command::SetTag { repository: repository.clone(), tag, digest, immutable };
@@ -101,7 +107,6 @@ impl Registry {
             self.inner.submit(command).await??;
         }
         self.inner.statistics.push(Content::Tag);
-        self.changed(repository).await;
-        Ok(())
+        self.replicated(repository).await
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_oci::RepositoryName;
-use dockless_registry::Principal;
+use dockless_registry::{Error, Principal};
 use dockless_runtime::Shutdown;
 
 use crate::holders::{ASK_ALL_MAX, key_of};
@@ -59,17 +59,21 @@ impl Running {
         }
     }
 
+    /// The shared repositories of which this node has a manifest.
+    pub(crate) fn shared_here(&self) -> Result<Vec<RepositoryName>, Error> {
+        let view = self.registry.snapshot()?;
+        let (mut shared, mut after) = (Vec::new(), None);
+        loop {
+            let page = view.repositories(after.as_deref(), PAGE)?;
+            let Some(last) = page.last() else { return Ok(shared) };
+            after = Some(last.to_string());
+            shared.extend(page.into_iter().filter(|repository| self.sharing.is_shared(repository)));
+        }
+    }
+
     /// The repositories that other members may read, from the registry and from engines.
     async fn offered(&self) -> Vec<RepositoryName> {
-        let mut offered = Vec::new();
-        let mut after = None;
-        while let Ok(view) = self.registry.snapshot()
-            && let Ok(page) = view.repositories(after.as_deref(), PAGE)
-            && let Some(last) = page.last()
-        {
-            after = Some(last.to_string());
-            offered.extend(page);
-        }
+        let mut offered = self.shared_here().unwrap_or_default();
         for engine in &self.engines {
             // An engine that does not respond now is asked again soon.
             offered.extend(engine.repositories(&Principal::Anonymous).await.unwrap_or_default());

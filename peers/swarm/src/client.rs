@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_discovery::Discovery;
+use dockless_discovery::{Discovery, PeerStream};
 use dockless_meta::NodeId;
 use dockless_runtime::{Runtime, timeout};
 use http::{Method, Request, Response, StatusCode, header};
@@ -13,6 +13,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// The maximum number of idle connections to a member: as many as a pull uses at the same time.
@@ -67,7 +68,6 @@ impl MemberClient {
         node: &NodeId,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, PeerError> {
-        let broken = |error: hyper::Error| PeerError::Unreachable(error.to_string());
         // The member may have closed an idle connection: then a new one is used.
         while let Some(mut sender) = self.take_idle(node) {
             if sender.is_closed() || sender.ready().await.is_err() {
@@ -80,14 +80,33 @@ impl MemberClient {
         }
         let stream = self.discovery.connect(node).await;
         let stream = stream.map_err(|error| PeerError::Unreachable(error.to_string()))?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+        let mut sender = self.handshake(stream).await?;
+        let response = sender.send_request(request).await.map_err(broken)?;
+        self.keep(*node, sender);
+        Ok(response)
+    }
+
+    async fn handshake(&self, stream: PeerStream) -> Result<SendRequest<Full<Bytes>>, PeerError> {
+        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
         self.runtime.spawn("requests to a member", async move {
             // An error of the connection also ends the request, which reports it.
             let _ = connection.await;
         });
-        let response = sender.send_request(request).await.map_err(broken)?;
-        self.keep(*node, sender);
-        Ok(response)
+        Ok(sender)
+    }
+
+    /// Like [`MemberClient::ask`], over a given connection, which is not reused.
+    pub(crate) async fn ask_over(
+        &self,
+        stream: PeerStream,
+        request: Request<Full<Bytes>>,
+        limit: Duration,
+    ) -> Result<Option<(Response<()>, Bytes)>, PeerError> {
+        let whole = async {
+            let mut sender = self.handshake(stream).await?;
+            read(sender.send_request(request).await.map_err(broken)?).await
+        };
+        timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::TooLate(limit)))
     }
 
     fn take_idle(&self, node: &NodeId) -> Option<SendRequest<Full<Bytes>>> {
@@ -132,15 +151,7 @@ impl MemberClient {
     ) -> Result<Option<(Response<()>, Bytes)>, PeerError> {
         let whole = async {
             let response = self.send_on_any(node, request).await?;
-            match response.status() {
-                status if status.is_success() => {}
-                StatusCode::NOT_FOUND => return Ok(None),
-                status => return Err(PeerError::Refused(status)),
-            }
-            let (parts, body) = response.into_parts();
-            let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
-            let body = body.map_err(|error| PeerError::Unreachable(error.to_string()))?;
-            Ok(Some((Response::from_parts(parts, ()), body.to_bytes())))
+            read(response).await
         };
         timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::TooLate(limit)))
     }
@@ -156,6 +167,28 @@ impl MemberClient {
         let read = serde_json::from_slice(&body);
         read.map(Some).map_err(|error| PeerError::Unreachable(format!("invalid response: {error}")))
     }
+}
+
+fn broken(error: hyper::Error) -> PeerError {
+    PeerError::Unreachable(error.to_string())
+}
+
+/// Reads a whole response; `None` for 404.
+async fn read(response: Response<Incoming>) -> Result<Option<(Response<()>, Bytes)>, PeerError> {
+    match response.status() {
+        status if status.is_success() => {}
+        StatusCode::NOT_FOUND => return Ok(None),
+        status => return Err(PeerError::Refused(status)),
+    }
+    let (parts, body) = response.into_parts();
+    let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+    let body = body.map_err(|error| PeerError::Unreachable(error.to_string()))?;
+    Ok(Some((Response::from_parts(parts, ()), body.to_bytes())))
+}
+
+/// A `POST` request with JSON.
+pub(crate) fn post(path: &str, body: &impl Serialize) -> Request<Full<Bytes>> {
+    request(Method::POST, path, serde_json::to_vec(body).unwrap_or_default().into())
 }
 
 /// A request to a member. Paths only have names, tags and digests, which need no escaping.

@@ -1,432 +1,463 @@
-//! Ensures that enough other members have a copy of each repository.
+//! Ensures that enough members have a proven copy of everything that this node has.
 //!
-//! The keepers of a repository are the member that changed it last, and those whose ids are closest to its key. After
-//! every change, and when members come or go, each keeper asks the others to copy its content.
+//! Every node that has content of a repository offers it to the repository's keepers, whether or not it is one of them.
+//! A copy counts only with a [`Proof`]. Acknowledgements, the status, leaving and the removal of surplus copies all
+//! rely on these proofs.
+
+pub(crate) mod expiries;
+mod offer;
+mod protocol1;
+mod receive;
+mod release;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use dockless_discovery::Member;
-use dockless_meta::NodeId;
-use dockless_oci::{Digest, RepositoryName};
+use dockless_meta::event::Event;
+use dockless_meta::{LedgerError, NodeId, View};
+use dockless_oci::{Reference, RepositoryName};
 use dockless_registry::Error;
-use dockless_runtime::{Shutdown, timeout};
-use http::{Method, StatusCode};
-use tokio::sync::{Semaphore, watch};
+use dockless_runtime::timeout;
+use tokio::sync::watch;
 
-use crate::client::{PeerError, request};
+use self::offer::Proof;
+use self::receive::Jobs;
 use crate::holders::{ASK_ALL_MAX, key_of};
-use crate::names::{MemberChanges, QueryPurpose, Question};
-use crate::swarm::Running;
-use crate::wire::{CopyRequest, Names};
+use crate::lock;
+use crate::swarm::{RECONNECTING, Running};
 
-/// The time limit for copying a repository: 100 GB at 30 MB/s.
-pub(crate) const COPIED_WITHIN: Duration = Duration::from_secs(3600);
+/// The time limit for copying the content of one request: 100 GB at 30 MB/s.
+const COPIED_WITHIN: Duration = Duration::from_secs(3600);
 
-/// The time limit for the response to a copy request.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
-
-/// The minimum and maximum time between two attempts for a repository.
+/// The minimum and maximum time between two attempts with one member.
 const RETRY_MIN: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// How often the node checks whether members have joined or left.
-const CHECK_EVERY: Duration = Duration::from_secs(5);
+/// After this many failures in a row, such as a full disk, the next member gets a copy as well.
+const FAILURES_MAX: u32 = 2;
 
-/// How often a node asks other members for changes in all its repositories.
-const REFRESH_EVERY: Duration = Duration::from_secs(3600);
+/// How often the node looks for changes of its content and of the members.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// The maximum number of repositories that are copied to others at the same time.
-const AT_ONCE: usize = 4;
+/// The delay before content from other members is offered. Their own offers usually make the copies meanwhile.
+const PASSED_ON_AFTER: Duration = Duration::from_secs(1);
 
-/// The maximum number of changes that are read to find the last writer of a repository.
-const CHANGES_READ: usize = 1_000;
+/// How often a keeper confirms everything again, because files can get lost.
+const CONFIRMED_EVERY: Duration = Duration::from_secs(6 * 3600);
 
-/// How long a push waits for the number of copies in `swarm.acknowledge`.
-const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(60);
+/// The number of running offers from which only those for waiting pushes are started.
+const AT_ONCE: usize = 12;
 
-/// The time limit for copying content to others before a member leaves.
-const HANDED_OVER_WITHIN: Duration = Duration::from_secs(600);
+/// The number of tags and of manifests that are read to find the writer of a repository.
+const SAMPLE: usize = 64;
 
-/// Repositories without a confirmed copy on all keepers.
+/// The number of events that are read at once.
+const PAGE: usize = 1_000;
+
+/// How long a push waits for `swarm.acknowledge` copies, and how long if a member is still copying. Many proxies give
+/// up after a minute, and would hide the reason.
+const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(50);
+const ACKNOWLEDGED_WHILE_COPYING: Duration = Duration::from_secs(600);
+
+/// The replication state of a node. It is rebuilt after a restart.
+#[derive(Default)]
 pub(crate) struct Copies {
-    pending: Mutex<BTreeMap<RepositoryName, Pending>>,
-    changed: watch::Sender<u64>,
-    permits: Arc<Semaphore>,
-    copying: Mutex<BTreeSet<RepositoryName>>,
-    leaving: watch::Sender<bool>,
+    tracker: Mutex<Tracker>,
+    progress: watch::Sender<()>,
+    jobs: Jobs,
+    leaving: AtomicBool,
+    /// The repository whose surplus copy is being removed.
+    releasing: Mutex<Option<RepositoryName>>,
 }
 
 #[derive(Default)]
-struct Pending {
-    /// The number of changes. A copy of an older version does not count.
-    version: u64,
-    confirmed: BTreeSet<NodeId>,
-    active: bool,
-    due: Duration,
-    wait: Duration,
+struct Tracker {
+    repositories: BTreeMap<RepositoryName, Tracked>,
+    /// Repositories by the time of their next check.
+    queue: BTreeSet<(Duration, RepositoryName)>,
+    /// The ledger index up to which events were read.
+    read: Option<u64>,
+    /// The number of running offers.
+    active: usize,
 }
 
-/// A repository with too few copies.
+/// The copies of one repository.
+#[derive(Default)]
+struct Tracked {
+    /// The ledger index of its last change.
+    changed: u64,
+    due: Option<Duration>,
+    replicas: BTreeMap<NodeId, Replica>,
+    is_keeper: bool,
+    /// Whether each keeper has confirmed its copy or has failed repeatedly.
+    is_settled: bool,
+    /// When a member last reported that it is still copying.
+    copying_at: Option<Duration>,
+}
+
+/// The copy on one member.
+#[derive(Default)]
+struct Replica {
+    proof: Option<Proof>,
+    is_active: bool,
+    failures: u32,
+    retry_at: Duration,
+    problem: Option<String>,
+}
+
+/// A repository with too few copies on connected members.
 pub(crate) struct MissingCopies {
     pub(crate) repository: RepositoryName,
+    /// Including those on members that are away for less than `swarm.absent_after`.
     pub(crate) copies: usize,
+    pub(crate) problem: Option<String>,
 }
 
-impl Default for Copies {
-    fn default() -> Self {
-        Self {
-            pending: Mutex::default(),
-            changed: watch::Sender::new(0),
-            permits: Arc::new(Semaphore::new(AT_ONCE)),
-            copying: Mutex::default(),
-            leaving: watch::Sender::new(false),
-        }
-    }
-}
+type Members = BTreeMap<NodeId, Member>;
 
 impl Copies {
-    /// Called when a repository was changed on this node. Returns when enough members have a copy, according to the
-    /// settings.
-    pub(crate) async fn changed(&self, running: &Running, repository: &RepositoryName) {
-        if running.sharing.settings.copies < 2 {
-            return;
-        }
-        {
-            let mut pending = self.pending();
-            let one = pending.entry(repository.clone()).or_default();
-            one.version += 1;
-            one.confirmed.clear();
-            (one.due, one.wait) = (Duration::ZERO, RETRY_MIN);
-        }
-        self.notify();
-        let wanted = running.sharing.settings.acknowledge.saturating_sub(1);
-        if wanted == 0 {
-            return;
-        }
-        let mut changes = self.changed.subscribe();
-        let enough = async {
-            while self.pending().get(repository).is_some_and(|pending| pending.confirmed.len() < wanted) {
-                // An error means that the sender was dropped. Then there is nothing to wait for.
-                let _ = changes.changed().await;
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.leaving.load(Ordering::SeqCst)
+    }
+}
+
+impl Tracker {
+    /// Checks a repository at `at`, unless that is planned earlier.
+    fn schedule(&mut self, repository: &RepositoryName, at: Duration) -> &mut Tracked {
+        let tracked = self.repositories.entry(repository.clone()).or_default();
+        if tracked.due.is_none_or(|due| at < due) {
+            if let Some(due) = tracked.due.replace(at) {
+                self.queue.remove(&(due, repository.clone()));
             }
-        };
-        if timeout(&*running.runtime.clock, ACKNOWLEDGED_WITHIN, enough).await.is_err() {
-            tracing::warn!(%repository, wanted, "a push was acknowledged with fewer copies than required by `swarm.acknowledge`");
+            self.queue.insert((at, repository.clone()));
+        }
+        tracked
+    }
+
+    fn note_change(&mut self, repository: &RepositoryName, index: u64, at: Duration) {
+        let tracked = self.schedule(repository, at);
+        tracked.changed = tracked.changed.max(index);
+        tracked.is_settled = false;
+    }
+
+    fn schedule_all(&mut self, at: Duration) {
+        for repository in self.repositories.keys().cloned().collect::<Vec<_>>() {
+            self.schedule(&repository, at).is_settled = false;
         }
     }
 
-    /// Repositories with fewer than `wanted` confirmed copies.
-    pub(crate) fn too_few(&self, wanted: usize) -> Vec<MissingCopies> {
-        let pending = self.pending();
-        let copies = pending.iter().map(|(repository, pending)| MissingCopies {
-            repository: repository.clone(),
-            copies: pending.confirmed.len() + 1,
-        });
-        copies.filter(|one| one.copies < wanted).collect()
+    fn next_due(&mut self, now: Duration) -> Option<RepositoryName> {
+        if self.active >= AT_ONCE || self.queue.first()?.0 > now {
+            return None;
+        }
+        let (_, repository) = self.queue.pop_first()?;
+        self.repositories.entry(repository.clone()).or_default().due = None;
+        Some(repository)
+    }
+}
+
+impl Tracked {
+    /// The members that are proven to have everything up to a ledger index.
+    fn proven<'a>(
+        &'a self,
+        members: &'a Members,
+        index: u64,
+    ) -> impl Iterator<Item = (&'a Member, &'a Proof)> {
+        let proofs =
+            self.replicas.iter().filter_map(|(node, replica)| members.get(node).zip(replica.proof.as_ref()));
+        proofs.filter(move |(member, proof)| proof.covers(member, index))
     }
 
-    fn notify(&self) {
-        self.changed.send_modify(|count| *count += 1);
-    }
-
-    fn pending(&self) -> MutexGuard<'_, BTreeMap<RepositoryName, Pending>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Marks a repository to be checked.
-    fn mark(&self, repository: RepositoryName) {
-        self.pending().entry(repository).or_default().wait = RETRY_MIN;
+    fn problem(&self) -> Option<String> {
+        self.replicas.values().find_map(|replica| replica.problem.clone())
     }
 }
 
 impl Running {
     /// Ensures that there are enough copies, until the node leaves the swarm.
-    pub(crate) async fn keep_copies(self: Arc<Self>, shutdown: Shutdown) {
-        let mut changes = self.copies.changed.subscribe();
-        let (mut known, mut asked) = (BTreeSet::new(), BTreeSet::new());
-        let mut refreshed_at = self.runtime.clock.monotonic();
-        let mut surplus_at = refreshed_at;
+    pub(crate) async fn keep_copies(self: Arc<Self>) {
+        let clock = &*self.runtime.clock;
+        let (mut progress, mut membership) = (self.copies.progress.subscribe(), self.discovery.changes());
+        let (mut known, mut listed_at) = (Vec::new(), clock.monotonic());
         loop {
-            let present: BTreeSet<NodeId> = self.present().into_iter().collect();
-            if present != known {
-                known = present;
-                if let Err(error) = self.mark_all().await {
-                    tracing::warn!(%error, "the copies of repositories are not checked");
-                }
+            self.forget_departed();
+            let (members, now) = (self.present(), clock.monotonic());
+            let sessions: Vec<_> =
+                members.values().map(|one| (one.node, one.session_ms, one.connected, one.protocol)).collect();
+            if sessions != known {
+                known = sessions;
+                lock(&self.copies.tracker).schedule_all(now);
             }
-            let connected: BTreeSet<NodeId> = self.connected().iter().map(|member| member.node).collect();
-            // If most connected members are new, this node was away and asks for the changes that it missed.
-            // Otherwise, members report their changes themselves. Nodes that only pulled an image learn here that it
-            // was deleted.
-            let now = self.runtime.clock.monotonic();
-            if connected.difference(&asked).count() * 2 > connected.len()
-                || now > refreshed_at + REFRESH_EVERY
-            {
-                self.refresh_all().await;
-                refreshed_at = now;
+            // A repository can become shared without a change of its content.
+            let lists = now > listed_at + RETRY_MAX;
+            if lists {
+                listed_at = now;
             }
-            asked = connected;
-            self.ask_about_deletions().await;
-            let surplus_every = (self.sharing.settings.surplus_after / 24).clamp(CHECK_EVERY, REFRESH_EVERY);
-            if now > surplus_at + surplus_every {
-                surplus_at = now;
-                if let Err(error) = self.drop_surplus().await {
-                    tracing::debug!(%error, "surplus copies were not removed");
-                }
+            if let Err(error) = self.track_changes(lists) {
+                tracing::warn!(%error, "the copies of repositories are not checked");
             }
-            self.start_due();
-            let next = timeout(&*self.runtime.clock, CHECK_EVERY, changes.changed());
+            let next_due = || lock(&self.copies.tracker).next_due(now);
+            while let Some(repository) = next_due() {
+                self.replicate(&repository, &members);
+                tokio::task::yield_now().await;
+            }
             tokio::select! {
-                () = shutdown.requested() => return,
-                _ = next => {}
+                _ = progress.changed() => {}
+                _ = membership.changed() => {}
+                () = clock.sleep(CHECK_EVERY) => {}
             }
         }
     }
 
-    /// Asks other members for changes, including deletions, in all repositories of this node.
-    async fn refresh_all(&self) {
-        let mut after = None;
-        while let Ok(view) = self.registry.snapshot()
-            && let Ok(page) = view.repositories(after.as_deref(), CHANGES_READ)
-            && let Some(last) = page.last()
-        {
-            after = Some(last.to_string());
-            for repository in page.iter().filter(|repository| self.sharing.is_shared(repository)) {
-                self.merged.forget(repository);
-                self.ask_members(repository, None, QueryPurpose::Read).await;
+    /// Replicates a change that a client made here. Returns when `swarm.acknowledge` nodes have it.
+    pub(crate) async fn acknowledge(self: &Arc<Self>, repository: &RepositoryName) -> Result<(), String> {
+        if !self.needs_copies(repository) {
+            return Ok(());
+        }
+        let index = self.registry.snapshot().map_err(|error| error.to_string())?.index();
+        lock(&self.copies.tracker).note_change(repository, index, Duration::ZERO);
+        self.copies.progress.send_replace(());
+        // The copy of a node that is leaving is not enough.
+        let wanted = self.sharing.settings.acknowledge.max(1 + usize::from(self.copies.is_leaving()));
+        if wanted == 1 {
+            return Ok(());
+        }
+        let clock = &*self.runtime.clock;
+        let (begun, mut progress) = (clock.monotonic(), self.copies.progress.subscribe());
+        loop {
+            let members = self.present();
+            let (copies, copying_at, problem) = {
+                let mut tracker = lock(&self.copies.tracker);
+                let tracked = tracker.repositories.entry(repository.clone()).or_default();
+                let others = tracked.proven(&members, index).filter(|(member, _)| member.connected);
+                (1 + others.count(), tracked.copying_at, tracked.problem())
+            };
+            if copies >= wanted {
+                return Ok(());
+            }
+            let until = copying_at.unwrap_or(begun).max(begun) + ACKNOWLEDGED_WITHIN;
+            if clock.monotonic() > until.min(begun + ACKNOWLEDGED_WHILE_COPYING) {
+                let problem = problem.unwrap_or_else(|| "too few members answer".to_owned());
+                return Err(format!(
+                    "only {copies} of the {wanted} nodes that `swarm.acknowledge` requires have this change \
+                     ({problem}): try again, or see `dockless swarm status`"
+                ));
+            }
+            self.replicate(repository, &members);
+            if self.until_stopped(timeout(clock, RETRY_MIN, progress.changed())).await.is_none() {
+                return Err(RECONNECTING.to_owned());
             }
         }
     }
 
-    /// Members that count as keepers: those that are connected, or were until recently.
-    fn present(&self) -> Vec<NodeId> {
+    /// The repositories of this node with fewer than `swarm.copies` proven copies on connected members.
+    pub(crate) fn missing_copies(&self) -> Result<Vec<MissingCopies>, Error> {
+        self.track_changes(true)?;
+        let (members, view) = (self.present(), self.registry.snapshot()?);
+        let mut missing = Vec::new();
+        for (repository, tracked) in &lock(&self.copies.tracker).repositories {
+            let (whole, partial): (Vec<_>, Vec<_>) =
+                tracked.proven(&members, tracked.changed).partition(|(_, proof)| proof.incomplete.is_empty());
+            // A node that is no keeper may have pulled only some layers.
+            let is_whole_here = partial.is_empty()
+                && (whole.is_empty() || tracked.is_keeper && self.copies.senders(repository).is_empty());
+            let own = usize::from(is_whole_here);
+            let reachable = own + whole.iter().filter(|(member, _)| member.connected).count();
+            if reachable < self.sharing.settings.copies
+                && self.needs_copies(repository)
+                && view.usage(repository)?.manifests > 0
+            {
+                let image = partial.first().and_then(|(_, proof)| proof.incomplete.first());
+                let problem =
+                    image.map(|image| format!("layers of {image} are missing")).or_else(|| tracked.problem());
+                missing.push(MissingCopies {
+                    repository: repository.clone(),
+                    copies: own + whole.len(),
+                    problem,
+                });
+            }
+        }
+        Ok(missing)
+    }
+
+    fn needs_copies(&self, repository: &RepositoryName) -> bool {
+        // Content mirrored from another registry can be pulled again.
+        (self.sharing.settings.copies > 1 || self.copies.is_leaving())
+            && self.sharing.is_shared(repository)
+            && !self.registry.is_mirrored(repository)
+    }
+
+    /// Members whose copies count: those that are connected, or were until recently.
+    fn present(&self) -> Members {
         let now_ms = self.runtime.clock.unix_ms();
-        let absent_after = self.sharing.settings.absent_after.as_millis();
-        let members = self.discovery.members();
-        let present = members.iter().filter(|member| {
+        let absent_after =
+            if self.copies.is_leaving() { 0 } else { self.sharing.settings.absent_after.as_millis() };
+        let present = self.discovery.members().into_iter().filter(|member| {
             member.connected || u128::from(now_ms.saturating_sub(member.seen_ms)) < absent_after
         });
-        present.map(|member| member.node).collect()
+        present.map(|member| (member.node, member)).collect()
     }
 
-    /// Marks all repositories of which this node is a keeper.
-    async fn mark_all(&self) -> Result<(), Error> {
-        let mut after = None;
-        loop {
-            let page = self.registry.snapshot()?.repositories(after.as_deref(), CHANGES_READ)?;
-            let Some(last) = page.last() else { return Ok(()) };
-            after = Some(last.to_string());
-            for repository in page {
-                let leaving = *self.copies.leaving.borrow();
-                // Content mirrored from another registry can be pulled again, so it needs no copies.
-                if self.sharing.is_shared(&repository)
-                    && !self.registry.is_mirrored(&repository)
-                    && (leaving
-                        || self.keepers(&repository, self.present()).await?.contains(&self.discovery.id()))
+    /// Reads from the ledger which repositories have changed, by whatever operation. With `lists`, also looks for
+    /// repositories that are not tracked.
+    fn track_changes(&self, lists: bool) -> Result<(), Error> {
+        let mut tracker = lock(&self.copies.tracker);
+        let view = self.registry.snapshot()?;
+        let at = self.runtime.clock.monotonic() + PASSED_ON_AFTER;
+        while let Some(read) = tracker.read.filter(|read| *read < view.index()) {
+            let events = match view.events(read, PAGE) {
+                Err(LedgerError::Trimmed { .. }) => {
+                    tracker.read = None;
+                    break;
+                }
+                events => events?,
+            };
+            for (index, event) in &events {
+                if let Some(repository) = changed_repository(&view, event)?
+                    && self.needs_copies(repository)
+                    && view.usage(repository)?.manifests > 0
                 {
-                    self.copies.mark(repository);
+                    tracker.note_change(repository, *index, at);
                 }
             }
+            tracker.read = Some(events.last().map_or(view.index(), |(index, _)| *index));
         }
-    }
-
-    /// The nodes that should keep a repository, chosen from this node and the members in `present`.
-    async fn keepers(
-        &self,
-        repository: &RepositoryName,
-        mut present: Vec<NodeId>,
-    ) -> Result<Vec<NodeId>, Error> {
-        let own = self.discovery.id();
-        let (changes, _) = self.registry.snapshot()?.changes(repository, None, CHANGES_READ)?;
-        if !*self.copies.leaving.borrow() {
-            present.push(own);
-        }
-        let writer = changes.iter().map(|change| change.stamp).max().map(|stamp| stamp.node);
-        let writer = writer.filter(|writer| present.contains(writer));
-        let copies = self.sharing.settings.copies - usize::from(writer.is_some());
-        let key = key_of(repository);
-        let candidates = if present.len() <= ASK_ALL_MAX + 1 {
-            present
-        } else {
-            self.discovery.closest(&key, copies + 1).await
-        };
-        let others = candidates.into_iter().filter(|node| Some(*node) != writer);
-        let closest = self.discovery.closest_of(&key, others, copies);
-        Ok(writer.into_iter().chain(closest).collect())
-    }
-
-    /// Removes copies that are not used here, if other members keep the repository.
-    async fn drop_surplus(&self) -> Result<(), Error> {
-        let connected: Vec<NodeId> = self.connected().iter().map(|member| member.node).collect();
-        let mut after = None;
-        while !connected.is_empty() && !*self.copies.leaving.borrow() {
-            let page = self.registry.snapshot()?.repositories(after.as_deref(), CHANGES_READ)?;
-            let Some(last) = page.last() else { break };
-            after = Some(last.to_string());
-            for repository in page.iter().filter(|repository| self.sharing.is_shared(repository)) {
-                let idle = self.registry.idle_manifests(repository, self.sharing.settings.surplus_after)?;
-                if !idle.is_empty() && self.is_surplus(repository, &connected).await? {
-                    tracing::info!(%repository, manifests = idle.len(), "removed copies that other members keep");
-                    self.registry.drop_copies(repository, idle).await?;
+        if lists || tracker.read.is_none() {
+            for repository in self.shared_here()?.iter().filter(|name| self.needs_copies(name)) {
+                if tracker.read.is_none() || !tracker.repositories.contains_key(repository) {
+                    tracker.note_change(repository, view.index(), at);
                 }
             }
+            tracker.read = Some(view.index());
         }
         Ok(())
     }
 
-    /// Whether other members should keep a repository, and all of them have everything that this node has.
-    async fn is_surplus(&self, repository: &RepositoryName, connected: &[NodeId]) -> Result<bool, Error> {
-        let keepers = self.keepers(repository, connected.to_vec()).await?;
-        if keepers.len() < self.sharing.settings.copies || keepers.contains(&self.discovery.id()) {
-            return Ok(false);
+    /// This node and the members that may read a repository, in the order in which they become its keepers: its writer,
+    /// then those whose ids are closest to its key.
+    fn ranking(&self, repository: &RepositoryName, members: &Members) -> Result<Vec<NodeId>, Error> {
+        let view = self.registry.snapshot()?;
+        let (mut changes, _) = view.changes(repository, None, SAMPLE)?;
+        for digest in view.manifests(repository, None, SAMPLE)? {
+            changes.extend(view.change(repository, &Reference::Digest(digest))?);
         }
-        for keeper in &keepers {
-            if !matches!(self.ask_to_copy(keeper, repository).await, Ok(true)) {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        let writer = changes.iter().map(|change| change.stamp).max().map(|stamp| stamp.node);
+        // With several writers, each would receive the whole repository in turn.
+        let writer = writer.filter(|writer| {
+            self.sharing.settings.copies == 1 || changes.iter().all(|change| change.stamp.node == *writer)
+        });
+        let readers = members.values().filter(|member| self.sharing.may_read(Some(member), repository));
+        let own = (!self.copies.is_leaving()).then(|| self.discovery.id());
+        let nodes = readers.map(|member| member.node).chain(own);
+        let mut ranking = self.discovery.closest_of(&key_of(repository), nodes, usize::MAX);
+        ranking.sort_by_key(|node| Some(*node) != writer);
+        Ok(ranking)
     }
 
-    /// Starts to copy repositories whose next attempt is due.
-    fn start_due(self: &Arc<Self>) {
+    /// Starts an offer to each keeper of a repository whose proof is missing or outdated.
+    fn replicate(self: &Arc<Self>, repository: &RepositoryName, members: &Members) {
         let now = self.runtime.clock.monotonic();
-        let mut due = Vec::new();
-        for (repository, pending) in self.copies.pending().iter_mut() {
-            if !pending.active && pending.due <= now {
-                pending.active = true;
-                due.push(repository.clone());
+        let ranking = self.ranking(repository, members);
+        let mut tracker = lock(&self.copies.tracker);
+        if !self.needs_copies(repository) {
+            tracker.repositories.remove(repository);
+            return;
+        }
+        let Ok(ranking) = ranking else {
+            tracker.schedule(repository, now + RETRY_MAX);
+            return;
+        };
+        let tracked = tracker.repositories.entry(repository.clone()).or_default();
+        (tracked.is_keeper, tracked.is_settled) = (false, true);
+        let (mut keepers, mut chosen, mut offers, mut next) =
+            (0, Vec::new(), Vec::new(), now + CONFIRMED_EVERY);
+        for node in ranking {
+            if keepers == self.sharing.settings.copies {
+                break;
             }
-        }
-        for repository in due {
-            let running = self.clone();
-            self.runtime
-                .spawn("copies of a repository", async move { running.copy_to_keepers(repository).await });
-        }
-    }
-
-    /// Asks the other keepers of a repository to copy it.
-    async fn copy_to_keepers(self: Arc<Self>, repository: RepositoryName) {
-        // This semaphore is never closed.
-        let _permit = self.copies.permits.clone().acquire_owned().await;
-        // Only connected members can copy it now, even if an absent one would be closer to the key.
-        let connected = self.connected().iter().map(|member| member.node).collect();
-        let keepers = self.keepers(&repository, connected).await.unwrap_or_default();
-        let others: Vec<NodeId> = keepers.into_iter().filter(|node| *node != self.discovery.id()).collect();
-        let version = self.copies.pending().get(&repository).map_or(0, |pending| pending.version);
-        for node in &others {
-            let confirmed =
-                self.copies.pending().get(&repository).is_none_or(|pending| pending.confirmed.contains(node));
-            if confirmed {
+            let Some(member) = members.get(&node) else {
+                tracked.is_keeper = true;
+                keepers += 1;
+                continue;
+            };
+            chosen.push(node);
+            let replica = tracked.replicas.entry(node).or_default();
+            let proof = replica.proof.as_ref().filter(|proof| proof.covers(member, tracked.changed));
+            let is_awaited = proof.is_none() && member.connected && replica.failures < FAILURES_MAX;
+            keepers += usize::from(proof.is_some() || is_awaited);
+            tracked.is_settled &= !is_awaited;
+            if !member.connected || member.protocol == 0 || replica.is_active {
                 continue;
             }
-            match self.ask_to_copy(node, &repository).await {
-                Ok(true) => {
-                    if let Some(pending) = self.copies.pending().get_mut(&repository)
-                        && pending.version == version
-                    {
-                        pending.confirmed.insert(*node);
-                    }
-                    self.copies.notify();
-                }
-                Ok(false) => {}
-                Err(error) => {
-                    tracing::debug!(%repository, member = ?node, %error, "a member has no copy yet")
-                }
-            }
-        }
-        let wanted = self.sharing.settings.copies;
-        {
-            let mut pending = self.copies.pending();
-            let Some(one) = pending.get_mut(&repository) else { return };
-            let complete = others.iter().all(|node| one.confirmed.contains(node)) && one.version == version;
-            if complete && one.confirmed.len() + 1 >= wanted {
-                pending.remove(&repository);
+            let due = proof.map_or(Duration::ZERO, Proof::due).max(replica.retry_at);
+            if due <= now {
+                replica.is_active = true;
+                offers.push((member.clone(), replica.proof.clone()));
             } else {
-                one.active = false;
-                one.due = self.runtime.clock.monotonic()
-                    + if one.version == version { one.wait } else { Duration::ZERO };
-                one.wait = (one.wait * 2).clamp(RETRY_MIN, RETRY_MAX);
+                next = next.min(due);
             }
         }
-        self.copies.notify();
+        // Other members may remove their copies as surplus.
+        tracked.replicas.retain(|node, replica| replica.is_active || chosen.contains(node));
+        tracker.schedule(repository, next);
+        tracker.active += offers.len();
+        drop(tracker);
+        for (member, earlier) in offers {
+            self.spawn("offer a repository", self.clone().renew_proof(repository.clone(), member, earlier));
+        }
     }
 
-    /// Whether a member has a copy; `false` while it is still copying.
-    async fn ask_to_copy(&self, node: &NodeId, repository: &RepositoryName) -> Result<bool, PeerError> {
-        let body = serde_json::to_vec(&CopyRequest { repository: repository.clone() }).unwrap_or_default();
-        let request = request(Method::POST, "/peer/v1/copies", Bytes::from(body));
-        let answer = self.client.ask(node, request, ANSWER_MAX).await?;
-        Ok(answer.is_some_and(|(head, _)| head.status() == StatusCode::OK))
-    }
-
-    /// Copies the content of a repository from another member.
-    pub(crate) async fn copy_from(&self, sender: &Member, repository: &RepositoryName) -> Result<(), String> {
-        struct Copying<'a>(&'a Copies, &'a RepositoryName);
-        impl Drop for Copying<'_> {
-            fn drop(&mut self) {
-                self.0.copying.lock().unwrap_or_else(PoisonError::into_inner).remove(self.1);
-            }
-        }
-        if !self.copies.copying.lock().unwrap_or_else(PoisonError::into_inner).insert(repository.clone()) {
-            return Err("it is being copied already".to_owned());
-        }
-        let _copying = Copying(&self.copies, repository);
-        let failure = |error: PeerError| format!("{}: {error}", Self::label(sender));
-        let question = Question { names: None, purpose: QueryPurpose::Read, since: None };
-        let MemberChanges { changes, .. } =
-            self.changes_of(sender, repository, question, ANSWER_MAX).await.map_err(failure)?;
-        self.registry.merge_changes(changes).await.map_err(|error| error.to_string())?;
-        let (mut failed, mut after) = (None, String::new());
-        loop {
-            // All manifests, because this node may have lost some since the last time. An incomplete list is an error: the
-            // member counts on the copy.
-            let path = format!("/peer/v1/manifests?repository={repository}{after}");
-            let page = self.client.json(&sender.node, &path, ANSWER_MAX).await.map_err(failure)?;
-            let Some(Names { names, next }) = page else { break };
-            for digest in names.iter().filter_map(|name| Digest::parse(name).ok()) {
-                match self.registry.copy_image(repository, &digest).await {
-                    // The manifest was deleted meanwhile.
-                    Ok(()) | Err(Error::ManifestUnknown) => {}
-                    Err(error) => failed = Some(format!("{digest}: {error}")),
+    async fn renew_proof(
+        self: Arc<Self>,
+        repository: RepositoryName,
+        member: Member,
+        earlier: Option<Proof>,
+    ) {
+        let (is_first, was_leaving) = (earlier.is_none(), self.copies.is_leaving());
+        let proof = self.prove(&member, &repository, earlier).await;
+        let now = self.runtime.clock.monotonic();
+        {
+            let mut tracker = lock(&self.copies.tracker);
+            tracker.active -= 1;
+            let replica =
+                tracker.schedule(&repository, Duration::ZERO).replicas.entry(member.node).or_default();
+            *replica = match proof {
+                // Leaving needs confirmations from after the moment at which this node stopped giving its own.
+                Ok(_) if was_leaving != self.copies.is_leaving() => Replica::default(),
+                Ok(proof) => Replica { proof: Some(proof), ..Replica::default() },
+                Err(error) => {
+                    tracing::debug!(%repository, member = ?member.node, %error, "a member has no copy yet");
+                    let wait = RETRY_MIN.saturating_mul(2_u32.saturating_pow(replica.failures));
+                    Replica {
+                        failures: replica.failures.saturating_add(1),
+                        retry_at: now + wait.min(RETRY_MAX),
+                        problem: Some(format!("{}: {error}", Self::label(&member))),
+                        ..Replica::default()
+                    }
                 }
-            }
-            match next {
-                Some(next) => after = format!("&after={next}"),
-                None => break,
-            }
+            };
         }
-        failed.map_or(Ok(()), Err)
+        self.copies.progress.send_replace(());
+        if is_first && self.connected().len() > ASK_ALL_MAX {
+            // Closer members may exist that are not connected yet. They become keepers once they are.
+            self.look_up_holders(&repository).await;
+        }
     }
+}
 
-    /// Copies content that no other member has, before this node leaves.
-    pub(crate) async fn hand_over(&self) -> Result<(), String> {
-        self.copies.leaving.send_replace(true);
-        self.mark_all().await.map_err(|error| error.to_string())?;
-        self.copies.notify();
-        let mut changes = self.copies.changed.subscribe();
-        let done = async {
-            loop {
-                let left =
-                    self.copies.pending().values().filter(|pending| pending.confirmed.is_empty()).count();
-                if left == 0 {
-                    return;
-                }
-                let _ = changes.changed().await;
-            }
-        };
-        timeout(&*self.runtime.clock, HANDED_OVER_WITHIN, done).await.map_err(|_| {
-            self.copies.leaving.send_replace(false);
-            let left = self.copies.too_few(2);
-            let names: Vec<_> = left.iter().take(5).map(|one| one.repository.to_string()).collect();
-            format!(
-                "{} repositories have no copy on another member, for instance {}",
-                left.len(),
-                names.join(", ")
-            )
-        })
-    }
+/// The repository in which an event changed something that is replicated.
+fn changed_repository<'a>(view: &View, event: &'a Event) -> Result<Option<&'a RepositoryName>, Error> {
+    Ok(match event {
+        Event::ManifestPut { repository, .. }
+        | Event::ManifestDeleted { repository, .. }
+        | Event::TagSet { repository, .. }
+        | Event::TagDeleted { repository, .. } => Some(repository),
+        Event::BlobLinked { repository, digest, .. } => {
+            view.referenced_by(repository, digest)?.map(|_| repository)
+        }
+        _ => None,
+    })
 }

@@ -265,6 +265,9 @@ async fn find(
         let request = request(Method::HEAD, &path(repository, digest), Bytes::new());
         let answer = running.client.send(&member.node, request, ANSWER_MAX).await;
         let response = answer.map_err(|error| format!("{}: {error}", Running::label(member)))?;
+        if response.status().is_server_error() {
+            return Err(format!("{}: {}", Running::label(member), response.status()));
+        }
         let length = response.headers().get(header::CONTENT_LENGTH);
         let size = length.and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok());
         Ok(size.filter(|_| response.status() == StatusCode::OK).map(|size: u64| (member.clone(), size)))
@@ -289,6 +292,9 @@ async fn find(
                 Ok(found) => return Ok(found),
             }
         }
+    }
+    if failed.is_some() {
+        running.lookup_failed(digest);
     }
     match failed {
         Some(why) if !absent => Err(SourceError::Unavailable(why)),

@@ -17,7 +17,10 @@ pub(crate) const ASK_ALL_MAX: usize = 32;
 const LOOKUP_MAX: Duration = Duration::from_millis(300);
 
 /// The maximum number of members that are asked there.
-const FOUND_MAX: usize = 8;
+const FOUND_MAX: usize = 12;
+
+/// The number of close members that are asked there besides the keepers, since new keepers may not have their copies yet.
+const FORMER_KEEPERS: usize = 4;
 
 /// How long only the likeliest member is asked, before all others are.
 pub(crate) const ASKED_ALONE_FOR: Duration = Duration::from_millis(200);
@@ -60,15 +63,42 @@ impl Running {
 
     /// Members that may have content of a repository.
     pub(crate) async fn holders(&self, repository: &RepositoryName) -> Vec<Member> {
-        let connected = self.connected();
-        if connected.len() <= ASK_ALL_MAX {
-            return connected;
+        let mut members = self.connected();
+        let mut nodes = self.asked.changing(repository, self.runtime.clock.monotonic());
+        if members.len() > ASK_ALL_MAX {
+            members.clear();
+            // These may be far from the key and not have announced the repository yet.
+            let senders = self.copies.senders(repository);
+            nodes.extend(self.likeliest.get(repository));
+            nodes.extend(&senders);
+            if senders.is_empty() {
+                nodes.extend(self.look_up_holders(repository).await);
+            } else {
+                nodes.extend(self.close_members(repository));
+            }
+        } else {
+            nodes.extend(self.copies.senders(repository));
+            nodes.retain(|node| self.discovery.member(node).is_none() && !self.membership.has_left(node));
         }
+        nodes.remove(&self.discovery.id());
+        members.extend(nodes.iter().map(|node| self.member(node)));
+        members
+    }
+
+    /// A member by its id, even if nothing else is known of it.
+    pub(crate) fn member(&self, node: &NodeId) -> Member {
+        self.discovery.member(node).unwrap_or_else(|| Member::new(*node))
+    }
+
+    fn close_members(&self, repository: &RepositoryName) -> Vec<NodeId> {
+        self.discovery.closest_connected(&key_of(repository), self.sharing.settings.copies + FORMER_KEEPERS)
+    }
+
+    /// The members close to the key of a repository, and some that announced it. The lookup also connects to close members.
+    pub(crate) async fn look_up_holders(&self, repository: &RepositoryName) -> Vec<NodeId> {
         let key = key_of(repository);
-        let copies = self.sharing.settings.copies + 1;
-        let mut nodes: Vec<NodeId> = Vec::new();
+        let mut nodes = self.close_members(repository);
         let search = async {
-            nodes.extend(self.discovery.closest_connected(&key, copies));
             let mut found = self.discovery.find(&key).await;
             while nodes.len() < FOUND_MAX
                 && let Some(node) = found.recv().await
@@ -80,8 +110,7 @@ impl Running {
         };
         // The members found until then are enough. A complete lookup would wait long for members that do not respond.
         let _ = timeout(&*self.runtime.clock, LOOKUP_MAX, search).await;
-        let own = self.discovery.id();
-        let member = |node: &NodeId| self.discovery.member(node).unwrap_or_else(|| Member::new(*node));
-        nodes.iter().filter(|node| **node != own).map(member).collect()
+        nodes.extend(self.close_members(repository));
+        nodes
     }
 }

@@ -5,12 +5,17 @@
 //! members, and ensures that each repository has enough copies. Nothing is trusted: content is verified by its digest,
 //! and changes of tags by the signature of the node that made them.
 
+mod absence;
 mod announce;
 mod beside;
 mod client;
+mod clocks;
+mod closing;
 mod copies;
 mod download;
+pub mod fuzz;
 mod holders;
+mod membership;
 mod names;
 mod ownership;
 mod pieces;
@@ -32,3 +37,8 @@ pub use settings::{Private, Settings};
 pub use source::SwarmSource;
 pub use swarm::{Swarm, SwarmError};
 pub use token::{Token, TokenError, with_port as address};
+
+/// Locks state that is valid after each step, even after a panic.
+fn lock<T>(state: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

@@ -1,22 +1,24 @@
 //! Asks other members for newer changes of tags and manifests.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use dockless_discovery::Member;
 use dockless_meta::{NameChange, NodeId};
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_registry::{Freshness, Names};
+use dockless_registry::{Error, Freshness, Names};
 use dockless_runtime::timeout;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use serde::Deserialize;
 
+use crate::absence::Coverage;
 use crate::client::PeerError;
-use crate::swarm::{Running, Swarm};
-use crate::wire::Changes;
+use crate::clocks;
+use crate::swarm::{RECONNECTING, Running, Swarm};
+use crate::wire::{Change, Changes};
 
 /// How long a pull waits for other members' answers about a tag. On a LAN they answer in a millisecond. Members that
 /// are slower are ignored.
@@ -32,9 +34,8 @@ const REUSED_FOR: Duration = Duration::from_secs(1);
 /// The maximum number of names whose answers are kept.
 const REMEMBERED_MAX: usize = 10_000;
 
-/// How far the clock of this node may be ahead of others. Its changes would override later ones of others for that
-/// long.
-const CLOCK_AHEAD_MAX_MS: u64 = 5 * 60 * 1_000;
+/// The maximum number of members that a query asks in addition, because others name them as writers.
+pub(crate) const WRITERS_MAX: usize = 8;
 
 /// The maximum number of referrers of a manifest that are copied when a client lists them; images have a few signatures
 /// and SBOMs.
@@ -49,6 +50,9 @@ const CHANGING_FOR: Duration = Duration::from_secs(60);
 
 /// How soon after its announcement another member has pushed or deleted a manifest.
 const DONE_WITHIN: Duration = Duration::from_secs(2);
+
+/// How often a node asks other members for changes in all its repositories.
+const REFRESH_EVERY: Duration = Duration::from_secs(3600);
 
 /// Recent queries to other members about tags and manifests.
 #[derive(Default)]
@@ -120,7 +124,7 @@ impl RecentQueries {
     }
 
     /// The members that may be changing names of a repository.
-    fn changing(&self, repository: &RepositoryName, now: Duration) -> BTreeSet<NodeId> {
+    pub(crate) fn changing(&self, repository: &RepositoryName, now: Duration) -> BTreeSet<NodeId> {
         let memory = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let changing = memory.changing.get(repository).filter(|(until, _)| *until > now);
         changing.map(|(_, members)| members.clone()).unwrap_or_default()
@@ -168,8 +172,12 @@ pub(crate) struct MemberChanges {
     pub(crate) changes: Vec<NameChange>,
     /// Its clock, if it has the repository.
     pub(crate) clock: Option<u64>,
-    /// Its position before the answer; `None` if the same must be asked again.
+    /// Its position before the answer.
     pub(crate) position: Option<u64>,
+    /// See [`Changes`].
+    writers: Vec<NodeId>,
+    holders_away: bool,
+    connected: usize,
 }
 
 /// The answers of the members about some names.
@@ -177,6 +185,7 @@ pub(crate) struct NameAnswers {
     freshness: Freshness,
     /// The clocks of those that answered, in milliseconds since 1970.
     clocks: Vec<u64>,
+    pub(crate) coverage: Coverage,
 }
 
 impl Running {
@@ -188,66 +197,119 @@ impl Running {
         purpose: QueryPurpose,
     ) -> NameAnswers {
         let members = self.holders(repository).await;
-        if members.is_empty() {
-            let alone = self.discovery.members().is_empty();
-            let freshness = if alone { Freshness::Current } else { Freshness::Unconfirmed };
-            return NameAnswers { freshness, clocks: Vec::new() };
-        }
         let clock = &*self.runtime.clock;
         let begun = clock.monotonic();
-        let (mut is_unknown, mut needed) = (false, BTreeSet::new());
-        if purpose == QueryPurpose::Read {
-            is_unknown = !self.knows(repository, names);
-            needed = self.asked.changing(repository, begun);
-            needed.retain(|node| members.iter().any(|member| member.node == *node));
-        }
-        let asking = members.iter().map(|member| async {
-            let since = self.merged.find(&member.node, repository);
-            let question = Question { names, purpose, since };
-            let answer = self.changes_of(member, repository, question, NEEDED_ANSWERS_MAX).await;
-            (member.node, answer)
-        });
-        let mut asking: FuturesUnordered<_> = asking.collect();
-        let (mut received, mut answered, mut clocks) = (Vec::new(), false, Vec::new());
-        let mut positions = Vec::new();
+        let is_unknown = purpose == QueryPurpose::Read && !self.knows(repository, names);
+        let mut asked: BTreeSet<NodeId> = members.iter().map(|member| member.node).collect();
+        let asked_max = asked.len() + WRITERS_MAX;
+        let mut needed = &self.asked.changing(repository, begun) & &asked;
+        let ask = |member: Member| async move {
+            let question = Question { names, purpose, since: self.merged.find(&member, repository) };
+            let answer = self.changes_of(&member, repository, question, NEEDED_ANSWERS_MAX).await;
+            (member, answer)
+        };
+        let mut asking: FuturesUnordered<_> = members.into_iter().map(ask).collect();
+        let (mut received, mut clocks, mut positions) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut answered, mut coverage) = (BTreeSet::new(), Coverage::default());
         loop {
-            let waits = !needed.is_empty() || is_unknown && received.is_empty();
+            // Without any answer, a change from a slow clock would lose against the one that it replaces.
+            let is_blind = purpose == QueryPurpose::Change && answered.is_empty();
+            let waits = !needed.is_empty() || is_blind || is_unknown && received.is_empty();
             let until = begun + if waits { NEEDED_ANSWERS_MAX } else { ANSWERS_MAX };
             let left = until.saturating_sub(clock.monotonic());
             // Members that have not answered by then are ignored.
-            let Ok(Some((node, answer))) = timeout(clock, left, asking.next()).await else { break };
+            let Ok(Some((member, answer))) = timeout(clock, left, asking.next()).await else { break };
+            let node = member.node;
             needed.remove(&node);
-            match answer {
-                Ok(MemberChanges { changes, clock, position }) => {
-                    positions.extend(position.map(|position| (node, position)));
-                    answered = true;
-                    received.extend(changes);
-                    clocks.extend(clock);
-                }
+            let answer = match answer {
+                Ok(answer) => answer,
                 Err(error) => {
-                    tracing::debug!(%repository, ?node, %error, "a member did not answer which tags changed")
+                    tracing::debug!(%repository, ?node, %error, "a member did not answer which tags changed");
+                    continue;
+                }
+            };
+            answered.insert(node);
+            received.extend(answer.changes);
+            clocks.extend(answer.clock);
+            positions.extend(answer.position.map(|position| (member, position)));
+            coverage.holders_away |= answer.holders_away;
+            coverage.swarm_size = coverage.swarm_size.max(answer.connected);
+            for writer in answer.writers {
+                if writer != self.discovery.id() && asked.len() < asked_max && asked.insert(writer) {
+                    needed.insert(writer);
+                    asking.push(ask(self.member(&writer)));
                 }
             }
         }
         drop(asking);
-        if names.is_some()
-            && let Some(newest) = received.iter().max_by_key(|change| change.stamp.time_ms)
-        {
+        if let Some(newest) = received.iter().max_by_key(|change| change.stamp.time_ms) {
             self.has_content(newest.stamp.node, repository);
         }
-        match self.registry.merge_changes(received).await {
-            Ok(()) if names.is_none() => {
+        match self.merge(received).await {
+            Ok(true) if names.is_none() => {
                 positions
                     .iter()
-                    .for_each(|(node, position)| self.merged.reached(node, repository, *position));
+                    .for_each(|(member, position)| self.merged.reached(member, repository, *position));
             }
-            Ok(()) => {}
+            Ok(_) => {}
             Err(error) => {
                 tracing::warn!(%repository, %error, "changes of other members are not kept");
+                answered.clear();
             }
         }
-        let freshness = if answered { Freshness::Current } else { Freshness::Unconfirmed };
-        NameAnswers { freshness, clocks }
+        (coverage.answered, coverage.silent) = (answered.len(), &asked - &answered);
+        if purpose == QueryPurpose::Read {
+            self.note_coverage(repository, names, &coverage);
+        }
+        let is_current = !answered.is_empty() || self.is_only_member();
+        let freshness = if is_current { Freshness::Current } else { Freshness::Unconfirmed };
+        NameAnswers { freshness, clocks, coverage }
+    }
+
+    /// The valid changes of a repository that this node accepts. Its own are among them, because it may have been restored
+    /// from a backup.
+    pub(crate) fn accepted(&self, repository: &RepositoryName, changes: Vec<Change>) -> Vec<NameChange> {
+        let verified = changes.into_iter().filter_map(Change::verified);
+        verified.filter(|change| change.repository == *repository && self.sharing.accepts(change)).collect()
+    }
+
+    /// Merges accepted changes. Returns false if some are from the future, and must be merged later.
+    pub(crate) async fn merge(&self, mut changes: Vec<NameChange>) -> Result<bool, Error> {
+        let (count, newest_ms) = (changes.len(), self.newest_plausible_ms());
+        changes.retain(|change| change.stamp.time_ms <= newest_ms);
+        let is_complete = changes.len() == count;
+        self.registry.merge_changes(changes).await?;
+        Ok(is_complete)
+    }
+
+    /// Prepares a change for sending. One of this node is signed with the key that the node had then.
+    pub(crate) fn signed(&self, change: NameChange) -> Change {
+        let key = self.retired_keys.iter().find(|key| key.id() == change.stamp.node).unwrap_or(&self.key);
+        Change::of(change, |bytes| key.sign(bytes))
+    }
+
+    /// Asks for the changes that this node may have missed, until it leaves the swarm.
+    pub(crate) async fn keep_names_current(self: Arc<Self>) {
+        let clock = &self.runtime.clock;
+        let (mut asked, mut refreshed_at) = (BTreeSet::new(), clock.monotonic());
+        loop {
+            let connected: BTreeSet<NodeId> = self.connected().iter().map(|member| member.node).collect();
+            // If most connected members are new, this node was away. Otherwise, members report their changes themselves.
+            // Nodes that only pulled an image learn here that it was deleted.
+            let now = clock.monotonic();
+            if connected.difference(&asked).count() * 2 > connected.len()
+                || now > refreshed_at + REFRESH_EVERY
+            {
+                for repository in self.shared_here().unwrap_or_default() {
+                    self.merged.forget(&repository);
+                    self.ask_members(&repository, None, QueryPurpose::Read).await;
+                }
+                refreshed_at = now;
+            }
+            asked = connected;
+            self.ask_about_deletions().await;
+            clock.sleep(DONE_WITHIN).await;
+        }
     }
 
     /// Whether this node has heard of one of the names, or of the repository.
@@ -262,7 +324,7 @@ impl Running {
     }
 
     /// Asks which of this node's manifests other members have deleted, because a pull by digest does not ask.
-    pub(crate) async fn ask_about_deletions(&self) {
+    async fn ask_about_deletions(&self) {
         for (repository, digest) in self.asked.take_done(self.runtime.clock.monotonic()) {
             let head =
                 self.registry.snapshot().and_then(|view| Ok(view.manifest_head(&repository, &digest)?));
@@ -302,18 +364,10 @@ impl Running {
             if after.is_none() {
                 answer.position = page.position;
             }
-            let newest_allowed = self.runtime.clock.unix_ms() + CLOCK_AHEAD_MAX_MS;
-            for change in page.changes.into_iter().filter_map(|change| change.verified()) {
-                if change.stamp.time_ms > newest_allowed {
-                    // It may be accepted later.
-                    answer.position = None;
-                } else if change.repository == *repository
-                    && change.stamp.node != self.discovery.id()
-                    && self.sharing.accepts(&change)
-                {
-                    answer.changes.push(change);
-                }
-            }
+            self.note_clock(member.node, page.now_ms);
+            answer.writers = page.writers.iter().filter_map(|writer| writer.parse().ok()).collect();
+            (answer.holders_away, answer.connected) = (page.holders_away, page.connected);
+            answer.changes.extend(self.accepted(repository, page.changes));
             match page.next {
                 Some(next) => after = Some(next),
                 None => return Ok(answer),
@@ -335,7 +389,9 @@ struct Referrer {
 #[async_trait]
 impl Names for Swarm {
     async fn refresh(&self, repository: &RepositoryName, names: Option<&[Reference]>) -> Freshness {
-        let Some(running) = self.running() else { return Freshness::Current };
+        let Some(running) = self.running() else {
+            return if self.is_reconnecting() { Freshness::Unconfirmed } else { Freshness::Current };
+        };
         if !running.sharing.is_shared(repository) {
             return Freshness::Current;
         }
@@ -353,24 +409,32 @@ impl Names for Swarm {
         if !running.sharing.is_shared(repository) {
             return Ok(());
         }
-        let answers = running.ask_members(repository, Some(names), QueryPurpose::Change).await;
-        let now_ms = running.runtime.clock.unix_ms();
-        let ahead =
-            answers.clocks.iter().map(|clock| now_ms.saturating_sub(*clock)).min().unwrap_or_default();
-        if ahead > CLOCK_AHEAD_MAX_MS {
-            return Err(format!(
-                "the clock of this node is {} minutes ahead of those of the other members, so its pushes would hide \
-                 theirs: set it, or let NTP do it",
-                ahead / 60_000
-            ));
+        if running.copies.is_leaving() {
+            return Err("this node is leaving its swarm: use another member".to_owned());
         }
-        Ok(())
+        let answers = running.ask_members(repository, Some(names), QueryPurpose::Change).await;
+        clocks::check(running.runtime.clock.unix_ms(), &answers.clocks)
     }
 
-    async fn changed(&self, repository: &RepositoryName) {
-        let Some(running) = self.running() else { return };
-        if running.sharing.is_shared(repository) {
-            running.copies.changed(&running, repository).await;
+    async fn changed(&self, repository: &RepositoryName) -> Result<(), String> {
+        match self.running() {
+            Some(running) => running.acknowledge(repository).await,
+            None if self.is_reconnecting() && self.settings.acknowledge > 1 => Err(RECONNECTING.to_owned()),
+            None => Ok(()),
+        }
+    }
+
+    async fn confirm_absent(
+        &self,
+        repository: &RepositoryName,
+        name: Option<&Reference>,
+    ) -> Result<(), String> {
+        match self.running() {
+            Some(running) if running.sharing.is_shared(repository) => {
+                running.confirm_absent(repository, name).await.map_err(|error| error.to_string())
+            }
+            None if self.is_reconnecting() => Err(RECONNECTING.to_owned()),
+            _ => Ok(()),
         }
     }
 

@@ -11,11 +11,10 @@ use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::{Error, Principal, RequestContext};
 use http::{Method, StatusCode};
 use serde::Serialize;
-use tokio::sync::oneshot;
 
-use crate::copies::COPIED_WITHIN;
+use crate::names::WRITERS_MAX;
 use crate::swarm::{Running, Swarm};
-use crate::wire::{Change, Changes, CopyRequest, FetchRequest, Names};
+use crate::wire::{Changes, FetchRequest, Names, OFFERS_AND_HEARTBEATS};
 
 /// The maximum number of names in a page.
 const PAGE_MAX: usize = 5_000;
@@ -23,11 +22,8 @@ const PAGE_MAX: usize = 5_000;
 /// The maximum number of repositories that are checked for a shared one with a blob.
 const REPOSITORIES_MAX: usize = 1_000;
 
-/// How long the response to a copy request waits for the copy. After that, the sender asks again.
-const COPY_WAIT: Duration = Duration::from_secs(20);
-
 /// With more names since the position of a request, the response has all.
-const CHANGED_MAX: usize = 20_000;
+pub(crate) const CHANGED_MAX: usize = 20_000;
 
 /// The tags of a pushed manifest that count as pushed with it.
 const TAGS_MAX: usize = 100;
@@ -46,7 +42,7 @@ pub struct Request {
 }
 
 /// The response to a [`Request`].
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Response {
     /// JSON.
     Json(StatusCode, Vec<u8>),
@@ -97,7 +93,9 @@ impl Swarm {
             });
             return Response::json(&true);
         }
-        let Some(running) = self.running() else { return Response::unknown() };
+        let Some(running) = self.running() else {
+            return Response::refusal(StatusCode::SERVICE_UNAVAILABLE, "this node is in no swarm now");
+        };
         let member = running.discovery.member(node);
         let answered = running.answer(member.as_ref(), node, &request).await;
         answered.unwrap_or_else(|error| match error {
@@ -152,7 +150,27 @@ impl Running {
                 _ => Ok(Response::unknown()),
             },
             "repositories" if reading => self.shared_repositories(member, request).await,
-            "copies" if request.method == Method::POST => self.copy(node, &request.body).await,
+            "copies" if request.method == Method::POST => {
+                Ok(self.on_copy_request(*node, &request.body).await)
+            }
+            "replicas" if request.method == Method::POST => Ok(self.on_offer(*node, &request.body).await),
+            // Unlike a pull, this does not count as a use of the manifest.
+            "manifest" if reading => {
+                let digest = request.get("digest").and_then(|digest| Digest::parse(digest).ok());
+                let (repository, digest) = readable.zip(digest).ok_or(Error::ManifestUnknown)?;
+                let record = self.registry.snapshot()?.manifest(&repository, &digest)?;
+                Ok(Response::Json(StatusCode::OK, record.ok_or(Error::ManifestUnknown)?.bytes.to_vec()))
+            }
+            "heartbeat" if request.method == Method::POST => {
+                Ok(match serde_json::from_slice(&request.body) {
+                    Ok(heartbeat) => Response::json(&self.on_heartbeat(node, &heartbeat)),
+                    Err(_) => Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid heartbeat"),
+                })
+            }
+            "leave" if request.method == Method::POST => {
+                self.note_departure(*node);
+                Ok(Response::json(&true))
+            }
             "fetch" if request.method == Method::POST => {
                 let context = serde_json::from_slice::<FetchRequest>(&request.body).ok();
                 let context = context.filter(|context| self.sharing.may_read(member, &context.repository));
@@ -187,6 +205,7 @@ impl Running {
             let now = self.runtime.clock.monotonic();
             self.asked.changes(node, repository, now);
             for name in &names {
+                self.note_writer(*node, repository, name);
                 if let Reference::Digest(digest) = name {
                     self.asked.puts_or_deletes(repository, digest, now);
                 }
@@ -194,7 +213,7 @@ impl Running {
         }
         let after = request.get("after").and_then(|after| Reference::parse(after).ok());
         let changed = if names.is_empty() { changed_since(&view, repository, request)? } else { None };
-        let (changes, next) = if let Some(changed) = changed {
+        let (mut changes, next) = if let Some(changed) = changed {
             (changes_of(&view, repository, changed)?, None)
         } else if names.is_empty() {
             view.changes(repository, after.as_ref(), PAGE_MAX)?
@@ -202,12 +221,25 @@ impl Running {
             let known = names.iter().map(|name| view.change(repository, name));
             (known.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect(), None)
         };
-        let changes = changes.into_iter().map(|change| Change::of(change, |bytes| self.key.sign(bytes)));
+        if self.member(node).protocol < OFFERS_AND_HEARTBEATS {
+            // Older members do not ask whether a deleted manifest was pushed again.
+            let targets: BTreeSet<_> = changes.iter().filter_map(|change| change.target.clone()).collect();
+            for target in targets {
+                changes.extend(view.change(repository, &Reference::Digest(target))?);
+            }
+        }
+        let members = self.discovery.members();
+        let mut writers = self.asked.changing(repository, self.runtime.clock.monotonic());
+        writers.retain(|writer| self.member(writer).connected);
+        let changes = changes.into_iter().map(|change| self.signed(change));
         let next = next.map(|next| next.to_string());
         Ok(Response::json(&Changes {
             now_ms: self.runtime.clock.unix_ms(),
             changes: changes.collect(),
             position: Some(view.index()),
+            writers: writers.iter().take(WRITERS_MAX).map(ToString::to_string).collect(),
+            holders_away: self.holders_may_be_away(&members, repository, names.first(), &BTreeSet::new()),
+            connected: members.iter().filter(|member| member.connected).count(),
             next,
         }))
     }
@@ -219,7 +251,7 @@ impl Running {
         let next = digests.last().filter(|_| digests.len() == PAGE_MAX).map(ToString::to_string);
         let mut names = Vec::with_capacity(digests.len());
         for digest in digests {
-            if !self.registry.is_fading(&view, repository, &digest)? {
+            if self.offer_of(&view, repository, &digest)?.is_some() {
                 names.push(digest.to_string());
             }
         }
@@ -282,34 +314,6 @@ impl Running {
         let holders = self.registry.snapshot()?.blob_holders(digest, None, REPOSITORIES_MAX)?;
         Ok(holders.into_iter().find(|name| self.sharing.may_read(member, name)))
     }
-
-    /// Starts to copy a repository of another member, or waits for a running copy.
-    async fn copy(self: &Arc<Self>, node: &NodeId, body: &[u8]) -> Result<Response, Error> {
-        let Ok(CopyRequest { repository }) = serde_json::from_slice(body) else {
-            return Ok(Response::unknown());
-        };
-        let sender = self.discovery.member(node).unwrap_or_else(|| Member::new(*node));
-        if !self.sharing.is_shared(&repository) || !self.sharing.trusts_names_of(&sender) {
-            return Ok(Response::refusal(
-                StatusCode::FORBIDDEN,
-                "this node keeps no copy of that repository",
-            ));
-        }
-        let (done, result) = oneshot::channel();
-        let running = self.clone();
-        self.runtime.spawn("copy a repository", async move {
-            let copying = running.copy_from(&sender, &repository);
-            let copied = dockless_runtime::timeout(&*running.runtime.clock, COPIED_WITHIN, copying).await;
-            // The copy is completed even if the sender no longer waits for the response.
-            let _ = done.send(copied.unwrap_or_else(|_| Err("it took too long".to_owned())));
-        });
-        let waited = dockless_runtime::timeout(&*self.runtime.clock, COPY_WAIT, result).await;
-        Ok(match waited {
-            Ok(Ok(Ok(()))) => Response::json(&serde_json::json!({ "copied": true })),
-            Ok(Ok(Err(why))) => Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &why),
-            _ => Response::Json(StatusCode::ACCEPTED, b"{}".to_vec()),
-        })
-    }
 }
 
 /// The names that have changed since the position in a request; `None` if it wants all.
@@ -325,7 +329,7 @@ fn changed_since(
 }
 
 /// The latest changes of names, as in [`View::changes`].
-fn changes_of(
+pub(crate) fn changes_of(
     view: &View,
     repository: &RepositoryName,
     mut names: BTreeSet<Reference>,

@@ -120,6 +120,9 @@ impl Source for SwarmSource {
                 answer => return answer,
             }
         }
+        if let (Some(digest), Some(_)) = (digest, &failed) {
+            running.lookup_failed(digest);
+        }
         match failed {
             Some(error) if !absent => Err(error),
             _ => Ok(None),

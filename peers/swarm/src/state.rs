@@ -3,27 +3,38 @@
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 
 use dockless_discovery::{Former, Member, NodeKey};
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::lock;
 use crate::token::Token;
 
 /// The maximum size of a file. A thousand members take some 300 KiB.
 const FILE_BYTES_MAX: usize = 4 << 20;
+
+/// The number of replaced secrets and keys that are remembered: those of twenty years with one rotation a week.
+const REPLACED_MAX: usize = 1_000;
+
+/// The number of replaced secrets with which members can still get the current one.
+const HONOURED_MAX: usize = 32;
 
 /// The files of a member, in a directory that only the node's user may read.
 #[derive(Clone)]
 pub(crate) struct State {
     runtime: Runtime,
     directory: PathBuf,
+    /// Held during a write, because two writes of one file would share its temporary file.
+    writing: Arc<Mutex<()>>,
 }
 
-/// The file of a replaced secret.
+/// A replaced secret, and the members that get the current one with it until a time.
 #[derive(Serialize, Deserialize)]
-struct FormerToken {
+pub(crate) struct FormerToken {
     token: String,
     members: Vec<String>,
     until_ms: u64,
@@ -37,11 +48,15 @@ struct Remembered {
     accounts: bool,
     addresses: Vec<SocketAddr>,
     seen_ms: u64,
+    #[serde(default)]
+    met_ms: u64,
+    #[serde(default)]
+    session_ms: u64,
 }
 
 impl State {
     pub(crate) fn new(runtime: Runtime, directory: PathBuf) -> Self {
-        Self { runtime, directory }
+        Self { runtime, directory, writing: Arc::default() }
     }
 
     /// The directory of blobs that are being received in pieces.
@@ -58,6 +73,24 @@ impl State {
             })?;
             return Ok(NodeKey::from_seed(seed));
         }
+        self.new_key().await
+    }
+
+    /// Gives this node a new key. The old one is kept to sign the changes that were made with it.
+    pub(crate) async fn replace_key(&self) -> io::Result<NodeKey> {
+        let mut seeds = self.read("node.key").await?.unwrap_or_default();
+        seeds.extend(self.read("retired.keys").await?.unwrap_or_default());
+        seeds.truncate(REPLACED_MAX * 32);
+        self.write("retired.keys", seeds).await?;
+        self.new_key().await
+    }
+
+    pub(crate) async fn retired_keys(&self) -> io::Result<Vec<NodeKey>> {
+        let seeds = self.read("retired.keys").await?.unwrap_or_default();
+        Ok(seeds.as_chunks().0.iter().copied().map(NodeKey::from_seed).collect())
+    }
+
+    async fn new_key(&self) -> io::Result<NodeKey> {
         let mut seed = [0; 32];
         self.runtime.entropy.fill(&mut seed);
         self.write("node.key", seed.to_vec()).await?;
@@ -82,36 +115,80 @@ impl State {
         members: Vec<String>,
         until_ms: u64,
     ) -> io::Result<()> {
+        let mut replaced = self.replaced().await?;
+        for (age, earlier) in replaced.iter_mut().enumerate() {
+            // A member that is shut out now must not return with an even older secret.
+            earlier.members.retain(|member| age < HONOURED_MAX && members.contains(member));
+        }
         let former = FormerToken { token: token.to_string(), members, until_ms };
-        self.write("former", serde_json::to_vec(&former)?).await
+        replaced.insert(0, former);
+        replaced.truncate(REPLACED_MAX);
+        self.save("replaced", &replaced).await?;
+        // Releases of protocol 1 only read this file.
+        self.save("former", &replaced[0]).await
     }
 
-    /// The token that replaced `token` while this node was a member.
-    pub(crate) async fn successor_of(&self, token: &Token) -> io::Result<Option<Token>> {
-        let former: Option<FormerToken> =
-            self.read("former").await?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let replaced = former.and_then(|former| former.token.parse::<Token>().ok());
-        if replaced.is_some_and(|replaced| replaced.secret == token.secret) {
-            return self.token().await;
+    /// All replaced secrets, the latest first. A damaged list is an error, because an old secret could return without it.
+    async fn replaced(&self) -> io::Result<Vec<FormerToken>> {
+        let mut replaced: Vec<FormerToken> = match self.read("replaced").await? {
+            Some(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
+                let file = self.directory.join("replaced");
+                let fix = "delete it and configure the current token";
+                io::Error::new(
+                    ErrorKind::InvalidData,
+                    format!("{} is damaged ({error}): {fix}", file.display()),
+                )
+            })?,
+            None => Vec::new(),
+        };
+        if let Some(latest) = self.load::<Option<FormerToken>>("former").await
+            && replaced.iter().all(|known| known.token != latest.token)
+        {
+            replaced.insert(0, latest);
         }
-        Ok(None)
+        Ok(replaced)
+    }
+
+    /// Whether the secret of a token was replaced while this node was a member.
+    pub(crate) async fn is_replaced(&self, token: &Token) -> io::Result<bool> {
+        let replaced = self.replaced().await?;
+        Ok(replaced
+            .iter()
+            .any(|former| former.token.parse::<Token>().is_ok_and(|old| old.secret == token.secret)))
     }
 
     /// Replaced secrets whose members can still get the secret of `successor`.
     pub(crate) async fn former(&self, now_ms: u64, successor: &Token) -> io::Result<Vec<Former>> {
-        let Some(bytes) = self.read("former").await? else { return Ok(Vec::new()) };
-        let former: Option<FormerToken> = serde_json::from_slice(&bytes).ok();
-        let former = former.filter(|former| former.until_ms > now_ms).and_then(|former| {
+        let replaced = self.replaced().await?.into_iter().take(HONOURED_MAX);
+        let former = replaced.filter(|former| former.until_ms > now_ms).filter_map(|former| {
             let token: Token = former.token.parse().ok()?;
             let members = former.members.iter().filter_map(|member| member.parse().ok()).collect();
             Some(Former { secret: token.secret, members, successor: successor.to_string() })
         });
-        Ok(former.filter(|former| former.secret != successor.secret).into_iter().collect())
+        Ok(former.filter(|former| former.secret != successor.secret).collect())
     }
 
-    /// Deletes the secret of the swarm, but not the key of the node.
+    /// From now on, no replaced secret gets the current one, which may be that of another swarm.
+    pub(crate) async fn expire_former(&self) -> io::Result<()> {
+        let mut replaced = self.replaced().await?;
+        replaced.iter_mut().for_each(|former| former.until_ms = 0);
+        self.save("replaced", &replaced).await
+    }
+
+    /// Reads a JSON file without which the node can work. A missing or damaged one gives the default.
+    pub(crate) async fn load<T: DeserializeOwned + Default>(&self, name: &str) -> T {
+        let bytes = self.read(name).await.ok().flatten().unwrap_or_default();
+        serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
+    pub(crate) async fn save(&self, name: &str, value: &(impl Serialize + Sync)) -> io::Result<()> {
+        self.write(name, serde_json::to_vec(value)?).await
+    }
+
+    /// Deletes the secret of the swarm, but not the key of the node or the list of replaced secrets.
     pub(crate) async fn forget(&self) -> io::Result<()> {
-        for name in ["token", "members", "former"] {
+        self.expire_former().await?;
+        for name in ["token", "members", "former", "departed"] {
             let (disk, path) = (self.runtime.disk.clone(), self.directory.join(name));
             let removed = self.runtime.blocking("forget a swarm", move || disk.remove(&path)).await;
             match removed.map_err(io::Error::other)? {
@@ -125,15 +202,7 @@ impl State {
     /// The members of the last run. An unreadable file is ignored, so that the node can start.
     pub(crate) async fn members(&self) -> Vec<Member> {
         let bytes = self.read("members").await.ok().flatten().unwrap_or_default();
-        let lines = bytes.split(|byte| *byte == b'\n');
-        let remembered = lines.filter_map(|line| serde_json::from_slice::<Remembered>(line).ok());
-        let member = |line: Remembered| {
-            let mut member = Member::new(line.node.parse().ok()?);
-            (member.name, member.accounts) = (line.name, line.accounts);
-            (member.addresses, member.seen_ms) = (line.addresses, line.seen_ms);
-            Some(member)
-        };
-        remembered.filter_map(member).collect()
+        parse_members(&bytes)
     }
 
     pub(crate) async fn keep_members(&self, members: &[Member]) -> io::Result<()> {
@@ -145,6 +214,8 @@ impl State {
                 accounts: member.accounts,
                 addresses: member.addresses.clone(),
                 seen_ms: member.seen_ms,
+                met_ms: member.met_ms,
+                session_ms: member.session_ms,
             };
             text.extend(serde_json::to_vec(&line)?);
             text.push(b'\n');
@@ -166,10 +237,26 @@ impl State {
     async fn write(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
         let (disk, directory, path) =
             (self.runtime.disk.clone(), self.directory.clone(), self.directory.join(name));
+        let writing = self.writing.clone();
         let write = move || {
+            let _alone = lock(&writing);
             create_dir_durable(&*disk, &directory)?;
             write_file_durable(&*disk, Path::new(&path), &bytes, true)
         };
         self.runtime.blocking("write the state of a swarm", write).await.map_err(io::Error::other)?
     }
+}
+
+/// Parses the file of members, without its damaged lines.
+pub(crate) fn parse_members(bytes: &[u8]) -> Vec<Member> {
+    let lines = bytes.split(|byte| *byte == b'\n');
+    let remembered = lines.filter_map(|line| serde_json::from_slice::<Remembered>(line).ok());
+    let member = |line: Remembered| {
+        let mut member = Member::new(line.node.parse().ok()?);
+        (member.name, member.accounts) = (line.name, line.accounts);
+        (member.addresses, member.seen_ms) = (line.addresses, line.seen_ms);
+        (member.met_ms, member.session_ms) = (line.met_ms, line.session_ms);
+        Some(member)
+    };
+    remembered.filter_map(member).collect()
 }

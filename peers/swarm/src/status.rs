@@ -1,6 +1,6 @@
 //! The admin API for the swarm of a node: JSON below `/admin/v1/swarm`.
 
-use dockless_discovery::Member;
+use dockless_discovery::{Member, PROTOCOL};
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use http::{Method, StatusCode};
@@ -16,6 +16,11 @@ const TOO_FEW_MAX: usize = 100;
 #[derive(Deserialize)]
 struct Join {
     token: String,
+}
+
+#[derive(Deserialize)]
+struct Forget {
+    member: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -38,10 +43,13 @@ impl Swarm {
             Ok(None) => Response::refusal(StatusCode::NOT_FOUND, "no such endpoint"),
             Err(error) => {
                 let status = match &error {
-                    SwarmError::Token(_) | SwarmError::NoSuchMember(_) => StatusCode::BAD_REQUEST,
-                    SwarmError::Joined | SwarmError::Alone | SwarmError::NotHandedOver(_) => {
-                        StatusCode::CONFLICT
+                    SwarmError::Token(_) | SwarmError::NoSuchMember(_) | SwarmError::Ambiguous(_) => {
+                        StatusCode::BAD_REQUEST
                     }
+                    SwarmError::Joined
+                    | SwarmError::Connected(_)
+                    | SwarmError::Alone
+                    | SwarmError::NotHandedOver(_) => StatusCode::CONFLICT,
                     _ => StatusCode::INTERNAL_SERVER_ERROR,
                 };
                 Response::refusal(status, &error.to_string())
@@ -53,30 +61,31 @@ impl Swarm {
         let reading = request.method == Method::GET || request.method == Method::HEAD;
         let writing = request.method == Method::POST;
         Ok(Some(match request.path.as_str() {
-            "" if reading => self.status(),
+            "" if reading => self.status()?,
             "token" if reading => json!({ "token": self.token()?.to_string() }),
             "create" if writing => json!({ "token": self.create().await?.to_string() }),
             "join" if writing => {
                 let Ok(Join { token }) = serde_json::from_slice(&request.body) else { return Ok(None) };
                 self.join(token.parse()?).await?;
-                self.status()
+                self.status()?
             }
             "leave" if writing => {
                 let Leave { force } = serde_json::from_slice(&request.body).unwrap_or_default();
                 self.leave(force).await?;
                 json!({ "left": true })
             }
+            "forget" if writing => {
+                let Ok(Forget { member }) = serde_json::from_slice(&request.body) else { return Ok(None) };
+                json!({ "forgotten": self.forget(&member).await?.to_string() })
+            }
             "rotate" if writing => {
                 let Rotate { without } = serde_json::from_slice(&request.body).unwrap_or_default();
                 json!({ "token": self.rotate(&without).await?.to_string() })
             }
-            "members" if reading => json!({ "members": self.status()["members"] }),
+            "members" if reading => json!({ "members": self.status()?["members"] }),
             "transfers" if reading => {
                 let running = self.running().ok_or(SwarmError::Alone)?;
-                let name = |node: &NodeId| {
-                    let member = running.discovery.member(node).unwrap_or_else(|| Member::new(*node));
-                    Running::label(&member)
-                };
+                let name = |node: &NodeId| Running::label(&running.member(node));
                 json!({ "transfers": running.pieces.transfers(name) })
             }
             "repositories" if reading => {
@@ -107,14 +116,16 @@ impl Swarm {
     }
 
     /// The state of this node, the known members, and the repositories with too few copies.
-    fn status(&self) -> Value {
-        let Some(running) = self.running() else { return json!({ "joined": false }) };
+    fn status(&self) -> Result<Value, SwarmError> {
+        let Some(running) = self.running() else { return Ok(json!({ "joined": false })) };
         let members: Vec<Value> = running.discovery.members().iter().map(member).collect();
         let wanted = running.sharing.settings.copies;
-        let too_few = running.copies.too_few(wanted);
+        let (too_few, away): (Vec<_>, Vec<_>) =
+            running.missing_copies()?.into_iter().partition(|one| one.copies < wanted);
         let listed = too_few.iter().take(TOO_FEW_MAX);
-        json!({
+        Ok(json!({
             "joined": true,
+            "protocol": PROTOCOL,
             "id": running.discovery.id().to_string(),
             "name": running.sharing.settings.name,
             "zone": running.sharing.settings.zone,
@@ -122,10 +133,11 @@ impl Swarm {
             "members": members,
             "copies": wanted,
             "too_few_copies": too_few.len(),
+            "copies_away": away.len(),
             "repositories": listed
-                .map(|one| json!({ "name": one.repository.as_str(), "copies": one.copies }))
+                .map(|one| json!({ "name": one.repository.as_str(), "copies": one.copies, "problem": one.problem }))
                 .collect::<Vec<_>>(),
-        })
+        }))
     }
 }
 
@@ -135,6 +147,7 @@ fn member(member: &Member) -> Value {
         "name": member.name,
         "accounts": member.accounts,
         "zone": member.zone,
+        "protocol": (member.protocol > 0).then_some(member.protocol),
         "addresses": member.addresses,
         "connected": member.connected,
         "relayed": member.relayed,

@@ -3,10 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use dockless_discovery::{
     Discovery, IncomingStream, LookupCounters, Member, NodeKey, PeerStream, SECRET_BYTES, Secret, StartError,
 };
@@ -16,12 +15,17 @@ use dockless_registry::{Access, Registry, Source};
 use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{Lru, MetricRegistry, Runtime, Shutdown, ShutdownTrigger, shutdown, timeout};
 use futures_util::future::join_all;
-use http::Method;
 use tokio::sync::mpsc;
 
-use crate::client::{MemberClient, request};
+use crate::absence::Evidence;
+use crate::client::{MemberClient, post};
+use crate::clocks::Clocks;
+use crate::closing::Closing;
 use crate::copies::Copies;
+use crate::copies::expiries::Expiries;
 use crate::download::Suspects;
+use crate::lock;
+use crate::membership::Membership;
 use crate::names::RecentQueries;
 use crate::pieces::Pieces;
 use crate::positions::Positions;
@@ -54,6 +58,9 @@ const REMEMBER_EVERY: Duration = Duration::from_secs(30);
 /// How long deletions are kept: a node that was away for less time learns of them when it returns.
 const DELETIONS_KEPT: Duration = Duration::from_secs(90 * 24 * 3600);
 
+/// The error for clients while the node changes its secret or key.
+pub(crate) const RECONNECTING: &str = "this node is reconnecting to its swarm: try again in a moment";
+
 /// Bytes that were received from other members, by the member's name.
 type Received = Family<[(&'static str, String); 1], Counter>;
 
@@ -83,6 +90,14 @@ pub enum SwarmError {
     /// No member has this name.
     #[error("no member is called `{0}`: `dockless swarm status` shows their names and ids")]
     NoSuchMember(String),
+    /// The member to forget is connected.
+    #[error(
+        "`{0}` is connected: run `dockless swarm leave` there, or shut it out with `dockless swarm rotate --without`"
+    )]
+    Connected(String),
+    /// Several members have this name.
+    #[error("several members match `{0}`: use an id that `dockless swarm status` shows")]
+    Ambiguous(String),
     /// Other members do not have everything that this node has.
     #[error("{0}: wait, or leave anyway with --force")]
     NotHandedOver(String),
@@ -91,7 +106,7 @@ pub enum SwarmError {
 /// The swarm membership of a node. It exists in every node, but does nothing until the node joins a swarm.
 pub struct Swarm {
     pub(crate) runtime: Runtime,
-    settings: Arc<Settings>,
+    pub(crate) settings: Arc<Settings>,
     access: Arc<Access>,
     state: State,
     received: Received,
@@ -104,12 +119,29 @@ pub struct Swarm {
     changing: tokio::sync::Mutex<()>,
     /// Whether this process has left a swarm, whose port may still be in use for a moment.
     has_left: AtomicBool,
+    /// Whether the node is in a swarm, even while nothing runs because its secret or key changes.
+    is_member: AtomicBool,
+}
+
+/// Whether a node knows that its swarm has no other members yet.
+#[derive(PartialEq, Eq)]
+enum Role {
+    Founder,
+    Joiner,
 }
 
 /// The state of a node while it is in a swarm.
 pub(crate) struct Running {
     pub(crate) runtime: Runtime,
     pub(crate) key: NodeKey,
+    pub(crate) retired_keys: Vec<NodeKey>,
+    /// When the node began to look for members; `None` if it has just created the swarm.
+    pub(crate) joined_at: Option<Duration>,
+    stopping: Shutdown,
+    pub(crate) membership: Membership,
+    pub(crate) clocks: Clocks,
+    pub(crate) evidence: Evidence,
+    pub(crate) expiries: Mutex<Expiries>,
     pub(crate) token: Token,
     pub(crate) discovery: Discovery,
     pub(crate) client: MemberClient,
@@ -130,6 +162,32 @@ pub(crate) struct Running {
 }
 
 impl Running {
+    /// Runs work until the node leaves the swarm or reconnects; `None` then.
+    pub(crate) async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            () = self.stopping.requested() => None,
+            result = work => Some(result),
+        }
+    }
+
+    /// Starts a task that is cancelled when the node leaves the swarm or reconnects, which frees the port.
+    pub(crate) fn spawn(
+        self: &Arc<Self>,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let (running, task) = (self.clone(), Box::pin(task));
+        self.runtime.spawn(name, async move {
+            running.until_stopped(task).await;
+        });
+    }
+
+    /// Saves the members and the departures.
+    async fn save_members(&self, state: &State) -> io::Result<()> {
+        state.save("departed", &self.membership.departed()).await?;
+        state.keep_members(&self.discovery.members()).await
+    }
+
     /// A connection that keeps to the limit for uploads.
     pub(crate) fn limited(&self, stream: PeerStream) -> PeerStream {
         match &self.upload_limit {
@@ -145,7 +203,7 @@ impl Running {
 
     /// Like [`Running::received`], by the id of the member.
     pub(crate) fn received_from(&self, node: &NodeId, bytes: u64) {
-        self.received(&self.discovery.member(node).unwrap_or_else(|| Member::new(*node)), bytes);
+        self.received(&self.member(node), bytes);
     }
 }
 
@@ -196,6 +254,7 @@ impl Swarm {
             running: RwLock::default(),
             changing: tokio::sync::Mutex::default(),
             has_left: AtomicBool::new(false),
+            is_member: AtomicBool::new(false),
         })
     }
 
@@ -212,14 +271,28 @@ impl Swarm {
     /// [`SwarmError`]. It is not an error if no other member answers.
     pub async fn start(self: &Arc<Self>, token: Option<Token>) -> Result<(), SwarmError> {
         self.runtime.spawn("new secret of the swarm", self.clone().look_for_successor());
+        self.runtime.spawn("heartbeats", self.clone().send_heartbeats());
         let _changing = self.changing.lock().await;
         let token = match token {
             // The configuration may still have a secret that was replaced since.
-            Some(token) => Some(self.state.successor_of(&token).await?.unwrap_or(token)),
+            Some(token) if self.state.is_replaced(&token).await? => {
+                let current = self.state.token().await?;
+                if current.is_none() {
+                    tracing::warn!("the configured swarm token was replaced, so this node joins no swarm");
+                }
+                current
+            }
+            Some(token) => {
+                if self.state.token().await.ok().flatten().is_some_and(|stored| stored.secret != token.secret)
+                {
+                    self.state.expire_former().await?;
+                }
+                Some(token)
+            }
             None => self.state.token().await?,
         };
         match token {
-            Some(token) => self.run(token).await,
+            Some(token) => self.run(token, Role::Joiner).await,
             None => Ok(()),
         }
     }
@@ -231,7 +304,7 @@ impl Swarm {
     pub async fn create(&self) -> Result<Token, SwarmError> {
         let mut secret = [0; SECRET_BYTES];
         self.runtime.entropy.fill(&mut secret);
-        self.join(Token::new(Secret(secret), Vec::new())).await?;
+        self.enter(Token::new(Secret(secret), Vec::new()), Role::Founder).await?;
         self.token()
     }
 
@@ -240,12 +313,16 @@ impl Swarm {
     /// # Errors
     /// [`SwarmError`].
     pub async fn join(&self, token: Token) -> Result<(), SwarmError> {
+        self.enter(token, Role::Joiner).await
+    }
+
+    async fn enter(&self, token: Token, role: Role) -> Result<(), SwarmError> {
         let _changing = self.changing.lock().await;
         if let Some(running) = self.running() {
             // Joining the same swarm again changes nothing.
             return if running.token.secret == token.secret { Ok(()) } else { Err(SwarmError::Joined) };
         }
-        self.run(token.clone()).await?;
+        self.run(token.clone(), role).await?;
         self.state.keep_token(&token).await?;
         Ok(())
     }
@@ -258,13 +335,41 @@ impl Swarm {
     pub async fn leave(&self, force: bool) -> Result<(), SwarmError> {
         let _changing = self.changing.lock().await;
         let running = self.running().ok_or(SwarmError::Alone)?;
-        if !force && !running.connected().is_empty() {
-            running.hand_over().await.map_err(SwarmError::NotHandedOver)?;
-        }
+        let _leaving = if force || running.is_only_member() {
+            None
+        } else {
+            Some(running.hand_over().await.map_err(SwarmError::NotHandedOver)?)
+        };
+        running.announce_departure().await;
         self.state.forget().await?;
+        self.is_member.store(false, Ordering::SeqCst);
         self.stop();
         running.registry.set_member(None).await?;
         Ok(())
+    }
+
+    /// Removes a member that is gone for good from the lists of all members. Returns its id.
+    ///
+    /// # Errors
+    /// [`SwarmError`], unless the name or id prefix matches exactly one member, which is disconnected.
+    pub async fn forget(&self, name: &str) -> Result<NodeId, SwarmError> {
+        let running = self.running().ok_or(SwarmError::Alone)?;
+        let mut named = running.discovery.members();
+        named.retain(|member| is_named(member, name));
+        let node = match named.as_slice() {
+            [] => return Err(SwarmError::NoSuchMember(name.to_owned())),
+            [member] if member.connected => return Err(SwarmError::Connected(name.to_owned())),
+            [member] => member.node,
+            _ => return Err(SwarmError::Ambiguous(name.to_owned())),
+        };
+        running.note_departure(node);
+        running.save_members(&self.state).await?;
+        Ok(node)
+    }
+
+    /// If nothing runs, whether that is only because the secret or key of the node changes.
+    pub(crate) fn is_reconnecting(&self) -> bool {
+        self.is_member.load(Ordering::SeqCst)
     }
 
     /// The token for other nodes to join, with the addresses of this node.
@@ -282,7 +387,7 @@ impl Swarm {
         running.as_ref().map(|(running, _)| running.clone())
     }
 
-    async fn run(&self, token: Token) -> Result<(), SwarmError> {
+    async fn run(&self, token: Token, role: Role) -> Result<(), SwarmError> {
         let (registry, engines) =
             self.registry.get().cloned().ok_or_else(|| {
                 SwarmError::Start(StartError::Other("the node has no registry yet".to_owned()))
@@ -314,6 +419,13 @@ impl Swarm {
         let running = Arc::new(Running {
             runtime: self.runtime.clone(),
             key,
+            retired_keys: self.state.retired_keys().await?,
+            joined_at: (role == Role::Joiner).then(|| self.runtime.clock.monotonic()),
+            stopping: stopping.clone(),
+            membership: Membership::new(self.state.load("departed").await),
+            clocks: Clocks::default(),
+            evidence: Evidence::default(),
+            expiries: Mutex::new(self.state.load("expiries").await),
             token,
             client: MemberClient::new(self.runtime.clone(), discovery.clone()),
             discovery,
@@ -336,8 +448,10 @@ impl Swarm {
         // Weak, because the port is in use until the last handle of the discovery is dropped.
         let accepting = Arc::downgrade(&running);
         self.runtime.spawn("connections of members", async move {
-            while let Some(stream) = incoming.next().await {
+            while let Some(mut stream) = incoming.next().await {
                 let Some(running) = accepting.upgrade() else { return };
+                stream.stream =
+                    Box::new(Closing { stream: stream.stream, stopping: running.stopping.clone() });
                 let connections = connections.clone();
                 runtime.spawn("connection of a member", async move {
                     if let Some(stream) = running.accept(stream).await {
@@ -347,9 +461,12 @@ impl Swarm {
                 });
             }
         });
-        self.runtime.spawn("copies", running.clone().keep_copies(stopping.clone()));
-        self.runtime.spawn("announcements", running.clone().keep_announcing(stopping.clone()));
-        self.runtime.spawn("members to remember", remember(running.clone(), self.state.clone(), stopping));
+        running.spawn("copies", running.clone().keep_copies());
+        running.spawn("surplus copies", running.clone().keep_dropping_surplus());
+        running.spawn("missed changes", running.clone().keep_names_current());
+        self.runtime.spawn("announcements", running.clone().keep_announcing(stopping));
+        running.spawn("members to remember", remember(running.clone(), self.state.clone()));
+        self.is_member.store(true, Ordering::SeqCst);
         *self.running.write().unwrap_or_else(PoisonError::into_inner) = Some((running, stop));
         Ok(())
     }
@@ -383,16 +500,13 @@ impl Swarm {
     pub async fn rotate(&self, without: &[String]) -> Result<Token, SwarmError> {
         let running = self.running().ok_or(SwarmError::Alone)?;
         let known = running.discovery.members();
-        let is_named = |member: &Member, text: &String| {
-            member.node.to_string().starts_with(text.as_str()) || (!text.is_empty() && member.name == *text)
-        };
-        if let Some(unknown) =
-            without.iter().find(|text| text.is_empty() || !known.iter().any(|member| is_named(member, text)))
+        if let Some(unknown) = without.iter().find(|text| !known.iter().any(|member| is_named(member, text)))
         {
             return Err(SwarmError::NoSuchMember(unknown.clone()));
         }
-        let kept: Vec<&Member> =
-            known.iter().filter(|member| !without.iter().any(|text| is_named(member, text))).collect();
+        let (excluded, mut kept): (Vec<&Member>, Vec<&Member>) =
+            known.iter().partition(|member| without.iter().any(|text| is_named(member, text)));
+        excluded.iter().for_each(|member| running.note_departure(member.node));
         let mut secret = [0; SECRET_BYTES];
         self.runtime.entropy.fill(&mut secret);
         let addresses = running.discovery.addresses().iter().map(ToString::to_string).collect();
@@ -405,10 +519,9 @@ impl Swarm {
                 .map(|node| node.to_string())
                 .collect(),
         };
-        let body = Bytes::from(serde_json::to_vec(&rotation).unwrap_or_default());
-        let telling = kept.iter().filter(|member| member.connected).map(|member| {
-            let request = request(Method::POST, "/peer/v1/rotate", body.clone());
-            running.client.ask(&member.node, request, ROTATED_WITHIN)
+        kept.retain(|member| member.connected);
+        let telling = kept.iter().map(|member| {
+            running.client.ask(&member.node, post("/peer/v1/rotate", &rotation), ROTATED_WITHIN)
         });
         for (member, told) in kept.iter().zip(join_all(telling).await) {
             if let Err(error) = told {
@@ -425,16 +538,35 @@ impl Swarm {
         let token: Token = rotation.token.parse()?;
         let _changing = self.changing.lock().await;
         let running = self.running().ok_or(SwarmError::Alone)?;
-        if running.token.secret == token.secret {
+        if running.token.secret == token.secret || self.state.is_replaced(&token).await? {
             return Ok(());
         }
         let until_ms = self.runtime.clock.unix_ms() + FORMER_KEPT.as_millis() as u64;
+        // A node that crashes between the next steps needs a stored token, even if its own came from the configuration.
+        self.state.keep_token(&running.token).await?;
         self.state.keep_former(&running.token, rotation.members, until_ms).await?;
-        self.state.keep_members(&running.discovery.members()).await?;
+        running.save_members(&self.state).await?;
         self.state.keep_token(&token).await?;
         drop(running);
         self.stop();
-        self.run(token).await
+        self.run(token, Role::Joiner).await
+    }
+
+    /// Reconnects with a new key, because another running node has the same one.
+    pub(crate) async fn replace_key(&self) -> Result<(), SwarmError> {
+        let _changing = self.changing.lock().await;
+        let running = self.running().ok_or(SwarmError::Alone)?;
+        running.save_members(&self.state).await?;
+        let (old, new) = (running.key.id(), self.state.replace_key().await?.id());
+        tracing::warn!(
+            ?old,
+            ?new,
+            "another member has the same key, as on a cloned machine: this node has a new id now"
+        );
+        let token = running.token.clone();
+        drop(running);
+        self.stop();
+        self.run(token, Role::Joiner).await
     }
 
     /// Stops all tasks. The port is released after the last request.
@@ -451,7 +583,8 @@ impl Swarm {
             self.runtime.clock.sleep(wait).await;
             wait = (wait * 2).min(SUCCESSOR_ASKED_EVERY);
             let Some(running) = self.running() else { continue };
-            if let Some(token) = running.discovery.successor().await {
+            let successor = running.until_stopped(Box::pin(running.discovery.successor())).await;
+            if let Some(token) = successor.flatten() {
                 tracing::info!("the secret of the swarm was replaced while this node was away");
                 drop(running);
                 if let Err(error) = self.follow(Rotation { token, members: Vec::new() }).await {
@@ -462,19 +595,33 @@ impl Swarm {
     }
 }
 
+/// Whether a text is the name of a member or the beginning of its id.
+fn is_named(member: &Member, text: &str) -> bool {
+    !text.is_empty() && (member.node.to_string().starts_with(text) || member.name == text)
+}
+
 /// Saves the list of members while the node is in the swarm, and deletes old records of deletions and old pieces.
-async fn remember(running: Arc<Running>, state: State, shutdown: Shutdown) {
-    let mut written = Vec::new();
+async fn remember(running: Arc<Running>, state: State) {
+    let (mut written, mut written_expiries) = (Vec::new(), lock(&running.expiries).clone());
     loop {
+        let mut changes = running.discovery.changes();
         let members = running.discovery.members();
-        let names = |members: &[Member]| {
-            members.iter().map(|member| (member.node, member.addresses.clone())).collect()
-        };
-        let now: Vec<_> = names(&members);
+        // The hour keeps the time at which each was last seen roughly current.
+        let now: Vec<_> = members
+            .into_iter()
+            .map(|one| (one.node, one.addresses, one.session_ms, one.seen_ms / 3_600_000))
+            .collect();
         if now != written {
-            match state.keep_members(&members).await {
+            match running.save_members(&state).await {
                 Ok(()) => written = now,
                 Err(error) => tracing::warn!(%error, "the members of the swarm were not saved"),
+            }
+        }
+        let expiries = lock(&running.expiries).clone();
+        if expiries != written_expiries {
+            match state.save("expiries", &expiries).await {
+                Ok(()) => written_expiries = expiries,
+                Err(error) => tracing::warn!(%error, "the expiry times of copies were not saved"),
             }
         }
         running.pieces.clear().await;
@@ -482,11 +629,8 @@ async fn remember(running: Arc<Running>, state: State, shutdown: Shutdown) {
         if let Err(error) = running.registry.forget_deletions(before_ms).await {
             tracing::debug!(%error, "old records of deletions were not removed");
         }
-        let mut changes = running.discovery.changes();
-        let next = timeout(&*running.runtime.clock, REMEMBER_EVERY, changes.changed());
-        tokio::select! {
-            () = shutdown.requested() => return,
-            _ = next => running.runtime.clock.sleep(SETTLED_WITHIN).await,
-        }
+        // A change or the time limit both start the next round.
+        let _ = timeout(&*running.runtime.clock, REMEMBER_EVERY, changes.changed()).await;
+        running.runtime.clock.sleep(SETTLED_WITHIN).await;
     }
 }

@@ -1,8 +1,13 @@
 //! The JSON that members exchange.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use dockless_meta::{NameChange, SIGNATURE_BYTES, Stamp};
 use dockless_oci::{Digest, Reference, RepositoryName, hex};
 use serde::{Deserialize, Serialize};
+
+/// The protocol version from which members understand [`Offer`] and [`Heartbeat`].
+pub(crate) const OFFERS_AND_HEARTBEATS: u32 = 2;
 
 /// The response to `GET /peer/v1/changes`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -16,6 +21,15 @@ pub(crate) struct Changes {
     /// The value of `after` for the next page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) next: Option<String>,
+    /// Members that are changing the repository, and may be the only ones that know the result so far.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) writers: Vec<String>,
+    /// Whether the responding node has lost members that may be the only holders.
+    #[serde(default)]
+    pub(crate) holders_away: bool,
+    /// The number of members to which it is connected.
+    #[serde(default)]
+    pub(crate) connected: usize,
 }
 
 /// A change of a tag or manifest, signed by the node that made it.
@@ -76,7 +90,58 @@ pub(crate) struct Names {
     pub(crate) next: Option<String>,
 }
 
-/// The body of `POST /peer/v1/copies`: asks for a copy of this repository from the sender.
+/// The body of `POST /peer/v1/replicas`: the receiver merges the changes, then stores the manifests with their blobs. It
+/// responds with a [`Receipt`], or with 202 while it is copying; the sender then repeats the request.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    pub(crate) repository: RepositoryName,
+    /// The clock of the sender, in milliseconds since 1970.
+    pub(crate) now_ms: u64,
+    pub(crate) changes: Vec<Change>,
+    pub(crate) manifests: Vec<OfferedManifest>,
+}
+
+/// A manifest that the sender serves at `GET /peer/v1/manifest`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct OfferedManifest {
+    pub(crate) digest: Digest,
+    pub(crate) media_type: String,
+    /// How much longer it needs replicas; `None` for no limit.
+    pub(crate) expires_in_ms: Option<u64>,
+}
+
+/// The response to an [`Offer`] whose changes are durable.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Receipt {
+    /// The offered manifests and targets of tags that the receiver holds durably.
+    pub(crate) manifests: BTreeSet<Digest>,
+    /// The blobs of the offered manifests that it holds durably.
+    pub(crate) blobs: BTreeSet<Digest>,
+    /// Why something could not be stored.
+    pub(crate) problem: Option<String>,
+}
+
+/// The body of `POST /peer/v1/heartbeat`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Heartbeat {
+    pub(crate) instance: u64,
+    /// The last [`HeartbeatReply::sequence`] that the sender got from the receiver.
+    pub(crate) echo: u64,
+    /// The checksum of the departures that the sender knows.
+    pub(crate) departed: u64,
+}
+
+/// The response to a [`Heartbeat`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct HeartbeatReply {
+    pub(crate) sequence: u64,
+    /// Whether another running node had the key of the sender first.
+    pub(crate) is_clone: bool,
+    /// When members left, by id; empty if the checksums are equal.
+    pub(crate) departed: BTreeMap<String, u64>,
+}
+
+/// The body of `POST /peer/v1/copies` in protocol 1: asks for a copy of this repository from the sender.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct CopyRequest {
     pub(crate) repository: RepositoryName,

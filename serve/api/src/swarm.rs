@@ -24,8 +24,8 @@ use crate::query::Query;
 use crate::telemetry::record::RequestRecord;
 use crate::{reply, v2};
 
-/// The largest request body: a token, or the name of a repository.
-const BODY_BYTES_MAX: usize = 64 << 10;
+/// The largest request body: an offer of some hundred manifests or tags.
+const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// A request to a [`SwarmApi`].
 #[derive(Clone, Debug)]

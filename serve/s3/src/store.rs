@@ -166,6 +166,10 @@ impl ObjectStore {
             let _ = self.registry.refresh(&context.repository, &reference).await;
             let target = self.view()?.tag(&context.repository, tag).map_err(of_ledger)?;
             if target.is_none() || target == before {
+                self.registry
+                    .confirm_absent(&context.repository, Some(&reference))
+                    .await
+                    .map_err(of_registry)?;
                 return Ok(None);
             }
             // By its tag, because the manifest that it pointed to a moment ago may have been replaced and deleted.

@@ -1,12 +1,13 @@
 //! Copies of images of other swarm nodes: which are worth making, and which can be removed.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dockless_meta::{Command, View};
+use dockless_meta::{Command, Keeper, UnusedCause, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName};
 
-use super::millis;
+use super::{due_ms, millis};
 use crate::error::Error;
 use crate::registry::Registry;
 
@@ -16,36 +17,77 @@ const PAGE: usize = 1_000;
 /// The maximum number of tags that are read to find the latest one of a manifest.
 const TAGS_MAX: usize = 100;
 
+/// The maximum number of indexes and subjects above a manifest that are followed. With more, it counts as kept.
+const PARENTS_MAX: usize = 8;
+
+/// The limited lifetime of a manifest that no tag keeps.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Lifetime {
+    /// The manifest itself, or the index or subject that keeps it.
+    pub root: Digest,
+    /// When the root was last pushed, copied, untagged or pulled here, in milliseconds since 1970.
+    pub used_ms: u64,
+    /// Until when it needs replicas.
+    pub until_ms: u64,
+}
+
 impl Registry {
-    /// Whether a manifest will be removed soon. Other nodes should not copy it then, because the copy would outlive it.
-    pub fn is_fading(
+    /// How long garbage collection keeps a manifest; `None` for no limit. The grace period after a deletion only counts
+    /// if the manifest is still pulled.
+    pub fn lifetime(
         &self,
         view: &View,
         repository: &RepositoryName,
         digest: &Digest,
-    ) -> Result<bool, Error> {
-        let Some(unused) = view.unused_since(ReferenceKind::Manifest, repository, digest)? else {
-            return Ok(false);
-        };
-        let is_old = unused.since_ms + millis(self.settings().gc_grace) <= self.inner.runtime.clock.unix_ms();
-        Ok(is_old && view.keeper(repository, digest)?.is_none())
-    }
-
-    /// The manifests of a repository that were not pushed, tagged or pulled here for a time.
-    pub fn idle_manifests(&self, repository: &RepositoryName, idle: Duration) -> Result<Vec<Digest>, Error> {
-        let view = self.inner.view()?;
-        let before_ms = self.inner.runtime.clock.unix_ms().saturating_sub(millis(idle));
-        let (mut idle, mut after) = (Vec::new(), None);
-        loop {
-            let page = view.manifests(repository, after.as_ref(), PAGE)?;
-            let Some(last) = page.last() else { return Ok(idle) };
-            after = Some(last.clone());
-            for digest in page {
-                if last_use(&view, repository, &digest)? <= before_ms {
-                    idle.push(digest);
+    ) -> Result<Option<Lifetime>, Error> {
+        let mut root = digest.clone();
+        for _ in 0..PARENTS_MAX {
+            match view.keeper(repository, &root)? {
+                Some(Keeper::Tag { .. }) => break,
+                Some(Keeper::Untagged(parent)) => root = parent,
+                None => {
+                    let Some(unused) = view.unused_since(ReferenceKind::Manifest, repository, &root)? else {
+                        break;
+                    };
+                    let used_ms = unused.since_ms.max(view.pulled(repository, &root)?.unwrap_or(0));
+                    let is_deleted = unused.cause == UnusedCause::Released && used_ms == unused.since_ms;
+                    let until_ms =
+                        if is_deleted { Some(used_ms) } else { due_ms(self.settings(), &unused, used_ms) };
+                    return Ok(until_ms.map(|until_ms| Lifetime { root, used_ms, until_ms }));
                 }
             }
         }
+        Ok(None)
+    }
+
+    /// The manifests of a repository that were not pushed, tagged or pulled here for a time, nor was any other part
+    /// of their image.
+    pub fn idle_manifests(
+        &self,
+        repository: &RepositoryName,
+        idle: Duration,
+    ) -> Result<BTreeSet<Digest>, Error> {
+        let view = self.inner.view()?;
+        let before_ms = self.inner.runtime.clock.unix_ms().saturating_sub(millis(idle));
+        let (mut idle, mut used, mut after) = (BTreeSet::new(), Vec::new(), None);
+        loop {
+            let page = view.manifests(repository, after.as_ref(), PAGE)?;
+            let Some(last) = page.last() else { break };
+            after = Some(last.clone());
+            for digest in page {
+                if last_use(&view, repository, &digest)? <= before_ms {
+                    idle.insert(digest);
+                } else {
+                    used.push(digest);
+                }
+            }
+        }
+        while !idle.is_empty()
+            && let Some(digest) = used.pop()
+        {
+            used.extend(related(&view, repository, &digest)?.into_iter().filter(|part| idle.remove(part)));
+        }
+        Ok(idle)
     }
 
     /// Removes manifests of which enough other nodes have copies, but not their tags. Garbage collection then removes
@@ -53,7 +95,7 @@ impl Registry {
     pub async fn drop_copies(
         &self,
         repository: &RepositoryName,
-        manifests: Vec<Digest>,
+        manifests: BTreeSet<Digest>,
     ) -> Result<(), Error> {
         self.inner.writable()?;
         for digest in manifests {
@@ -62,6 +104,19 @@ impl Registry {
         }
         Ok(())
     }
+}
+
+/// The indexes, platforms, subject and signatures of a manifest.
+fn related(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<Vec<Digest>, Error> {
+    let facts = view.facts(repository, digest)?.unwrap_or_default();
+    let mut related = view.referencing(repository, digest, PAGE)?;
+    related.extend(facts.references.into_iter().map(|reference| reference.digest).chain(facts.subject));
+    related
+        .extend(view.referrers(repository, digest, None, PAGE)?.into_iter().map(|referrer| referrer.digest));
+    let prefix = format!("{}-{}", digest.algorithm(), digest.hex());
+    let tags = view.tags(repository, Some(&prefix[..prefix.len() - 1]), TAGS_MAX)?.into_iter();
+    related.extend(tags.filter(|(tag, _)| tag.as_str().starts_with(&prefix)).map(|(_, signature)| signature));
+    Ok(related)
 }
 
 /// When a manifest was last pushed, copied, tagged or pulled here; 0 if unknown.

@@ -21,6 +21,9 @@ pub(super) async fn list(call: &Call<'_>, repository: &RepositoryName, digest: &
     let after: Option<&Digest> = after.as_ref();
     call.registry.gather_referrers(repository, &subject).await;
     let page = call.registry.referrers(repository, &subject, &artifact_types, after)?;
+    if page.descriptors.is_empty() {
+        call.registry.confirm_absent(repository, None).await?;
+    }
     let mut response = reply::content(StatusCode::OK, OCI_INDEX, referrers_index(&page.descriptors).into());
     let headers = response.headers_mut();
     reply::set(headers, header::CACHE_CONTROL, "no-cache");

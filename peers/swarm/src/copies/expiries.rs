@@ -1,0 +1,77 @@
+//! How long manifests without a tag are replicated.
+//!
+//! Garbage collection counts from the time of a copy. If a copy were offered for that long too, members would return an
+//! expired image to each other for ever. So a copy is only offered as long as its original, unless it is used.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dockless_meta::View;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::Error;
+use serde::{Deserialize, Serialize};
+
+use crate::lock;
+use crate::swarm::Running;
+use crate::wire::OfferedManifest;
+
+/// The maximum number of entries, which fit in a state file. Further copies are offered for their own lifetime.
+const EXPIRIES_MAX: usize = 8_000;
+
+/// A copy that outlives its original by less than this needs no entry, like those made right after a push.
+const NEGLIGIBLE: Duration = Duration::from_secs(2);
+
+/// The expiry of the originals, by `REPOSITORY@DIGEST`.
+pub(crate) type Expiries = BTreeMap<String, Expiry>;
+
+/// Times in milliseconds since 1970.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Expiry {
+    copied_ms: u64,
+    until_ms: u64,
+}
+
+impl Running {
+    /// A manifest as it is offered; `None` if this node does not have it, or it has expired.
+    pub(crate) fn offer_of(
+        &self,
+        view: &View,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Option<OfferedManifest>, Error> {
+        let Some(head) = view.manifest_head(repository, digest)? else { return Ok(None) };
+        let expires_in_ms = self.registry.lifetime(view, repository, digest)?.map(|own| {
+            let original = lock(&self.expiries).get(&format!("{repository}@{}", own.root)).copied();
+            let original = original.filter(|original| own.used_ms <= original.copied_ms);
+            original
+                .map_or(own.until_ms, |original| original.until_ms)
+                .saturating_sub(self.runtime.clock.unix_ms())
+        });
+        let offered = OfferedManifest { digest: digest.clone(), media_type: head.media_type, expires_in_ms };
+        Ok((expires_in_ms != Some(0)).then_some(offered))
+    }
+
+    /// Records the remaining lifetime of a manifest that was just copied.
+    pub(super) fn inherit_expiry(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        expires_in_ms: Option<u64>,
+    ) {
+        let (Some(left_ms), Some(lifetime)) = (expires_in_ms, self.registry.settings().gc_untagged_after)
+        else {
+            return;
+        };
+        if Duration::from_millis(left_ms) + NEGLIGIBLE >= lifetime {
+            return;
+        }
+        let now_ms = self.runtime.clock.unix_ms();
+        let mut expiries = lock(&self.expiries);
+        expiries
+            .retain(|_, expiry| Duration::from_millis(now_ms.saturating_sub(expiry.copied_ms)) < lifetime);
+        if expiries.len() < EXPIRIES_MAX {
+            let expiry = Expiry { copied_ms: now_ms, until_ms: now_ms.saturating_add(left_ms) };
+            expiries.insert(format!("{repository}@{digest}"), expiry);
+        }
+    }
+}
