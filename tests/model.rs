@@ -6,6 +6,7 @@
 
 mod image;
 mod single;
+mod swarm;
 
 use std::path::Path;
 use std::sync::Arc;

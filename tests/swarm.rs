@@ -1,6 +1,10 @@
 //! Swarms of the real binary: nodes that find each other and work as one registry.
 
+mod absence;
+mod convergence;
 mod malicious_member;
+mod replicas;
+mod upgrade;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,6 +14,7 @@ use dockless_discovery::Secret;
 use dockless_oci::media_type::OCI_MANIFEST;
 use dockless_runtime::clock::real::RealClock;
 use dockless_runtime::{Clock as _, Runtime};
+use dockless_store::blob_path;
 use dockless_swarm::Token;
 use dockless_testkit::process::{Options, free_port};
 use dockless_testkit::{Client, Image, ImageBuilder, Process};
@@ -18,7 +23,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::cli::on;
+use crate::cli::{CommandResult, on};
 use malicious_member::{MaliciousMember, Pieces, Reply};
 
 /// The time limit for changes that take a second on an idle machine.
@@ -46,13 +51,27 @@ pub(crate) fn member(
     Member { process: Process::start(&Options { arguments, environment, port: None }), port }
 }
 
+/// Starts members that are connected to each other.
+async fn swarm_of<const N: usize>(secret: u8, settings: &[(&str, &str)]) -> [Member; N] {
+    let mut first = None;
+    let members = [(); N].map(|()| {
+        let member = member(secret, first, settings, &[]);
+        first.get_or_insert(member.port);
+        member
+    });
+    for member in &members {
+        member.knows(N - 1).await;
+    }
+    members
+}
+
 /// Starts a killed member again. It remembers the others.
 fn again(killed: Arc<TempDir>, port: u16, secret: u8, settings: &[(&str, &str)]) -> Member {
     let environment = environment(secret, port, None, settings);
     Member { process: Process::start_in(killed, &Options { environment, ..Options::default() }), port }
 }
 
-fn environment(
+pub(crate) fn environment(
     secret: u8,
     port: u16,
     knows: Option<u16>,
@@ -74,12 +93,32 @@ impl Member {
         self.process.client()
     }
 
-    fn status(&self) -> Value {
+    pub(crate) fn status(&self) -> Value {
         on(&self.process.data(), &["swarm", "status", "--json"]).expect(0).json()
     }
 
+    pub(crate) fn id(&self) -> String {
+        self.status()["id"].as_str().unwrap().to_owned()
+    }
+
+    pub(crate) fn run(&self, arguments: &[&str]) -> CommandResult {
+        on(&self.process.data(), arguments)
+    }
+
+    /// The secret that the node uses, without addresses. Empty while it reconnects.
+    pub(crate) fn secret(&self) -> String {
+        let command = self.run(&["swarm", "token"]).stdout;
+        command.trim().trim_start_matches("dockless swarm join ").split('@').next().unwrap().to_owned()
+    }
+
+    /// Whether all blobs of an image are on the disk of this node.
+    #[expect(clippy::disallowed_methods, reason = "the files of a real process")]
+    fn stores(&self, image: &Image) -> bool {
+        image.blobs().all(|blob| blob_path(&self.process.data().join("store"), &blob.digest).exists())
+    }
+
     /// Waits until `holds` is true for the state of the swarm, as seen by this node.
-    async fn wait_for(&self, what: &str, holds: impl Fn(&Value) -> bool) {
+    pub(crate) async fn wait_for(&self, what: &str, holds: impl Fn(&Value) -> bool) {
         let clock = RealClock::new();
         let until = clock.monotonic() + LIMIT;
         loop {

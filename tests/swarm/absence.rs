@@ -1,0 +1,68 @@
+//! Unreachable is not absent: 503 while the holders are away, 404 otherwise.
+
+use super::*;
+
+/// A member with object storage, and a client of that.
+fn with_objects(secret: u8, knows: Option<u16>) -> (Member, Client) {
+    let port = free_port();
+    let listen = format!("127.0.0.1:{port}");
+    let settings = [("DOCKLESS_S3_LISTEN", listen.as_str()), ("DOCKLESS_SWARM_COPIES", "1")];
+    (member(secret, knows, &settings, &[]), Client::new(([127, 0, 0, 1], port).into()))
+}
+
+async fn expect_for_all(status: u16, (member, objects): &(Member, Client), image: &Image) {
+    let (manifest, layer) = (&image.manifest.digest, &image.layers[0].digest);
+    for path in ["manifests/v1", &format!("manifests/{manifest}"), &format!("blobs/{layer}"), "tags/list"] {
+        assert_eq!(member.client().get(&format!("/v2/app/{path}")).send().await.status, status, "{path}");
+    }
+    member.client().head("/v2/app/manifests/v1").send().await.expect(status);
+    member.client().delete("/v2/app/manifests/v1").send().await.expect(status);
+    for path in ["/bucket/key", "/bucket?list-type=2"] {
+        assert_eq!(objects.get(path).send().await.status, status, "{path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_node_that_has_not_joined_answers_503() {
+    expect_for_all(503, &with_objects(60, Some(free_port())), &ImageBuilder::new(1).build()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn content_of_a_lost_member_is_unavailable_until_it_is_forgotten() {
+    let (holder, objects) = with_objects(61, None);
+    let asked = with_objects(61, Some(holder.port));
+    asked.0.knows(1).await;
+    let (id, image) = (holder.id(), ImageBuilder::new(1).build());
+    holder.client().push_image("app", Some("v1"), &image).await;
+    for path in ["/bucket", "/bucket/key", "/known", "/known/key"] {
+        objects.put(path).send().await.expect(200);
+    }
+    asked.1.head("/known").send().await.expect(200);
+    asked.0.run(&["swarm", "forget", &id]).expect(1).assert_stderr("is connected");
+    asked.0.run(&["swarm", "forget", ""]).expect(1).assert_stderr("no member is called");
+    drop(holder);
+    expect_for_all(503, &asked, &image).await;
+    asked.1.get("/known/key").send().await.expect(503);
+    asked.1.get("/known?list-type=2").send().await.expect(503);
+    asked.0.client().get(&format!("/v2/app/referrers/{}", image.manifest.digest)).send().await.expect(503);
+
+    // This member has never met the holder.
+    let late = with_objects(61, Some(asked.0.port));
+    late.0.knows(1).await;
+    expect_for_all(503, &late, &image).await;
+    asked.0.run(&["swarm", "forget", &id]).expect(0);
+    // Answers of other members are reused for a second.
+    RealClock::new().sleep(Duration::from_secs(1)).await;
+    expect_for_all(404, &late, &image).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_lost_member_of_three_leaves_unknown_names_absent() {
+    let [a, b, lost] = swarm_of(62, &[]).await;
+    let id = lost.id();
+    drop(lost);
+    a.knows(1).await;
+    a.client().head("/v2/app/manifests/v1").send().await.expect(404);
+    a.run(&["swarm", "forget", &id[..10]]).expect(0);
+    b.wait_for("the other member forgets it too", |status| !status.to_string().contains(&id)).await;
+}

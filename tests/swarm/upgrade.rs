@@ -1,0 +1,105 @@
+//! Swarms with members and data of commit c11e55f.
+//!
+//! `fixtures/swarm-c11e55f.tar.zst` has the data directory of a member of that commit. It had rotated its secret once,
+//! and was killed. `team/app:own` was pushed to it, `team/app:copied` to a second member, and `team/app:gone` was deleted.
+
+use dockless_oci::Digest;
+use dockless_testkit::process::old_binary;
+use serde_json::json;
+
+use super::*;
+
+const DATA: &[u8] = include_bytes!("../fixtures/swarm-c11e55f.tar.zst");
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(clippy::disallowed_methods, reason = "the files of a real process")]
+async fn a_member_of_c11e55f_keeps_its_secret_members_and_images() {
+    let directory = tempfile::tempdir().unwrap();
+    tar::Archive::new(zstd::Decoder::new(DATA).unwrap()).unpack(directory.path()).unwrap();
+    let port = free_port();
+    // The ports of that time may belong to other programs now.
+    let [token, _] =
+        [("token", ":10001", port), ("members", ":10002", free_port())].map(|(name, old, new)| {
+            let file = directory.path().join("data/swarm").join(name);
+            let text = std::fs::read_to_string(&file).unwrap().replace(old, &format!(":{new}"));
+            std::fs::write(file, &text).unwrap();
+            text
+        });
+    let old = again(Arc::new(directory), port, 7, &[]);
+    assert_eq!(Some(old.secret().as_str()), token.split('@').next());
+    assert_eq!(old.status()["members"].as_array().unwrap().len(), 1);
+    let new = member(7, None, &[("DOCKLESS_SWARM_TOKEN", &token)], &[]);
+    old.knows(1).await;
+    old.run(&["swarm", "leave"]).expect(0);
+    drop(old);
+    let client = new.client();
+    assert_eq!(tags(&client, "team/app").await, json!(["copied", "own"]));
+    for tag in ["copied", "own"] {
+        let manifest = client.get(&format!("/v2/team/app/manifests/{tag}")).send().await.expect(200).json();
+        for blob in [&manifest["config"], &manifest["layers"][0]] {
+            let digest = blob["digest"].as_str().unwrap();
+            let blob = client.get(&format!("/v2/team/app/blobs/{digest}")).send().await.expect(200);
+            assert_eq!(Digest::sha256(&blob.body).as_str(), digest);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: needs the binary of c11e55f"]
+async fn a_swarm_is_upgraded_member_by_member() {
+    let settings = [("DOCKLESS_SWARM_ACKNOWLEDGE", "3")];
+    let ports = [free_port(), free_port(), free_port()];
+    let mut members = Vec::from(ports.map(|port| {
+        let options =
+            Options { environment: environment(80, port, Some(ports[0]), &settings), ..Options::default() };
+        Member {
+            process: Process::start_binary(&old_binary(), Arc::new(tempfile::tempdir().unwrap()), &options),
+            port,
+        }
+    }));
+    let mut images = Vec::new();
+    for upgraded in 0..=3 {
+        if upgraded > 0 {
+            let Member { process, port } = members.remove(0);
+            members.push(again(process.stop().1, port, 80, &settings));
+            members[2]
+                .wait_for("the members announce their protocols", |status| {
+                    let with = |protocol: u32| {
+                        status["members"]
+                            .as_array()
+                            .unwrap()
+                            .iter()
+                            .filter(|one| one["protocol"] == protocol)
+                            .count()
+                    };
+                    (with(1), with(2)) == (3 - upgraded, upgraded - 1)
+                })
+                .await;
+        }
+        if upgraded == 1 {
+            members[2].run(&["swarm", "rotate"]).expect(0);
+        }
+        for member in &members {
+            member.wait_for("all have one secret", |_| member.secret() == members[2].secret()).await;
+            member.knows(2).await;
+        }
+        for (number, writer) in members.iter().enumerate() {
+            let (tag, image) = (format!("v{}", images.len()), ImageBuilder::new(images.len() as u64).build());
+            writer.client().push_image("app", Some(&tag), &image).await;
+            assert!(members.iter().all(|member| member.stores(&image)), "{tag}");
+            if number >= 3 - upgraded {
+                let path = format!("/v2/app/manifests/{}", image.manifest.digest);
+                writer.client().delete(&path).send().await.expect(202);
+                members[0].lacks(&path).await;
+                writer.client().push_image("app", Some(&tag), &image).await;
+            }
+            images.push((tag, image));
+        }
+        for member in &members {
+            for (tag, image) in &images {
+                pull(&member.client(), "app", tag, image).await;
+            }
+            member.has_enough_copies().await;
+        }
+    }
+}
