@@ -289,6 +289,7 @@ async fn open_registry(
     });
     cluster.attach(registry.clone(), own_blobs);
     cluster.register(metrics);
+    registry.share_uses_with(&[swarm.clone(), cluster.clone()]);
     cluster::share_logins(settings, &cluster, access.clone());
     webhooks::start(runtime, settings, &cluster)?;
     if !engines.is_empty() {

@@ -23,6 +23,8 @@ mod objects;
 #[cfg(test)]
 mod pieces;
 #[cfg(test)]
+mod retention;
+#[cfg(test)]
 mod scans;
 #[cfg(test)]
 mod sim;

@@ -195,7 +195,7 @@ impl Drop for Model {
 }
 
 /// Retries until an attempt succeeds; panics with the last error after [`LIMIT`].
-async fn eventually<T>(attempt: impl AsyncFn() -> Result<T, String>) -> T {
+pub(crate) async fn eventually<T>(attempt: impl AsyncFn() -> Result<T, String>) -> T {
     let clock = RealClock::new();
     let until = clock.monotonic() + LIMIT;
     loop {

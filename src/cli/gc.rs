@@ -66,6 +66,9 @@ struct Collected {
     bytes: u64,
     #[serde(skip_serializing)]
     complete: bool,
+    /// Why content that may have expired was kept.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 /// The output with `--json`.
@@ -92,6 +95,10 @@ impl Gc {
             all.files += run.files;
             all.bytes += run.bytes;
             all.complete = run.complete;
+            all.warning = run.warning;
+        }
+        if let Some(warning) = &all.warning {
+            output::note(warning);
         }
         let unused: Unused = client.get("gc").await?;
         if self.node.json {

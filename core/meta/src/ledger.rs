@@ -21,7 +21,15 @@ pub trait Ledger: Send + Sync {
     /// # Errors
     /// After [`LedgerError::Full`] nothing was changed; after any other error the command may or may not have been
     /// carried out.
-    async fn submit(&self, command: Command) -> Result<Applied, LedgerError>;
+    async fn submit(&self, command: Command) -> Result<Applied, LedgerError> {
+        self.submit_at(command, None).await
+    }
+
+    /// Like [`Ledger::submit`], as if it happened at `time_ms` (milliseconds since 1970) if that is given.
+    ///
+    /// # Errors
+    /// As [`Ledger::submit`].
+    async fn submit_at(&self, command: Command, time_ms: Option<u64>) -> Result<Applied, LedgerError>;
 
     /// Whether the ledger accepts changes now.
     ///

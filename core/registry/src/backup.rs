@@ -1,11 +1,18 @@
 //! Backups: a snapshot of the metadata, for a caller that copies the blobs.
 
-use std::path::PathBuf;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
 
 use dockless_meta::snapshot;
+use dockless_runtime::Runtime;
+use dockless_runtime::disk::write_file_durable;
+use dockless_runtime::entropy::hex_id;
 
 use crate::error::Error;
 use crate::registry::Registry;
+
+/// The file of a data directory whose random content ties it to its backups. The first backup creates it.
+pub const REGISTRY_ID_FILE: &str = "id";
 
 impl Registry {
     /// Writes a snapshot of the ledger into `directory` and returns its number. An older snapshot there is deleted.
@@ -13,6 +20,13 @@ impl Registry {
     /// # Errors
     /// If the disk fails.
     pub async fn write_snapshot(&self, directory: PathBuf) -> Result<u64, Error> {
+        if let Some(data) = self.settings().data_directory.clone() {
+            let runtime = self.inner.runtime.clone();
+            let created =
+                self.inner.runtime.blocking("create an id", move || create_id(&runtime, &data)).await?;
+            created
+                .map_err(|error| Error::Internal(format!("cannot write the id of the registry: {error}")))?;
+        }
         let (runtime, view) = (self.inner.runtime.clone(), self.inner.view()?);
         let write = move || {
             let index = view.index();
@@ -23,5 +37,15 @@ impl Registry {
         written
             .map_err(|error| Error::Internal(error.to_string()))?
             .map_err(|error| Error::Internal(error.to_string()))
+    }
+}
+
+fn create_id(runtime: &Runtime, data: &Path) -> io::Result<()> {
+    let path = data.join(REGISTRY_ID_FILE);
+    match runtime.disk.stat(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            write_file_durable(&*runtime.disk, &path, hex_id(&*runtime.entropy, 16).as_bytes(), false)
+        }
+        found => found.map(drop),
     }
 }

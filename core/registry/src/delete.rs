@@ -84,7 +84,7 @@ impl Registry {
     ) -> Result<(), Error> {
         self.inner.writable()?;
         self.before_change(repository, vec![Reference::Tag(tag.clone())], None).await?;
-        if self.settings().is_immutable(repository, tag) {
+        if self.is_immutable(repository, tag) {
             let exists = self.inner.view()?.tag(repository, tag)?.is_some();
             return Err(if exists { Error::TagImmutable } else { Error::ManifestUnknown });
         }
@@ -164,6 +164,11 @@ impl Registry {
         Ok(())
     }
 
+    /// Whether a tag is immutable. The tags of a mirror never are, because its upstream registry decides about them.
+    fn is_immutable(&self, repository: &RepositoryName, tag: &Tag) -> bool {
+        self.settings().is_immutable(repository, tag) && !self.is_mirrored(repository)
+    }
+
     /// Whether an immutable tag points to the manifest.
     pub(crate) fn has_immutable_tag(
         &self,
@@ -173,7 +178,7 @@ impl Registry {
     ) -> Result<bool, Error> {
         let tags = view.tags_of(repository, digest, TAGS_CHECKED_MAX)?;
         let full = tags.len() == TAGS_CHECKED_MAX;
-        Ok(full || tags.iter().any(|tag| self.settings().is_immutable(repository, tag)))
+        Ok(full || tags.iter().any(|tag| self.is_immutable(repository, tag)))
     }
 }
 

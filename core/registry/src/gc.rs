@@ -10,9 +10,11 @@ pub mod forecast;
 pub mod plan;
 pub(crate) mod pulled;
 pub mod retention;
+pub(crate) mod use_log;
+pub mod uses;
 pub(crate) mod wanted;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,10 +28,12 @@ use futures_util::future::join_all;
 
 use self::forecast::{Forecast, Space};
 use self::plan::Planned;
+use self::uses::Inquiry;
 use crate::error::Error;
 use crate::inner::{FILE_LOCKS, Inner, file_group};
 use crate::registry::{Registry, WeakRegistry};
-use crate::settings::Settings;
+use crate::settings::{Settings, is_bucket};
+use crate::signatures::signature_tags;
 
 /// The limits of the time between two runs, which is `gc.grace` / 24.
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
@@ -152,8 +156,23 @@ impl Registry {
         // A member that does not follow its cluster cannot know which of its files are in use.
         self.inner.writable()?;
         self.inner.note_pulls().await?;
-        let tags = self.apply_retention(until).await?;
-        Ok(Collected { tags, ..self.inner.collect(wait, until).await? })
+        let mut inquiry = Inquiry::default();
+        let tags = self.apply_retention(until, &mut inquiry).await?;
+        let _alone = self.inner.collecting.lock().await;
+        let mut run = Run { inquiry, ..Run::new(&self.inner, wait, until).await? };
+        run.done.tags = tags;
+        // Removing an image releases its platforms and signatures, which the next round removes.
+        while run.remove_unused(ReferenceKind::Manifest).await? > 0 {
+            for (repository, removed) in std::mem::take(&mut run.signed) {
+                run.done.tags += self.expire_tags(&repository, removed, &mut run.inquiry).await?;
+            }
+        }
+        run.remove_unused(ReferenceKind::Blob).await?;
+        run.remove_files().await?;
+        run.done.complete = !run.is_over();
+        self.inner.statistics.collected(&run.done);
+        run.inquiry.report(&self.inner);
+        Ok(run.done)
     }
 
     /// When and why manifests of a repository will be removed or kept, for up to `limit` of them after `after`.
@@ -163,24 +182,22 @@ impl Registry {
         after: Option<&Digest>,
         limit: usize,
     ) -> Result<Vec<Planned>, Error> {
-        let (view, settings) = (self.inner.view()?, self.inner.settings.clone());
-        if !view.repository_exists(repository)? {
+        if !self.inner.view()?.repository_exists(repository)? {
             return Err(Error::NameUnknown);
         }
-        let (repository, after, now_ms) =
-            (repository.clone(), after.cloned(), self.inner.runtime.clock.unix_ms());
-        let work = move || plan::plan(&view, &settings, &repository, after.as_ref(), limit, now_ms);
+        self.inner.synchronize_uses().await?;
+        let tags = self.evaluate_rule(repository, HashSet::new(), &mut Inquiry::default()).await?;
+        let (inner, repository, after) = (self.inner.clone(), repository.clone(), after.cloned());
+        let work = move || plan::plan(&inner, &repository, tags, after.as_ref(), limit);
         self.inner.runtime.blocking("plan", work).await?
     }
 
     /// The disk space that will become free, and when.
     pub async fn space(&self) -> Result<Space, Error> {
-        let (view, settings) = (self.inner.view()?, self.inner.settings.clone());
-        let (mut space, loose) = self
-            .inner
-            .runtime
-            .blocking("forecast", move || Forecast::new(&view, &settings).space())
-            .await??;
+        self.inner.synchronize_uses().await?;
+        let (view, inner) = (self.inner.view()?, self.inner.clone());
+        let (mut space, loose) =
+            self.inner.runtime.blocking("forecast", move || Forecast::new(&view, &inner).space()).await??;
         for OrphanBlob { digest, since_ms, .. } in loose {
             if let Ok(Some(blob)) = self.inner.blobs.open(&digest).await {
                 space.add(since_ms + millis(self.settings().gc_grace), blob.size);
@@ -255,19 +272,6 @@ impl Inner {
         Ok(())
     }
 
-    /// Removes unused content.
-    async fn collect(self: &Arc<Self>, wait: Wait, until: Option<Duration>) -> Result<Collected, Error> {
-        let _alone = self.collecting.lock().await;
-        let mut run = Run::new(self, wait, until).await?;
-        // Removing an index releases its manifests, which the next round removes.
-        while run.remove_unused(ReferenceKind::Manifest).await? > 0 {}
-        run.remove_unused(ReferenceKind::Blob).await?;
-        run.remove_files().await?;
-        run.done.complete = !run.is_over();
-        self.statistics.collected(&run.done);
-        Ok(run.done)
-    }
-
     /// Extends the protection of everything that a push has uploaded so far, after a long upload.
     pub(crate) fn upload_finished(&self, repository: &RepositoryName, began_ms: u64) -> Result<(), Error> {
         let (now_ms, pause) = (self.runtime.clock.unix_ms(), millis(push_pause(&self.settings)));
@@ -294,11 +298,15 @@ struct Run<'a> {
     now_ms: u64,
     /// The begin of the open uploads, by repository.
     uploads: HashMap<RepositoryName, Vec<u64>>,
+    inquiry: Inquiry,
+    /// Removed manifests that have signature tags.
+    signed: BTreeMap<RepositoryName, HashSet<Digest>>,
     done: Collected,
 }
 
 impl<'a> Run<'a> {
     async fn new(inner: &'a Arc<Inner>, wait: Wait, until: Option<Duration>) -> Result<Self, Error> {
+        inner.synchronize_uses().await?;
         let now_ms = inner.runtime.clock.unix_ms();
         let mut uploads: HashMap<_, Vec<u64>> = HashMap::new();
         for upload in inner.blobs.uploads().await? {
@@ -308,7 +316,8 @@ impl<'a> Run<'a> {
                 uploads.entry(upload.repository).or_default().push(upload.begun_ms);
             }
         }
-        Ok(Self { inner, wait, until, now_ms, uploads, done: Collected::default() })
+        let (inquiry, signed, done) = (Inquiry::default(), BTreeMap::new(), Collected::default());
+        Ok(Self { inner, wait, until, now_ms, uploads, inquiry, signed, done })
     }
 
     fn is_over(&self) -> bool {
@@ -320,20 +329,14 @@ impl<'a> Run<'a> {
     async fn remove_unused(&mut self, kind: ReferenceKind) -> Result<usize, Error> {
         let (mut removed, mut after) = (0, None::<Unused>);
         while !self.is_over() {
-            let view = self.inner.view()?;
             let last = after.as_ref().map(|last| (&last.repository, &last.digest));
-            let page = view.unused(kind, last, PAGE)?;
+            let page = self.inner.view()?.unused(kind, last, PAGE)?;
             let mut due = Vec::new();
             for unused in &page {
-                let pulled_ms = match kind {
-                    ReferenceKind::Manifest => view.pulled(&unused.repository, &unused.digest)?,
-                    ReferenceKind::Blob => None,
-                };
-                if self.is_due(unused, pulled_ms.unwrap_or(0)) {
+                if self.has_expired(unused).await? {
                     due.push(unused.clone());
                 }
             }
-            drop(view);
             if due.is_empty() {
                 // A long list must not block this thread.
                 tokio::task::yield_now().await;
@@ -346,6 +349,37 @@ impl<'a> Run<'a> {
             }
         }
         Ok(removed)
+    }
+
+    /// Whether an entry is due, also according to the uses on other members.
+    async fn has_expired(&mut self, unused: &Unused) -> Result<bool, Error> {
+        let (inner, Unused { repository, digest, .. }) = (self.inner, unused);
+        let is_due = self.is_due(unused, 0);
+        if !is_due || unused.kind == ReferenceKind::Blob {
+            return Ok(is_due);
+        }
+        let last_use = || inner.use_log.last_use(&inner.view()?, repository, digest);
+        if !self.is_due(unused, last_use()?) {
+            return Ok(false);
+        }
+        // Deleted images and replaced objects do not wait for absent members, or nobody could free a full disk.
+        let was_deleted = unused.cause == UnusedCause::Released || is_bucket(repository);
+        if was_deleted || inner.view()?.keeper(repository, digest)?.is_some() {
+            return Ok(true);
+        }
+        Ok(self.inquiry.gather(inner, repository).await && self.is_due(unused, last_use()?))
+    }
+
+    fn note_removed(&mut self, repository: RepositoryName, digest: Digest) -> Result<(), Error> {
+        self.done.manifests += 1;
+        let view = self.inner.view()?;
+        for tag in signature_tags(&digest) {
+            if view.tag(&repository, &tag)?.is_some() {
+                self.signed.entry(repository).or_default().insert(digest);
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Whether the grace period is over and no push can rely on it.
@@ -402,7 +436,9 @@ impl<'a> Run<'a> {
         for answer in answers {
             for event in answer?? {
                 match event {
-                    Event::ManifestDeleted { .. } => self.done.manifests += 1,
+                    Event::ManifestDeleted { repository, digest, .. } => {
+                        self.note_removed(repository, digest)?
+                    }
                     Event::BlobUnlinked { .. } => self.done.blobs += 1,
                     _ => continue,
                 }

@@ -19,6 +19,8 @@ use crate::cache::Cache;
 use crate::error::Error;
 use crate::gc::forecast::Space;
 use crate::gc::pulled::RecentPulls;
+use crate::gc::use_log::UseLog;
+use crate::gc::uses::UseExchange;
 use crate::gc::wanted::Wanted;
 use crate::membership::Membership;
 use crate::mirror::arrival::Arrivals;
@@ -53,6 +55,8 @@ pub(crate) struct Inner {
     /// Content that unfinished pushes rely on, for garbage collection.
     pub(crate) wanted: Wanted,
     pub(crate) recent_pulls: RecentPulls,
+    pub(crate) use_log: UseLog,
+    pub(crate) use_exchange: UseExchange,
     pub(crate) quotas: Quotas,
     scrubbed: Mutex<ScrubStatus>,
     repository_locks: Vec<tokio::sync::Mutex<()>>,
@@ -80,6 +84,8 @@ impl Inner {
         let quotas = Quotas::new(settings.quotas.clone());
         Self {
             cache: Cache::new(settings.cache_bytes_max),
+            use_log: UseLog::new(&settings),
+            use_exchange: UseExchange::default(),
             ledger,
             blobs,
             runtime,

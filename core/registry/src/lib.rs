@@ -40,6 +40,7 @@ mod replica;
 mod scrub;
 mod settings;
 mod settle;
+mod signatures;
 mod source;
 mod statistics;
 mod sweep;
@@ -50,6 +51,7 @@ mod upload;
 mod upstream;
 
 pub use accounts::LedgerAccounts;
+pub use backup::REGISTRY_ID_FILE;
 pub use catalog::SearchTerms;
 pub use changes::{ChangesPage, PastChange};
 pub use content::{BlobBody, BlobContent, Manifest, ManifestHead};
@@ -72,6 +74,7 @@ pub use registry::{Parts, Registry};
 pub use scrub::ScrubStatus;
 pub use settings::{ImmutableTags, Settings};
 pub use settle::Settled;
+pub use signatures::signature_subject;
 pub use source::{
     ArrivingFile, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus,
     SourceTraits, StreamedBlob,

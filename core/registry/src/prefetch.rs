@@ -14,6 +14,7 @@ use serde::Deserialize;
 use crate::access::Pattern;
 use crate::error::Error;
 use crate::registry::Registry;
+use crate::signatures::signature_tags;
 use crate::source::RequestContext;
 
 /// The maximum depth of nested indexes.
@@ -33,7 +34,7 @@ const AT_ONCE: usize = 3;
 pub struct Selection {
     /// Platforms such as `linux/amd64` or `linux/arm64/v8`; the variant is optional. Empty means all.
     pub platforms: Vec<String>,
-    /// Whether to fetch referrers, such as signatures and SBOMs.
+    /// Whether to fetch signatures and SBOMs: referrers, and cosign's tags.
     pub referrers: bool,
 }
 
@@ -114,11 +115,15 @@ impl Registry {
     ) -> Result<ImagePlan, Error> {
         let meant = self.meant(&RequestContext::by_owner(repository), Some(reference)).await?;
         let context = meant.into_iter().next().ok_or(Error::NameUnknown)?;
-        self.refresh(&context.repository, reference).await?;
-        let digest = self.manifest(&context, reference).await?.digest;
+        let digest = self.fetch_manifest(&context, reference).await?;
         let mut walk = Walk::default();
         self.walk_image(&context, digest.clone(), selection, DEPTH_MAX, &mut walk).await?;
         Ok(ImagePlan { repository: context.repository, digest, blobs: walk.blobs })
+    }
+
+    async fn fetch_manifest(&self, context: &RequestContext, reference: &Reference) -> Result<Digest, Error> {
+        self.refresh(&context.repository, reference).await?;
+        Ok(self.manifest(context, reference).await?.digest)
     }
 
     fn walk_image<'a>(
@@ -157,6 +162,12 @@ impl Registry {
                 let page = self.referrers(&context.repository, &digest, &[], None)?;
                 for referrer in page.descriptors {
                     self.walk_image(context, referrer.digest, selection, depth - 1, walk).await?;
+                }
+                for tag in signature_tags(&digest) {
+                    match self.fetch_manifest(context, &Reference::Tag(tag)).await {
+                        Err(Error::ManifestUnknown) => {}
+                        found => self.walk_image(context, found?, selection, depth - 1, walk).await?,
+                    }
                 }
             }
             Ok(())

@@ -35,7 +35,7 @@ impl Registry {
         let began = self.inner.runtime.clock.monotonic();
         let (manifest, origin) = self.find_manifest(context, reference).await?;
         self.inner.statistics.pull(Content::Manifest);
-        self.inner.recent_pulls.note(&context.repository, &manifest.digest);
+        self.note_use(&context.repository, reference, &manifest.digest).await;
         let tag = if let Reference::Tag(tag) = reference { Some(tag.clone()) } else { None };
         let size = manifest.bytes.len() as u64;
         let pulled = (PulledContent::Manifest(tag), &manifest.digest, size);
@@ -195,6 +195,8 @@ impl Registry {
     ) -> Result<ManifestHead, Error> {
         let found = self.find_head(context, reference).await;
         let head = self.unless_unreachable(&context.repository, Some(reference), found).await?;
+        // An engine that has the image already pulls it with one HEAD request.
+        self.note_use(&context.repository, reference, &head.digest).await;
         if let Reference::Tag(tag) = reference {
             let (repository, tag, digest) = (context.repository.clone(), tag.clone(), head.digest.clone());
             self.pulls.looked_up(Lookup { repository, tag, digest });

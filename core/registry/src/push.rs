@@ -1,7 +1,8 @@
 //! Pushes of manifests. A manifest and its tags are stored together or not at all.
 
 use bytes::Bytes;
-use dockless_meta::command::{Command, PutManifest, TagCondition};
+use dockless_meta::command::{Command, PutManifest, Rejection, TagCondition};
+use dockless_meta::is_object_tag;
 use dockless_meta::view::View;
 use dockless_oci::digest::Algorithm;
 use dockless_oci::manifest::{MANIFEST_BYTES_MAX, ManifestError, ManifestFacts, ParsedManifest};
@@ -66,6 +67,17 @@ impl Registry {
         context: &RequestContext,
         request: PutRequest,
     ) -> Result<PutDone, Error> {
+        self.put_manifest_at(context, request, None).await
+    }
+
+    /// Like [`Registry::put_manifest`]. For an import, `pushed_ms` is when the image was first pushed elsewhere, in
+    /// milliseconds since 1970. New tags get that time.
+    pub async fn put_manifest_at(
+        &self,
+        context: &RequestContext,
+        request: PutRequest,
+        pushed_ms: Option<u64>,
+    ) -> Result<PutDone, Error> {
         let repository = &context.repository;
         self.inner.writable()?;
         let tags = wanted_tags(&request)?;
@@ -74,7 +86,8 @@ impl Registry {
         }
         let size = request.bytes.len() as u64;
         let Prepared { digest, parsed } = self.prepare(&request).await?;
-        if self.inner.view()?.manifest_head(repository, &digest)?.is_none() {
+        let is_new = self.inner.view()?.manifest_head(repository, &digest)?.is_none();
+        if is_new {
             self.inner.check_quota(repository, size, size).await?;
         }
         let names: Vec<Reference> = tags.iter().cloned().map(Reference::Tag).collect();
@@ -95,7 +108,19 @@ impl Registry {
             immutable_tags: tags.iter().all(|tag| self.settings().is_immutable(repository, tag)),
             require_references: self.settings().require_blobs,
         };
-        self.commit(put).await?;
+        if pushed_ms.is_some() {
+            // Its pulls in the other registry are unknown.
+            self.note_use(repository, &request.reference, &digest).await;
+        }
+        let is_mutable_object = |tag| is_object_tag(tag) && !self.settings().is_immutable(repository, tag);
+        match pushed_ms {
+            Some(pushed_ms) => Box::pin(self.commit_imported(put, pushed_ms)).await?,
+            // Writes to a bucket must not queue up behind the lock for immutable tags.
+            None if is_new && matches!(&tags[..], [tag] if is_mutable_object(tag)) => {
+                self.inner.submit(Command::PutManifest(put)).await??;
+            }
+            None => self.commit(put).await?,
+        }
         self.inner.quotas.added(repository, size);
         self.inner.wanted.used(repository, &used, &digest);
         for _ in &tags {
@@ -134,6 +159,27 @@ impl Registry {
         }
         self.inner.submit(Command::PutManifest(put)).await??;
         Ok(())
+    }
+
+    /// Stores a manifest and creates its tags with an earlier time. A tag that exists moves at the present time, so
+    /// that the image which loses it gets its full `gc.untagged_after`.
+    async fn commit_imported(&self, put: PutManifest, pushed_ms: u64) -> Result<(), Error> {
+        let held = self.inner.view()?.manifest_head(&put.repository, &put.digest)?;
+        let changes_type = held.is_some_and(|held| held.media_type != put.media_type);
+        if put.tags.is_empty() || put.only_if.is_some() || changes_type {
+            return self.commit(put).await;
+        }
+        let create = PutManifest { only_if: Some(TagCondition::Absent), ..put.clone() };
+        // In a swarm, 0 means that the time is unknown.
+        let time_ms = pushed_ms.min(self.inner.runtime.clock.unix_ms()).max(1);
+        let created = {
+            let _changing = self.inner.lock_repository(&put.repository).await;
+            self.inner.ledger.submit_at(Command::PutManifest(create), Some(time_ms)).await?.outcome
+        };
+        match created {
+            Err(Rejection::TagChanged { .. }) => self.commit(put).await,
+            created => Ok(created.map(drop)?),
+        }
     }
 
     /// A command cannot express that only some of its tags are immutable. They are checked first, under the lock of the

@@ -50,6 +50,8 @@ pub struct Registry {
     pub(crate) pulls: Arc<Pulls>,
     /// Other nodes that may know newer changes of tags.
     pub(crate) names: Option<Arc<dyn Names>>,
+    /// False for the requests of other nodes: replication is no use of an image.
+    pub(crate) serves_clients: bool,
 }
 
 /// A handle that does not keep the registry alive.
@@ -67,7 +69,7 @@ impl WeakRegistry {
             None => None,
         };
         let (inner, mirror, pulls) = (self.inner.upgrade()?, self.mirror.upgrade()?, self.pulls.upgrade()?);
-        Some(Registry { inner, mirror, pulls, names })
+        Some(Registry { inner, mirror, pulls, names, serves_clients: true })
     }
 }
 
@@ -90,7 +92,8 @@ impl Registry {
         inner.runtime.spawn("upload sweep", sweeping);
         let mirror = Mirror::new(inner.clone(), parts.sources, parts.metrics);
         let pulls = Arc::new(Pulls::new(mirror.labels(), parts.metrics));
-        let registry = Self { inner, mirror: Arc::new(mirror), pulls, names: parts.names };
+        let registry =
+            Self { inner, mirror: Arc::new(mirror), pulls, names: parts.names, serves_clients: true };
         let collecting =
             gc::run(registry.downgrade(), registry.inner.runtime.clone(), registry.inner.stopping());
         registry.inner.runtime.spawn("garbage collector", collecting);
@@ -118,7 +121,13 @@ impl Registry {
         let metrics = MetricRegistry::new();
         let mirror = Mirror::new(self.inner.clone(), sources, &metrics);
         let pulls = Arc::new(Pulls::new(mirror.labels(), &metrics));
-        Self { inner: self.inner.clone(), mirror: Arc::new(mirror), pulls, names: None }
+        Self {
+            inner: self.inner.clone(),
+            mirror: Arc::new(mirror),
+            pulls,
+            names: None,
+            serves_clients: false,
+        }
     }
 
     /// A view of the whole ledger, without access checks.

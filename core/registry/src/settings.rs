@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dockless_meta::is_object_tag;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{RepositoryName, Tag};
 
@@ -76,9 +77,22 @@ impl Settings {
         self.immutable_tags.iter().any(|rule| rule.repositories.matches(repository.as_str()))
     }
 
-    /// Whether a tag is immutable.
+    /// Whether a tag is immutable. The tags in which a bucket keeps its objects follow only rules that name buckets.
     pub fn is_immutable(&self, repository: &RepositoryName, tag: &Tag) -> bool {
-        let mut rules = self.immutable_tags.iter();
-        rules.any(|rule| rule.repositories.matches(repository.as_str()) && rule.tags.matches(tag.as_str()))
+        self.immutable_tags.iter().any(|rule| {
+            rule.repositories.matches(repository.as_str())
+                && rule.tags.matches(tag.as_str())
+                && (names_namespace(&rule.repositories) || !(is_bucket(repository) && is_object_tag(tag)))
+        })
     }
+}
+
+/// Whether a repository holds a bucket of the object storage service.
+pub(crate) fn is_bucket(repository: &RepositoryName) -> bool {
+    repository.as_str().starts_with("s3/")
+}
+
+/// Whether a pattern spells out its first component, as `docker.io/**` does and `**` does not.
+pub(crate) fn names_namespace(pattern: &Pattern) -> bool {
+    pattern.literal_prefix().contains('/')
 }

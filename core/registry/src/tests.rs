@@ -10,6 +10,7 @@ mod lists;
 mod manifests;
 mod model;
 mod mounts;
+mod retention;
 mod sources;
 mod space;
 mod uploads;

@@ -67,10 +67,10 @@ impl RaftLedger {
     /// Puts a command into the log, and waits until this node has applied it.
     ///
     /// It is proposed again only after it surely did not get into the log, so that it is applied once.
-    async fn propose(&self, command: &Command) -> Result<Applied, LedgerError> {
+    async fn propose(&self, command: &Command, time_ms: Option<u64>) -> Result<Applied, LedgerError> {
         let member = self.member();
         let clock = &member.runtime.clock;
-        let record = Bytes::from(record::encode(clock.unix_ms(), command));
+        let record = Bytes::from(record::encode(time_ms.unwrap_or_else(|| clock.unix_ms()), command));
         let mut number = [0; 8];
         member.runtime.entropy.fill(&mut number);
         let number = u64::from_le_bytes(number);
@@ -191,7 +191,7 @@ impl RaftLedger {
 
 #[async_trait]
 impl Ledger for RaftLedger {
-    async fn submit(&self, mut command: Command) -> Result<Applied, LedgerError> {
+    async fn submit_at(&self, mut command: Command, time_ms: Option<u64>) -> Result<Applied, LedgerError> {
         if let Err(rejection) = check_limits(&command) {
             return Ok(Applied { index: 0, outcome: Err(rejection) });
         }
@@ -212,7 +212,7 @@ impl Ledger for RaftLedger {
         if let Some(outcome) = member.protect(&mut command)? {
             return Ok(Applied { index: 0, outcome });
         }
-        self.propose(&command).await
+        self.propose(&command, time_ms).await
     }
 
     fn check(&self) -> Result<(), LedgerError> {

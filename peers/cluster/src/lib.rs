@@ -37,6 +37,7 @@ mod survey;
 mod tests;
 mod token;
 mod uploads;
+mod uses;
 mod visible;
 
 pub use cluster::{Cluster, ClusterError, MemberStatus, Status};

@@ -10,7 +10,8 @@ use std::io;
 
 use bytes::Bytes;
 use dockless_discovery::SECRET_BYTES;
-use dockless_oci::Digest;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::gc::uses::Uses;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -69,6 +70,8 @@ pub(crate) enum Request {
     Follow { applied: u64 },
     /// Copy these blobs of a repository, once the entries up to `applied` are applied; answered when they are on the disk.
     Hold { repository: String, digests: Vec<Digest>, applied: u64 },
+    /// Return when the images of a repository were last used.
+    Uses { repository: RepositoryName },
     /// Send a blob from `offset` on. It follows the answer.
     Read { digest: Digest, offset: u64 },
     /// Return the status of an upload, if the receiver has it.
@@ -102,7 +105,7 @@ impl Request {
             | Self::WriteUpload { .. }
             | Self::ReadUpload { .. }
             | Self::CancelUpload { .. } => 1,
-            Self::Probe { .. } | Self::HoldAll { .. } | Self::Rotate { .. } => 2,
+            Self::Probe { .. } | Self::HoldAll { .. } | Self::Rotate { .. } | Self::Uses { .. } => 2,
         }
     }
 }
@@ -131,6 +134,7 @@ pub(crate) enum Answer {
     Upload(Option<HeldUpload>),
     /// The upload cannot be continued.
     UploadFailed(UploadProblem),
+    Uses(Uses),
     /// The request is done.
     Done,
     /// The request failed, for this reason.

@@ -121,9 +121,9 @@ impl Switch<'_> {
 
 #[async_trait]
 impl Ledger for NodeLedger {
-    async fn submit(&self, command: Command) -> Result<Applied, LedgerError> {
+    async fn submit_at(&self, command: Command, time_ms: Option<u64>) -> Result<Applied, LedgerError> {
         let _unchanged = self.switching.read().await;
-        self.ledger()?.submit(command).await
+        self.ledger()?.submit_at(command, time_ms).await
     }
 
     fn check(&self) -> Result<(), LedgerError> {

@@ -220,6 +220,7 @@ impl Member {
             }
             Request::Greet => Answer::Greeting(Greeting { joined: true, has_images: true }),
             Request::FindUpload { id } => Answer::Upload(self.held_upload(&id).await),
+            Request::Uses { repository } => Answer::Uses(self.uses(&repository).await?),
             Request::CancelUpload { id } => match self.cancel_held_upload(&id).await {
                 Ok(()) => Answer::Done,
                 Err(error) => Answer::UploadFailed(error.into()),

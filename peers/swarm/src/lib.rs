@@ -29,6 +29,7 @@ mod status;
 mod swarm;
 mod token;
 mod upload_limit;
+mod uses;
 mod wire;
 
 pub use beside::{Beside, BesideAddress, BesideAddressError};

@@ -133,6 +133,7 @@ impl Running {
                 Some(repository) => self.manifests(&repository, request),
                 None => Err(Error::NameUnknown),
             },
+            "uses" if member.is_some() || readable.is_some() => self.answer_uses(readable, request).await,
             "engine-tags" if reading => match readable {
                 Some(repository) => self.engine_tags(&repository).await,
                 None => Err(Error::NameUnknown),

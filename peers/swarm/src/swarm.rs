@@ -340,6 +340,7 @@ impl Swarm {
         } else {
             Some(running.hand_over().await.map_err(SwarmError::NotHandedOver)?)
         };
+        running.hand_over_uses().await;
         running.announce_departure().await;
         self.state.forget().await?;
         self.is_member.store(false, Ordering::SeqCst);
@@ -362,6 +363,7 @@ impl Swarm {
             [member] => member.node,
             _ => return Err(SwarmError::Ambiguous(name.to_owned())),
         };
+        running.registry.note_lost_uses().await?;
         running.note_departure(node);
         running.save_members(&self.state).await?;
         Ok(node)
@@ -506,6 +508,9 @@ impl Swarm {
         }
         let (excluded, mut kept): (Vec<&Member>, Vec<&Member>) =
             known.iter().partition(|member| without.iter().any(|text| is_named(member, text)));
+        if !excluded.is_empty() {
+            running.registry.note_lost_uses().await?;
+        }
         excluded.iter().for_each(|member| running.note_departure(member.node));
         let mut secret = [0; SECRET_BYTES];
         self.runtime.entropy.fill(&mut secret);

@@ -91,7 +91,8 @@ pub(crate) async fn warnings(
         let named = if problem.contains(name) { problem } else { format!("{label}: {problem}") };
         Some(("source", named))
     });
-    problems.into_iter().chain(failing).collect()
+    let retention = registry.retention_problem().map(|problem| ("retention", problem));
+    problems.into_iter().chain(retention).chain(failing).collect()
 }
 
 /// `GET /metrics`

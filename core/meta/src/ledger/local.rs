@@ -133,12 +133,12 @@ impl std::fmt::Debug for LocalLedger {
 
 #[async_trait]
 impl Ledger for LocalLedger {
-    async fn submit(&self, command: Command) -> Result<Applied, LedgerError> {
+    async fn submit_at(&self, command: Command, time_ms: Option<u64>) -> Result<Applied, LedgerError> {
         self.shared.check()?;
         if let Err(rejection) = check_limits(&command) {
             return Ok(Applied { index: 0, outcome: Err(rejection) });
         }
-        let time_ms = self.shared.runtime.clock.unix_ms();
+        let time_ms = time_ms.unwrap_or_else(|| self.shared.runtime.clock.unix_ms());
         let record = record::encode(time_ms, &command);
         // Records are far below 4 GiB. The semaphore is closed only when the ledger is dropped.
         let bytes = u32::try_from(record.len()).unwrap_or(u32::MAX);

@@ -67,15 +67,15 @@ impl std::fmt::Debug for MemoryLedger {
 
 #[async_trait]
 impl Ledger for MemoryLedger {
-    async fn submit(&self, command: Command) -> Result<Applied, LedgerError> {
+    async fn submit_at(&self, command: Command, time_ms: Option<u64>) -> Result<Applied, LedgerError> {
         self.check()?;
         let mut state = self.state();
         if let Err(rejection) = check_limits(&command) {
             return Ok(Applied { index: 0, outcome: Err(rejection) });
         }
         let index = state.newest + 1;
-        let entry =
-            Entry { index, time_ms: self.clock.as_ref().map_or(index, |clock| clock.unix_ms()), command };
+        let time_ms = time_ms.unwrap_or_else(|| self.clock.as_ref().map_or(index, |clock| clock.unix_ms()));
+        let entry = Entry { index, time_ms, command };
         let mut applied = Vec::new();
         self.tables.write(&mut |tables| {
             applied = apply_batch(tables, std::slice::from_ref(&entry))?;

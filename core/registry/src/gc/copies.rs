@@ -49,7 +49,8 @@ impl Registry {
                     let Some(unused) = view.unused_since(ReferenceKind::Manifest, repository, &root)? else {
                         break;
                     };
-                    let used_ms = unused.since_ms.max(view.pulled(repository, &root)?.unwrap_or(0));
+                    let used_ms =
+                        unused.since_ms.max(self.inner.use_log.last_recorded(view, repository, &root)?);
                     let is_deleted = unused.cause == UnusedCause::Released && used_ms == unused.since_ms;
                     let until_ms =
                         if is_deleted { Some(used_ms) } else { due_ms(self.settings(), &unused, used_ms) };

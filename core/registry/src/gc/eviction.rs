@@ -6,9 +6,11 @@ use dockless_meta::{Keeper, Rejection};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName};
 
+use super::use_log::UseLog;
 use super::{PAGE, Run, Wait};
 use crate::error::Error;
 use crate::registry::Registry;
+use crate::signatures::signature_subject;
 
 /// A run frees 1/10 of the limit, so that the next pull does not trigger another one.
 const FREED_PART: u64 = 10;
@@ -27,6 +29,7 @@ impl Registry {
     /// Evicts copies until they have at most `bytes_max` bytes and at least `wanted` bytes less than now; returns the
     /// freed bytes. Pushed images are never evicted.
     pub async fn evict_copies(&self, bytes_max: u64, wanted: u64) -> Result<u64, Error> {
+        self.inner.synchronize_uses().await?;
         let registry = self.clone();
         let (mut bytes, copies) =
             self.inner.runtime.blocking("list of copies", move || registry.copies()).await??;
@@ -61,7 +64,7 @@ impl Registry {
             after = Some(last.to_string());
             for repository in page.iter().filter(|repository| self.is_mirrored(repository)) {
                 bytes += view.usage(repository)?.bytes;
-                add_copies(&view, repository, &mut copies)?;
+                add_copies(&view, &self.inner.use_log, repository, &mut copies)?;
             }
         }
         copies.sort_by_key(|copy| copy.last_used_ms);
@@ -69,7 +72,12 @@ impl Registry {
     }
 }
 
-fn add_copies(view: &View, repository: &RepositoryName, copies: &mut Vec<Copy>) -> Result<(), Error> {
+fn add_copies(
+    view: &View,
+    uses: &UseLog,
+    repository: &RepositoryName,
+    copies: &mut Vec<Copy>,
+) -> Result<(), Error> {
     let mut after = None;
     loop {
         let page = view.manifests(repository, after.as_ref(), PAGE)?;
@@ -83,11 +91,14 @@ fn add_copies(view: &View, repository: &RepositoryName, copies: &mut Vec<Copy>) 
                 _ => {}
             }
             let unused = view.unused_since(ReferenceKind::Manifest, repository, &digest)?;
-            let mut last_used_ms = view.pulled(repository, &digest)?.unwrap_or(0);
+            let mut last_used_ms = uses.last_recorded(view, repository, &digest)?;
             last_used_ms = last_used_ms.max(unused.map_or(0, |unused| unused.since_ms));
             for tag in view.tags_of(repository, &digest, TAGS_MAX)? {
                 let since_ms = view.tagged_since(repository, &tag, &digest)?.unwrap_or(0);
                 last_used_ms = last_used_ms.max(since_ms);
+                if let Some(subject) = signature_subject(&tag) {
+                    last_used_ms = last_used_ms.max(uses.last_recorded(view, repository, &subject)?);
+                }
             }
             copies.push(Copy { last_used_ms, repository: repository.clone(), digest });
         }

@@ -8,8 +8,9 @@ use dockless_oci::{Digest, RepositoryName, Tag};
 
 use super::forecast::Forecast;
 use super::millis;
-use super::retention::evaluate;
+use super::retention::EvaluatedTag;
 use crate::error::Error;
+use crate::inner::Inner;
 use crate::settings::Settings;
 
 /// The maximum number of listed tags of a manifest.
@@ -30,21 +31,17 @@ pub struct Planned {
 
 /// The outlook for up to `limit` manifests of a repository after `after`.
 pub(super) fn plan(
-    view: &View,
-    settings: &Settings,
+    inner: &Inner,
     repository: &RepositoryName,
+    evaluated: Vec<EvaluatedTag>,
     after: Option<&Digest>,
     limit: usize,
-    now_ms: u64,
 ) -> Result<Vec<Planned>, Error> {
-    let evaluated = match settings.retention(repository) {
-        Some(rule) => evaluate(view, settings, repository, &rule.keep, now_ms)?,
-        None => Vec::new(),
-    };
+    let (view, settings, now_ms) = (&inner.view()?, &inner.settings, inner.runtime.clock.unix_ms());
     let kept: HashMap<Tag, Option<&str>> =
         evaluated.into_iter().map(|evaluated| (evaluated.tag, evaluated.kept)).collect();
     let mut planner =
-        Planner { view, settings, repository, kept, forecast: Forecast::new(view, settings), now_ms };
+        Planner { view, settings, repository, kept, forecast: Forecast::new(view, inner), now_ms };
     let manifests = view.manifests(repository, after, limit)?;
     manifests.into_iter().map(|digest| planner.plan(digest)).collect()
 }

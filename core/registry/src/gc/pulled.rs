@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use dockless_oci::{Digest, RepositoryName};
 
-/// The maximum number of manifests between two runs, about 10 MB. Pulls of further ones are ignored.
+/// The maximum number of manifests between two runs, about 10 MB. Further ones stay in the use log.
 const PULLED_MAX: usize = 50_000;
 
 /// Manifests that were pulled since the last run.

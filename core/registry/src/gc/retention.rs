@@ -1,16 +1,23 @@
 //! Retention rules: which tags of a repository are kept.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use dockless_meta::{TagCondition, View, is_object_tag};
-use dockless_oci::{Digest, RepositoryName, Tag};
+use dockless_oci::manifest::ReferenceKind;
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
 use super::millis;
+use super::uses::Inquiry;
 use crate::access::Pattern;
 use crate::error::Error;
+use crate::inner::Inner;
+use crate::names::Freshness;
 use crate::registry::Registry;
-use crate::settings::Settings;
+use crate::settings::names_namespace;
+use crate::signatures::signature_subject;
+use crate::source::RequestContext;
 
 /// Tags that are read at once.
 const PAGE: usize = 1_000;
@@ -28,7 +35,7 @@ pub struct Retention {
 }
 
 /// Conditions for keeping a tag, one of which must be met. Immutable tags, tags of unknown age and objects of
-/// buckets are always kept.
+/// buckets are always kept, and signature tags as long as their image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keep {
     /// The number of newest tags to keep.
@@ -75,7 +82,9 @@ impl Registry {
         if !self.inner.view()?.repository_exists(repository)? {
             return Err(Error::NameUnknown);
         }
-        let evaluated = self.evaluate(repository, keep).await?;
+        self.refresh_names(repository).await;
+        let mut evaluated = self.evaluate(repository, keep, HashSet::new()).await?;
+        self.keep_signatures_of_others(repository, &mut evaluated, &mut Inquiry::default()).await?;
         let (kept, going): (Vec<_>, Vec<_>) =
             evaluated.into_iter().partition(|evaluated| evaluated.kept.is_some());
         let mut pruned = Pruned { removed: Vec::new(), kept: kept.len() as u64 };
@@ -90,9 +99,13 @@ impl Registry {
     }
 
     /// Applies the retention rules; returns the number of removed tags.
-    pub(super) async fn apply_retention(&self, until: Option<Duration>) -> Result<u64, Error> {
+    pub(super) async fn apply_retention(
+        &self,
+        until: Option<Duration>,
+        inquiry: &mut Inquiry,
+    ) -> Result<u64, Error> {
         let (mut removed, mut after) = (0, None::<String>);
-        if self.settings().retention.is_empty() || !self.inner.members_share_retention() {
+        if self.settings().retention.is_empty() {
             return Ok(0);
         }
         loop {
@@ -103,20 +116,113 @@ impl Registry {
                 if until.is_some_and(|until| self.inner.runtime.clock.monotonic() >= until) {
                     return Ok(removed);
                 }
-                let Some(rule) = self.settings().retention(&repository) else { continue };
-                let going = self.evaluate(&repository, rule.keep.clone()).await?;
-                let going = going.into_iter().filter(|evaluated| evaluated.kept.is_none()).collect();
-                removed += self.remove_tags(&repository, going).await?.len() as u64;
+                removed += self.expire_tags(&repository, HashSet::new(), inquiry).await?;
             }
         }
     }
 
-    async fn evaluate(&self, repository: &RepositoryName, keep: Keep) -> Result<Vec<EvaluatedTag>, Error> {
-        let (view, settings, repository) =
-            (self.inner.view()?, self.inner.settings.clone(), repository.clone());
-        let now_ms = self.inner.runtime.clock.unix_ms();
-        let work = move || evaluate(&view, &settings, &repository, &keep, now_ms);
-        self.inner.runtime.blocking("retention", work).await?
+    /// The retention rule of a repository. A mirror follows only rules that name its upstream registry.
+    #[must_use]
+    pub fn retention(&self, repository: &RepositoryName) -> Option<&Retention> {
+        self.settings().retention.iter().find(|Retention { repositories, .. }| {
+            repositories.matches(repository.as_str())
+                && (names_namespace(repositories) || !self.is_mirrored(repository))
+        })
+    }
+
+    /// Applies the rule of a repository; returns the number of removed tags. `collected` are manifests that were just
+    /// removed from it.
+    pub(super) async fn expire_tags(
+        &self,
+        repository: &RepositoryName,
+        collected: HashSet<Digest>,
+        inquiry: &mut Inquiry,
+    ) -> Result<u64, Error> {
+        let mut going = self.evaluate_rule(repository, collected, inquiry).await?;
+        going.retain(|evaluated| evaluated.kept.is_none());
+        Ok(self.remove_tags(repository, going).await?.len() as u64)
+    }
+
+    /// Evaluates the rule of a repository. The other members are asked only if this node alone would remove a tag.
+    pub(super) async fn evaluate_rule(
+        &self,
+        repository: &RepositoryName,
+        collected: HashSet<Digest>,
+        inquiry: &mut Inquiry,
+    ) -> Result<Vec<EvaluatedTag>, Error> {
+        let Some(Retention { keep, .. }) = self.retention(repository) else { return Ok(Vec::new()) };
+        let mut tags = self.evaluate(repository, keep.clone(), collected.clone()).await?;
+        if tags.iter().all(|evaluated| evaluated.kept.is_some()) {
+            return Ok(tags);
+        }
+        if !self.may_expire(repository, keep, inquiry).await {
+            for evaluated in &mut tags {
+                evaluated.kept.get_or_insert("kept until the other members agree");
+            }
+            return Ok(tags);
+        }
+        let mut tags = self.evaluate(repository, keep.clone(), collected).await?;
+        self.keep_signatures_of_others(repository, &mut tags, inquiry).await?;
+        Ok(tags)
+    }
+
+    /// Learns what other members know of a repository; returns whether that is enough to remove tags.
+    async fn may_expire(&self, repository: &RepositoryName, keep: &Keep, inquiry: &mut Inquiry) -> bool {
+        if keep.pulled_within.is_some() && !inquiry.gather(&self.inner, repository).await {
+            return false;
+        }
+        let problem = if !self.inner.members_share_retention() {
+            "retention is paused until all members are known to have the same rules"
+        } else if self.refresh_names(repository).await != Freshness::Current {
+            // The deletion by an isolated member would override a newer push of the same tag.
+            "retention is paused while no other member answers"
+        } else {
+            return true;
+        };
+        inquiry.problem.get_or_insert_with(|| problem.to_owned());
+        false
+    }
+
+    async fn refresh_names(&self, repository: &RepositoryName) -> Freshness {
+        match &self.names {
+            Some(names) => names.refresh(repository, None).await,
+            None => Freshness::Current,
+        }
+    }
+
+    /// In a swarm, keeps the signature tags of images that another member may still have.
+    async fn keep_signatures_of_others(
+        &self,
+        repository: &RepositoryName,
+        tags: &mut [EvaluatedTag],
+        inquiry: &mut Inquiry,
+    ) -> Result<(), Error> {
+        if self.inner.view()?.member()?.is_none() || self.is_mirrored(repository) {
+            return Ok(());
+        }
+        let context = RequestContext::by_owner(repository);
+        for evaluated in tags {
+            let (None, Some(subject)) = (evaluated.kept, signature_subject(&evaluated.tag)) else { continue };
+            let subject = Reference::Digest(subject);
+            let is_gone = inquiry.gather(&self.inner, repository).await
+                && matches!(self.mirror.manifest(&context, &subject).await, Err(Error::ManifestUnknown));
+            evaluated.kept = (!is_gone).then_some("its image may be on other members");
+        }
+        Ok(())
+    }
+
+    async fn evaluate(
+        &self,
+        repository: &RepositoryName,
+        keep: Keep,
+        collected: HashSet<Digest>,
+    ) -> Result<Vec<EvaluatedTag>, Error> {
+        self.inner.synchronize_uses().await?;
+        let (inner, repository) = (self.inner.clone(), repository.clone());
+        self.inner
+            .runtime
+            .blocking("retention", move || evaluate(&inner, &repository, &keep, &collected))
+            .await?
     }
 
     /// Removes tags unless they were changed meanwhile; returns the removed ones.
@@ -139,60 +245,96 @@ impl Registry {
     }
 }
 
-impl Settings {
-    /// The retention rule that applies to a repository.
-    #[must_use]
-    pub fn retention(&self, repository: &RepositoryName) -> Option<&Retention> {
-        self.retention.iter().find(|rule| rule.repositories.matches(repository.as_str()))
+/// Evaluates the tags of a repository, in byte order, with what this node knows.
+fn evaluate(
+    inner: &Inner,
+    repository: &RepositoryName,
+    keep: &Keep,
+    collected: &HashSet<Digest>,
+) -> Result<Vec<EvaluatedTag>, Error> {
+    let (view, now_ms) = (inner.view()?, inner.runtime.clock.unix_ms());
+    let tags = dated_tags(&view, repository)?;
+    // Signatures count among the newest tags only in a repository of their own (`COSIGN_REPOSITORY`).
+    let has_images = !collected.is_empty() || tags.iter().any(|one| one.subject.is_none());
+    let counts = |one: &DatedTag| !is_object_tag(&one.tag) && (one.subject.is_none() || !has_images);
+    let mut times: Vec<u64> = tags.iter().filter(|one| counts(one)).filter_map(|one| one.since_ms).collect();
+    times.sort_unstable_by(|a, b| b.cmp(a));
+    // If several tags have the same time, more than `newest` are kept.
+    let newest_ms = times.iter().take(keep.newest).next_back().copied();
+    let within = |at_ms: u64, time: Option<Duration>| {
+        time.is_some_and(|time| at_ms.saturating_add(millis(time)) > now_ms)
+    };
+    let exists = |image: &Digest| -> Result<bool, Error> {
+        Ok(view.manifest_head(repository, image)?.is_some()
+            || !view.tags_of(repository, image, 1)?.is_empty()
+            || (!collected.contains(image) && !view.manifest_holders(image, 1)?.is_empty()))
+    };
+    let reason = |one: &DatedTag| -> Result<Option<&'static str>, Error> {
+        let DatedTag { tag, digest, since_ms, subject } = one;
+        Ok(Some(match (*since_ms, subject) {
+            // Rules for images would delete the data of users.
+            _ if is_object_tag(tag) => "an object of a bucket",
+            _ if inner.settings.is_immutable(repository, tag) => "immutable",
+            _ if keep.tags.iter().any(|pattern| pattern.matches(tag.as_str())) => "kept by its name",
+            (_, Some(image)) if exists(image)? => "stays as long as its image",
+            (Some(at_ms), Some(image))
+                if !collected.contains(image) && within(at_ms, Some(inner.settings.gc_grace)) =>
+            {
+                "its image may still be pushed"
+            }
+            (None, _) => "of unknown age",
+            (Some(at_ms), _) if counts(one) && newest_ms.is_some_and(|newest_ms| at_ms >= newest_ms) => {
+                "one of the newest"
+            }
+            (Some(at_ms), _) if within(at_ms, keep.pushed_within) => "pushed lately",
+            _ if keep.pulled_within.is_none() => return Ok(None),
+            // Only a member with the manifest knows the platforms whose uses count.
+            _ if view.manifest_head(repository, digest)?.is_none() => "its image is on other members",
+            _ if within(inner.use_log.last_use(&view, repository, digest)?, keep.pulled_within) => {
+                "pulled lately"
+            }
+            _ => return Ok(None),
+        }))
+    };
+    tags.into_iter()
+        .map(|one| Ok(EvaluatedTag { kept: reason(&one)?, tag: one.tag, digest: one.digest }))
+        .collect()
+}
+
+struct DatedTag {
+    tag: Tag,
+    digest: Digest,
+    since_ms: Option<u64>,
+    /// The image that a signature tag belongs to.
+    subject: Option<Digest>,
+}
+
+fn dated_tags(view: &View, repository: &RepositoryName) -> Result<Vec<DatedTag>, Error> {
+    let mut tags: Vec<DatedTag> = Vec::new();
+    loop {
+        let page = view.tags(repository, tags.last().map(|last| last.tag.as_str()), PAGE)?;
+        if page.is_empty() {
+            return Ok(tags);
+        }
+        for (tag, digest) in page {
+            let since_ms = view.tagged_since(repository, &tag, &digest)?;
+            let mut subject = signature_subject(&tag);
+            if subject.is_some()
+                && !tag.as_str().contains('.')
+                && !lists_referrers(view, repository, &digest)?
+            {
+                // Some build tools tag images with a hash in the same form.
+                subject = None;
+            }
+            tags.push(DatedTag { tag, digest, since_ms, subject });
+        }
     }
 }
 
-/// Evaluates the tags of a repository, in byte order.
-pub(crate) fn evaluate(
-    view: &View,
-    settings: &Settings,
-    repository: &RepositoryName,
-    keep: &Keep,
-    now_ms: u64,
-) -> Result<Vec<EvaluatedTag>, Error> {
-    let (mut tags, mut after) = (Vec::new(), None::<Tag>);
-    loop {
-        let page = view.tags(repository, after.as_ref().map(Tag::as_str), PAGE)?;
-        let Some((last, _)) = page.last() else { break };
-        after = Some(last.clone());
-        for (tag, digest) in page {
-            let since_ms = view.tagged_since(repository, &tag, &digest)?;
-            tags.push((tag, digest, since_ms));
-        }
-    }
-    let mut times: Vec<u64> = tags.iter().filter_map(|(_, _, since_ms)| *since_ms).collect();
-    times.sort_unstable_by(|a, b| b.cmp(a));
-    // If several tags have the same time, more than `newest` are kept.
-    let newest_ms = times.get(keep.newest.wrapping_sub(1)).copied().or_else(|| times.last().copied());
-    let newest_ms = newest_ms.filter(|_| keep.newest > 0);
-    let within = |at_ms: u64, time: Option<Duration>| time.is_some_and(|time| at_ms + millis(time) > now_ms);
-    tags.into_iter()
-        .map(|(tag, digest, since_ms)| {
-            let pulled_ms = match keep.pulled_within {
-                Some(_) => view.pulled(repository, &digest)?.unwrap_or(0),
-                None => 0,
-            };
-            let kept = match since_ms {
-                // Rules for images would delete the data of users.
-                _ if is_object_tag(&tag) => Some("an object of a bucket"),
-                _ if settings.is_immutable(repository, &tag) => Some("immutable"),
-                _ if keep.tags.iter().any(|pattern| pattern.matches(tag.as_str())) => {
-                    Some("kept by its name")
-                }
-                None => Some("of unknown age"),
-                Some(at_ms) if newest_ms.is_some_and(|newest_ms| at_ms >= newest_ms) => {
-                    Some("one of the newest")
-                }
-                Some(at_ms) if within(at_ms, keep.pushed_within) => Some("pushed lately"),
-                Some(_) if within(pulled_ms, keep.pulled_within) => Some("pulled lately"),
-                Some(_) => None,
-            };
-            Ok(EvaluatedTag { tag, digest, kept })
-        })
-        .collect()
+/// Whether a manifest may be an index of the referrers tag schema: it lists no layers and no images without a subject.
+fn lists_referrers(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+    let facts = view.facts(repository, digest)?.unwrap_or_default();
+    let Some(first) = facts.references.first() else { return Ok(true) };
+    Ok(first.kind == ReferenceKind::Manifest
+        && view.facts(repository, &first.digest)?.is_none_or(|facts| facts.subject.is_some()))
 }

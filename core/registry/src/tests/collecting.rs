@@ -18,7 +18,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 const LONG: Duration = Duration::from_secs(60);
 
 impl Machine {
-    fn collect(&self, wait: Wait) -> Collected {
+    pub(super) fn collect(&self, wait: Wait) -> Collected {
         let done = self.run(self.registry.collect(wait, LONG)).unwrap();
         assert!(done.complete);
         done
@@ -37,7 +37,7 @@ impl Machine {
     }
 
     /// Whether a repository contains a manifest. Does not count as a pull, which would keep it longer.
-    fn holds(&self, repository: &str, digest: &Digest) -> bool {
+    pub(super) fn holds(&self, repository: &str, digest: &Digest) -> bool {
         self.registry.snapshot().unwrap().manifest_head(&name(repository), digest).unwrap().is_some()
     }
 
@@ -51,7 +51,7 @@ impl Machine {
 }
 
 /// An index of these manifests.
-fn index(children: &[&[u8]]) -> Vec<u8> {
+pub(super) fn index(children: &[&[u8]]) -> Vec<u8> {
     let descriptor = |bytes: &&[u8]| json!({"mediaType": OCI_MANIFEST, "digest": Digest::sha256(bytes).as_str(), "size": bytes.len()});
     let manifests: Vec<_> = children.iter().map(descriptor).collect();
     serde_json::to_vec(&json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": manifests})).unwrap()

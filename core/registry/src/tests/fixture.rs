@@ -234,9 +234,9 @@ impl SlowLedger {
 
 #[async_trait]
 impl Ledger for SlowLedger {
-    async fn submit(&self, command: Command) -> Result<Applied, LedgerError> {
+    async fn submit_at(&self, command: Command, time_ms: Option<u64>) -> Result<Applied, LedgerError> {
         self.pause().await;
-        let applied = self.ledger.submit(command).await;
+        let applied = self.ledger.submit_at(command, time_ms).await;
         self.pause().await;
         applied
     }

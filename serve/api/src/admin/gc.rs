@@ -55,6 +55,7 @@ pub(super) async fn collect(
         "files": done.files,
         "bytes": done.bytes,
         "complete": done.complete,
+        "warning": registry.retention_problem(),
     }))
 }
 
@@ -112,7 +113,7 @@ pub(super) async fn plan(registry: &Registry, query: &Query) -> Result<Response<
             "reason": planned.reason,
         })
     };
-    let rule = registry.settings().retention(&repository).map(|Retention { repositories, keep }| {
+    let rule = registry.retention(&repository).map(|Retention { repositories, keep }| {
         json!({
             "repositories": repositories.as_str(),
             "keep_newest": keep.newest,

@@ -84,7 +84,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     let content = html! {
         h1 { "Retention of " (name) }
         p { a href=(repository_path(&name)) { "The repository" } }
-        (rule(call.registry.settings().retention(&name)))
+        (rule(call.registry.retention(&name)))
         h2 { "Deleted by itself" }
         @if going.is_empty() {
             p { "Nothing, as things are. " (count(looked_at, "manifest")) @if looked_at == 1 { " stays." } @else { " stay." } }

@@ -102,6 +102,7 @@ pub(super) async fn put(call: &mut Call<'_>, repository: &RepositoryName, refere
     })?;
     let tags = tags(call, &reference)?;
     let if_match = conditions::of_change(call)?;
+    let pushed_ms = pushed_ms(call)?;
     let content_type = call.header(header::CONTENT_TYPE).map(str::to_owned);
     let bytes = call.body.collect(MANIFEST_BYTES_MAX).await.map_err(|error| match error {
         RequestBodyError::TooLarge(_) => Error::ManifestTooLarge.into(),
@@ -114,7 +115,7 @@ pub(super) async fn put(call: &mut Call<'_>, repository: &RepositoryName, refere
     let context = call.context(repository);
     call.registry.mount_meant(&context, (&bytes, content_type.as_deref()), may_read).await?;
     let request = PutRequest { reference, tags, content_type, bytes, if_match };
-    let done: PutDone = call.registry.put_manifest(&context, request).await?;
+    let done: PutDone = call.registry.put_manifest_at(&context, request, pushed_ms).await?;
     let mut response = reply::empty(StatusCode::CREATED);
     let headers = response.headers_mut();
     reply::set(headers, header::LOCATION, &format!("/v2/{repository}/manifests/{}", done.digest));
@@ -134,6 +135,12 @@ pub(super) async fn put(call: &mut Call<'_>, repository: &RepositoryName, refere
         reply::set(response.headers_mut(), header::WARNING, &text);
     }
     Ok(response)
+}
+
+/// The parameter `pushed_ms`, with which `dockless import` keeps the time of the original push.
+fn pushed_ms(call: &Call<'_>) -> Result<Option<u64>, ApiError> {
+    let invalid = |_| ApiError::bad(ErrorCode::Unsupported, "`pushed_ms` must be milliseconds since 1970");
+    call.query.get("pushed_ms").map(str::parse).transpose().map_err(invalid)
 }
 
 /// The `tag` parameters, which only a PUT by digest may have.

@@ -1,0 +1,167 @@
+//! Retention by last use, and images as units with their platforms and signatures.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_runtime::disk::write_file_durable;
+use dockless_runtime::simulation::Simulation;
+
+use super::collecting::index;
+use super::fixture::{DATA, Machine, context, image_of, name, tag};
+use crate::access::Pattern;
+use crate::gc::Wait;
+use crate::gc::retention::{Keep, Retention};
+use crate::gc::uses::{UsePeers, Uses, mark_uses_unknown};
+use crate::{Error, ImmutableTags, Settings};
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+fn rule(keep: Keep) -> Settings {
+    let retention = vec![Retention { repositories: Pattern::parse("**").unwrap(), keep }];
+    Settings { retention, ..Settings::default() }
+}
+
+fn by_use() -> Settings {
+    let keep = Keep { pulled_within: Some(2 * DAY), ..Keep::default() };
+    Settings { data_directory: Some(DATA.into()), ..rule(keep) }
+}
+
+fn head(machine: &Machine, reference: &str) {
+    machine
+        .run(machine.registry.manifest_head(&context("a"), &Reference::parse(reference).unwrap()))
+        .unwrap();
+}
+
+#[test]
+fn every_kind_of_use_survives_a_power_cut() {
+    for (seed, read_only) in [(1, false), (2, false), (3, true)] {
+        let machine = Machine::durable(Simulation::new(seed), by_use());
+        for tag in ["digest", "get", "head", "idle", "replicated"] {
+            machine.put("a", tag, &image_of(tag)).unwrap();
+        }
+        let platform = image_of("platform");
+        machine.put("a", Digest::sha256(&platform).as_str(), &platform).unwrap();
+        machine.put("a", "index", &index(&[&platform])).unwrap();
+        let machine = machine.power_cycle(seed, Settings { read_only, ..by_use() });
+        let for_members = machine.registry.with_sources(Vec::new());
+        for (registry, wanted) in [(&for_members, "replicated"), (&machine.registry, "get")] {
+            machine.run(registry.manifest(&context("a"), &Reference::Tag(tag(wanted)))).unwrap();
+        }
+        head(&machine, "head");
+        head(&machine, Digest::sha256(&image_of("digest")).as_str());
+        head(&machine, Digest::sha256(&platform).as_str());
+        let machine = machine.power_cycle(seed, by_use());
+        machine.collect(Wait::Full);
+        assert_eq!(machine.tags("a"), ["digest", "get", "head", "index"]);
+        machine.simulation.run_for(DAY);
+        head(&machine, "head");
+        machine.simulation.run_for(DAY * 3 / 2);
+        assert_eq!(machine.tags("a"), ["head"]);
+    }
+}
+
+#[test]
+fn after_a_restore_or_damage_everything_counts_as_used_once() {
+    for is_restored in [true, false] {
+        let machine = Machine::durable(Simulation::new(1), by_use());
+        machine.put("a", "idle", &image_of("idle")).unwrap();
+        let disk = machine.simulation.runtime().disk;
+        if is_restored {
+            mark_uses_unknown(&*disk, DATA.as_ref()).unwrap();
+        } else {
+            write_file_durable(&*disk, "/data/uses.log".as_ref(), b"0\n17", true).unwrap();
+        }
+        let machine = machine.power_cycle(2, by_use());
+        machine.simulation.run_for(2 * DAY);
+        assert_eq!(machine.tags("a"), ["idle"]);
+        machine.simulation.run_for(DAY / 2);
+        assert!(machine.tags("a").is_empty());
+    }
+}
+
+#[derive(Default)]
+struct Unreachable {
+    is_back: AtomicBool,
+}
+
+#[async_trait]
+impl UsePeers for Unreachable {
+    async fn announce(&self, _: &RepositoryName, _: &Uses) {
+        std::future::pending::<()>().await;
+    }
+
+    async fn gather(&self, _: &RepositoryName) -> Result<(), String> {
+        if self.is_back.load(Ordering::Relaxed) { Ok(()) } else { Err("the member b".to_owned()) }
+    }
+}
+
+#[test]
+fn an_unreachable_member_pauses_expiry_but_not_pulls_or_deletes() {
+    let machine = Machine::memory(Settings { gc_untagged_after: Some(DAY), ..Settings::default() });
+    let member = Arc::new(Unreachable::default());
+    machine.registry.share_uses_with(&[member.clone() as Arc<dyn UsePeers>]);
+    let [untagged, deleted] = ["1", "2"].map(|text| machine.put("a", "v", &image_of(text)).unwrap().digest);
+    machine.run(machine.registry.delete_tag(&name("a"), &tag("v"))).unwrap();
+    head(&machine, untagged.as_str());
+    machine.simulation.run_for(3 * DAY);
+    assert!(machine.holds("a", &untagged) && !machine.holds("a", &deleted));
+    assert!(machine.registry.retention_problem().unwrap().contains("the member b"));
+    member.is_back.store(true, Ordering::Relaxed);
+    machine.collect(Wait::Full);
+    assert!(!machine.holds("a", &untagged));
+    assert_eq!(machine.registry.retention_problem(), None);
+}
+
+#[test]
+fn signature_tags_stay_and_go_with_their_image() {
+    let machine = Machine::memory(rule(Keep { newest: 1, ..Keep::default() }));
+    let [old, new] = ["old", "new"].map(|text| {
+        let platform = image_of(text);
+        let digest = machine.put("a", Digest::sha256(&platform).as_str(), &platform).unwrap().digest;
+        machine.put("a", text, &index(&[&platform])).unwrap();
+        machine.simulation.run_for(Duration::from_secs(1));
+        let signed = format!("sha256-{}.sig", digest.hex());
+        machine.put("a", &signed, &image_of(&signed)).unwrap();
+        machine.put("signatures", &signed, &image_of(&signed)).unwrap();
+        signed
+    });
+    assert_eq!(machine.collect(Wait::Full).tags, 1);
+    assert!(machine.tags("a").contains(&old), "its image can still be pulled by digest");
+    assert_eq!(machine.collect(Wait::None).manifests, 3);
+    assert_eq!(machine.tags("a"), ["new", &new]);
+    machine.simulation.run_for(3 * DAY);
+    assert_eq!(machine.tags("a"), ["new", &new]);
+    assert_eq!(machine.tags("signatures"), [new]);
+}
+
+#[test]
+fn objects_are_immutable_only_by_rules_that_name_buckets() {
+    let version = format!("version.{}.1", Digest::sha256(b"key").hex());
+    for (pattern, expected) in [("**", Ok(())), ("s3/*", Err(Error::TagImmutable))] {
+        let (repositories, tags) = (Pattern::parse(pattern).unwrap(), Pattern::parse_tags("v*").unwrap());
+        let immutable_tags = vec![ImmutableTags { repositories, tags }];
+        let machine = Machine::memory(Settings { immutable_tags, ..Settings::default() });
+        machine.put("s3/b", &version, &image_of("1")).unwrap();
+        assert_eq!(machine.put("s3/b", &version, &image_of("2")).map(drop), expected);
+        assert_eq!(machine.run(machine.registry.delete_tag(&name("s3/b"), &tag(&version))), expected);
+    }
+}
+
+#[test]
+fn compaction_keeps_the_uses_of_held_images() {
+    let machine = Machine::durable(Simulation::new(1), by_use());
+    let [used, _] = ["used", "idle"].map(|tag| machine.put("a", tag, &image_of(tag)).unwrap().digest);
+    // The clock of the reporting member was never set.
+    let others = (0..30_000_u32).map(|number| Digest::sha256(&number.to_le_bytes()));
+    let manifests = others.chain([used]).map(|digest| (digest, 5)).collect();
+    machine
+        .run(machine.registry.merge_uses(&name("a"), Uses { now_ms: 9, unknown_until_ms: 0, manifests }))
+        .unwrap();
+    let machine = machine.power_cycle(2, by_use());
+    assert_eq!(machine.run(machine.registry.uses(&name("a"))).unwrap().manifests.len(), 1);
+    machine.collect(Wait::Full);
+    assert_eq!(machine.tags("a"), ["used"]);
+}

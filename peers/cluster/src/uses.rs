@@ -1,0 +1,65 @@
+//! Exchanges the last uses of images between the members, for retention.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dockless_meta::{Command, Ledger as _};
+use dockless_oci::RepositoryName;
+use dockless_registry::Registry;
+use dockless_registry::gc::uses::{UsePeers, Uses};
+use futures_util::future::try_join_all;
+
+use crate::cluster::Cluster;
+use crate::entry::Node;
+use crate::member::Member;
+use crate::message::{Answer, Request};
+
+/// How long a member may take to list the uses in a large repository.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+#[async_trait]
+impl UsePeers for Cluster {
+    async fn announce(&self, repository: &RepositoryName, uses: &Uses) {
+        if !self.is_joined() {
+            return;
+        }
+        let manifests =
+            uses.manifests.iter().map(|(digest, _)| (repository.clone(), digest.clone())).collect();
+        if let Err(error) = self.ledger().submit(Command::NotePulls { manifests }).await {
+            tracing::debug!(%repository, %error, "a use is recorded only on this member");
+        }
+    }
+
+    async fn gather(&self, repository: &RepositoryName) -> Result<(), String> {
+        let Some(member) = self.member() else { return Ok(()) };
+        let mut nodes = member.members().nodes;
+        nodes.remove(&member.id);
+        let asking: Vec<_> =
+            nodes.iter().map(|(id, node)| member.gather_uses(*id, node, repository)).collect();
+        try_join_all(asking).await.map(drop)
+    }
+}
+
+impl Member {
+    /// Answers [`Request::Uses`].
+    pub(crate) async fn uses(&self, repository: &RepositoryName) -> Result<Uses, String> {
+        let registry = self.attached_registry().ok_or("this node is starting")?;
+        registry.uses(repository).await.map_err(|error| error.to_string())
+    }
+
+    async fn gather_uses(&self, id: u64, node: &Node, repository: &RepositoryName) -> Result<(), String> {
+        let request = Request::Uses { repository: repository.clone() };
+        if self.understands(id, &request)
+            && let Ok(Answer::Uses(uses)) = self.peers.ask(node, &request, &[], ANSWER_MAX).await
+            && let Some(registry) = self.attached_registry()
+            && registry.merge_uses(repository, uses).await.is_ok()
+        {
+            return Ok(());
+        }
+        Err(format!("the member {}", node.label(id)))
+    }
+
+    fn attached_registry(&self) -> Option<&Registry> {
+        self.content.get().map(|content| &content.registry)
+    }
+}
