@@ -1,7 +1,10 @@
 //! Copies the state of a data directory at one moment: a snapshot of the ledger and the blobs that it refers to. A
 //! backup is also a data directory, so a node can be started with it.
 
+pub(crate) mod destination;
+
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,12 +12,14 @@ use std::sync::Arc;
 use dockless_meta::snapshot;
 use dockless_oci::Digest;
 use dockless_oci::digest::Hasher;
+use dockless_registry::REGISTRY_ID_FILE;
+use dockless_registry::gc::uses::mark_uses_unknown;
 use dockless_runtime::disk::{
-    create_dir_durable, read_file, remove_durable, remove_tree, rename_durable, write_all_at,
-    write_file_durable,
+    create_dir_durable, read_file, remove_durable, rename_durable, write_all_at, write_file_durable,
 };
-use dockless_runtime::{Disk, OpenMode};
+use dockless_runtime::{Disk, DiskFile, OpenMode};
 use dockless_store::{DataDirectory, blob_path};
+use serde::Serialize;
 
 use crate::failure::Failure;
 use crate::images::Progress;
@@ -25,75 +30,167 @@ const PIECE_BYTES: usize = 1 << 20;
 /// Directories with small files that are copied unchanged: keys, certificates and the swarm membership.
 const SMALL: [&str; 2] = ["keys", "swarm"];
 
+/// Unfinished downloads, which are left out.
+const PIECES: &str = "swarm/pieces";
+
 /// The maximum size of a file in these directories.
 const SMALL_BYTES_MAX: usize = 16 << 20;
-
-/// The subdirectory of a ledger with its snapshots.
-const SNAPSHOTS: &str = "snapshots";
 
 /// The source of a copy.
 pub(crate) struct Origin {
     /// The data directory.
-    pub(crate) data: PathBuf,
-    /// The directory of the snapshot.
-    pub(crate) snapshots: PathBuf,
-    pub(crate) index: u64,
+    data: PathBuf,
+    /// Kept open, because a concurrent backup replaces the file.
+    snapshot: Arc<dyn DiskFile>,
+    index: u64,
+    /// The blobs of the snapshot with their sizes.
+    pub(crate) blobs: BTreeMap<Digest, u64>,
 }
 
 /// The result of a copy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, Serialize)]
 pub(crate) struct Copied {
     /// The number of blobs in the copy.
     pub(crate) blobs: u64,
     pub(crate) bytes: u64,
     /// The number of bytes that the destination did not have.
-    pub(crate) new_bytes: u64,
+    pub(crate) copied_bytes: u64,
+    pub(crate) left_out: Vec<LeftOut>,
+}
+
+/// A blob or file that could not be read from the origin.
+#[derive(Debug, Serialize)]
+pub(crate) struct LeftOut {
+    pub(crate) item: String,
+    pub(crate) error: String,
+}
+
+/// Why a file was not copied.
+enum CopyError {
+    /// Concerns this file only.
+    Origin(String),
+    /// Ends the whole copy.
+    Destination(io::Error),
+}
+
+impl From<io::Error> for CopyError {
+    fn from(error: io::Error) -> Self {
+        Self::Destination(error)
+    }
+}
+
+fn snapshots_in(data: &Path) -> PathBuf {
+    data.join("ledger/snapshots")
+}
+
+/// Whether a node has run in a data directory, so that its snapshots may not be its latest state.
+fn is_node(disk: &dyn Disk, data: &Path) -> bool {
+    ["ledger/journal", "ledger/tables.redb", "raft"].iter().any(|name| disk.stat(&data.join(name)).is_ok())
+}
+
+/// Whether a directory holds a backup in which no node has run.
+pub(crate) fn is_backup(disk: &dyn Disk, data: &Path) -> bool {
+    !is_node(disk, data) && disk.stat(&snapshots_in(data)).is_ok()
+}
+
+fn unreadable(error: impl Display) -> Failure {
+    Failure::failed(error.to_string())
 }
 
 impl Origin {
-    /// Uses the newest snapshot of a backup.
-    pub(crate) fn of_backup(disk: &dyn Disk, data: &Path) -> Result<Self, Failure> {
-        let ledger = data.join("ledger");
-        let snapshots = ledger.join(SNAPSHOTS);
-        let found = snapshot::list(disk, &snapshots).map_err(|error| Failure::failed(error.to_string()))?;
-        if disk.stat(&ledger.join("journal")).is_ok() {
-            return Err(Failure::failed(format!(
-                "`{}` is the data directory of a node, not a backup",
-                data.display()
-            ))
-            .hint("start the node there, then `dockless backup` copies it"));
-        }
-        let Some(index) = found.last().copied() else {
-            return Err(Failure::failed(format!("there is no backup in `{}`", data.display())));
-        };
-        Ok(Self { data: data.to_owned(), snapshots, index })
+    /// Uses the snapshot `index` in `snapshots`, after verifying it.
+    pub(crate) fn new(disk: &dyn Disk, data: &Path, snapshots: &Path, index: u64) -> Result<Self, Failure> {
+        let blobs = snapshot::blobs(disk, snapshots, index).map_err(unreadable)?;
+        let snapshot = disk.open(&snapshot::path_of(snapshots, index), OpenMode::Read).map_err(unreadable)?;
+        Ok(Self { data: data.to_owned(), snapshot, index, blobs })
     }
 
-    /// Copies everything to `to`. Existing content is kept, so that the same directory can be used repeatedly. Content
-    /// to which the snapshot does not refer is removed at the end.
-    pub(crate) fn copy(&self, disk: &Arc<dyn Disk>, to: &DataDirectory) -> Result<Copied, Failure> {
-        let failed =
-            |error: io::Error| Failure::failed(format!("cannot copy to `{}`: {error}", to.path().display()));
-        let blobs = snapshot::blobs(&**disk, &self.snapshots, self.index);
-        let blobs = blobs.map_err(|error| Failure::failed(error.to_string()))?;
-        let progress = Progress::of(blobs.values().sum());
-        let mut copied = Copied { blobs: blobs.len() as u64, ..Copied::default() };
-        for (digest, size) in &blobs {
-            copied.bytes += size;
-            let path = blob_path(&to.store(), digest);
-            if disk.stat(&path).is_ok_and(|stat| stat.size == *size) {
-                progress.add(*size);
-                continue;
+    /// Uses the newest state of a backup, or the `previous` one that an incomplete backup has kept.
+    pub(crate) fn of_backup(disk: &dyn Disk, data: &Path, previous: bool) -> Result<Self, Failure> {
+        let (place, snapshots) = (data.display(), snapshots_in(data));
+        if is_node(disk, data) {
+            return Err(Failure::failed(format!("`{place}` is the data directory of a node, not a backup"))
+                .hint("start the node there, then `dockless backup` copies it"));
+        }
+        match (&snapshot::list(disk, &snapshots).map_err(unreadable)?[..], previous) {
+            ([], _) => Err(Failure::failed(format!("there is no backup in `{place}`"))),
+            ([_], true) => {
+                Err(Failure::failed(format!("`{place}` holds only one state")).hint("leave out --previous"))
             }
-            self.copy_blob(&**disk, digest, &path, &progress)?;
-            copied.new_bytes += size;
+            ([index, ..], true) | ([.., index], false) => Self::new(disk, data, &snapshots, *index),
+        }
+    }
+
+    /// Adds everything to `to` and removes nothing. The new state takes effect last, with its snapshot. Blobs that `to`
+    /// has already are verified, or with `quick` only compared by size.
+    pub(crate) fn copy(&self, disk: &dyn Disk, to: &DataDirectory, quick: bool) -> io::Result<Copied> {
+        let mut copied = Copied::default();
+        // First, so that an interrupted backup is recognised and continued.
+        self.copy_small(disk, Path::new(REGISTRY_ID_FILE), to.path(), &mut copied)?;
+        let progress = Progress::of(self.blobs.values().sum());
+        for (digest, size) in &self.blobs {
+            let path = blob_path(&to.store(), digest);
+            let has_size = disk.stat(&path).is_ok_and(|stat| stat.size == *size);
+            if has_size && (quick || read_blob(disk, &path, digest, |_, _| Ok(())).is_ok()) {
+                progress.add(*size);
+            } else {
+                match self.copy_blob(disk, digest, &path, &progress) {
+                    Ok(()) => copied.copied_bytes += size,
+                    Err(CopyError::Destination(error)) => return Err(error),
+                    Err(CopyError::Origin(error)) => {
+                        copied.left_out.push(LeftOut { item: digest.to_string(), error });
+                        continue;
+                    }
+                }
+            }
+            copied.blobs += 1;
+            copied.bytes += size;
         }
         for folder in SMALL {
-            copy_small(&**disk, &self.data.join(folder), &to.path().join(folder)).map_err(failed)?;
+            self.copy_small(disk, Path::new(folder), to.path(), &mut copied)?;
         }
-        self.replace_ledger(&**disk, &to.ledger()).map_err(failed)?;
-        remove_others(&**disk, &to.store(), &blobs).map_err(failed)?;
-        Ok(copied)
+        mark_uses_unknown(disk, to.path())?;
+        let path = snapshot::path_of(&snapshots_in(to.path()), self.index);
+        let write =
+            |file: &dyn DiskFile| read_pieces(&*self.snapshot, |piece, at| write_all_at(file, piece, at));
+        match write_atomically(disk, &path, OpenMode::CreateNewPrivate, write) {
+            Ok(()) => Ok(copied),
+            Err(CopyError::Destination(error)) => Err(error),
+            Err(CopyError::Origin(why)) => Err(io::Error::other(format!("the snapshot: {why}"))),
+        }
+    }
+
+    /// Removes earlier states from a backup after a copy. If the copy is incomplete, the oldest stays, which is the last
+    /// complete one.
+    pub(crate) fn remove_earlier(
+        &self,
+        disk: &dyn Disk,
+        to: &DataDirectory,
+        copied: &Copied,
+    ) -> io::Result<()> {
+        let snapshots = snapshots_in(to.path());
+        let mut earlier = snapshot::list(disk, &snapshots).map_err(io::Error::other)?;
+        earlier.retain(|index| *index != self.index);
+        let mut kept = BTreeMap::new();
+        if !copied.left_out.is_empty() && !earlier.is_empty() {
+            kept = snapshot::blobs(disk, &snapshots, earlier.remove(0)).map_err(io::Error::other)?;
+        }
+        for index in earlier {
+            remove_durable(disk, &snapshot::path_of(&snapshots, index))?;
+        }
+        for digest in blob_files(disk, &to.store())? {
+            if !self.blobs.contains_key(&digest) && !kept.contains_key(&digest) {
+                disk.remove(&blob_path(&to.store(), &digest))?;
+            }
+        }
+        // A restored node must not return to a swarm that it has left.
+        for entry in disk.list(&to.swarm()).unwrap_or_default().into_iter().filter(|entry| !entry.is_dir) {
+            let original = disk.stat(&self.data.join("swarm").join(&entry.name));
+            if original.is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+                remove_durable(disk, &to.swarm().join(&entry.name))?;
+            }
+        }
+        Ok(())
     }
 
     fn copy_blob(
@@ -102,104 +199,105 @@ impl Origin {
         digest: &Digest,
         to: &Path,
         progress: &Progress,
-    ) -> Result<(), Failure> {
-        let from = blob_path(&self.data.join("store"), digest);
-        let source = disk.open(&from, OpenMode::Read).map_err(|error| match error.kind() {
-            ErrorKind::NotFound => Failure::failed(format!("the blob {digest} is missing"))
-                .hint("if it was deleted during the backup, start the command again, which keeps the copied files; otherwise push its image again to restore it"),
-            _ => Failure::failed(format!("cannot read `{}`: {error}", from.display())),
-        })?;
-        let failed = |error: io::Error| Failure::failed(format!("cannot copy the blob {digest}: {error}"));
-        if let Some(folder) = to.parent() {
-            create_dir_durable(disk, folder).map_err(failed)?;
-        }
-        let unfinished = to.with_extension("new");
-        remove_durable(disk, &unfinished).map_err(failed)?;
-        let file = disk.open(&unfinished, OpenMode::CreateNew).map_err(failed)?;
-        let (mut hasher, mut at, mut buffer) = (Hasher::new(digest.algorithm()), 0, vec![0; PIECE_BYTES]);
-        loop {
-            let read = source.read_at(&mut buffer, at).map_err(failed)?;
-            if read == 0 {
-                break;
-            }
-            hasher.update(&buffer[..read]);
-            write_all_at(&*file, &buffer[..read], at).map_err(failed)?;
-            at += read as u64;
-            progress.add(read as u64);
-        }
-        if hasher.finish() != *digest {
-            remove_durable(disk, &unfinished).map_err(failed)?;
-            return Err(Failure::failed(format!(
-                "the file of the blob {digest} is damaged: `{}`",
-                from.display()
-            ))
-            .hint("push its image again to replace it"));
-        }
-        file.sync_data().map_err(failed)?;
-        rename_durable(disk, &unfinished, to).map_err(failed)
+    ) -> Result<(), CopyError> {
+        write_atomically(disk, to, OpenMode::CreateNew, |file| {
+            read_blob(disk, &blob_path(&self.data.join("store"), digest), digest, |piece, at| {
+                progress.add(piece.len() as u64);
+                write_all_at(file, piece, at)
+            })
+        })
     }
 
-    /// The new snapshot takes effect before files of the old ledger are removed.
-    fn replace_ledger(&self, disk: &dyn Disk, ledger: &Path) -> io::Result<()> {
-        let snapshots = ledger.join(SNAPSHOTS);
-        create_dir_durable(disk, &snapshots)?;
-        let from = disk.open(&snapshot::path_of(&self.snapshots, self.index), OpenMode::Read)?;
-        let to = snapshot::path_of(&snapshots, self.index);
-        let unfinished = to.with_extension("zst.new");
-        remove_durable(disk, &unfinished)?;
-        let file = disk.open(&unfinished, OpenMode::CreateNewPrivate)?;
-        let (mut at, mut buffer) = (0, vec![0; PIECE_BYTES]);
-        loop {
-            let read = from.read_at(&mut buffer, at)?;
-            if read == 0 {
-                break;
+    /// Copies a small file or a tree of them, if it exists. `name` is relative to both data directories.
+    fn copy_small(&self, disk: &dyn Disk, name: &Path, to: &Path, copied: &mut Copied) -> io::Result<()> {
+        let from = self.data.join(name);
+        let error = match disk.list(&from) {
+            Ok(entries) => {
+                create_dir_durable(disk, &to.join(name))?;
+                let names = entries.into_iter().map(|entry| name.join(entry.name));
+                let mut names = names.filter(|name| name != Path::new(PIECES));
+                return names.try_for_each(|name| self.copy_small(disk, &name, to, copied));
             }
-            write_all_at(&*file, &buffer[..read], at)?;
-            at += read as u64;
-        }
-        file.sync_data()?;
-        rename_durable(disk, &unfinished, &to)?;
-        for entry in disk.list(ledger)?.into_iter().filter(|entry| entry.name != SNAPSHOTS) {
-            let path = ledger.join(entry.name);
-            if entry.is_dir { remove_tree(disk, &path)? } else { disk.remove(&path)? }
-        }
-        for entry in disk.list(&snapshots)? {
-            let path = snapshots.join(entry.name);
-            if path != to {
-                disk.remove(&path)?;
+            Err(error) if error.kind() == ErrorKind::NotADirectory => {
+                match read_file(disk, &from, SMALL_BYTES_MAX) {
+                    Ok(bytes) => return write_file_durable(disk, &to.join(name), &bytes, true),
+                    Err(error) => error,
+                }
             }
+            Err(error) => error,
+        };
+        if error.kind() != ErrorKind::NotFound {
+            copied.left_out.push(LeftOut { item: from.display().to_string(), error: error.to_string() });
         }
-        disk.sync_dir(ledger)
+        Ok(())
     }
 }
 
-fn copy_small(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
-    let entries = match disk.list(from) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
-    };
-    create_dir_durable(disk, to)?;
-    for entry in entries.into_iter().filter(|entry| !entry.is_dir) {
-        let bytes = read_file(disk, &from.join(&entry.name), SMALL_BYTES_MAX)?;
-        write_file_durable(disk, &to.join(&entry.name), &bytes, true)?;
+/// Creates or replaces a file with what `write` puts into it, if that succeeds.
+fn write_atomically(
+    disk: &dyn Disk,
+    path: &Path,
+    mode: OpenMode,
+    write: impl FnOnce(&dyn DiskFile) -> Result<(), CopyError>,
+) -> Result<(), CopyError> {
+    if let Some(folder) = path.parent() {
+        create_dir_durable(disk, folder)?;
     }
-    Ok(())
+    let unfinished = path.with_extension("new");
+    remove_durable(disk, &unfinished)?;
+    let file = disk.open(&unfinished, mode)?;
+    if let Err(error) = write(&*file) {
+        disk.remove(&unfinished)?;
+        return Err(error);
+    }
+    file.sync_data()?;
+    Ok(rename_durable(disk, &unfinished, path)?)
 }
 
-/// Removes files of blobs that are not among `blobs`.
-fn remove_others(disk: &dyn Disk, store: &Path, blobs: &BTreeMap<Digest, u64>) -> io::Result<()> {
-    for digest in blob_files(disk, store)? {
-        if !blobs.contains_key(&digest) {
-            disk.remove(&blob_path(store, &digest))?;
+/// Like [`read_pieces`], and verifies the digest at the end.
+fn read_blob(
+    disk: &dyn Disk,
+    path: &Path,
+    digest: &Digest,
+    mut take: impl FnMut(&[u8], u64) -> io::Result<()>,
+) -> Result<(), CopyError> {
+    let problem = |what: &str| CopyError::Origin(format!("`{}` {what}", path.display()));
+    let file = disk.open(path, OpenMode::Read).map_err(|error| match error.kind() {
+        ErrorKind::NotFound => problem("is missing"),
+        _ => problem(&format!("cannot be opened: {error}")),
+    })?;
+    let mut hasher = Hasher::new(digest.algorithm());
+    read_pieces(&*file, |piece, at| {
+        hasher.update(piece);
+        take(piece, at)
+    })?;
+    if hasher.finish() == *digest { Ok(()) } else { Err(problem("is damaged")) }
+}
+
+/// Passes all pieces of a file to `take`, with their offsets.
+fn read_pieces(
+    file: &dyn DiskFile,
+    mut take: impl FnMut(&[u8], u64) -> io::Result<()>,
+) -> Result<(), CopyError> {
+    let (mut at, mut buffer) = (0, vec![0; PIECE_BYTES]);
+    loop {
+        let read = file.read_at(&mut buffer, at);
+        let read = read.map_err(|error| CopyError::Origin(format!("its file cannot be read: {error}")))?;
+        if read == 0 {
+            return Ok(());
         }
+        take(&buffer[..read], at)?;
+        at += read as u64;
     }
-    Ok(())
 }
 
 /// The blobs with a file in a store.
 pub(crate) fn blob_files(disk: &dyn Disk, store: &Path) -> io::Result<Vec<Digest>> {
     let list = |path: &Path| match disk.list(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        // File managers leave files such as `.DS_Store` anywhere.
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Ok(Vec::new())
+        }
         entries => entries,
     };
     let (mut found, root) = (Vec::new(), store.join("blobs"));

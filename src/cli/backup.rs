@@ -1,10 +1,10 @@
 //! `dockless backup` and `dockless restore`.
 
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
-use dockless_runtime::Disk;
+use dockless_runtime::Disk as _;
 use dockless_runtime::disk::{RealDisk, remove_tree};
 use dockless_store::DataDirectory;
 use serde::Deserialize;
@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::NodeArgs;
 use super::admin_client::AdminClient;
-use crate::backup::{Copied, Origin};
+use crate::backup::{Copied, LeftOut, Origin, destination};
 use crate::failure::Failure;
 use crate::output;
 
@@ -21,12 +21,19 @@ use crate::output;
 #[command(after_help = "\
 The node keeps working; the backup has its state when the command began.
 It has every image, the node's keys and its place in a swarm, but no htpasswd
-or configuration file. A second backup into the same directory copies only
-what is new, and removes what was deleted. Each copied blob is verified.")]
+or configuration file. DIR must be empty or hold a backup of the same node. A
+second backup verifies the blobs in DIR, copies what is new or damaged, and
+then removes what was deleted.
+
+A blob that is damaged on the node is named and left out. The command then
+exits with 1, and DIR keeps its previous state beside the new one.")]
 pub(crate) struct Backup {
     /// The directory for the backup
     #[arg(value_name = "DIR")]
     to: PathBuf,
+    /// Do not read the blobs that DIR has already; only compare their sizes
+    #[arg(long)]
+    quick: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -35,11 +42,15 @@ pub(crate) struct Backup {
 #[derive(Args)]
 #[command(after_help = "\
 The node must not hold anything yet: name a new data directory with --data, and
-start a node there afterwards.")]
+start a node there afterwards. A damaged blob is named and left out, the rest is
+restored, and the command exits with 1.")]
 pub(crate) struct Restore {
     /// The directory that `dockless backup` wrote
     #[arg(value_name = "DIR")]
     from: PathBuf,
+    /// Restore the state from before the backups that left something out
+    #[arg(long)]
+    previous: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -51,50 +62,59 @@ struct Snapshot {
     snapshot: u64,
 }
 
-fn open(disk: &Arc<dyn Disk>, path: &std::path::Path) -> Result<DataDirectory, Failure> {
-    DataDirectory::open(&**disk, path).map_err(|error| Failure::failed(error.to_string()))
+fn not_written(place: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::failed(format!("cannot copy to `{}`: {error}", place.display()))
 }
 
-fn tell(copied: Copied, place: &std::path::Path, json: bool) -> Result<(), Failure> {
+/// Prints the result. Fails with `hint` if something was left out.
+fn report(copied: &Copied, place: &Path, json: bool, hint: &str) -> Result<(), Failure> {
     if json {
-        let Copied { blobs, bytes, new_bytes } = copied;
-        return output::json(&json!({ "blobs": blobs, "bytes": bytes, "copied_bytes": new_bytes }));
+        output::json(copied)?;
+    } else {
+        let (blobs, bytes) = (output::count(copied.blobs, "blob"), output::size(copied.bytes));
+        let new = output::size(copied.copied_bytes);
+        output::line(&format!("{} holds {bytes} in {blobs}, {new} of it new", place.display()))?;
     }
-    let (blobs, bytes) = (output::count(copied.blobs, "blob"), output::size(copied.bytes));
-    output::line(&format!(
-        "{} holds {bytes} in {blobs}, {} of it new",
-        place.display(),
-        output::size(copied.new_bytes)
-    ))
+    if copied.left_out.is_empty() {
+        return Ok(());
+    }
+    for LeftOut { item, error } in &copied.left_out {
+        output::note(&format!("{item}: {error}"));
+    }
+    let count = output::count(copied.left_out.len() as u64, "file");
+    Err(Failure::failed(format!("{count} left out; everything else was copied")).hint(hint))
 }
 
 impl Backup {
     /// Copies a running node.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
-        let data = self.node.data()?;
+        let (disk, data) = (&RealDisk, self.node.data()?);
         let mut client = AdminClient::connect(&data).await?;
-        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let to = open(&disk, &self.to)?;
         let Snapshot { directory, snapshot } = client.post("backup", &json!({})).await?;
-        let copied = Origin { data, snapshots: directory.clone(), index: snapshot }.copy(&disk, &to);
+        let origin = Origin::new(disk, &data, &directory, snapshot);
         // An error is ignored, because the snapshot is small and the next backup replaces it.
-        let _left_behind = remove_tree(&*disk, &directory);
-        let copied = copied?;
-        tell(copied, &self.to, self.node.json)
+        let _left_behind = remove_tree(disk, &directory);
+        let origin = origin?;
+        let to = destination::open(disk, &self.to, &origin)?;
+        let copied = origin.copy(disk, &to, self.quick).map_err(not_written(&self.to))?;
+        origin.remove_earlier(disk, &to, &copied).map_err(not_written(&self.to))?;
+        let hint = "if a blob was deleted or still arriving, run the command again; otherwise push its image again or delete it";
+        report(&copied, &self.to, self.node.json, hint)
     }
 }
 
 impl Restore {
     /// Makes the data directory of a new node.
     pub(crate) fn run(&self) -> Result<(), Failure> {
-        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let origin = Origin::of_backup(&*disk, &self.from)?;
+        let disk = &RealDisk;
+        let origin = Origin::of_backup(disk, &self.from, self.previous)?;
         let data = self.node.data()?;
-        if disk.stat(&data.join("ledger")).is_ok() {
+        if ["ledger", "raft"].iter().any(|name| disk.stat(&data.join(name)).is_ok()) {
             return Err(Failure::failed(format!("`{}` already contains the data of a node", data.display()))
                 .hint("name a new directory with --data, or move the old one away"));
         }
-        let to = open(&disk, &data)?;
-        tell(origin.copy(&disk, &to)?, &data, self.node.json)
+        let to = DataDirectory::open(disk, &data).map_err(|error| Failure::failed(error.to_string()))?;
+        let copied = origin.copy(disk, &to, false).map_err(not_written(&data))?;
+        report(&copied, &data, self.node.json, "start the node, and push the images with these blobs again")
     }
 }

@@ -15,7 +15,7 @@ use dockless_store::{DataDirectory, DataDirectoryError, blob_path, quarantine_pa
 use serde::Serialize;
 
 use super::NodeArgs;
-use crate::backup::blob_files;
+use crate::backup::{Origin, blob_files, is_backup};
 use crate::failure::{Exit, Failure};
 use crate::images::Progress;
 use crate::output::{self, Table};
@@ -33,7 +33,7 @@ const HOLDERS: usize = 3;
 #[derive(Args)]
 #[command(after_help = "\
 Reads every blob and compares it with its digest. Nothing is changed without
---repair, which puts damaged files aside and removes files that nothing uses.
+--repair, which moves damaged and unused files to store/quarantine.
 A blob that is damaged or missing comes back with the next push of its image,
 or from another node of the swarm or cluster.
 
@@ -42,7 +42,7 @@ that this node has not listed yet. Garbage collection decides about them later.
 
 Exits with 1 when something is damaged or missing.")]
 pub(crate) struct Fsck {
-    /// Put damaged files aside, and remove those that nothing uses
+    /// Move damaged and unused files to store/quarantine
     #[arg(long)]
     repair: bool,
     /// Make the tables of the ledger again from its newest snapshot and its journal
@@ -102,6 +102,9 @@ impl Fsck {
         if dockless_cluster::is_member(&*runtime.disk, &directory.raft()) {
             return self.check_member(&runtime, &directory);
         }
+        if is_backup(&*runtime.disk, &data) {
+            return self.check_backup(&*runtime.disk, &directory);
+        }
         let ledger = self.open_ledger(&runtime, &directory.ledger()).await?;
         let view = ledger.view().map_err(|error| broken(&error))?;
         let report = self.check(&runtime.disk, &directory.store(), &view, State::Unused)?;
@@ -129,6 +132,22 @@ impl Fsck {
         }
         replica.close().map_err(|error| broken(&error))?;
         self.tell(&report)
+    }
+
+    /// Checks a backup without opening its ledger, which would turn it into the directory of a node.
+    fn check_backup(&self, disk: &dyn Disk, directory: &DataDirectory) -> Result<(), Failure> {
+        let blobs = Origin::of_backup(disk, directory.path(), false)?.blobs;
+        let bytes = blobs.values().sum();
+        let mut report = Report { blobs: blobs.len() as u64, bytes, findings: Vec::new(), repaired: false };
+        let progress = Progress::of(bytes);
+        for (digest, size) in blobs {
+            let state = look(disk, &blob_path(&directory.store(), &digest), &digest, size, &progress);
+            let state = state.map_err(|error| Failure::failed(format!("cannot read {digest}: {error}")))?;
+            report.findings.extend(state.map(|state| Finding { state, digest, repositories: Vec::new() }));
+        }
+        drop(progress);
+        self.tell(&report)
+            .map_err(|failure| failure.hint("a backup is repaired by the next `dockless backup`"))
     }
 
     /// Opens the ledger, which checks its journal from the newest checkpoint on.
@@ -201,8 +220,9 @@ impl Fsck {
             }
             if self.repair && unknown == State::Unused {
                 let path = blob_path(store, &digest);
-                disk.remove(&path).map_err(|error| {
-                    Failure::failed(format!("cannot remove `{}`: {error}", path.display()))
+                // Not removed: a ledger that was lost or rolled back does not know the files that it needs.
+                rename_durable(&**disk, &path, &quarantine_path(store, &digest)).map_err(|error| {
+                    Failure::failed(format!("cannot put `{}` aside: {error}", path.display()))
                 })?;
             }
             report.findings.push(Finding { state: unknown, digest, repositories: Vec::new() });

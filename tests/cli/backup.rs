@@ -2,13 +2,14 @@
 #![expect(clippy::disallowed_methods, reason = "damages and moves files like a user")]
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dockless_testkit::process::Options;
-use dockless_testkit::{ImageBuilder, Process};
+use dockless_testkit::{Image, ImageBuilder, Process};
 
 use super::{on, run};
+use crate::swarm::pull;
 
 fn text(path: &Path) -> &str {
     path.to_str().unwrap()
@@ -97,6 +98,7 @@ async fn fsck_finds_damage_and_a_push_restores_the_blobs() {
     assert!(file(0).exists() && data.join(stray).exists());
     on(&data, &["fsck", "--repair", "--rebuild"]).expect(1).assert_stderr("3 blobs damaged or missing");
     assert!(!file(0).exists() && !data.join(stray).exists());
+    assert_eq!(fs::read_dir(data.join("store/quarantine")).unwrap().count(), 3, "nothing is deleted");
 
     let node = Process::start_in(directory, &Options::default());
     node.client().push_image("you/app", Some("1"), &image).await;
@@ -107,4 +109,87 @@ async fn fsck_finds_damage_and_a_push_restores_the_blobs() {
     let (_, _directory) = node.stop();
     on(&data, &["fsck"]).expect(0);
     run(&["fsck", "--data", "/nowhere"]).expect(1).assert_stderr("does not contain the data of a node");
+}
+
+fn layer_file(root: &Path, image: &Image) -> PathBuf {
+    dockless_store::blob_path(&root.join("store"), &image.layers[0].digest)
+}
+
+/// Restores a backup with the expected exit code, and starts a node with it.
+fn restored(arguments: &[&str], code: i32) -> Process {
+    let directory = Arc::new(tempfile::tempdir().unwrap());
+    on(&directory.path().join("data"), &[&["restore"], arguments].concat()).expect(code);
+    Process::start_in(directory, &Options::default())
+}
+
+#[tokio::test]
+async fn a_backup_overwrites_only_an_earlier_state_of_the_same_node() {
+    let (node, image) = (Process::start(&Options::default()), ImageBuilder::new(1).build());
+    let directory = tempfile::tempdir().unwrap();
+    let backup = directory.path().join("backup");
+    let back_up = |node: &Process, to: &Path| on(&node.data(), &["backup", text(to)]);
+    back_up(&node, &backup).expect(0);
+    let behind = restored(&[text(&backup)], 0);
+    node.client().push_image("you/app", Some("1"), &image).await;
+    back_up(&node, &backup).expect(0);
+
+    let empty = Process::start(&Options::default());
+    back_up(&behind, &backup).expect(1).assert_stderr("a newer state");
+    back_up(&empty, &backup).expect(1).assert_stderr("another node");
+    // Earlier releases wrote no id.
+    fs::remove_file(backup.join("id")).unwrap();
+    back_up(&empty, &backup).expect(1).assert_stderr("another node");
+    back_up(&node, &backup).expect(0);
+    back_up(&node, directory.path()).expect(1).assert_stderr("neither empty nor a backup");
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+    let (data, _stopped) = (node.data(), node.stop());
+    back_up(&empty, &data).expect(1).assert_stderr("the data directory of a node");
+
+    let successor = restored(&[text(&backup)], 0);
+    pull(&successor.client(), "you/app", "1", &image).await;
+    back_up(&successor, &backup).expect(0);
+}
+
+#[tokio::test]
+async fn an_incomplete_backup_has_the_sound_images_and_the_previous_state() {
+    let node = Process::start(&Options::default());
+    let [old, damaged, sound] = [1, 2, 3].map(|seed| ImageBuilder::new(seed).build());
+    let directory = tempfile::tempdir().unwrap();
+    let backup = text(directory.path());
+    node.client().push_image("you/old", Some("1"), &old).await;
+    on(&node.data(), &["backup", backup]).expect(0);
+    on(&node.data(), &["rm", "you/old"]).expect(0);
+    node.client().push_image("you/damaged", Some("1"), &damaged).await;
+    fs::write(layer_file(&node.data(), &damaged), [7; 1024]).unwrap();
+    for tag in ["1", "2"] {
+        node.client().push_image("you/sound", Some(tag), &sound).await;
+        let report = on(&node.data(), &["backup", backup, "--json"]).expect(1).json();
+        assert_eq!(report["left_out"][0]["item"], damaged.layers[0].digest.as_str());
+    }
+    pull(&restored(&[backup], 1).client(), "you/sound", "2", &sound).await;
+    pull(&restored(&[backup, "--previous"], 0).client(), "you/old", "1", &old).await;
+
+    on(&node.data(), &["rm", "you/damaged"]).expect(0);
+    on(&node.data(), &["backup", backup]).expect(0);
+    assert!(!layer_file(directory.path(), &old).exists());
+}
+
+#[tokio::test]
+async fn fsck_checks_a_backup_and_the_next_backup_repairs_it() {
+    let (node, image) = (Process::start(&Options::default()), ImageBuilder::new(1).build());
+    node.client().push_image("you/app", Some("1"), &image).await;
+    fs::create_dir_all(node.data().join("keys/files")).unwrap();
+    fs::write(node.data().join("keys/files/you.pem"), "key").unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let backup = directory.path();
+    on(&node.data(), &["backup", text(backup)]).expect(0);
+    fs::write(layer_file(backup, &image), [7; 1024]).unwrap();
+    fs::write(backup.join("store/blobs/.DS_Store"), "").unwrap();
+    on(&node.data(), &["backup", text(backup), "--quick"]).expect(0);
+    on(backup, &["fsck", "--repair"]).expect(1).assert_stderr("1 blob damaged");
+    on(&node.data(), &["backup", text(backup)]).expect(0);
+    on(backup, &["fsck"]).expect(0);
+    let node = restored(&[text(backup)], 0);
+    pull(&node.client(), "you/app", "1", &image).await;
+    assert_eq!(fs::read(node.data().join("keys/files/you.pem")).unwrap(), b"key");
 }

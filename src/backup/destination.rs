@@ -1,0 +1,68 @@
+//! Decides whether a backup may be written to a directory.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use dockless_meta::snapshot;
+use dockless_registry::REGISTRY_ID_FILE;
+use dockless_runtime::Disk;
+use dockless_runtime::disk::read_file;
+use dockless_store::DataDirectory;
+
+use super::{Origin, SMALL_BYTES_MAX, is_node, snapshots_in, unreadable};
+use crate::failure::Failure;
+
+/// Entries of a directory that counts as empty: that of a new file system, and those of an interrupted start.
+const IGNORED: [&str; 3] = ["lost+found", "lock", "format.new"];
+
+/// Random keys, by which a node recognises its backups from before they had an id.
+const OWN_KEYS: [&str; 3] = ["keys/authority.key", "keys/token.key", "swarm/node.key"];
+
+/// Locks a directory that is empty, or holds an earlier backup of the same registry.
+pub(crate) fn open(disk: &dyn Disk, path: &Path, origin: &Origin) -> Result<DataDirectory, Failure> {
+    let refuse = |why: &str| {
+        let message = format!("`{}` {why}; nothing was changed", path.display());
+        Failure::failed(message).hint("name an empty directory for the backup")
+    };
+    let entries = match disk.list(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        entries => entries.map_err(|error| refuse(&format!("cannot be read ({error})")))?,
+    };
+    let is_empty = entries.iter().all(|entry| IGNORED.iter().any(|name| entry.name == *name));
+    if !is_empty && disk.stat(&path.join("format")).is_err() {
+        return Err(refuse("is neither empty nor a backup"));
+    }
+    if is_node(disk, path) {
+        return Err(refuse("is the data directory of a node"));
+    }
+    let directory = DataDirectory::open(disk, path).map_err(|error| Failure::failed(error.to_string()))?;
+    let newest = snapshot::list(disk, &snapshots_in(path)).map_err(unreadable)?.pop();
+    let hint = "if this node has lost its data, stop it and run `dockless restore`; otherwise name an empty directory";
+    if !is_own(disk, path, origin, newest)? {
+        return Err(refuse("holds the backup of another node").hint(hint));
+    }
+    if newest.is_some_and(|newest| newest > origin.index) {
+        return Err(refuse("holds a newer state than this node has").hint(hint));
+    }
+    Ok(directory)
+}
+
+fn is_own(disk: &dyn Disk, backup: &Path, origin: &Origin, newest: Option<u64>) -> Result<bool, Failure> {
+    let read = |root: &Path, name: &str| read_file(disk, &root.join(name), SMALL_BYTES_MAX).ok();
+    let is_same =
+        |name: &str| read(backup, name).is_some_and(|bytes| read(&origin.data, name) == Some(bytes));
+    if disk.stat(&backup.join(REGISTRY_ID_FILE)).is_ok() {
+        return Ok(is_same(REGISTRY_ID_FILE));
+    }
+    if OWN_KEYS.iter().any(|name| disk.stat(&backup.join(name)).is_ok()) {
+        return Ok(OWN_KEYS.into_iter().any(is_same));
+    }
+    // Without an id and keys, the node must have everything that the backup has.
+    let held = match newest {
+        Some(index) => {
+            snapshot::blobs(disk, &snapshots_in(backup), index).map_err(unreadable)?.into_keys().collect()
+        }
+        None => super::blob_files(disk, &backup.join("store")).map_err(unreadable)?,
+    };
+    Ok(held.iter().all(|digest| origin.blobs.contains_key(digest)))
+}
