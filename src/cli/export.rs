@@ -1,6 +1,6 @@
 //! `dockless export`: images as files, to be carried where no network is.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,7 +9,8 @@ use clap::Args;
 use dockless_oci::descriptor::Descriptor;
 use dockless_oci::digest::Hasher;
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
-use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_registry::signature_subject;
 use dockless_runtime::disk::RealDisk;
 use http_body_util::BodyExt as _;
 use serde_json::json;
@@ -56,6 +57,17 @@ struct Plan {
     blobs: BTreeMap<Digest, (u64, RepositoryName)>,
     /// Manifests in an index that the node does not have.
     missing: Vec<Digest>,
+    /// The names in `images`.
+    named: HashSet<String>,
+    tags: HashMap<RepositoryName, Arc<Tags>>,
+}
+
+/// What the tag list of a repository adds to its images.
+#[derive(Default)]
+struct Tags {
+    pushed_ms: HashMap<Tag, u64>,
+    /// Signature tags by the manifest that they belong to.
+    signatures: HashMap<Digest, Vec<Tag>>,
 }
 
 impl Export {
@@ -124,7 +136,7 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> Failure {
 }
 
 impl Plan {
-    /// Adds an image with everything that it refers to, and its referrers.
+    /// Adds an image with everything that it refers to, and its signatures.
     async fn add(&mut self, client: &mut AdminClient, target: Target) -> Result<(), Failure> {
         let repository = target.repository.clone();
         let reference = target.reference.as_ref().map(Reference::as_str).unwrap_or_default().to_owned();
@@ -136,7 +148,8 @@ impl Plan {
                 hint: Some("`dockless ls` and `dockless tags` list them".to_owned()),
             });
         };
-        self.images.push(NamedImage { target, manifest: top.clone() });
+        let tags = self.tags(client, &repository).await;
+        self.name(target, top.clone(), &tags);
         // Manifests whose references and referrers are yet to be added.
         let mut waiting = vec![top.digest];
         let mut seen = HashSet::new();
@@ -157,16 +170,50 @@ impl Plan {
                     self.blobs.insert(part.digest, (part.size, repository.clone()));
                 }
             }
-            for referrer in client.referrers(&repository, &digest).await? {
-                if let Some(manifest) = self.manifest(client, &repository, referrer.digest.as_str()).await? {
-                    let reference = Some(Reference::Digest(referrer.digest.clone()));
-                    let target = Target { repository: repository.clone(), reference };
-                    self.images.push(NamedImage { target, manifest });
-                    waiting.push(referrer.digest);
+            let referrers = client.referrers(&repository, &digest).await?;
+            let referrers = referrers.into_iter().map(|referrer| Reference::Digest(referrer.digest));
+            let tagged = tags.signatures.get(&digest).into_iter().flatten().cloned().map(Reference::Tag);
+            for reference in referrers.chain(tagged) {
+                if let Some(manifest) = self.manifest(client, &repository, reference.as_str()).await? {
+                    waiting.push(manifest.digest.clone());
+                    self.name(
+                        Target { repository: repository.clone(), reference: Some(reference) },
+                        manifest,
+                        &tags,
+                    );
                 }
             }
         }
         Ok(())
+    }
+
+    fn name(&mut self, target: Target, manifest: Descriptor, tags: &Tags) {
+        let pushed_ms = match &target.reference {
+            Some(Reference::Tag(tag)) => tags.pushed_ms.get(tag).copied(),
+            _ => None,
+        };
+        if self.named.insert(target.to_string()) {
+            self.images.push(NamedImage { target, manifest, pushed_ms });
+        }
+    }
+
+    /// Lists the tags of a repository once. A mirror without its upstream registry may have images but no list.
+    async fn tags(&mut self, client: &mut AdminClient, repository: &RepositoryName) -> Arc<Tags> {
+        if let Some(known) = self.tags.get(repository) {
+            return known.clone();
+        }
+        let rows = client.tags(repository).await.unwrap_or_else(|failure| {
+            output::note(&format!("signature tags of `{repository}` are omitted: {}", failure.message));
+            Vec::new()
+        });
+        let mut tags = Tags::default();
+        for row in rows {
+            if let Some(subject) = signature_subject(&row.tag) {
+                tags.signatures.entry(subject).or_default().push(row.tag.clone());
+            }
+            tags.pushed_ms.extend(row.pushed_ms.map(|pushed_ms| (row.tag, pushed_ms)));
+        }
+        self.tags.entry(repository.clone()).or_insert(Arc::new(tags)).clone()
     }
 
     async fn manifest(
@@ -227,7 +274,7 @@ impl Plan {
         }
         if output.is_archive() {
             let bytes = |digest: &Digest| self.manifests.get(digest).map(|manifest| &*manifest.bytes);
-            let tagged = self.images.iter().filter(|image| is_asked_for(&image.target));
+            let tagged = self.images.iter().filter(|image| image.is_for_engines());
             let saved = tagged.filter_map(|image| {
                 Saved::of(&image.target.to_string(), bytes(&image.manifest.digest)?, bytes)
             });

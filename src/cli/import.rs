@@ -8,6 +8,7 @@ use bytes::Bytes;
 use clap::Args;
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_registry::signature_subject;
 use dockless_runtime::Disk;
 use dockless_runtime::disk::RealDisk;
 use serde_json::json;
@@ -28,6 +29,9 @@ the storage directory of a CNCF distribution registry (registry:2) or of
 distribd. Only blobs that the node does not have are copied. Those of a registry
 on the same file system are not copied either: both share the files, and the old
 directory can be used or deleted afterwards.
+
+Tags keep their push times where PATH has them. A damaged or unsupported image
+is named and left out, and the command then exits with 1.
 
   dockless import /media/stick/images
   dockless import app.tar --as you/app:1
@@ -55,6 +59,29 @@ struct Step {
     digest: Digest,
     bytes: Bytes,
     parsed: ParsedManifest,
+}
+
+/// An image with the name that it gets on the node.
+struct Planned<'a> {
+    repository: RepositoryName,
+    reference: Reference,
+    image: &'a Image,
+}
+
+/// The manifests of an image, each after those to which it refers.
+#[derive(Default)]
+struct Parts {
+    steps: Vec<Step>,
+    seen: HashSet<Digest>,
+    /// Why platforms of an index are left out.
+    omitted: Vec<Defect>,
+}
+
+/// Why a manifest cannot be imported.
+enum Defect {
+    /// Normal for the platforms of an index, because engines save only their own.
+    Absent(String),
+    Damaged(String),
 }
 
 /// A number of blobs and their total size.
@@ -86,9 +113,9 @@ impl Import {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let bundle = Bundle::open(&disk, &self.path, self.names.as_deref())?;
-        let images = bundle.images.iter().map(|image| self.named(image, bundle.images.len()));
-        let images = images.collect::<Result<Vec<_>, _>>()?;
-        if images.is_empty() {
+        let mut done = Done { left_out: bundle.unreadable.clone(), ..Done::default() };
+        let images = self.plan(&bundle, &mut done)?;
+        if images.is_empty() && done.left_out.is_empty() {
             return Err(Failure::failed(format!(
                 "`{}` ({}) holds no images",
                 self.path.display(),
@@ -98,55 +125,59 @@ impl Import {
         // Files can only be shared with a node on this machine.
         let data = self.node.remote.is_none().then(|| self.node.data()).transpose()?;
         let mut client = self.node.connect().await?;
-        let shared_by = data.as_deref().filter(|_| !self.copy);
-        let (mut done, mut imported) = (Done::default(), Vec::new());
-        let progress = Arc::new(Progress::of(total(&bundle, &images)));
-        for (repository, reference, manifest) in images {
-            let name =
-                Target { repository: repository.clone(), reference: Some(reference.clone()) }.to_string();
-            progress.begin(name.clone());
-            let mut steps = Vec::new();
-            if let Err(why) = collect(&bundle, &manifest, &mut steps, &mut HashSet::new())? {
-                done.left_out.push((name, why));
-                continue;
+        let from = (&bundle, data.as_deref().filter(|_| !self.copy));
+        let mut imported = Vec::new();
+        let progress =
+            Arc::new(Progress::of(images.iter().map(|planned| size(&bundle, planned.image)).sum()));
+        for planned in &images {
+            progress.begin(planned.name());
+            match done.add_image(&mut client, from, planned, &progress).await {
+                Ok(()) => imported.push((planned.name(), planned.image.manifest.clone())),
+                Err(failure) => {
+                    done.left_out.push((planned.name(), failure.message));
+                    // A failed upload ends the connection. If the node is gone, so does the import.
+                    client = self.node.connect().await?;
+                }
             }
-            for step in &steps {
-                done.add_blobs(&mut client, (&bundle, shared_by), &repository, step, &progress).await?;
-                let media_type = step.parsed.media_type.as_str();
-                let by_digest = Reference::Digest(step.digest.clone());
-                let reference = if step.digest == manifest { &reference } else { &by_digest };
-                client.put_manifest(&repository, reference, (media_type, step.bytes.clone())).await?;
-            }
-            imported.push((name, manifest));
         }
         drop(progress);
         self.tell(&done, &imported)
     }
 
-    /// The name that an image gets on the node.
-    fn named(&self, image: &Image, count: usize) -> Result<(RepositoryName, Reference, Digest), Failure> {
-        let by_digest = || Reference::Digest(image.manifest.clone());
-        let own = image.reference.clone().unwrap_or_else(by_digest);
-        let (repository, reference) = match (&self.name, &image.repository) {
-            (Some(Target { reference: Some(_), .. }), _) if count > 1 => {
-                return Err(Failure::usage(format!(
-                    "`{}` holds {count} images, which cannot all have one tag",
-                    self.path.display()
-                ))
-                .hint("give only a repository with --as"));
+    /// Names the images. Signatures come last, because retention removes old ones whose image is missing.
+    fn plan<'a>(&self, bundle: &'a Bundle, done: &mut Done) -> Result<Vec<Planned<'a>>, Failure> {
+        let (mut signatures, mut images): (Vec<_>, Vec<_>) =
+            bundle.images.iter().partition(|image| is_signature(bundle, image));
+        if images.is_empty() {
+            images = std::mem::take(&mut signatures);
+        }
+        let path = self.path.display();
+        let given = self.name.as_ref().and_then(|name| name.reference.as_ref());
+        if given.is_some() && images.len() > 1 {
+            let message = format!("`{path}` holds {} images, which cannot all have one tag", images.len());
+            return Err(Failure::usage(message).hint("give only a repository with --as"));
+        }
+        let has_names = bundle.images.iter().any(|image| image.repository.is_some());
+        let signatures = signatures.into_iter().map(|image| (image, None));
+        let mut planned = Vec::new();
+        for (image, given) in images.into_iter().map(|image| (image, given)).chain(signatures) {
+            let digest = &image.manifest;
+            let reference = given.or(image.reference.as_ref()).cloned();
+            let reference = reference.unwrap_or_else(|| Reference::Digest(digest.clone()));
+            match self.name.as_ref().map(|name| &name.repository).or(image.repository.as_ref()) {
+                Some(repository) => {
+                    planned.push(Planned { repository: repository.clone(), reference, image })
+                }
+                None if has_names => {
+                    done.left_out.push((digest.to_string(), "it has no name; use --as".to_owned()))
+                }
+                None => {
+                    let message = format!("`{path}` does not say what the image {digest} is called");
+                    return Err(Failure::usage(message).hint("name it: --as REPOSITORY:TAG"));
+                }
             }
-            (Some(name), _) => (name.repository.clone(), name.reference.clone().unwrap_or(own)),
-            (None, Some(repository)) => (repository.clone(), own),
-            (None, None) => {
-                return Err(Failure::usage(format!(
-                    "`{}` does not say what the image {} is called",
-                    self.path.display(),
-                    image.manifest
-                ))
-                .hint("name it: --as REPOSITORY:TAG"));
-            }
-        };
-        Ok((repository, reference, image.manifest.clone()))
+        }
+        Ok(planned)
     }
 
     fn tell(&self, done: &Done, imported: &[(String, Digest)]) -> Result<(), Failure> {
@@ -171,8 +202,9 @@ impl Import {
                 output::count(done.copied.blobs, "blob")
             ))?;
             if done.shared.blobs > 0 {
+                let advice = if done.left_out.is_empty() { ", which is not needed any more" } else { "" };
                 output::line(&format!(
-                    "{} in {} shared with `{}`, which is not needed any more",
+                    "{} in {} shared with `{}`{advice}",
                     output::size(done.shared.bytes),
                     output::count(done.shared.blobs, "blob"),
                     self.path.display()
@@ -190,58 +222,104 @@ impl Import {
     }
 }
 
-/// The total size of the blobs of all images. A blob counts once for each image.
-fn total(bundle: &Bundle, images: &[(RepositoryName, Reference, Digest)]) -> u64 {
-    let mut steps = Vec::new();
-    for (_, _, manifest) in images {
-        // Errors are reported later, when the image is imported.
-        let _ = collect(bundle, manifest, &mut steps, &mut HashSet::new());
+impl Planned<'_> {
+    fn name(&self) -> String {
+        Target { repository: self.repository.clone(), reference: Some(self.reference.clone()) }.to_string()
     }
-    steps.iter().flat_map(|step| &step.parsed.facts.references).map(blob_size).sum()
+}
+
+/// Whether an entry belongs to another image, by its tag or its subject.
+fn is_signature(bundle: &Bundle, image: &Image) -> bool {
+    match &image.reference {
+        Some(Reference::Tag(tag)) => signature_subject(tag).is_some(),
+        _ => {
+            matches!(bundle.manifest(&image.manifest), Ok(Some((_, parsed))) if parsed.facts.subject.is_some())
+        }
+    }
+}
+
+/// The total size of the blobs of an image.
+fn size(bundle: &Bundle, image: &Image) -> u64 {
+    let mut parts = Parts::default();
+    // Errors are reported later, when the image is imported.
+    let _ = parts.add(bundle, &image.manifest);
+    parts.steps.iter().flat_map(|step| &step.parsed.facts.references).map(blob_size).sum()
 }
 
 fn blob_size(reference: &dockless_oci::manifest::ReferenceFact) -> u64 {
     if reference.kind == ReferenceKind::Manifest || reference.foreign { 0 } else { reference.size }
 }
 
-/// Adds a manifest after those to which it refers. The inner error describes missing content. An index may lack some
-/// platforms, because engines save only their own.
-fn collect(
-    bundle: &Bundle,
-    digest: &Digest,
-    steps: &mut Vec<Step>,
-    seen: &mut HashSet<Digest>,
-) -> Result<Result<(), String>, Failure> {
-    if !seen.insert(digest.clone()) {
-        return Ok(Ok(()));
-    }
-    let Some((bytes, parsed)) = bundle.manifest(digest)? else {
-        return Ok(Err(format!("its manifest {digest} is missing")));
-    };
-    let (mut present, mut missing) = (0, None);
-    for part in &parsed.facts.references {
-        if part.kind == ReferenceKind::Manifest {
-            match collect(bundle, &part.digest, steps, seen)? {
-                Ok(()) => present += 1,
-                Err(why) => missing = Some(why),
-            }
-        } else if !part.foreign {
-            let found = bundle
-                .blob(&part.digest)
-                .map_err(|error| Failure::failed(format!("cannot read {}: {error}", part.digest)))?;
-            if found.is_none_or(|found| found.size != part.size) {
-                return Ok(Err(format!("its blob {} is missing or not whole", part.digest)));
+impl Parts {
+    /// Adds a manifest after those to which it refers. An index needs at least one of its platforms.
+    fn add(&mut self, bundle: &Bundle, digest: &Digest) -> Result<(), Defect> {
+        if !self.seen.insert(digest.clone()) {
+            return Ok(());
+        }
+        let found = bundle.manifest(digest).map_err(|failure| Defect::Damaged(failure.message))?;
+        let (bytes, parsed) =
+            found.ok_or_else(|| Defect::Absent(format!("its manifest {digest} is missing")))?;
+        let (mut has_platform, mut omitted) = (false, Vec::new());
+        for part in &parsed.facts.references {
+            if part.kind == ReferenceKind::Manifest {
+                match self.add(bundle, &part.digest) {
+                    Ok(()) => has_platform = true,
+                    Err(defect) => omitted.push(defect),
+                }
+            } else if !part.foreign {
+                let why = || format!("its blob {} is missing or not whole", part.digest);
+                match bundle.blob(&part.digest) {
+                    Ok(Some(found)) if found.size == part.size => {}
+                    Ok(Some(_)) => return Err(Defect::Damaged(why())),
+                    Ok(None) => return Err(Defect::Absent(why())),
+                    Err(error) => {
+                        return Err(Defect::Damaged(format!("cannot read {}: {error}", part.digest)));
+                    }
+                }
             }
         }
+        if !has_platform && let Some(defect) = omitted.pop() {
+            return Err(defect);
+        }
+        self.omitted.extend(omitted);
+        self.steps.push(Step { digest: digest.clone(), bytes, parsed });
+        Ok(())
     }
-    if let Some(why) = missing.filter(|_| present == 0) {
-        return Ok(Err(why));
-    }
-    steps.push(Step { digest: digest.clone(), bytes, parsed });
-    Ok(Ok(()))
 }
 
 impl Done {
+    /// Imports an image. Its name is set last.
+    async fn add_image(
+        &mut self,
+        client: &mut AdminClient,
+        from: (&Bundle, Option<&Path>),
+        planned: &Planned<'_>,
+        progress: &Arc<Progress>,
+    ) -> Result<(), Failure> {
+        let (Planned { repository, reference, image }, mut parts) = (planned, Parts::default());
+        if let Err(Defect::Absent(why) | Defect::Damaged(why)) = parts.add(from.0, &image.manifest) {
+            return Err(Failure::failed(why));
+        }
+        for step in &parts.steps {
+            self.add_blobs(client, from, repository, step, progress).await?;
+            let content = (step.parsed.media_type.as_str(), step.bytes.clone());
+            if step.digest == image.manifest {
+                client.put_manifest(repository, reference, content, image.pushed_ms).await?;
+            } else {
+                client
+                    .put_manifest(repository, &Reference::Digest(step.digest.clone()), content, None)
+                    .await?;
+            }
+        }
+        for defect in parts.omitted {
+            match defect {
+                Defect::Absent(why) => output::note(&format!("{} lacks a platform: {why}", planned.name())),
+                Defect::Damaged(why) => self.left_out.push((planned.name(), format!("one platform: {why}"))),
+            }
+        }
+        Ok(())
+    }
+
     /// Adds the blobs of a manifest to a repository. If the data directory of the node is given, files are shared if
     /// possible.
     async fn add_blobs(

@@ -22,6 +22,8 @@ pub(crate) struct Image {
     /// A tag or the digest of the manifest.
     pub(crate) reference: Option<Reference>,
     pub(crate) manifest: Digest,
+    /// When its tag was pushed, in milliseconds since 1970, if the files say so.
+    pub(crate) pushed_ms: Option<u64>,
 }
 
 /// Returns the name of the file for the digest of a blob.
@@ -36,6 +38,8 @@ pub(crate) struct Bundle {
     /// Generated manifests, for formats without them.
     pub(super) made: HashMap<Digest, Bytes>,
     pub(crate) images: Vec<Image>,
+    /// Entries that could not be read, each with the reason.
+    pub(crate) unreadable: Vec<(String, String)>,
     /// The name of the format.
     pub(crate) format: &'static str,
     /// Whether the files of blobs never change, so that a store can share them.
@@ -45,7 +49,7 @@ pub(crate) struct Bundle {
 impl Bundle {
     pub(super) fn new(files: Files, format: &'static str, locate: Locate) -> Self {
         let (elsewhere, made, images) = (HashMap::new(), HashMap::new(), Vec::new());
-        Self { files, locate, elsewhere, made, images, format, is_shareable: false }
+        Self { files, locate, elsewhere, made, images, unreadable: Vec::new(), format, is_shareable: false }
     }
 
     /// Opens a directory or an archive, and detects its format. `names` is a file with the names of the images, which
@@ -66,7 +70,7 @@ impl Bundle {
             return docker::read(files, path);
         }
         if let Some(root) = distribution::find(disk, path).map_err(failed)? {
-            return distribution::read(Files::Directory { disk: disk.clone(), root }, path);
+            return Ok(distribution::read(Files::Directory { disk: disk.clone(), root }));
         }
         if distribd::is_storage(disk, path) {
             return distribd::read(disk, path, names);
@@ -82,6 +86,14 @@ impl Bundle {
 
     pub(super) fn list(&self, name: &str) -> io::Result<Vec<String>> {
         self.files.list(name)
+    }
+
+    /// When a file of a directory was last written, in milliseconds since 1970.
+    pub(super) fn modified_ms(&self, name: &str) -> Option<u64> {
+        let Files::Directory { root, .. } = &self.files else { return None };
+        // `Disk` reports only the change time, which a copy of the directory does not preserve.
+        let stat = rustix::fs::stat(root.join(name)).ok()?;
+        u64::try_from(i128::from(stat.st_mtime) * 1_000 + i128::from(stat.st_mtime_nsec) / 1_000_000).ok()
     }
 
     /// The content of a blob, if it exists here.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::Disk;
 use serde::Deserialize;
 
@@ -19,12 +19,14 @@ const EXPORT_BYTES_MAX: usize = 1 << 30;
 #[derive(Deserialize)]
 struct Export {
     manifests: BTreeMap<Digest, Manifest>,
-    tags: BTreeMap<RepositoryName, BTreeMap<Tag, Digest>>,
+    tags: BTreeMap<String, BTreeMap<String, Digest>>,
 }
 
 #[derive(Deserialize)]
 struct Manifest {
-    repositories: Vec<RepositoryName>,
+    repositories: Vec<String>,
+    /// The last push, as in RFC 3339. Tags have no time of their own.
+    updated: Option<String>,
 }
 
 /// Whether `path` is a storage directory of distribd.
@@ -58,26 +60,33 @@ pub(super) fn read(disk: &Arc<dyn Disk>, path: &Path, names: Option<&Path>) -> R
     // distribd never changes existing files.
     bundle.is_shareable = true;
     let mut tagged = HashSet::new();
-    for (repository, tags) in export.tags {
+    for (repository, tags) in &export.tags {
         for (tag, manifest) in tags {
-            tagged.insert((repository.clone(), manifest.clone()));
-            let reference = Some(Reference::Tag(tag));
-            bundle.images.push(Image { repository: Some(repository.clone()), reference, manifest });
+            tagged.insert((repository, manifest));
+            let pushed_ms =
+                export.manifests.get(manifest).and_then(|about| parse_time(about.updated.as_deref()?));
+            add(&mut bundle, (repository, tag), manifest, pushed_ms);
         }
     }
-    for (manifest, Manifest { repositories }) in export.manifests {
-        for repository in repositories {
-            if !tagged.contains(&(repository.clone(), manifest.clone())) {
-                let reference = Some(Reference::Digest(manifest.clone()));
-                bundle.images.push(Image {
-                    repository: Some(repository),
-                    reference,
-                    manifest: manifest.clone(),
-                });
-            }
+    for (manifest, Manifest { repositories, .. }) in &export.manifests {
+        for repository in repositories.iter().filter(|repository| !tagged.contains(&(*repository, manifest)))
+        {
+            add(&mut bundle, (repository, manifest.as_str()), manifest, None);
         }
-        let file = path_of("manifests", &manifest);
-        bundle.elsewhere.insert(manifest, file);
+        bundle.elsewhere.insert(manifest.clone(), path_of("manifests", manifest));
     }
     Ok(bundle)
+}
+
+fn add(bundle: &mut Bundle, name: (&str, &str), manifest: &Digest, pushed_ms: Option<u64>) {
+    let (repository, reference) = (RepositoryName::parse(name.0).ok(), Reference::parse(name.1).ok());
+    if repository.is_some() && reference.is_some() {
+        bundle.images.push(Image { repository, reference, manifest: manifest.clone(), pushed_ms });
+    } else {
+        bundle.unreadable.push((format!("{}:{}", name.0, name.1), "its name is not valid".to_owned()));
+    }
+}
+
+fn parse_time(text: &str) -> Option<u64> {
+    u64::try_from(text.parse::<jiff::Timestamp>().ok()?.as_millisecond()).ok()
 }

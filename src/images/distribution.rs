@@ -11,7 +11,6 @@ use dockless_runtime::Disk;
 
 use super::bundle::{Bundle, Image};
 use super::files::Files;
-use crate::failure::Failure;
 
 /// The path of all content, relative to the configured directory.
 const ROOT: &str = "docker/registry/v2";
@@ -36,64 +35,76 @@ fn locate(digest: &Digest) -> String {
 }
 
 /// Reads the names of all images: tags, and manifests without a tag.
-pub(super) fn read(files: Files, path: &Path) -> Result<Bundle, Failure> {
+pub(super) fn read(files: Files) -> Bundle {
     let mut bundle = Bundle::new(files, "storage of a registry", locate);
     // This registry never changes existing files, but replaces them.
     bundle.is_shareable = true;
     let mut folders = vec![String::new()];
-    let mut images = Vec::new();
     while let Some(folder) = folders.pop() {
-        let failed =
-            |error: io::Error| Failure::failed(format!("cannot read `{}/{folder}`: {error}", path.display()));
-        for name in bundle.list(&format!("repositories{folder}")).map_err(failed)? {
+        for name in list(&mut bundle, &format!("repositories{folder}")) {
             if name == "_manifests" {
-                if let Ok(repository) = folder.trim_start_matches('/').parse::<RepositoryName>() {
-                    images.extend(repository_images(&bundle, &repository).map_err(failed)?);
+                let name = folder.trim_start_matches('/');
+                match RepositoryName::parse(name) {
+                    Ok(repository) => add_repository(&mut bundle, &repository),
+                    Err(error) => bundle.unreadable.push((name.to_owned(), error.to_string())),
                 }
             } else if !name.starts_with('_') {
                 folders.push(format!("{folder}/{name}"));
             }
         }
     }
-    images.sort_by(|a: &Image, b| {
-        a.repository
-            .as_ref()
-            .map(RepositoryName::as_str)
-            .cmp(&b.repository.as_ref().map(RepositoryName::as_str))
-    });
-    bundle.images = images;
-    Ok(bundle)
+    bundle.images.sort_by(|a, b| a.repository.cmp(&b.repository));
+    bundle
 }
 
-fn repository_images(bundle: &Bundle, repository: &RepositoryName) -> io::Result<Vec<Image>> {
+fn add_repository(bundle: &mut Bundle, repository: &RepositoryName) {
     let folder = format!("repositories/{repository}/_manifests");
-    let (mut images, mut tagged) = (Vec::new(), HashSet::new());
-    let image = |reference, manifest| Image {
+    let mut tagged = HashSet::new();
+    let image = |reference, manifest, pushed_ms| Image {
         repository: Some(repository.clone()),
         reference: Some(reference),
         manifest,
+        pushed_ms,
     };
-    for tag in bundle.list(&format!("{folder}/tags"))? {
-        let link = link(bundle, &format!("{folder}/tags/{tag}/current/link"))?;
-        if let (Ok(tag), Some(manifest)) = (tag.parse::<Tag>(), link) {
-            tagged.insert(manifest.clone());
-            images.push(image(Reference::Tag(tag), manifest));
+    for tag in list(bundle, &format!("{folder}/tags")) {
+        let (file, name) = (format!("{folder}/tags/{tag}/current/link"), format!("{repository}:{tag}"));
+        match (Tag::parse(&tag), link(bundle, &file)) {
+            (Ok(tag), Ok(Some(manifest))) => {
+                tagged.insert(manifest.clone());
+                bundle.images.push(image(Reference::Tag(tag), manifest, bundle.modified_ms(&file)));
+            }
+            // The registry does not serve a tag without this link either.
+            (_, Ok(None)) => {}
+            (_, Err(error)) => bundle.unreadable.push((name, error.to_string())),
+            (Err(error), _) => bundle.unreadable.push((name, error.to_string())),
         }
     }
-    for algorithm in bundle.list(&format!("{folder}/revisions"))? {
-        for hex in bundle.list(&format!("{folder}/revisions/{algorithm}"))? {
-            // The directory of a deleted manifest still exists, but without a link.
-            let link = link(bundle, &format!("{folder}/revisions/{algorithm}/{hex}/link"))?;
-            if let Some(manifest) = link.filter(|manifest| !tagged.contains(manifest)) {
-                images.push(image(Reference::Digest(manifest.clone()), manifest));
+    for algorithm in list(bundle, &format!("{folder}/revisions")) {
+        for hex in list(bundle, &format!("{folder}/revisions/{algorithm}")) {
+            match link(bundle, &format!("{folder}/revisions/{algorithm}/{hex}/link")) {
+                Ok(Some(manifest)) if !tagged.contains(&manifest) => {
+                    bundle.images.push(image(Reference::Digest(manifest.clone()), manifest, None));
+                }
+                // The directory of a deleted manifest still exists, but without a link.
+                Ok(_) => {}
+                Err(error) => {
+                    bundle.unreadable.push((format!("{repository}@{algorithm}:{hex}"), error.to_string()))
+                }
             }
         }
     }
-    Ok(images)
+}
+
+/// The names in a directory. One that cannot be read is noted and counts as empty.
+fn list(bundle: &mut Bundle, folder: &str) -> Vec<String> {
+    bundle.list(folder).unwrap_or_else(|error| {
+        bundle.unreadable.push((folder.to_owned(), error.to_string()));
+        Vec::new()
+    })
 }
 
 fn link(bundle: &Bundle, name: &str) -> io::Result<Option<Digest>> {
     let Some(part) = bundle.file(name)? else { return Ok(None) };
-    let bytes = part.whole(LINK_BYTES_MAX)?;
-    Ok(std::str::from_utf8(&bytes).ok().and_then(|text| text.trim().parse().ok()))
+    let digest = String::from_utf8_lossy(&part.whole(LINK_BYTES_MAX)?).trim().parse();
+    digest.map(Some).map_err(|_| io::Error::other(format!("`{name}` does not contain a digest")))
 }

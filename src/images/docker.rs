@@ -12,7 +12,7 @@ use dockless_oci::{Digest, Reference, media_type};
 use serde::{Deserialize, Serialize};
 
 use super::bundle::{Bundle, Image};
-use super::files::Files;
+use super::files::{FileSlice, Files};
 use super::layout::{INDEX_BYTES_MAX, familiar, locate};
 use crate::failure::Failure;
 
@@ -100,42 +100,64 @@ pub(super) fn read(files: Files, path: &Path) -> Result<Bundle, Failure> {
     let broken =
         |why: String| Failure::failed(format!("cannot read the images in `{}`: {why}", path.display()));
     let mut bundle = Bundle::new(files, "archive of docker", locate);
-    let whole = |bundle: &Bundle, name: &str, bytes_max: usize| -> Result<Bytes, Failure> {
-        let part = bundle.file(name).map_err(|error| broken(error.to_string()))?;
-        let part = part.ok_or_else(|| broken(format!("`{name}` is missing")))?;
-        part.whole(bytes_max).map_err(|error| broken(format!("`{name}`: {error}")))
-    };
-    let list = whole(&bundle, "manifest.json", INDEX_BYTES_MAX)?;
+    let list = whole(&bundle, "manifest.json", INDEX_BYTES_MAX).map_err(broken)?;
     let list: Vec<Saved> =
         serde_json::from_slice(&list).map_err(|error| broken(format!("`manifest.json`: {error}")))?;
     for saved in list {
-        let config = whole(&bundle, &saved.config, MANIFEST_BYTES_MAX)?;
-        let read: Config = serde_json::from_slice(&config)
-            .map_err(|error| broken(format!("`{}`: {error}", saved.config)))?;
-        if read.rootfs.diff_ids.len() != saved.layers.len() {
-            return Err(broken(format!("`{}` has other layers than `manifest.json`", saved.config)));
+        let name = saved.repo_tags.iter().flatten().next().unwrap_or(&saved.config).clone();
+        if let Err(why) = add(&mut bundle, saved) {
+            bundle.unreadable.push((name, why));
         }
-        let mut layers = Vec::new();
-        // The config contains the digests of the uncompressed layers, which is the format in which engines save them.
-        for (digest, name) in read.rootfs.diff_ids.into_iter().zip(saved.layers) {
-            let part = bundle.file(&name).map_err(|error| broken(error.to_string()))?;
-            let size = part.ok_or_else(|| broken(format!("`{name}` is missing")))?.size;
-            bundle.elsewhere.insert(digest.clone(), name);
-            layers.push(Part { digest, size });
-        }
-        let config = Part { digest: Digest::sha256(&config), size: config.len() as u64 };
-        bundle.elsewhere.insert(config.digest.clone(), saved.config);
-        let manifest = image_manifest(&config, &layers);
-        let targets: Vec<_> = saved.repo_tags.iter().flatten().filter_map(|name| familiar(name)).collect();
-        let image =
-            |repository, reference| Image { repository, reference, manifest: manifest.digest.clone() };
-        if targets.is_empty() {
-            bundle.images.push(image(None, None::<Reference>));
-        }
-        bundle
-            .images
-            .extend(targets.into_iter().map(|target| image(Some(target.repository), target.reference)));
-        bundle.made.insert(manifest.digest.clone(), manifest.bytes);
     }
     Ok(bundle)
+}
+
+fn file(bundle: &Bundle, name: &str) -> Result<FileSlice, String> {
+    bundle
+        .file(name)
+        .map_err(|error| format!("`{name}`: {error}"))?
+        .ok_or_else(|| format!("`{name}` is missing"))
+}
+
+fn whole(bundle: &Bundle, name: &str, bytes_max: usize) -> Result<Bytes, String> {
+    file(bundle, name)?.whole(bytes_max).map_err(|error| format!("`{name}`: {error}"))
+}
+
+/// Generates the manifest of an image, and adds the image with each of its names.
+fn add(bundle: &mut Bundle, saved: Saved) -> Result<(), String> {
+    let config = whole(bundle, &saved.config, MANIFEST_BYTES_MAX)?;
+    let read: Config =
+        serde_json::from_slice(&config).map_err(|error| format!("`{}`: {error}", saved.config))?;
+    if read.rootfs.diff_ids.len() != saved.layers.len() {
+        return Err(format!("`{}` has other layers than `manifest.json`", saved.config));
+    }
+    let mut layers = Vec::new();
+    // The config contains the digests of the uncompressed layers, which is the format in which engines save them.
+    for (digest, name) in read.rootfs.diff_ids.into_iter().zip(saved.layers) {
+        let size = file(bundle, &name)?.size;
+        bundle.elsewhere.insert(digest.clone(), name);
+        layers.push(Part { digest, size });
+    }
+    let config = Part { digest: Digest::sha256(&config), size: config.len() as u64 };
+    bundle.elsewhere.insert(config.digest.clone(), saved.config);
+    let manifest = image_manifest(&config, &layers);
+    let image = |repository, reference| Image {
+        repository,
+        reference,
+        manifest: manifest.digest.clone(),
+        pushed_ms: None,
+    };
+    let names = saved.repo_tags.unwrap_or_default();
+    if names.iter().all(|name| familiar(name).is_none()) {
+        bundle.images.push(image(None, None::<Reference>));
+    } else {
+        for name in names {
+            match familiar(&name) {
+                Some(target) => bundle.images.push(image(Some(target.repository), target.reference)),
+                None => bundle.unreadable.push((name, "its name is not valid".to_owned())),
+            }
+        }
+    }
+    bundle.made.insert(manifest.digest.clone(), manifest.bytes);
+    Ok(())
 }

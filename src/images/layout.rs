@@ -5,6 +5,7 @@ use std::str::FromStr as _;
 
 use dockless_oci::descriptor::Descriptor;
 use dockless_oci::{Digest, Reference, media_type};
+use dockless_registry::signature_subject;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -23,6 +24,8 @@ pub(super) const INDEX_BYTES_MAX: usize = 64 << 20;
 const REF_NAME: &str = "org.opencontainers.image.ref.name";
 /// The annotation with the full name in files of containerd and docker.
 const CONTAINERD_NAME: &str = "io.containerd.image.name";
+/// The annotation with the time at which a tag was pushed, in milliseconds since 1970.
+const PUSHED_MS: &str = "dev.dockless.pushed-ms";
 
 /// `index.json`.
 #[derive(Debug, Deserialize, Serialize)]
@@ -39,6 +42,15 @@ pub(crate) struct Layout {
 pub(crate) struct NamedImage {
     pub(crate) target: Target,
     pub(crate) manifest: Descriptor,
+    /// When its tag was pushed, in milliseconds since 1970.
+    pub(crate) pushed_ms: Option<u64>,
+}
+
+impl NamedImage {
+    /// Whether engines should load it: it has a tag, and that is not the tag of a signature.
+    pub(crate) fn is_for_engines(&self) -> bool {
+        matches!(&self.target.reference, Some(Reference::Tag(tag)) if signature_subject(tag).is_none())
+    }
 }
 
 impl Default for Layout {
@@ -54,9 +66,12 @@ impl Layout {
         self.manifests.retain(|known| known["annotations"][REF_NAME] != *name);
         let mut manifest = named.manifest.clone();
         let annotations = manifest.annotations.get_or_insert_default();
-        if matches!(named.target.reference, Some(Reference::Tag(_))) {
+        if named.is_for_engines() {
             let library = if named.target.repository.as_str().contains('/') { "" } else { "library/" };
             annotations.insert(CONTAINERD_NAME.to_owned(), format!("docker.io/{library}{name}"));
+        }
+        if let Some(pushed_ms) = named.pushed_ms {
+            annotations.insert(PUSHED_MS.to_owned(), pushed_ms.to_string());
         }
         annotations.insert(REF_NAME.to_owned(), name);
         self.manifests.push(serde_json::to_value(manifest).unwrap_or_default());
@@ -76,12 +91,18 @@ pub(super) fn read(files: Files, path: &Path) -> Result<Bundle, Failure> {
     let index = index.ok_or_else(|| broken("it does not exist".to_owned()))?;
     let index = index.whole(INDEX_BYTES_MAX).map_err(|error| broken(error.to_string()))?;
     let layout: Layout = serde_json::from_slice(&index).map_err(|error| broken(error.to_string()))?;
-    for manifest in layout.manifests {
-        let manifest: Descriptor =
-            serde_json::from_value(manifest).map_err(|error| broken(error.to_string()))?;
+    for (number, manifest) in (1..).zip(layout.manifests) {
+        let manifest: Descriptor = match serde_json::from_value(manifest) {
+            Ok(manifest) => manifest,
+            Err(error) => {
+                bundle.unreadable.push((format!("entry {number} of `index.json`"), error.to_string()));
+                continue;
+            }
+        };
         let annotation = |name| manifest.annotations.as_ref()?.get(name).map(String::as_str);
         let (repository, reference) = name(annotation(REF_NAME), annotation(CONTAINERD_NAME));
-        bundle.images.push(Image { repository, reference, manifest: manifest.digest });
+        let pushed_ms = annotation(PUSHED_MS).and_then(|text| text.parse().ok());
+        bundle.images.push(Image { repository, reference, manifest: manifest.digest, pushed_ms });
     }
     Ok(bundle)
 }
@@ -136,6 +157,7 @@ mod tests {
         let named = |content: &[u8]| NamedImage {
             target: "you/app:1".parse().unwrap(),
             manifest: Descriptor::new(media_type::OCI_MANIFEST, Digest::sha256(content), 1),
+            pushed_ms: None,
         };
         layout.put(&named(b"old"));
         layout.put(&named(b"new"));

@@ -183,14 +183,16 @@ impl AdminClient {
         taken
     }
 
-    /// Stores a manifest under a tag or its digest.
+    /// Stores a manifest under a tag or its digest. A new tag gets the time `pushed_ms`.
     pub(crate) async fn put_manifest(
         &mut self,
         repository: &RepositoryName,
         reference: &Reference,
         (media_type, bytes): (&str, Bytes),
+        pushed_ms: Option<u64>,
     ) -> Result<(), Failure> {
-        let put = request(Method::PUT, &format!("/v2/{repository}/manifests/{}", reference.as_str()))
+        let query = pushed_ms.map(|pushed_ms| format!("?pushed_ms={pushed_ms}")).unwrap_or_default();
+        let put = request(Method::PUT, &format!("/v2/{repository}/manifests/{reference}{query}"))
             .header(header::CONTENT_TYPE, media_type)
             .header(header::CONTENT_LENGTH, bytes.len())
             .body(full(bytes));

@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use dockless_oci::Digest;
 use dockless_testkit::process::Options;
@@ -12,6 +13,7 @@ use dockless_testkit::{Content, Image, ImageBuilder, Process};
 use serde_json::json;
 
 use super::{on, run};
+use crate::swarm::pull;
 
 fn text(path: &Path) -> &str {
     path.to_str().unwrap()
@@ -237,4 +239,60 @@ async fn the_storage_of_distribd_is_imported_with_the_names_of_its_export() {
         let found = client.get(&format!("/v2/team/web/blobs/{}", blob.digest)).send().await.expect(200);
         assert!(found.body == blob.bytes);
     }
+}
+
+/// Writes a tagged image in the storage layout of CNCF distribution.
+fn write_image(root: &Path, repository: &str, tag: &str, image: &Image, pushed_ms: u64) {
+    image.blobs().chain([&image.manifest]).for_each(|blob| write_blob(root, blob));
+    let link = format!("repositories/{repository}/_manifests/tags/{tag}/current/link");
+    write(root, &link, image.manifest.digest.as_str().as_bytes());
+    let file = fs::File::open(root.join("docker/registry/v2").join(link)).unwrap();
+    file.set_modified(UNIX_EPOCH + Duration::from_millis(pushed_ms)).unwrap();
+}
+
+#[tokio::test]
+async fn odd_images_are_named_and_the_others_imported() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    let [empty, rotten, sound] = [1, 2, 3].map(|seed| ImageBuilder::new(seed).build());
+    let old = ImageBuilder::new(4).member("schemaVersion", 1.into()).build();
+    for (name, image) in
+        [("empty", &empty), ("old", &old), ("rotten", &rotten), ("Upper", &sound), ("z", &sound)]
+    {
+        write_image(root, name, "1", image, 1);
+    }
+    write_blob(root, &Content { bytes: "".into(), ..empty.manifest });
+    write_blob(root, &Content { bytes: vec![7; 1024].into(), ..rotten.layers[0].clone() });
+    write(root, "repositories/z/_manifests/tags/0/current/link", b"");
+    let node = Process::start(&Options::default());
+    let report = on(&node.data(), &["import", text(root), "--json"]).expect(1).json();
+    let mut named: Vec<_> =
+        report["left_out"].as_array().unwrap().iter().map(|one| one["image"].as_str().unwrap()).collect();
+    named.sort_unstable();
+    assert_eq!(named, ["Upper", "empty:1", "old:1", "rotten:1", "z:0"]);
+    pull(&node.client(), "z", "1", &sound).await;
+}
+
+#[tokio::test]
+async fn push_times_and_signature_tags_survive_import_and_export() {
+    const PUSHED_MS: u64 = 1_600_000_000_000;
+    let directory = tempfile::tempdir().unwrap();
+    let (root, layout) = (directory.path().join("registry"), directory.path().join("layout"));
+    let [older, newer, signature] = [1, 2, 3].map(|seed| ImageBuilder::new(seed).build());
+    let signed = format!("sha256-{}.sig", newer.manifest.digest.hex());
+    write_image(&root, "app", "build-9", &older, PUSHED_MS - 1_000);
+    write_image(&root, "app", "build-10", &newer, PUSHED_MS);
+    write_image(&root, "app", &signed, &signature, PUSHED_MS + 1_000);
+    let node = Process::start(&Options::default());
+    on(&node.data(), &["import", text(&root)]).expect(0);
+    let node = Process::start_in(node.kill(), &Options::default());
+    let pruned = on(&node.data(), &["prune", "app", "--keep", "1", "--json"]).expect(0).json();
+    assert_eq!(pruned["removed"], json!(["build-9"]));
+
+    on(&node.data(), &["export", "app:build-10", "--to", text(&layout)]).expect(0);
+    on(&node.data(), &["import", text(&layout), "--as", "copy:1"]).expect(0);
+    pull(&node.client(), "copy", &signed, &signature).await;
+    let tags = node.client().get("/api/v1/repositories/copy/tags").send().await.expect(200).json();
+    assert_eq!(tags["tags"][0]["pushed_ms"], PUSHED_MS);
+    node.client().put_manifest("copy", "2?pushed_ms=soon", &newer.manifest).await.expect(400);
 }
