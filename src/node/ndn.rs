@@ -14,8 +14,11 @@ use dockless_runtime::{Runtime, ShutdownTrigger, shutdown};
 use crate::config::Settings;
 use crate::failure::Failure;
 
-/// The content store of the built-in forwarder: little, because the blobs are on this node.
-const STORE_BYTES: usize = 64 << 20;
+/// The built-in forwarder has no content store, which would go on answering for a repository that was made private.
+const STORE_BYTES: usize = 0;
+
+/// The parts of 4 MB that the producer caches instead. It checks permissions before it uses them.
+const PARTS_MAX: usize = 24;
 
 /// The source for blobs that others serve; nothing is connected yet.
 pub(super) fn source(runtime: &Runtime, settings: &Settings) -> Option<Arc<dyn Source>> {
@@ -52,7 +55,8 @@ pub(super) async fn serve(
             && access.may_pull(&Principal::Anonymous, repository)
     };
     let parts = NodeParts::new(runtime.clone(), registry.with_sources(engines), Box::new(is_served));
-    let producer = Producer::new(runtime.clone(), ProducerSettings::new(prefix.clone()), Arc::new(parts));
+    let of_producer = ProducerSettings { parts_max: PARTS_MAX, ..ProducerSettings::new(prefix.clone()) };
+    let producer = Producer::new(runtime.clone(), of_producer, Arc::new(parts));
     let addresses = settings.ndn.listen_addresses();
     if !addresses.is_empty() {
         let node = Node::start(runtime, STORE_BYTES);

@@ -31,6 +31,9 @@ const LOADING_MAX: usize = 256;
 /// How long it holds that a blob is missing. Somebody may be about to push it.
 const MISSING_HOLDS: Duration = Duration::from_secs(1);
 
+/// How long a part is answered from memory. Meanwhile the blob may have been deleted, or a remote registry made it private.
+const PART_HOLDS: Duration = Duration::from_secs(10);
+
 /// A part of a blob.
 #[derive(Clone, Debug)]
 pub struct Part {
@@ -48,6 +51,11 @@ pub trait BlobParts: Send + Sync {
     /// # Errors
     /// What keeps it from being read.
     async fn part(&self, blob: &BlobName, range: Range<u64>) -> Result<Option<Part>, String>;
+
+    /// `false` if a repository is known not to be public now. Also asked for parts that are in memory.
+    fn serves(&self, _repository: &str) -> bool {
+        true
+    }
 }
 
 /// How blobs are served.
@@ -156,7 +164,8 @@ pub(crate) struct Session {
 enum State {
     /// The Interests that wait for it, with their segments.
     Loading(Vec<(LpPacket, Interest, u64)>),
-    Ready(Part),
+    /// The part, and until when it is used.
+    Ready(Part, Duration),
     /// Until when it holds that there is no such blob.
     Missing(Duration),
 }
@@ -165,6 +174,8 @@ impl Session {
     /// Answers Interests, at once or after loading.
     pub(crate) fn receive(&mut self, batch: Batch) {
         let mut answers = Batch::new();
+        // The Interests of a batch are mostly for one repository, which is checked once.
+        let mut served = None;
         for packet in batch {
             if packet.nack.is_some() || packet.payload.first().is_none_or(|kind| u32::from(*kind) != INTEREST)
             {
@@ -175,6 +186,13 @@ impl Session {
             let Some((blob, segment)) = BlobName::read(self.producer.prefix(), &interest.name) else {
                 continue;
             };
+            if served.as_ref() != Some(&blob.repository) {
+                if !self.producer.source.serves(&blob.repository) {
+                    answers.push(packet.refusal(NackReason::NoRoute));
+                    continue;
+                }
+                served = Some(blob.repository.clone());
+            }
             answers.extend(self.answer(packet, interest, (blob, segment)));
         }
         self.face.send(answers);
@@ -188,13 +206,14 @@ impl Session {
     ) -> Option<LpPacket> {
         let key = (blob, segment / self.producer.settings.part_segments);
         let now = self.producer.runtime.clock.monotonic();
-        if matches!(self.parts.get(&key), Some(State::Missing(until)) if *until <= now) {
+        if matches!(self.parts.get(&key), Some(State::Missing(until) | State::Ready(_, until)) if *until <= now)
+        {
             self.parts.remove(&key);
             self.kept.retain(|kept| *kept != key);
         }
         let full = self.parts.len() >= self.kept.len() + LOADING_MAX;
         match self.parts.get_mut(&key) {
-            Some(State::Ready(part)) => {
+            Some(State::Ready(part, _)) => {
                 let answer = self.producer.segment(part, &packet, &interest, segment);
                 let total = part.total;
                 if segment % self.producer.settings.part_segments == 0 {
@@ -241,7 +260,7 @@ impl Session {
                 if !waiting.is_empty() {
                     self.load_next(&key, part.total);
                 }
-                (Some(State::Ready(part)), answers)
+                (Some(State::Ready(part, self.producer.runtime.clock.monotonic() + PART_HOLDS)), answers)
             }
             other => {
                 if let Err(error) = &other {

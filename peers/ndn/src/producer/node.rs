@@ -62,8 +62,12 @@ impl NodeParts {
 
 #[async_trait]
 impl BlobParts for NodeParts {
+    fn serves(&self, repository: &str) -> bool {
+        (self.is_served)(repository)
+    }
+
     async fn part(&self, blob: &BlobName, range: Range<u64>) -> Result<Option<Part>, String> {
-        if !(self.is_served)(&blob.repository) {
+        if !self.serves(&blob.repository) {
             return Ok(None);
         }
         let Some(content) = self.open(blob).await? else { return Ok(None) };
