@@ -77,6 +77,7 @@ impl ConfigError {
             Self::Unreadable { .. } => {
                 Some("name a file that this user may read with `--config`, or leave it out".to_owned())
             }
+            Self::UnreadableSecret { source, .. } if source.kind() == std::io::ErrorKind::InvalidData => None,
             Self::UnreadableSecret { .. } => Some("name a file that this user may read".to_owned()),
             Self::File { .. } | Self::Variable { .. } | Self::Contradiction(_) => None,
         }

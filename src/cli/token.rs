@@ -142,6 +142,11 @@ impl Add {
             return output::json(&answer);
         }
         let word = |name: &str| answer[name].as_str().unwrap_or_default();
+        if let Some(parent) = answer["parent"].as_str() {
+            output::note(&format!(
+                "it ends when the token {parent}, with which you are logged in, expires or is deleted"
+            ));
+        }
         if let Some(secret) = answer["signing_secret"].as_str() {
             output::note(&format!(
                 "for object storage: access key id {}, secret access key {secret}",

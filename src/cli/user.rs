@@ -1,6 +1,9 @@
 //! `dockless user`: the users of a node.
 
+use std::io::{BufRead as _, Read as _};
+
 use clap::{Args, Subcommand};
+use dockless_registry::access::decode_text;
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
 use serde_json::{Value, json};
@@ -40,6 +43,10 @@ enum Action {
     Password(Password),
     /// Change whether a user may log in, or is an administrator
     Set(Set),
+    /// Let a user of the OpenID provider log in as an existing user; tokens and memberships stay
+    Link(Link),
+    /// Stop a user's logins at the OpenID provider; sessions end, the password and tokens stay
+    Unlink(Named),
     /// Remove a user with all tokens; the repositories stay
     Rm(Named),
 }
@@ -100,16 +107,31 @@ struct Set {
     node: NodeArgs,
 }
 
+#[derive(Args)]
+struct Link {
+    /// The user: an account, or a user of the password file
+    name: String,
+    /// The user's id at the provider (the claim `sub`); the page of a refused login shows it
+    #[arg(long)]
+    subject: String,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
 /// The new password, and whether it was generated and must be shown.
 fn password(from_input: bool) -> Result<(String, bool), Failure> {
     if !from_input {
         return Ok((hex_id(&*Runtime::real().entropy, PASSWORD_BYTES), true));
     }
-    let mut line = String::new();
-    let input = std::io::Read::take(std::io::stdin().lock(), LINE_BYTES_MAX);
-    std::io::BufRead::read_line(&mut std::io::BufReader::new(input), &mut line)
-        .map_err(|error| Failure::failed(format!("cannot read the password: {error}")))?;
-    Ok((line.trim_end_matches(['\r', '\n']).to_owned(), false))
+    let unreadable = |error| Failure::failed(format!("cannot read the password: {error}"));
+    let (mut input, mut bytes) = (std::io::stdin().lock().take(LINE_BYTES_MAX), Vec::new());
+    input.read_until(b'\n', &mut bytes).map_err(unreadable)?;
+    // In UTF-16, that byte is only half of a character.
+    if matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
+        input.read_to_end(&mut bytes).map_err(unreadable)?;
+    }
+    let text = decode_text(&bytes).map_err(|error| unreadable(std::io::Error::other(error)))?;
+    Ok((text.split(['\r', '\n']).next().unwrap_or_default().to_owned(), false))
 }
 
 /// Prints a generated password, or that the password was set.
@@ -158,6 +180,16 @@ impl User {
                 let body = json!({ "administrator": administrator, "disabled": disabled });
                 let answer: Value = node.connect().await?.post(&format!("users/{name}"), &body).await?;
                 if node.json { output::json(&answer) } else { output::line(&format!("changed {name}")) }
+            }
+            Action::Link(Link { name, subject, node }) => {
+                let body = json!({ "subject": subject });
+                let answer: Value =
+                    node.connect().await?.post(&format!("users/{name}/identity"), &body).await?;
+                if node.json { output::json(&answer) } else { output::line(&format!("linked {name}")) }
+            }
+            Action::Unlink(Named { name, node }) => {
+                let answer: Value = node.connect().await?.delete(&format!("users/{name}/identity")).await?;
+                if node.json { output::json(&answer) } else { output::line(&format!("unlinked {name}")) }
             }
             Action::Rm(Named { name, node }) => {
                 let answer: Value = node.connect().await?.delete(&format!("users/{name}")).await?;

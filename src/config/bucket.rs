@@ -6,7 +6,7 @@ mod s3;
 
 use std::path::{Path, PathBuf};
 
-use dockless_runtime::disk::{self, Disk};
+use dockless_runtime::disk::Disk;
 use dockless_store::BucketSettings;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -15,9 +15,9 @@ pub(super) use self::azure::Azure;
 pub(super) use self::google::Google;
 pub(super) use self::s3::S3;
 
+use super::ConfigError;
 use super::secret::Secret;
 use super::settings::{Settings, Storage};
-use super::{ConfigError, file};
 
 /// Where blobs are kept. Repositories, tags and manifests are always on the local disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
@@ -114,17 +114,12 @@ fn secret(
 
 /// The text of a file, without what editors put around it: a byte-order mark and line ends.
 fn text(disk: &dyn Disk, path: &Path) -> Result<String, ConfigError> {
-    let unreadable = |source| ConfigError::UnreadableSecret { path: path.to_owned(), source };
-    let bytes = disk::read_file(disk, path, file::FILE_BYTES_MAX).map_err(unreadable)?;
-    let Ok(text) = String::from_utf8(bytes) else {
-        return contradiction(&format!("{} is not UTF-8 text; save it as such", path.display()));
-    };
-    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
+    Ok(super::secret::read_text(disk, path)?.trim().to_owned())
 }
 
 #[cfg(test)]
 mod tests {
-    use dockless_runtime::disk::RealDisk;
+    use dockless_runtime::disk::{self, RealDisk};
     use dockless_store::{AzureLogin, Service};
 
     use super::*;
@@ -185,8 +180,9 @@ mod tests {
             assert_eq!(buckets[0].service, Service::Azure { account: "a".into(), login }, "{bytes:?}");
             assert_eq!(buckets[0].endpoint, "https://a.blob.core.windows.net");
         }
+        assert_eq!(write(b"\xff\xfec\0").unwrap(), write(b"c").unwrap());
         assert!(write(b"\n").unwrap_err().to_string().contains("is empty"));
-        assert!(write(b"\xff\xfec\0").unwrap_err().to_string().contains("UTF-8"));
+        assert!(write(b"c\0d\0").unwrap_err().to_string().contains("UTF-8"));
     }
 
     #[test]

@@ -7,13 +7,12 @@ use dockless_api::tls::machine_names;
 use dockless_cluster::{Token, TokenError};
 use dockless_oci::hex;
 use dockless_runtime::Disk;
-use dockless_runtime::disk;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::ConfigError;
 use super::secret::Secret;
 use super::settings::Settings;
-use super::{ConfigError, file};
 
 /// The port for the other nodes: that of a swarm, because a node is never in both.
 const PORT: u16 = 5001;
@@ -122,11 +121,7 @@ impl Settings {
     pub(crate) fn cluster_token(&self, disk: &dyn Disk) -> Result<Option<Token>, ConfigError> {
         let text = match (&self.cluster.token, &self.cluster.token_file) {
             (Some(secret), _) => secret.reveal().to_owned(),
-            (None, Some(path)) => {
-                let unreadable = |source| ConfigError::UnreadableSecret { path: path.clone(), source };
-                let bytes = disk::read_file(disk, path, file::FILE_BYTES_MAX).map_err(unreadable)?;
-                String::from_utf8_lossy(&bytes).into_owned()
-            }
+            (None, Some(path)) => super::secret::read_text(disk, path)?,
             (None, None) => return Ok(None),
         };
         let addresses =

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use dockless_runtime::disk::{self, Disk};
+use dockless_runtime::disk::Disk;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::secret::Secret;
+use super::ConfigError;
+use super::secret::{Secret, read_text, renewable};
 use super::settings::Settings;
-use super::{ConfigError, file};
 
 /// A provider of OpenID Connect, such as Keycloak, Dex or Entra ID.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
@@ -17,14 +17,21 @@ pub(crate) struct OpenId {
     /// The address of the provider, such as `https://login.example.org/realms/team`. It must let browsers come back to
     /// `/login/openid/callback` on this node.
     pub(crate) issuer: Option<String>,
+    /// Earlier values of `openid.issuer`, after the provider has moved. Its users keep their accounts. Never list another
+    /// provider: its subjects are other people.
+    pub(crate) former_issuers: Vec<String>,
     /// The id under which the provider knows this registry.
     pub(crate) client_id: String,
     /// The secret that the provider gave for `openid.client_id`.
     pub(crate) client_secret: Option<Secret>,
     /// A file with the value of `openid.client_secret`.
     pub(crate) client_secret_file: Option<PathBuf>,
-    /// The claim with the user name. Of an e-mail address, the part before the `@` counts.
+    /// The claim with the user name. Of an e-mail address, the part before the `@` counts. Without this claim, a new
+    /// account is named after `email` or `name`.
     pub(crate) name_claim: String,
+    /// The domains of your users' addresses, such as `example.org`. If set, a first login needs a verified address or a user
+    /// name in one of them. Set it if the provider also knows people outside your team.
+    pub(crate) domains: Vec<String>,
     /// What the button for the login calls the provider.
     pub(crate) label: String,
     /// Whether everybody whom the provider knows gets an account at the first login. If off, an administrator adds users
@@ -38,6 +45,8 @@ impl Default for OpenId {
     fn default() -> Self {
         Self {
             issuer: None,
+            former_issuers: Vec::new(),
+            domains: Vec::new(),
             client_id: "dockless".to_owned(),
             client_secret: None,
             client_secret_file: None,
@@ -63,6 +72,21 @@ impl OpenId {
                 "`openid.client_secret` and `openid.client_secret_file` are both set; one is enough",
             );
         }
+        let is_domain = |text: &str| {
+            text.split('.').all(|label| {
+                !label.is_empty() && label.chars().all(|one| one.is_alphanumeric() || one == '-')
+            })
+        };
+        if let Some(wrong) = settings.openid.domains.iter().find(|domain| !is_domain(domain)) {
+            return contradiction(&format!(
+                "`openid.domains` has `{wrong}`; write what follows the `@`, such as `example.org`"
+            ));
+        }
+        if let Some(wrong) = settings.openid.former_issuers.iter().find(|issuer| !issuer.contains("://")) {
+            return contradiction(&format!(
+                "`openid.former_issuers` has `{wrong}`; write the whole address, with `https://`"
+            ));
+        }
         Ok(())
     }
 }
@@ -79,20 +103,14 @@ impl Settings {
         let OpenId { issuer, client_id, client_secret, client_secret_file, name_claim, label, ca, .. } =
             &self.openid;
         let Some(issuer) = issuer.clone() else { return Ok(None) };
-        let read = |path: &Path| {
-            let unreadable = |source| ConfigError::UnreadableSecret { path: path.to_owned(), source };
-            disk::read_file(disk, path, file::FILE_BYTES_MAX).map_err(unreadable)
-        };
-        let client_secret = match (client_secret, client_secret_file) {
-            (Some(secret), _) => Some(secret.reveal().to_owned()),
-            (None, Some(path)) => Some(String::from_utf8_lossy(&read(path)?).trim_end().to_owned()),
-            (None, None) => None,
-        };
+        let read = |path: &Path| read_text(disk, path).map(String::into_bytes);
+        let client_secret = renewable(disk, client_secret.as_ref(), client_secret_file.as_deref())?;
         Ok(Some(dockless_openid::Settings {
             issuer,
             client_id: client_id.clone(),
             client_secret,
             name_claim: name_claim.clone(),
+            domains: self.openid.domains.clone(),
             label: label.clone(),
             ca: ca.as_deref().map(read).transpose()?,
         }))

@@ -7,12 +7,12 @@ use dockless_oci::hex;
 use dockless_registry::Action;
 use dockless_registry::access::KEY_BYTES;
 use dockless_registry::gc::retention::{Keep, Retention};
-use dockless_runtime::disk::{self, Disk};
+use dockless_runtime::disk::Disk;
 
+use super::ConfigError;
 use super::engine::Address;
 use super::settings::{GrantedAction, Settings};
 use super::units::Size;
-use super::{ConfigError, file};
 
 /// Said of a key from either place; the key itself is not repeated.
 const TOKEN_KEY_MALFORMED: &str =
@@ -91,6 +91,9 @@ impl Settings {
             accounts: self.access.accounts,
             administrators: self.access.administrators.clone(),
             create_users: self.openid.create_users,
+            issuer: self.openid.issuer.clone(),
+            former_issuers: self.openid.former_issuers.clone(),
+            upstreams: self.upstream.iter().map(|upstream| upstream.address.0.name().to_owned()).collect(),
             service: self.access.token.audience.clone().unwrap_or(defaults.service),
             ..dockless_registry::access::Settings::default()
         }
@@ -137,11 +140,7 @@ impl Settings {
     pub(crate) fn token_key(&self, disk: &dyn Disk) -> Result<Option<[u8; KEY_BYTES]>, ConfigError> {
         let text = match (&self.access.token_key, &self.access.token_key_file) {
             (Some(secret), _) => secret.reveal().to_owned(),
-            (None, Some(path)) => {
-                let unreadable = |source| ConfigError::UnreadableSecret { path: path.clone(), source };
-                let bytes = disk::read_file(disk, path, file::FILE_BYTES_MAX).map_err(unreadable)?;
-                String::from_utf8_lossy(&bytes).into_owned()
-            }
+            (None, Some(path)) => super::secret::read_text(disk, path)?,
             (None, None) => return Ok(None),
         };
         let malformed = || ConfigError::Contradiction(TOKEN_KEY_MALFORMED.to_owned());
@@ -185,7 +184,7 @@ fn action_of(action: GrantedAction) -> Action {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dockless_runtime::disk::RealDisk;
+    use dockless_runtime::disk::{self, RealDisk};
 
     /// Settings from TOML.
     fn settings(text: &str) -> Settings {

@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
-use dockless_runtime::disk::{self, Disk};
+use dockless_runtime::disk::Disk;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::secret::Secret;
+use super::ConfigError;
+use super::secret::{Secret, renewable};
 use super::settings::Settings;
-use super::{ConfigError, file};
 
 /// Object storage by the protocol of Amazon S3. The bucket `NAME` is the repository `s3/NAME`, and the rules for it count.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
@@ -68,21 +68,9 @@ impl Settings {
     /// The file of a secret cannot be read, or is empty.
     pub(crate) fn access_keys(&self, disk: &dyn Disk) -> Result<Vec<dockless_s3::AccessKey>, ConfigError> {
         let read = |key: &S3Key| {
-            let secret = match (&key.secret, &key.secret_file) {
-                (Some(secret), _) => secret.reveal().to_owned(),
-                (None, path) => {
-                    let path = path.clone().unwrap_or_default();
-                    let unreadable = |source| ConfigError::UnreadableSecret { path: path.clone(), source };
-                    let bytes = disk::read_file(disk, &path, file::FILE_BYTES_MAX).map_err(unreadable)?;
-                    String::from_utf8_lossy(&bytes).trim_end().to_owned()
-                }
-            };
-            if secret.is_empty() {
-                return Err(ConfigError::Contradiction(format!(
-                    "the secret of the key `{}` is empty",
-                    key.id
-                )));
-            }
+            let secret = renewable(disk, key.secret.as_ref(), key.secret_file.as_deref())?;
+            let empty = || ConfigError::Contradiction(format!("the secret of the key `{}` is empty", key.id));
+            let secret = secret.filter(|secret| !secret.loaded().is_empty()).ok_or_else(empty)?;
             Ok(dockless_s3::AccessKey { id: key.id.clone(), secret, user: key.user.clone() })
         };
         self.s3.keys.iter().map(read).collect()

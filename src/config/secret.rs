@@ -1,9 +1,14 @@
-//! A value that no log, error message or reference page ever shows.
+//! Secrets in the settings and in files. No log, error message or reference page ever shows them.
 
 use std::fmt;
+use std::path::Path;
 
+use dockless_registry::access::{SecretSource, read_secret_file};
+use dockless_runtime::Disk;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
+
+use super::ConfigError;
 
 /// What stands in place of a secret wherever it would be printed.
 const REDACTED: &str = "(secret)";
@@ -30,6 +35,23 @@ impl Serialize for Secret {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(REDACTED)
     }
+}
+
+/// The whole text of a file with a secret or with certificates.
+pub(super) fn read_text(disk: &dyn Disk, path: &Path) -> Result<String, ConfigError> {
+    read_secret_file(disk, path)
+        .map_err(|source| ConfigError::UnreadableSecret { path: path.to_owned(), source })
+}
+
+/// The secret of a setting or of its `_file` variant, which follows renewals of the file.
+pub(super) fn renewable(
+    disk: &dyn Disk,
+    value: Option<&Secret>,
+    path: Option<&Path>,
+) -> Result<Option<SecretSource>, ConfigError> {
+    let Some(path) = path else { return Ok(value.map(|secret| secret.reveal().into())) };
+    let unreadable = |source| ConfigError::UnreadableSecret { path: path.to_owned(), source };
+    SecretSource::open(disk, path).map(Some).map_err(unreadable)
 }
 
 #[cfg(test)]

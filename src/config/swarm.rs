@@ -239,11 +239,7 @@ impl Settings {
     pub(crate) fn swarm_token(&self, disk: &dyn Disk) -> Result<Option<Token>, ConfigError> {
         let text = match (&self.swarm.token, &self.swarm.token_file) {
             (Some(secret), _) => secret.reveal().to_owned(),
-            (None, Some(path)) => {
-                let unreadable = |source| ConfigError::UnreadableSecret { path: path.clone(), source };
-                let bytes = disk::read_file(disk, path, file::FILE_BYTES_MAX).map_err(unreadable)?;
-                String::from_utf8_lossy(&bytes).into_owned()
-            }
+            (None, Some(path)) => super::secret::read_text(disk, path)?,
             (None, None) => return Ok(None),
         };
         text.parse().map(Some).map_err(|error| ConfigError::Contradiction(format!("`swarm.token`: {error}")))

@@ -35,7 +35,7 @@ impl Telemetry {
     }
 }
 
-/// The audit log: a line of JSON for each change and each refused attempt.
+/// The audit log: a line of JSON for each change, each login and each refused attempt.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Audit {

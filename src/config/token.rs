@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use dockless_api::tls::repaired_pem;
 use dockless_registry::access::{TokenServer, TokenSigner, VerifyingKey};
-use dockless_runtime::disk::{self, Disk};
+use dockless_runtime::disk::Disk;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
 use schemars::JsonSchema;
@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
 use x509_parser::public_key::PublicKey;
 
+use super::ConfigError;
+use super::secret::read_text;
 use super::settings::Settings;
-use super::{ConfigError, file};
 
 /// The curve of ES256.
 const P256: &str = "1.2.840.10045.3.1.7";
@@ -77,9 +78,7 @@ fn unusable(key: &str, path: &Path, problem: &str) -> ConfigError {
 }
 
 fn read(disk: &dyn Disk, path: &Path) -> Result<String, ConfigError> {
-    let unreadable = |source| ConfigError::UnreadableSecret { path: path.to_owned(), source };
-    let bytes = disk::read_file(disk, path, file::FILE_BYTES_MAX).map_err(unreadable)?;
-    Ok(repaired_pem(&String::from_utf8_lossy(&bytes)))
+    Ok(repaired_pem(&read_text(disk, path)?))
 }
 
 /// The public keys of a PEM file with keys or certificates; `None` if one cannot be used.

@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dockless_http::Identity;
-use dockless_runtime::disk::{self, Disk};
+use dockless_runtime::disk::Disk;
 use dockless_upstream::{Account, AccountFiles, FRESH_FOR, UpstreamAddress, accounts};
 use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::ConfigError;
 use super::secret::Secret;
 use super::settings::Settings;
 use super::units::Period;
-use super::{ConfigError, file};
 
 /// A registry that is mirrored: the node keeps copies of what is pulled through it.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
@@ -144,8 +144,7 @@ impl Upstream {
 }
 
 fn read(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, ConfigError> {
-    let unreadable = |source| ConfigError::UnreadableSecret { path: path.to_owned(), source };
-    disk::read_file(disk, path, file::FILE_BYTES_MAX).map_err(unreadable)
+    super::secret::read_text(disk, path).map(String::into_bytes)
 }
 
 impl Settings {

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use dockless_registry::access::Pattern;
-use dockless_runtime::disk::{self, Disk};
+use dockless_runtime::disk::Disk;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::secret::Secret;
+use super::ConfigError;
+use super::secret::{Secret, read_text, renewable};
 use super::settings::{Settings, tag_patterns};
-use super::{ConfigError, file};
 
 /// A program that is told what was pushed and deleted, in the notification format of CNCF distribution. Each change is sent once
 /// and in order, and again until it is accepted.
@@ -43,10 +43,7 @@ impl Settings {
     /// # Errors
     /// A file that they name cannot be read.
     pub(crate) fn webhooks(&self, disk: &dyn Disk) -> Result<Vec<dockless_webhooks::Settings>, ConfigError> {
-        let read = |path: &PathBuf| {
-            let unreadable = |source| ConfigError::UnreadableSecret { path: path.clone(), source };
-            disk::read_file(disk, path, file::FILE_BYTES_MAX).map_err(unreadable)
-        };
+        let read = |path: &PathBuf| read_text(disk, path).map(String::into_bytes);
         let of = |webhook: &Webhook| {
             let authorization = match (&webhook.authorization, &webhook.authorization_file) {
                 (Some(_), Some(_)) => {
@@ -55,9 +52,7 @@ impl Settings {
                             .to_owned(),
                     ));
                 }
-                (Some(secret), None) => Some(secret.reveal().to_owned()),
-                (None, Some(path)) => Some(String::from_utf8_lossy(&read(path)?).trim().to_owned()),
-                (None, None) => None,
+                (value, path) => renewable(disk, value.as_ref(), path.as_deref())?,
             };
             Ok(dockless_webhooks::Settings {
                 url: webhook.url.clone(),

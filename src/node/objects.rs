@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dockless_api::{ObjectAnswer, ObjectApi, ObjectBody, ObjectData};
+use dockless_api::{AuditDetails, ObjectAnswer, ObjectApi, ObjectBody, ObjectData};
 use dockless_cluster::Cluster;
 use dockless_registry::access::Caller;
 use dockless_registry::{Access, Registry};
 use dockless_runtime::Runtime;
-use dockless_s3::{Answer, Data, Expired, Parts, S3Service};
+use dockless_s3::{Answer, Data, DeletedKeys, Expired, Parts, S3Service};
 use http::{Request, Response};
 
 use super::bind::{self, Bound};
@@ -82,7 +82,10 @@ impl Objects {
 #[async_trait]
 impl ObjectApi for Objects {
     async fn answer(&self, request: Request<ObjectBody>) -> ObjectAnswer {
-        let Answer { response, subject } = self.0.answer(request).await;
+        let Answer { mut response, subject } = self.0.answer(request).await;
+        if let Some(DeletedKeys(keys)) = response.extensions_mut().remove() {
+            response.extensions_mut().insert(AuditDetails::of_keys(keys));
+        }
         ObjectAnswer { response: response.map(data), subject }
     }
 

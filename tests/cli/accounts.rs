@@ -43,6 +43,8 @@ async fn a_remote_node_is_managed_with_the_login_of_docker() {
     on(&data, &["import", &archive]).expect(0);
 
     assert!(remote(&["ls"]).expect(0).stdout.contains("alice/app"));
+    let logins = format!("{home}/.docker/config.json");
+    run_with(&[("REGISTRY_AUTH_FILE", &logins)], &["--host", &address, "tags", "alice/app"]).expect(0);
     remote(&["tag", "alice/app:1", "stable"]).expect(0);
     assert_eq!(
         remote(&["tags", "alice/app", "--json"]).expect(0).json()["tags"].as_array().unwrap().len(),

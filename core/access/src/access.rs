@@ -1,5 +1,6 @@
 //! Authenticates requests and issues tokens.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,16 +12,18 @@ use dockless_runtime::{MetricRegistry, Runtime};
 use crate::accounts::{AccountError, AccountStore, Accounts};
 use crate::caller::{Caller, Principal, TokenGrant};
 use crate::error::{OpenError, Refusal, ScopesTooLong};
-use crate::guard::{Guard, Known};
+use crate::guard::Guard;
 use crate::htpasswd::Htpasswd;
 use crate::issuer::{Audience, SharedClaims, TokenSigner};
 use crate::login::Logins;
-use crate::openid::{IdentityProvider, ProvenUser};
+use crate::logouts::Logouts;
+use crate::openid::IdentityProvider;
 use crate::passwords::Passwords;
 use crate::policy::{Action, Policy, Rule};
 use crate::scope::{Actions, Resource, Scope, ScopeClaim};
 use crate::secret;
 use crate::settings::Settings;
+use crate::throttle::Throttle;
 use crate::token::{KEY_BYTES, Purpose, Signer};
 
 /// How long a browser stays logged in: a working day.
@@ -118,9 +121,11 @@ impl Access {
             account_policy,
             passwords: passwords.map(Arc::new),
             no_file: Arc::new(Htpasswd::parse(b"").expect("an empty file is valid")),
-            accounts: Accounts::new(runtime.clone()),
+            accounts: Accounts::new(runtime.clone(), settings.upstreams.clone()),
             administrators: settings.administrators.clone(),
             logins: Logins::new(runtime.clone(), &settings),
+            throttle: Throttle::new(runtime.clock.clone()),
+            logouts: Logouts::default(),
             signer: Signer::new(&key),
             counted: Family::default(),
             runtime,
@@ -157,23 +162,11 @@ impl Access {
         self.provider.as_deref().filter(|_| self.accounts().is_some())
     }
 
-    /// The account of a user whom the provider knows. `has_repositories` tells whether there are repositories below a name:
-    /// nobody gets them only by being called so elsewhere.
-    pub async fn log_in_proven(
-        &self,
-        user: &ProvenUser,
-        has_repositories: impl Fn(&str) -> bool,
-    ) -> Result<Caller, AccountError> {
-        let unavailable = || AccountError::Unavailable("this node has no accounts".to_owned());
-        let (guard, accounts) = self.guard.as_ref().zip(self.accounts()).ok_or_else(unavailable)?;
-        let may_create = |name: &str| self.settings.create_users && !has_repositories(name);
-        let name = accounts.of_identity(user, may_create).await?;
-        let known = guard.known(&name, None).await;
-        known.map(|known| known.caller).ok_or_else(|| AccountError::Denied(format!("{name} may not log in")))
-    }
-
-    /// Reads accounts from `store` from now on, if the settings allow that.
+    /// Keeps logouts in `store` from now on, and accounts if the settings allow that.
     pub fn connect(&self, store: Arc<dyn AccountStore>) {
+        if let Some(guard) = &self.guard {
+            guard.logouts.connect(store.clone());
+        }
         if let Some(accounts) = self.accounts() {
             accounts.connect(store);
         }
@@ -220,6 +213,17 @@ impl Access {
         self.guard.as_ref().is_none_or(may)
     }
 
+    /// The names of the mirrored registries.
+    pub fn upstreams(&self) -> &[String] {
+        &self.settings.upstreams
+    }
+
+    /// A stable substitute for a name that a caller may not learn. It is keyed, so guesses cannot be checked against it.
+    pub fn pseudonym(&self, name: &str) -> String {
+        let Some(guard) = &self.guard else { return name.to_owned() };
+        format!("private-{:.12}", guard.signer.fingerprint(format!("name\0{name}").as_bytes()))
+    }
+
     /// The service name in challenges and tokens.
     pub fn service(&self) -> &str {
         &self.settings.service
@@ -234,17 +238,30 @@ impl Access {
     /// Authenticates a request. Without credentials, the caller is anonymous. Wrong credentials are refused even if
     /// none are needed.
     pub async fn authenticate(&self, credentials: Credentials) -> Result<Caller, Refusal> {
-        let caller = self.authenticate_upload(credentials).await?;
+        self.authenticate_from(credentials, None).await
+    }
+
+    /// As [`Access::authenticate`], for a client at `address`. Its wrong passwords delay only logins from there.
+    pub async fn authenticate_from(
+        &self,
+        credentials: Credentials,
+        address: Option<IpAddr>,
+    ) -> Result<Caller, Refusal> {
+        let caller = self.authenticate_upload(credentials, address).await?;
         if caller.is_expired() { Err(Refusal::Expired) } else { Ok(caller) }
     }
 
     /// As [`Access::authenticate`], for requests to an existing upload. An expired token is accepted here; its caller
     /// [may only continue](Caller::may_continue) an upload that began while the token was valid.
-    pub async fn authenticate_upload(&self, credentials: Credentials) -> Result<Caller, Refusal> {
+    pub async fn authenticate_upload(
+        &self,
+        credentials: Credentials,
+        address: Option<IpAddr>,
+    ) -> Result<Caller, Refusal> {
         let Some(guard) = &self.guard else { return Ok(Caller::anonymous()) };
         match credentials {
             Credentials::None => Ok(guard.nobody(&*guard.accounts.current().await)),
-            Credentials::Basic { user, password } => guard.login(&user, &password).await,
+            Credentials::Basic { user, password } => Box::pin(guard.login(&user, &password, address)).await,
             Credentials::Bearer(token) => {
                 if let Some(id) = secret::id(&token) {
                     return guard.login_by_token(id, &token, None).await;
@@ -272,10 +289,25 @@ impl Access {
         self.redeem_for(refresh_token, Purpose::Refresh, self.settings.refresh_lifetime).await
     }
 
-    /// The user of a browser's session ([`Access::begin_session`]). It ends after [`SESSION_LIFETIME`], or if the user was
-    /// removed or changed the password.
+    /// The user of a browser's session ([`Access::begin_session`]). It ends after [`SESSION_LIFETIME`], at a logout,
+    /// or if the user was removed or changed the password.
     pub async fn session(&self, session: &str) -> Result<Caller, Refusal> {
         self.redeem_for(session, Purpose::Session, Some(SESSION_LIFETIME)).await
+    }
+
+    /// Ends a session, also for whoever has a copy of it. Does nothing if it is none, or has ended.
+    pub async fn end_session(&self, session: &str) -> Result<(), AccountError> {
+        let Some(guard) = &self.guard else { return Ok(()) };
+        let Ok(claims) = guard.claims(session, &self.settings.service, Purpose::Session) else {
+            return Ok(());
+        };
+        if claims.exp <= guard.now_s() {
+            return Ok(());
+        }
+        let ended = guard.logouts.insert(&claims, guard.now_s()).await;
+        ended.map_err(|why| {
+            AccountError::Unavailable(format!("copies of the session stay valid until it expires: {why}"))
+        })
     }
 
     async fn redeem_for(
@@ -286,16 +318,13 @@ impl Access {
     ) -> Result<Caller, Refusal> {
         let Some(guard) = &self.guard else { return Ok(Caller::anonymous()) };
         let claims = guard.claims(token, &self.settings.service, purpose)?;
-        let user = claims.sub.as_deref().ok_or(Refusal::Invalid)?;
-        let Known { caller, proof } =
-            guard.known(user, claims.via.as_deref()).await.ok_or(Refusal::Invalid)?;
-        if !guard.signer.has_fingerprint(&claims, proof.as_bytes()) {
-            return Err(Refusal::Invalid);
-        }
-        if lifetime.is_some_and(|lifetime| claims.iat.saturating_add(lifetime.as_secs()) <= guard.now_s()) {
+        let mut caller = guard.subject_of(&claims).await?;
+        let end_s = lifetime.map(|lifetime| claims.iat.saturating_add(lifetime.as_secs()));
+        if end_s.is_some_and(|end| end <= guard.now_s()) {
             return Err(Refusal::Expired);
         }
-        Ok(caller)
+        caller.origin.began_s = Some(claims.iat);
+        Ok(caller.until(end_s.map(|end| end.saturating_mul(1000))))
     }
 
     /// Issues a token with the allowed part of `scopes`. That may be nothing, as for clients that only log in. `service` is
@@ -314,6 +343,7 @@ impl Access {
         };
         let granted: Vec<Scope> = scopes.iter().filter_map(|scope| allowed_part(caller, scope)).collect();
         let mut claims = guard.new_claims(caller, &self.settings.service, Purpose::Access, expires_in);
+        let expires_in = claims.exp - claims.iat;
         claims.access = granted.iter().map(ScopeClaim::from).collect();
         if let Some((signer, service)) = self.signer.as_ref().zip(service)
             && signer.serves(service)
@@ -338,7 +368,7 @@ impl Access {
     /// A user who proved to be that one in another way, such as a signature; `None` if there is no such user now.
     pub async fn user_with_proof(&self, name: &str) -> Option<Caller> {
         let Some(guard) = &self.guard else { return Some(Caller::anonymous()) };
-        guard.known(name, None).await.map(|known| known.caller)
+        guard.known(name, None).await
     }
 
     /// The secret with which the holder of a personal token or robot's token signs requests for object storage; `id` is that
@@ -361,30 +391,26 @@ impl Access {
     }
 
     /// A refresh token for a user with a password or a refresh token; `None` for other callers.
-    pub async fn issue_refresh(&self, caller: &Caller) -> Option<String> {
+    pub fn issue_refresh(&self, caller: &Caller) -> Option<String> {
         let expires_in = self.settings.refresh_lifetime.map_or(u64::MAX, |lifetime| lifetime.as_secs());
-        self.issue_for(caller, Purpose::Refresh, expires_in).await
+        self.issue_for(caller, Purpose::Refresh, expires_in)
     }
 
     /// A session for a browser whose user logged in with a password; `None` for other callers.
-    pub async fn begin_session(&self, caller: &Caller) -> Option<String> {
-        self.issue_for(caller, Purpose::Session, SESSION_LIFETIME.as_secs()).await
+    pub fn begin_session(&self, caller: &Caller) -> Option<String> {
+        self.issue_for(caller, Purpose::Session, SESSION_LIFETIME.as_secs())
     }
 
     /// A part of URLs with which anybody may pull from `repository` as the caller may, for clients that cannot log in. It
     /// works for [`LINK_LIFETIME`], unless the user is removed or changes the password. `None` for a caller with a token,
     /// which would last longer that way.
-    pub async fn issue_link(&self, caller: &Caller, repository: &RepositoryName) -> Option<String> {
+    pub fn issue_link(&self, caller: &Caller, repository: &RepositoryName) -> Option<String> {
         let guard = self.guard.as_ref()?;
         if caller.has_token() || !caller.may(repository, Action::Pull) {
             return None;
         }
         let lifetime = LINK_LIFETIME.as_secs();
         let mut claims = guard.new_claims(caller, &self.settings.service, Purpose::Link, lifetime);
-        if let Some(user) = caller.user() {
-            let Known { proof, .. } = guard.known(user, caller.login_token()).await?;
-            claims.password = Some(guard.signer.fingerprint(proof.as_bytes()));
-        }
         claims.access = vec![ScopeClaim::from(&Scope::repository(repository.clone(), [Action::Pull]))];
         guard.signer.sign(&claims)
     }
@@ -393,24 +419,16 @@ impl Access {
     pub async fn follow_link(&self, link: &str) -> Result<Caller, Refusal> {
         let Some(guard) = &self.guard else { return Ok(Caller::anonymous()) };
         let claims = guard.claims(link, &self.settings.service, Purpose::Link)?;
-        if let Some(user) = &claims.sub {
-            let Known { proof, .. } =
-                guard.known(user, claims.via.as_deref()).await.ok_or(Refusal::Invalid)?;
-            if !guard.signer.has_fingerprint(&claims, proof.as_bytes()) {
-                return Err(Refusal::Invalid);
-            }
-        }
         let caller = guard.token_caller(claims).await?;
         if caller.is_expired() { Err(Refusal::Expired) } else { Ok(caller) }
     }
 
-    async fn issue_for(&self, caller: &Caller, purpose: Purpose, expires_in: u64) -> Option<String> {
+    fn issue_for(&self, caller: &Caller, purpose: Purpose, expires_in: u64) -> Option<String> {
         let guard = self.guard.as_ref()?;
-        let user = caller.user()?;
-        let Known { proof, .. } = guard.known(user, caller.login_token()).await?;
         let mut claims = guard.new_claims(caller, &self.settings.service, purpose, expires_in);
-        claims.password = Some(guard.signer.fingerprint(proof.as_bytes()));
-        if caller.has_token() { None } else { guard.signer.sign(&claims) }
+        // Exchanging a refresh token for another one does not restart its lifetime.
+        claims.iat = caller.origin.began_s.unwrap_or(claims.iat);
+        if caller.user().is_none() || caller.has_token() { None } else { guard.signer.sign(&claims) }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Accounts in the ledger: users, organisations with teams, tokens and robots, and public repositories.
 
 mod directory;
+mod identity;
 mod name;
 mod record;
 mod store;
@@ -14,13 +15,13 @@ use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
 
 use crate::caller::Caller;
-use crate::openid::ProvenUser;
 use crate::pattern::Pattern;
 use crate::secret;
 
 pub(crate) use directory::{Directory, PublicRepositories, ReadToken};
-use directory::{ORGANISATION, PUBLIC, TOKEN, USER};
+use directory::{LINEAGE_MAX, ORGANISATION, PUBLIC, TOKEN, USER};
 pub use record::{Grant, Identity, Organisation, Permission, Role, Team, Token, User};
+pub(crate) use record::{decode, encode};
 pub use store::{AccountStore, RowChange, Rows};
 
 /// The most patterns with stars among the public repositories. Each request tries them all.
@@ -39,7 +40,11 @@ const PASSWORD_BYTES_MAX: usize = 72;
 const PASSWORD_COST: u32 = 10;
 
 /// How often a change is tried again when another one came first.
-const ATTEMPTS_MAX: usize = 10;
+pub(crate) const ATTEMPTS_MAX: usize = 10;
+
+/// The most derived tokens that are deleted together with their origin: half of what one change of the ledger holds.
+/// Further ones stay listed, but are refused as well.
+const DERIVED_DELETED_MAX: usize = 500;
 
 /// Why accounts were not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -72,6 +77,10 @@ pub struct NewToken {
     pub user: String,
     /// The token, used as a password.
     pub secret: String,
+    /// When it ends, which is no later than `parent` does.
+    pub expires_ms: Option<u64>,
+    /// The id of the token with which it was made.
+    pub parent: Option<String>,
 }
 
 /// What a new token is for.
@@ -95,11 +104,13 @@ pub struct Accounts {
     /// Set when the ledger is open.
     store: OnceLock<Arc<dyn AccountStore>>,
     loaded: RwLock<Arc<Directory>>,
+    /// The names of mirrored registries, which no user may have.
+    upstreams: Vec<String>,
 }
 
 impl Accounts {
-    pub(crate) fn new(runtime: Runtime) -> Self {
-        Self { runtime, store: OnceLock::new(), loaded: RwLock::default() }
+    pub(crate) fn new(runtime: Runtime, upstreams: Vec<String>) -> Self {
+        Self { runtime, store: OnceLock::new(), loaded: RwLock::default(), upstreams }
     }
 
     /// Uses `store` from now on. Called once.
@@ -108,39 +119,48 @@ impl Accounts {
     }
 
     /// The accounts as they were when a request last needed them.
-    pub(crate) fn loaded(&self) -> Arc<Directory> {
+    fn loaded(&self) -> Arc<Directory> {
         // Replaced as a whole, so a poisoned lock holds a valid value.
         self.loaded.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The accounts as they are now. If they cannot be read, the last ones that could be stay in use.
     pub(crate) async fn current(&self) -> Arc<Directory> {
-        match self.try_current().await {
-            Ok(directory) => directory,
-            Err(problem) => {
-                tracing::error!(%problem, "the accounts cannot be read; the last known ones stay in use");
-                self.loaded()
-            }
-        }
+        self.try_current().await.unwrap_or_else(|problem| self.last_known(&problem.to_string()))
+    }
+
+    /// As [`Accounts::current`], for code that cannot wait. Only the first call after a change reads the rows.
+    pub(crate) fn current_blocking(&self) -> Arc<Directory> {
+        let current = self.changed_store().and_then(|store| match store {
+            Some(store) => Ok(self.keep(Directory::read(store.rows()?)?)),
+            None => Ok(self.loaded()),
+        });
+        current.unwrap_or_else(|problem| self.last_known(&problem))
+    }
+
+    fn last_known(&self, problem: &str) -> Arc<Directory> {
+        tracing::error!(problem, "the accounts cannot be read; the last known ones stay in use");
+        self.loaded()
     }
 
     async fn try_current(&self) -> Result<Arc<Directory>> {
         let unavailable = AccountError::Unavailable;
-        let Some(store) = self.store.get().cloned() else { return Ok(self.loaded()) };
-        let revision = store.revision().map_err(unavailable)?;
-        let loaded = self.loaded();
-        if loaded.rows.revision == revision {
-            return Ok(loaded);
-        }
-        let read = move || Directory::read(store.rows()?);
-        let read = self.runtime.blocking("accounts", read).await;
-        let fresh = Arc::new(read.map_err(|lost| unavailable(lost.to_string()))?.map_err(unavailable)?);
-        let mut loaded = self.loaded.write().unwrap_or_else(PoisonError::into_inner);
-        // Another request may have read later ones meanwhile.
-        if fresh.rows.revision > loaded.rows.revision {
-            *loaded = fresh.clone();
-        }
-        Ok(fresh)
+        let Some(store) = self.changed_store().map_err(unavailable)? else { return Ok(self.loaded()) };
+        let read = self.runtime.blocking("accounts", move || Directory::read(store.rows()?)).await;
+        Ok(self.keep(read.map_err(|lost| unavailable(lost.to_string()))?.map_err(unavailable)?))
+    }
+
+    /// The store, if its rows are not the loaded ones.
+    fn changed_store(&self) -> std::result::Result<Option<Arc<dyn AccountStore>>, String> {
+        let Some(store) = self.store.get() else { return Ok(None) };
+        Ok((store.revision()? != self.loaded().rows.revision).then(|| store.clone()))
+    }
+
+    /// If this replaces rows that another request read later, the next request notices the revision and reads again.
+    fn keep(&self, directory: Directory) -> Arc<Directory> {
+        let directory = Arc::new(directory);
+        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = directory.clone();
+        directory
     }
 
     /// Makes the changes that `decide` derives from the current accounts. If others came first, it decides again.
@@ -169,7 +189,8 @@ impl Accounts {
     /// The users: all for an administrator, else only the caller.
     pub async fn users(&self, caller: &Caller) -> Result<Vec<(String, User)>> {
         let directory = self.try_current().await?;
-        let seen = |name: &str| caller.is_administrator() || caller.user() == Some(name);
+        let seen =
+            |name: &str| caller.is_administrator() || (caller.user() == Some(name) && !caller.has_token());
         let users = directory.users.iter().filter(|(name, _)| seen(name));
         Ok(users.map(|(name, user)| (name.clone(), user.clone())).collect())
     }
@@ -183,54 +204,16 @@ impl Accounts {
         administrator: bool,
     ) -> Result<()> {
         require_administrator(caller)?;
-        name::check(name)?;
+        require_lasting(caller, name)?;
+        name::check_user(name, &self.upstreams)?;
         let password = match password {
             Some(password) => Some(self.hash(password).await?),
             None => None,
         };
         let user = User { password, administrator, created_ms: self.now_ms(), ..User::default() };
-        self.insert_user(name, &user).await
-    }
-
-    /// The name of the user with an identity at a provider. At the first login, it is that of an account without a password,
-    /// which an administrator made for it, or of a new account.
-    pub(crate) async fn of_identity(
-        &self,
-        user: &ProvenUser,
-        may_create: impl Fn(&str) -> bool,
-    ) -> Result<String> {
-        let created_ms = self.now_ms();
-        self.update(|directory| {
-            let of_it = |(_, known): &(&String, &User)| known.identity.as_ref() == Some(&user.identity);
-            if let Some((name, _)) = directory.users.iter().find(of_it) {
-                return Ok((Vec::new(), name.clone()));
-            }
-            let name = &user.name;
-            let account = match directory.users.get(name) {
-                Some(known) if known.password.is_none() && known.identity.is_none() => known.clone(),
-                Some(_) => return Err(AccountError::Exists(format!("there is another user {name} here"))),
-                None => {
-                    name::check(name)?;
-                    check_free(directory, name)?;
-                    if !may_create(name) {
-                        let why = format!(
-                            "there is no account {name}: ask an administrator for `dockless user add`"
-                        );
-                        return Err(AccountError::Denied(why));
-                    }
-                    User { created_ms, ..User::default() }
-                }
-            };
-            let account = User { identity: Some(user.identity.clone()), ..account };
-            Ok((vec![(format!("{USER}{name}"), Some(record::encode(account)))], name.clone()))
-        })
-        .await
-    }
-
-    async fn insert_user(&self, name: &str, user: &User) -> Result<()> {
         self.update(|directory| {
             check_free(directory, name)?;
-            Ok((vec![(format!("{USER}{name}"), Some(record::encode(user)))], ()))
+            Ok((vec![(format!("{USER}{name}"), Some(encode(&user)))], ()))
         })
         .await
     }
@@ -241,13 +224,13 @@ impl Accounts {
         self.update(|directory| {
             known_user(directory, name)?;
             let mut rows = vec![(format!("{USER}{name}"), None)];
-            rows.extend(tokens_of(directory, name));
+            rows.extend(delete_tokens(directory, |token| token.owner == name));
             for (key, organisation) in &directory.organisations {
                 let mut changed = organisation.clone();
                 changed.members.remove(name);
                 remove_from_teams(&mut changed, name);
                 if changed != *organisation {
-                    rows.push((format!("{ORGANISATION}{key}"), Some(record::encode(changed))));
+                    rows.push((format!("{ORGANISATION}{key}"), Some(encode(changed))));
                 }
             }
             Ok((rows, ()))
@@ -262,6 +245,7 @@ impl Accounts {
                 "only an administrator may change the password of another user".into(),
             ));
         }
+        require_lasting(caller, name)?;
         let hash = self.hash(password).await?;
         self.change_user(name, |user| user.password = Some(hash.clone())).await
     }
@@ -269,6 +253,9 @@ impl Accounts {
     /// Makes a user an administrator, or takes that away.
     pub async fn set_administrator(&self, caller: &Caller, name: &str, administrator: bool) -> Result<()> {
         require_administrator(caller)?;
+        if administrator {
+            require_lasting(caller, name)?;
+        }
         self.change_user(name, |user| user.administrator = administrator).await
     }
 
@@ -282,7 +269,7 @@ impl Accounts {
         self.update(|directory| {
             let mut user = known_user(directory, name)?.clone();
             change(&mut user);
-            Ok((vec![(format!("{USER}{name}"), Some(record::encode(user)))], ()))
+            Ok((vec![(format!("{USER}{name}"), Some(encode(user)))], ()))
         })
         .await
     }
@@ -292,7 +279,7 @@ impl Accounts {
         let directory = self.try_current().await?;
         let seen = |organisation: &Organisation| {
             let is_member = caller.user().is_some_and(|user| organisation.members.contains_key(user));
-            caller.is_administrator() || is_member
+            caller.is_administrator() || (is_member && !caller.is_limited())
         };
         let organisations = directory.organisations.iter().filter(|(_, organisation)| seen(organisation));
         Ok(organisations.map(|(name, organisation)| (name.clone(), organisation.clone())).collect())
@@ -307,7 +294,7 @@ impl Accounts {
             check_free(directory, name)?;
             let members = owner.map(|owner| (owner.to_owned(), Role::Owner)).into_iter().collect();
             let organisation = Organisation { created_ms, members, ..Organisation::default() };
-            Ok((vec![(format!("{ORGANISATION}{name}"), Some(record::encode(organisation)))], ()))
+            Ok((vec![(format!("{ORGANISATION}{name}"), Some(encode(organisation)))], ()))
         })
         .await
     }
@@ -320,7 +307,7 @@ impl Accounts {
                 return Err(unknown_organisation(name));
             }
             let mut rows = vec![(format!("{ORGANISATION}{name}"), None)];
-            rows.extend(tokens_of(directory, name));
+            rows.extend(delete_tokens(directory, |token| token.owner == name));
             Ok((rows, ()))
         })
         .await
@@ -395,7 +382,7 @@ impl Accounts {
             let organisation = directory.organisations.get(name).ok_or_else(|| unknown_organisation(name))?;
             let mut changed = organisation.clone();
             change(&mut changed)?;
-            Ok((vec![(format!("{ORGANISATION}{name}"), Some(record::encode(changed)))], ()))
+            Ok((vec![(format!("{ORGANISATION}{name}"), Some(encode(changed)))], ()))
         })
         .await
     }
@@ -408,7 +395,7 @@ impl Accounts {
         Ok(tokens.map(|(id, token)| (id.clone(), token.record.clone())).collect())
     }
 
-    /// Makes a token.
+    /// Makes a token. One that is made with another token ends with it.
     pub async fn add_token(&self, caller: &Caller, request: &TokenRequest) -> Result<NewToken> {
         let TokenRequest { owner, name, robot, grants, expires_ms } = request;
         if *robot {
@@ -429,11 +416,17 @@ impl Accounts {
         if expires_ms.is_some_and(|end| end <= created_ms) {
             return Err(AccountError::Invalid("the token would have ended already".into()));
         }
+        let parent = caller.login_token().map(str::to_owned);
+        let expires_ms = expires_ms.iter().copied().chain(caller.login_expires_ms()).min();
         let entropy = &*self.runtime.entropy;
         let id = hex_id(entropy, secret::ID_BYTES);
         let (secret, hash) = secret::create(entropy, &id);
         self.update(|directory| {
             require_owner(directory, caller, owner)?;
+            if parent.as_ref().is_some_and(|parent| directory.lineage(parent).count() >= LINEAGE_MAX) {
+                let why = format!("{LINEAGE_MAX} tokens were made with each other: log in with a password, or use the console");
+                return Err(AccountError::Denied(why));
+            }
             let is_user = directory.users.contains_key(owner);
             if !is_user && !directory.organisations.contains_key(owner) {
                 return Err(AccountError::Unknown(format!("there is no user or organisation {owner}")));
@@ -458,23 +451,22 @@ impl Accounts {
                 hash: hash.clone(),
                 grants: grants.clone(),
                 created_ms,
-                expires_ms: *expires_ms,
+                expires_ms,
+parent: parent.clone(),
             };
-            let made = NewToken { id: id.clone(), user: token.user(), secret: secret.clone() };
-            Ok((vec![(format!("{TOKEN}{id}"), Some(record::encode(token)))], made))
+            let made = NewToken { id: id.clone(), user: token.user(), secret: secret.clone(), expires_ms, parent: parent.clone() };
+            Ok((vec![(format!("{TOKEN}{id}"), Some(encode(token)))], made))
         })
         .await
     }
 
-    /// Deletes a token. Whoever uses it is kept out at once.
-    pub async fn remove_token(&self, caller: &Caller, id: &str) -> Result<()> {
+    /// Deletes a token and those that were made with it, and returns it. Whoever uses them is kept out at once.
+    pub async fn remove_token(&self, caller: &Caller, id: &str) -> Result<Token> {
         self.update(|directory| {
             let token = directory.tokens.get(id);
             let token = token.filter(|token| require_owner(directory, caller, &token.record.owner).is_ok());
-            if token.is_none() {
-                return Err(AccountError::Unknown(format!("you have no token {id}")));
-            }
-            Ok((vec![(format!("{TOKEN}{id}"), None)], ()))
+            let token = token.ok_or_else(|| AccountError::Unknown(format!("you have no token {id}")))?;
+            Ok((delete_tokens(directory, |other| *other == token.record), token.record.clone()))
         })
         .await
     }
@@ -504,7 +496,7 @@ impl Accounts {
                 let why = format!("there are {PUBLIC_PATTERNS_MAX} public patterns already: join some");
                 return Err(AccountError::Invalid(why));
             }
-            Ok((vec![(key, public.then(|| record::encode(record::Public {})))], ()))
+            Ok((vec![(key, public.then(|| encode(record::Public {})))], ()))
         })
         .await
     }
@@ -550,6 +542,21 @@ fn require_administrator(caller: &Caller) -> Result<()> {
         return Ok(());
     }
     Err(AccountError::Denied("only an administrator may do this".into()))
+}
+
+/// Checks that the caller may give `user` access that does not end with the caller's own credential. No token can do that
+/// for its own user, and one that expires cannot do it for anybody.
+fn require_lasting(caller: &Caller, user: &str) -> Result<()> {
+    let what = if caller.login_token().is_some() && caller.user() == Some(user) {
+        "a token cannot change how its own user logs in"
+    } else if caller.login_expires_ms().is_some() {
+        "a token that expires cannot create access that lasts longer"
+    } else {
+        return Ok(());
+    };
+    Err(AccountError::Denied(format!(
+        "{what}: log in without a token, or run the command on the node's own machine"
+    )))
 }
 
 /// Checks that the caller may manage what belongs to a user or organisation. A token that is limited to some repositories
@@ -603,7 +610,10 @@ fn remove_from_teams(organisation: &mut Organisation, member: &str) {
     }
 }
 
-fn tokens_of(directory: &Directory, owner: &str) -> Vec<(String, Option<String>)> {
-    let own = directory.tokens.iter().filter(|(_, token)| token.record.owner == owner);
-    own.map(|(id, _)| (format!("{TOKEN}{id}"), None)).collect()
+/// The changes that delete some tokens, and those that were made with them.
+fn delete_tokens(directory: &Directory, is_meant: impl Fn(&Token) -> bool) -> Vec<(String, Option<String>)> {
+    let affected = directory.tokens.iter().filter(|(id, _)| directory.lineage(id).any(&is_meant));
+    let (meant, derived): (Vec<_>, Vec<_>) = affected.partition(|(_, token)| is_meant(&token.record));
+    let all = meant.iter().chain(derived.iter().take(DERIVED_DELETED_MAX));
+    all.map(|(id, _)| (format!("{TOKEN}{id}"), None)).collect()
 }

@@ -44,6 +44,24 @@ pub struct Caller {
     /// The personal token or robot's token with which the caller logged in.
     login: Option<LoginToken>,
     token: Option<Arc<TokenGrant>>,
+    pub(super) origin: Origin,
+}
+
+/// The credential that a caller showed. Whatever is issued to the caller ends with it.
+#[derive(Clone, Default)]
+pub(super) struct Origin {
+    /// The stored hash of the password or token, and what else must stay the same.
+    pub(super) proof: Option<Arc<str>>,
+    /// When the refresh token or session was issued, in seconds since 1970.
+    pub(super) began_s: Option<u64>,
+    /// When it expires, in milliseconds since 1970.
+    pub(super) expires_ms: Option<u64>,
+}
+
+impl std::fmt::Debug for Origin {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Origin").field("expires_ms", &self.expires_ms).finish_non_exhaustive()
+    }
 }
 
 /// A token that was used as a password.
@@ -52,6 +70,8 @@ pub(super) struct LoginToken {
     pub(super) id: Arc<str>,
     /// What it may be used for; `None` for everything.
     pub(super) grants: Option<Arc<Policy>>,
+    /// When it expires, in milliseconds since 1970.
+    pub(super) expires_ms: Option<u64>,
 }
 
 /// The rights of a user's account.
@@ -120,7 +140,17 @@ impl Caller {
 
     pub(super) fn with_account(user: Option<Arc<str>>, policy: Arc<Policy>, rights: AccountRights) -> Self {
         let AccountRights { administrator, account, public, login } = rights;
-        Self { user, owner: false, administrator, policy, account, public, login, token: None }
+        Self {
+            user,
+            owner: false,
+            administrator,
+            policy,
+            account,
+            public,
+            login,
+            token: None,
+            origin: Origin::default(),
+        }
     }
 
     /// Somebody whose rights are those of a token, and no others.
@@ -133,7 +163,19 @@ impl Caller {
     }
 
     pub(super) fn restricted_by(self, token: TokenGrant) -> Self {
-        Self { token: Some(Arc::new(token)), ..self }
+        let expires_ms = Some(token.expires_ms);
+        Self { token: Some(Arc::new(token)), ..self }.until(expires_ms)
+    }
+
+    pub(super) fn proven_by(mut self, proof: &str) -> Self {
+        self.origin.proof = Some(proof.into());
+        self
+    }
+
+    /// Brings the expiry of the caller's credential forward.
+    pub(super) fn until(mut self, expires_ms: Option<u64>) -> Self {
+        self.origin.expires_ms = self.origin.expires_ms.into_iter().chain(expires_ms).min();
+        self
     }
 
     /// Whether the caller may do `action` in `repository`. Always `false` for an expired token (see
@@ -149,7 +191,8 @@ impl Caller {
         self.is_entitled_by_name(repository.as_str(), action)
     }
 
-    pub(super) fn is_entitled_by_name(&self, repository: &str, action: Action) -> bool {
+    /// As [`Caller::is_entitled`], for a name that was not parsed.
+    pub fn is_entitled_by_name(&self, repository: &str, action: Action) -> bool {
         let granted = |policy: &Policy| policy.allows(self.user(), repository, action);
         let own =
             || self.administrator || granted(&self.policy) || self.account.as_deref().is_some_and(granted);
@@ -232,8 +275,13 @@ impl Caller {
     }
 
     /// The id of the personal token or robot's token with which the caller logged in.
-    pub(super) fn login_token(&self) -> Option<&str> {
+    pub fn login_token(&self) -> Option<&str> {
         self.login.as_ref().map(|login| &*login.id)
+    }
+
+    /// When the token of [`Caller::login_token`] expires.
+    pub(super) fn login_expires_ms(&self) -> Option<u64> {
+        self.login.as_ref()?.expires_ms
     }
 
     /// Whether the caller used a token.

@@ -15,8 +15,8 @@ pub enum Refusal {
     /// An expired token. Results in `401` with `error="invalid_token"`.
     #[error("the token has expired: ask for a new one")]
     Expired,
-    /// Too many concurrent logins. Results in `429` with `Retry-After`.
-    #[error("too many logins at once: try again in a moment")]
+    /// Too many logins are waiting. Results in `429` with `Retry-After`.
+    #[error("too many logins at once, or too many wrong passwords: try again in a moment")]
     TooMany,
 }
 

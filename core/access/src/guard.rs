@@ -1,5 +1,6 @@
 //! The parts of access control: passwords, accounts, rules and the signing key.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,10 +13,12 @@ use super::caller::{AccountRights, Caller, LoginToken, TokenGrant};
 use super::error::Refusal;
 use super::htpasswd::Htpasswd;
 use super::login::Logins;
+use super::logouts::Logouts;
 use super::passwords::Passwords;
 use super::policy::Policy;
 use super::scope::ScopeClaim;
 use super::secret;
+use super::throttle::Throttle;
 use super::token::{Claims, Purpose, Signer};
 
 /// Tokens issued further in the future are refused. The clock was set back, and they would live too long.
@@ -34,26 +37,27 @@ pub(super) struct Guard {
     pub(super) accounts: Accounts,
     pub(super) administrators: Vec<String>,
     pub(super) logins: Logins,
+    pub(super) throttle: Throttle,
+    pub(super) logouts: Logouts,
     pub(super) signer: Signer,
     pub(super) counted: Family<[(&'static str, &'static str); 1], Counter>,
 }
 
-/// A user with what proves the login: sessions and refresh tokens end when it changes.
-pub(super) struct Known {
-    pub(super) caller: Caller,
-    pub(super) proof: String,
-}
-
 impl Guard {
-    async fn file(&self) -> Arc<Htpasswd> {
+    pub(super) async fn file(&self) -> Arc<Htpasswd> {
         match &self.passwords {
             Some(passwords) => passwords.current().await,
             None => self.no_file.clone(),
         }
     }
 
-    pub(super) async fn login(&self, user: &str, password: &str) -> Result<Caller, Refusal> {
-        let answer = self.try_login(user, password).await;
+    pub(super) async fn login(
+        &self,
+        user: &str,
+        password: &str,
+        address: Option<IpAddr>,
+    ) -> Result<Caller, Refusal> {
+        let answer = self.try_login(user, password, address).await;
         let result = match answer {
             Ok(_) => "accepted",
             Err(Refusal::TooMany) => "postponed",
@@ -63,10 +67,16 @@ impl Guard {
         answer
     }
 
-    async fn try_login(&self, user: &str, password: &str) -> Result<Caller, Refusal> {
+    async fn try_login(
+        &self,
+        user: &str,
+        password: &str,
+        address: Option<IpAddr>,
+    ) -> Result<Caller, Refusal> {
         if let Some(id) = secret::id(password) {
             return self.login_by_token(id, password, Some(user)).await;
         }
+        let attempt = self.throttle.admit(address, user).await?;
         let (file, directory) = (self.file().await, self.accounts.current().await);
         let account = || directory.user(user)?.password.as_deref();
         let hash = match file.hash_or_decoy(user) {
@@ -76,7 +86,9 @@ impl Guard {
         if !self.logins.check(hash, user, password).await? {
             return Err(Refusal::Invalid);
         }
-        self.user(&file, &directory, user).map(|known| known.caller).ok_or(Refusal::Invalid)
+        let caller = self.user(&file, &directory, user).ok_or(Refusal::Invalid)?;
+        attempt.succeed();
+        Ok(caller)
     }
 
     /// The caller with a personal token or a robot's token. `user` is the name in a login with a password.
@@ -92,7 +104,7 @@ impl Guard {
         if found.record.hash != secret::hash(token) || user.is_some_and(|user| user != name) {
             return Err(Refusal::Invalid);
         }
-        self.known(&name, Some(id)).await.map(|known| known.caller).ok_or(Refusal::Invalid)
+        self.known(&name, Some(id)).await.ok_or(Refusal::Invalid)
     }
 
     /// The stored hash of a token that is valid now.
@@ -106,22 +118,27 @@ impl Guard {
     pub(super) async fn holder_of_token(&self, id: &str) -> Option<Caller> {
         let directory = self.accounts.current().await;
         let name = directory.token(id, self.runtime.clock.unix_ms())?.record.user();
-        self.known(&name, Some(id)).await.map(|known| known.caller)
+        self.known(&name, Some(id)).await
     }
 
     /// Somebody who logged in before, with the token `via` if one was used; `None` if that would fail now.
-    pub(super) async fn known(&self, user: &str, via: Option<&str>) -> Option<Known> {
+    pub(super) async fn known(&self, user: &str, via: Option<&str>) -> Option<Caller> {
         let (file, directory) = (self.file().await, self.accounts.current().await);
         let Some(id) = via else { return self.user(&file, &directory, user) };
         let token =
             directory.token(id, self.runtime.clock.unix_ms()).filter(|one| one.record.user() == user)?;
-        let proof = token.record.hash.clone();
-        let login = Some(LoginToken { id: id.into(), grants: token.grants.clone() });
-        if token.record.robot {
-            return Some(Known { caller: self.robot(&directory, &token, login), proof });
+        let owner = &token.record.owner;
+        if directory.user(owner).is_some_and(|account| account.is_shadowed(file.hash(owner).is_some())) {
+            return None;
         }
-        let caller = self.user(&file, &directory, user)?.caller.limited_by(login);
-        Some(Known { caller, proof })
+        let expires_ms = token.record.expires_ms;
+        let login = Some(LoginToken { id: id.into(), grants: token.grants.clone(), expires_ms });
+        let caller = if token.record.robot {
+            self.robot(&directory, &token, login)
+        } else {
+            self.user(&file, &directory, user)?.limited_by(login)
+        };
+        Some(caller.proven_by(&token.record.hash).until(expires_ms))
     }
 
     fn robot(&self, directory: &Directory, token: &ReadToken, login: Option<LoginToken>) -> Caller {
@@ -130,8 +147,13 @@ impl Guard {
         Caller::with_account(Some(token.record.user().into()), self.account_policy.clone(), rights)
     }
 
-    fn user(&self, file: &Htpasswd, directory: &Directory, user: &str) -> Option<Known> {
-        let (policy, proof, administrator) = match (file.hash(user), directory.user(user)) {
+    fn user(&self, file: &Htpasswd, directory: &Directory, user: &str) -> Option<Caller> {
+        // An administrator may have declared the account and the user of the file to be the same person.
+        let own = directory.account(user).filter(|account| account.file_user || file.hash(user).is_none());
+        if own.is_some_and(|account| account.disabled) {
+            return None;
+        }
+        let (policy, mut proof, administrator) = match (file.hash(user), directory.user(user)) {
             (Some(hash), _) => (&self.policy, hash.to_owned(), false),
             (None, Some(account)) => {
                 let proof =
@@ -140,13 +162,16 @@ impl Guard {
             }
             (None, None) => return None,
         };
+        if let Some(link) = own.and_then(|account| account.link_id.as_deref()) {
+            proof.push_str(link);
+        }
         let rights = AccountRights {
             administrator: administrator || self.administrators.iter().any(|name| name == user),
             account: directory.rights(user),
             public: directory.public(),
             login: None,
         };
-        Some(Known { caller: Caller::with_account(Some(user.into()), policy.clone(), rights), proof })
+        Some(Caller::with_account(Some(user.into()), policy.clone(), rights).proven_by(&proof))
     }
 
     pub(super) fn nobody(&self, directory: &Directory) -> Caller {
@@ -154,25 +179,25 @@ impl Guard {
         Caller::with_account(None, self.policy.clone(), rights)
     }
 
-    /// Whether a user or robot has this name, from what is in memory.
+    /// Whether a user or robot has this name.
     pub(super) fn knows(&self, user: &str) -> bool {
         let file = self.passwords.as_ref().map(|passwords| passwords.loaded());
-        let directory = self.accounts.loaded();
+        let directory = self.accounts.current_blocking();
         file.is_some_and(|file| file.hash(user).is_some())
             || directory.user(user).is_some()
             || directory.robot(user, self.runtime.clock.unix_ms()).is_some()
     }
 
-    /// The rights of somebody who is named, from what is in memory.
+    /// The rights of somebody who is named.
     pub(super) fn by_name(&self, user: Option<&str>) -> Caller {
-        let directory = self.accounts.loaded();
+        let directory = self.accounts.current_blocking();
         let file =
             self.passwords.as_ref().map_or_else(|| self.no_file.clone(), |passwords| passwords.loaded());
         let Some(user) = user else { return self.nobody(&directory) };
         if let Some(token) = directory.robot(user, self.runtime.clock.unix_ms()) {
             return self.robot(&directory, &token, None);
         }
-        self.user(&file, &directory, user).map_or_else(|| self.nobody(&directory), |known| known.caller)
+        self.user(&file, &directory, user).unwrap_or_else(|| self.nobody(&directory))
     }
 
     /// The claims of a valid token, whether expired or not.
@@ -185,11 +210,28 @@ impl Guard {
         Ok(claims)
     }
 
-    pub(super) async fn token_caller(&self, claims: Claims) -> Result<Caller, Refusal> {
-        let caller = match &claims.sub {
-            Some(user) => self.known(user, claims.via.as_deref()).await.ok_or(Refusal::Invalid)?.caller,
-            None => self.nobody(&*self.accounts.current().await),
+    /// The caller to whom a signed token of any purpose was issued, unless the login behind it has been revoked.
+    pub(super) async fn subject_of(&self, claims: &Claims) -> Result<Caller, Refusal> {
+        let Some(user) = &claims.sub else { return Ok(self.nobody(&*self.accounts.current().await)) };
+        let caller = self.known(user, claims.via.as_deref()).await.ok_or(Refusal::Invalid)?;
+        // Nodes that share a key accept each other's access tokens. Older ones add no fingerprint, and their password files
+        // may have other salts.
+        let is_of_another_node = || {
+            let unchanged = |file: &Arc<Passwords>| file.is_unchanged_since(user, claims.iat);
+            claims.purpose == Purpose::Access
+                && (claims.password.is_none() || self.passwords.as_ref().is_some_and(unchanged))
         };
+        let proof = caller.origin.proof.as_deref();
+        let is_valid = proof.is_some_and(|proof| self.signer.has_fingerprint(claims, proof.as_bytes()))
+            || is_of_another_node();
+        if !is_valid || (claims.purpose == Purpose::Session && self.logouts.contains(claims)) {
+            return Err(Refusal::Invalid);
+        }
+        Ok(caller)
+    }
+
+    pub(super) async fn token_caller(&self, claims: Claims) -> Result<Caller, Refusal> {
+        let caller = self.subject_of(&claims).await?;
         Ok(caller.restricted_by(TokenGrant {
             scopes: claims.access.iter().filter_map(ScopeClaim::scope).collect(),
             issued_ms: claims.iat.saturating_mul(1000),
@@ -198,6 +240,7 @@ impl Guard {
         }))
     }
 
+    /// The claims of a token that ends no later than the caller's own credential.
     pub(super) fn new_claims(
         &self,
         caller: &Caller,
@@ -206,17 +249,18 @@ impl Guard {
         expires_in: u64,
     ) -> Claims {
         let now = self.now_s();
+        let latest = caller.origin.expires_ms.map_or(u64::MAX, |end| now.max(end / 1000));
         Claims {
             iss: "dockless".to_owned(),
             aud: service.to_owned(),
             sub: caller.user().map(str::to_owned),
             iat: now,
             nbf: now,
-            exp: now.saturating_add(expires_in),
+            exp: now.saturating_add(expires_in).min(latest),
             jti: hex_id(&*self.runtime.entropy, 8),
             purpose,
             access: Vec::new(),
-            password: None,
+            password: caller.origin.proof.as_ref().map(|proof| self.signer.fingerprint(proof.as_bytes())),
             via: caller.login_token().map(str::to_owned),
         }
     }

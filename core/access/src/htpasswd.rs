@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use super::policy::{ANONYMOUS, AUTHENTICATED};
+use super::secret_file::{NotText, decode_text};
 
 /// The largest password file: about 12,000 lines of 80 bytes.
 pub(super) const FILE_BYTES_MAX: usize = 1 << 20;
@@ -96,7 +97,8 @@ impl Htpasswd {
         let mut hashes = HashMap::new();
         let mut lines: HashMap<Box<str>, usize> = HashMap::new();
         let mut cost_highest = None;
-        let text = decode(bytes)?.replace("\r\n", "\n");
+        let text = decode_text(bytes).map_err(|NotText { line }| HtpasswdError::NotText { line })?;
+        let text = text.replace("\r\n", "\n");
         for (line, text) in (1..).zip(text.split(['\n', '\r'])) {
             let text = text.trim();
             if text.is_empty() || text.starts_with('#') {
@@ -142,31 +144,6 @@ impl std::fmt::Debug for Htpasswd {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("Htpasswd").field("users", &self.hashes.len()).finish_non_exhaustive()
     }
-}
-
-/// The text of the file without a byte-order mark. Windows PowerShell writes UTF-16.
-fn decode(bytes: &[u8]) -> Result<String, HtpasswdError> {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, odd) = rest.as_chunks();
-        let text = String::from_utf16(&pairs.iter().map(|pair| unit(*pair)).collect::<Vec<_>>());
-        text.ok().filter(|_| odd.is_empty()).ok_or(HtpasswdError::NotText { line: 1 })
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => return utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => return utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] => rest,
-        rest => rest,
-    };
-    let readable = match std::str::from_utf8(text) {
-        Err(error) => error.valid_up_to(),
-        // UTF-16 without a mark is valid UTF-8 with many zeros.
-        Ok(text) => match text.find('\0') {
-            None => return Ok(text.to_owned()),
-            Some(zero) => zero,
-        },
-    };
-    let line = 1 + text[..readable].iter().filter(|byte| **byte == b'\n').count();
-    Err(HtpasswdError::NotText { line })
 }
 
 fn split_line(line: usize, text: &str) -> Result<(&str, String), HtpasswdError> {

@@ -18,8 +18,23 @@ pub struct BegunLogin {
 pub struct ProvenUser {
     /// The identity.
     pub identity: Identity,
-    /// The name that the user has there.
+    /// What the user is called there; of an address, the part before the `@`. It only matters at the first login.
     pub name: String,
+    /// How far the name can be relied on.
+    pub proof: NameProof,
+}
+
+/// How far a provider vouches for the name of a user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NameProof {
+    /// The operator admits certain domains, and the user has no verified address in them. The user gets no account.
+    ForeignDomain,
+    /// Anybody could have chosen it. It may name a new account, but never selects an existing one.
+    Unverified,
+    /// It is part of a verified address in a domain that the operator has not named. Not enough for an administrator.
+    AnyDomain,
+    /// It is the provider's user name, or part of an address in one of the operator's domains.
+    Verified,
 }
 
 /// A provider of identities, such as one of OpenID Connect.

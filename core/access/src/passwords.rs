@@ -27,13 +27,20 @@ struct Loaded {
     /// The file's metadata when it was read, or when reading it failed.
     identity: Option<Stat>,
     problem: Option<Arc<str>>,
+    /// When `file` was read, in milliseconds since 1970.
+    read_ms: u64,
 }
 
 impl Passwords {
     /// Reads the file. A node does not start with an invalid password file.
     pub(super) fn open(runtime: Runtime, path: PathBuf, check_every: Duration) -> Result<Self, OpenError> {
         let (identity, file) = load(&*runtime.disk, &path)?;
-        let loaded = Loaded { file: Arc::new(file), identity: Some(identity), problem: None };
+        let loaded = Loaded {
+            file: Arc::new(file),
+            identity: Some(identity),
+            problem: None,
+            read_ms: runtime.clock.unix_ms(),
+        };
         let checked_ms = AtomicU64::new(millis(runtime.clock.monotonic()));
         Ok(Self { runtime, path, check_every, checked_ms, loaded: RwLock::new(loaded) })
     }
@@ -52,6 +59,12 @@ impl Passwords {
     /// The users as of the last check.
     pub(super) fn loaded(&self) -> Arc<Htpasswd> {
         Arc::clone(&self.read().file)
+    }
+
+    /// Whether the file in use has `user`, and was already in use at a time in seconds since 1970.
+    pub(super) fn is_unchanged_since(&self, user: &str, time_s: u64) -> bool {
+        let loaded = self.read();
+        loaded.read_ms / 1000 < time_s && loaded.file.hash(user).is_some()
     }
 
     /// Why the current file is not in use.
@@ -76,7 +89,12 @@ impl Passwords {
         match load(&*self.runtime.disk, &self.path) {
             Ok((identity, file)) => {
                 tracing::info!(path = %self.path.display(), users = file.len(), "the password file was read again");
-                next = Loaded { file: Arc::new(file), identity: Some(identity), problem: None };
+                next = Loaded {
+                    file: Arc::new(file),
+                    identity: Some(identity),
+                    problem: None,
+                    read_ms: self.runtime.clock.unix_ms(),
+                };
             }
             Err(error) => {
                 let problem = error.to_string();

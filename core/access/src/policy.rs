@@ -142,6 +142,15 @@ impl Policy {
         self.of(user, action).next().is_some()
     }
 
+    /// Whether a rule names a user, or repositories below that name.
+    pub(super) fn mentions(&self, name: &str) -> bool {
+        let namespace = format!("{name}/");
+        self.rules.iter().any(|rule| {
+            rule.users.iter().any(|user| user == name)
+                || rule.repositories.iter().any(|pattern| pattern.as_str().starts_with(&namespace))
+        })
+    }
+
     /// The patterns of repositories in which `user` may do `action`.
     pub fn patterns<'a>(
         &'a self,

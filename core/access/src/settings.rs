@@ -25,6 +25,12 @@ pub struct Settings {
     pub accounts: bool,
     /// Whether users of an identity provider get accounts at their first login.
     pub create_users: bool,
+    /// The address of the identity provider.
+    pub issuer: Option<String>,
+    /// Earlier addresses of the identity provider, at which its users had the same subjects.
+    pub former_issuers: Vec<String>,
+    /// The names of mirrored registries, with which their repositories begin here.
+    pub upstreams: Vec<String>,
     /// Users who may manage the node and its accounts, beside those whose account says so.
     pub administrators: Vec<String>,
     /// How often the password file is checked for changes.
@@ -43,6 +49,9 @@ impl Default for Settings {
             logins_at_once: 4,
             accounts: false,
             create_users: false,
+            issuer: None,
+            former_issuers: Vec::new(),
+            upstreams: Vec::new(),
             administrators: Vec::new(),
             password_file_checked: Duration::from_secs(2),
             token_server: None,

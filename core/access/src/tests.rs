@@ -10,15 +10,15 @@ use dockless_runtime::simulation::Simulation;
 
 use super::*;
 
-const FILE: &str = "/etc/htpasswd";
+pub(crate) const FILE: &str = "/etc/htpasswd";
 const KEY: [u8; KEY_BYTES] = [3; KEY_BYTES];
 
-fn line(user: &str, password: &str) -> String {
+pub(crate) fn line(user: &str, password: &str) -> String {
     let hash = bcrypt::hash_with_salt(password, 4, [7; 16]).unwrap();
     format!("{user}:{}\n", hash.format_for_version(bcrypt::Version::TwoY))
 }
 
-fn write(simulation: &Simulation, text: &str) {
+pub(crate) fn write(simulation: &Simulation, text: &str) {
     let disk = simulation.disk();
     dockless_runtime::Disk::create_dir_all(&*disk, Path::new("/etc")).unwrap();
     write_file_durable(&*disk, Path::new(FILE), text.as_bytes(), true).unwrap();
@@ -289,7 +289,7 @@ fn an_expired_token_may_only_finish_the_upload_it_started() {
     let after = upload(&fixture, "alice", "team/a");
     let show = |token: &str| {
         let credentials = Credentials::Bearer(token.to_owned());
-        fixture.simulation.block_on(fixture.access.authenticate_upload(credentials)).unwrap()
+        fixture.simulation.block_on(fixture.access.authenticate_upload(credentials, None)).unwrap()
     };
     assert_eq!(fixture.bearer(&token).unwrap_err(), Refusal::Expired);
     let caller = show(&token);
@@ -325,14 +325,14 @@ fn a_refresh_token_stands_for_the_user_until_the_password_changes() {
     let fixture = Fixture::new(rules());
     let redeem = |token: &str| fixture.simulation.block_on(fixture.access.redeem(token));
     let alice = fixture.login("alice", "secret").unwrap();
-    let refresh = fixture.simulation.block_on(fixture.access.issue_refresh(&alice)).unwrap();
+    let refresh = fixture.access.issue_refresh(&alice).unwrap();
     let access = fixture.token(&alice, "repository:team/a:pull").token;
     assert_eq!(rights(&redeem(&refresh).unwrap(), "team/a"), rights(&alice, "team/a"));
     assert_eq!(redeem(&access).unwrap_err(), Refusal::Invalid, "an access token refreshes nothing");
     assert_eq!(fixture.bearer(&refresh).unwrap_err(), Refusal::Invalid, "a refresh token opens nothing");
     let by_token = fixture.bearer(&access).unwrap();
-    assert_eq!(fixture.simulation.block_on(fixture.access.issue_refresh(&by_token)), None);
-    assert_eq!(fixture.simulation.block_on(fixture.access.issue_refresh(&fixture.nobody())), None);
+    assert_eq!(fixture.access.issue_refresh(&by_token), None);
+    assert_eq!(fixture.access.issue_refresh(&fixture.nobody()), None);
     fixture.simulation.run_for(Duration::from_secs(300 * 24 * 3600));
     assert!(redeem(&refresh).is_ok());
     write(&fixture.simulation, &line("alice", "changed"));
@@ -347,7 +347,7 @@ fn the_lifetime_of_refresh_tokens_is_that_of_the_settings_in_force() {
     let Fixture { simulation, .. } = Fixture::new(rules());
     let fixture = Fixture::with(simulation, rules(), KEY, limited);
     let alice = fixture.login("alice", "secret").unwrap();
-    let refresh = fixture.simulation.block_on(fixture.access.issue_refresh(&alice)).unwrap();
+    let refresh = fixture.access.issue_refresh(&alice).unwrap();
     fixture.simulation.run_for(90 * day - Duration::from_secs(1));
     assert!(fixture.simulation.block_on(fixture.access.redeem(&refresh)).is_ok());
     fixture.simulation.run_for(Duration::from_secs(1));
@@ -448,4 +448,33 @@ fn sources_learn_who_may_pull_by_the_rules_alone() {
         let may = [&*guarded, &open, &*users].map(|access| access.may_pull(principal, repository));
         assert_eq!(may, expected, "{principal:?} {repository}");
     }
+}
+
+#[test]
+fn exchanging_a_token_never_extends_its_lifetime() {
+    let settings = Settings { refresh_lifetime: Some(Duration::from_secs(1000)), ..Settings::default() };
+    let fixture = Fixture::with(Fixture::new(rules()).simulation, rules(), KEY, settings);
+    let redeem = |token: &str| fixture.simulation.block_on(fixture.access.redeem(token));
+    let alice = fixture.login("alice", "secret").unwrap();
+    let (access, refresh) = (fixture.token(&alice, "").token, fixture.access.issue_refresh(&alice).unwrap());
+    fixture.simulation.run_for(Duration::from_secs(800));
+    assert_eq!(fixture.token(&fixture.bearer(&access).unwrap(), "").expires_in, 100);
+    assert_eq!(fixture.token(&redeem(&refresh).unwrap(), "").expires_in, 200);
+    let renewed = fixture.access.issue_refresh(&redeem(&refresh).unwrap()).unwrap();
+    assert!(redeem(&renewed).is_ok());
+    fixture.simulation.run_for(Duration::from_secs(200));
+    assert_eq!(redeem(&renewed).unwrap_err(), Refusal::Expired);
+}
+
+#[test]
+fn a_token_of_a_node_with_other_salts_counts_until_the_file_changes() {
+    let (here, there) = (Fixture::new(rules()), Fixture::new(rules()));
+    write(&there.simulation, &format!("alice:{}", bcrypt::hash_with_salt("secret", 4, [8; 16]).unwrap()));
+    here.simulation.run_for(Duration::from_secs(3));
+    there.simulation.run_for(Duration::from_secs(3));
+    let token = there.token(&there.login("alice", "secret").unwrap(), "").token;
+    assert!(here.bearer(&token).is_ok());
+    write(&here.simulation, &line("alice", "changed"));
+    here.simulation.run_for(Duration::from_secs(3));
+    assert_eq!(here.bearer(&token).unwrap_err(), Refusal::Invalid);
 }

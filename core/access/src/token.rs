@@ -54,7 +54,7 @@ pub(super) struct Claims {
     /// The granted scopes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) access: Vec<ScopeClaim>,
-    /// In a refresh token or session: a fingerprint of the user's password hash.
+    /// A fingerprint of the hash of the password or token of the login. Access tokens of older nodes have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) password: Option<String>,
     /// The id of the personal token or robot's token with which the caller logged in.

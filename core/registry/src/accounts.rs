@@ -35,6 +35,12 @@ impl AccountStore for LedgerAccounts {
         }
     }
 
+    fn row(&self, key: &str) -> Result<Option<String>, String> {
+        let first = self.0.view().and_then(|view| view.accounts(key, None, 1));
+        let first = first.map_err(|error| error.to_string())?.pop();
+        Ok(first.filter(|(found, _)| found == key).map(|(_, value)| value))
+    }
+
     async fn change(&self, changes: Vec<RowChange>) -> Result<bool, String> {
         let change = |RowChange { key, before, after }| AccountChange { key, before, after };
         let command = Command::ChangeAccounts { changes: changes.into_iter().map(change).collect() };

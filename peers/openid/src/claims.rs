@@ -64,6 +64,9 @@ impl Claims {
         if self.iss != expected.issuer {
             return refused("of another issuer");
         }
+        if self.sub.is_empty() {
+            return refused("without a subject");
+        }
         if !is_for_us || self.azp.as_deref().is_some_and(|azp| azp != expected.client_id) {
             return refused("for another client");
         }
@@ -78,28 +81,39 @@ impl Claims {
 
     /// A claim that is text and not empty.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
-        text(&self.sub, &self.others, name)
+        let value = if name == "sub" { Some(self.sub.as_str()) } else { self.others.get(name)?.as_str() };
+        value.filter(|text| !text.is_empty())
+    }
+
+    /// Whether the provider has verified `email`; `None` if it does not say. Some send the value as text.
+    pub(crate) fn email_verified(&self) -> Option<bool> {
+        self.others.get("email_verified").map(|value| *value == true || *value == "true")
+    }
+
+    /// Adds the claims that the ID token lacks.
+    pub(crate) fn complete(&mut self, mut user: UserInfo) -> Result<(), String> {
+        if user.sub != self.sub {
+            return Err("the provider describes another user than the one who logged in".to_owned());
+        }
+        // A verification only counts for the address that came with it.
+        if self.text("email").is_none() {
+            self.others.remove("email_verified");
+        } else if user.others.get("email") != self.others.get("email") {
+            user.others.remove("email_verified");
+        }
+        self.others.retain(|_, value| !value.is_null() && *value != "");
+        user.others.append(&mut self.others);
+        self.others = user.others;
+        Ok(())
     }
 }
 
 /// What a provider says about a user apart from the ID token (section 5.3.2).
 #[derive(Debug, Deserialize)]
 pub(crate) struct UserInfo {
-    pub(crate) sub: String,
+    sub: String,
     #[serde(flatten)]
     others: Map<String, Value>,
-}
-
-impl UserInfo {
-    /// A claim that is text and not empty.
-    pub(crate) fn text(&self, name: &str) -> Option<&str> {
-        text(&self.sub, &self.others, name)
-    }
-}
-
-fn text<'a>(sub: &'a str, others: &'a Map<String, Value>, name: &str) -> Option<&'a str> {
-    let value = if name == "sub" { Some(sub) } else { others.get(name)?.as_str() };
-    value.filter(|text| !text.is_empty())
 }
 
 #[cfg(test)]
@@ -142,6 +156,7 @@ mod tests {
             ("nonce", Value::Null),
             ("exp", json!(900)),
             ("sub", Value::Null),
+            ("sub", json!("")),
         ] {
             assert!(changed(name, value.clone()).is_err(), "{name}: {value}");
         }

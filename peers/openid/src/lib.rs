@@ -5,6 +5,7 @@
 //! signature is not checked, and a provider without TLS is accepted only on this machine.
 
 mod claims;
+mod name;
 mod provider;
 #[cfg(test)]
 mod tests;

@@ -1,14 +1,16 @@
 //! A provider: where its endpoints are, and the two steps of a login.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use dockless_access::{BegunLogin, Identity, IdentityProvider, ProvenUser};
+use dockless_access::{BegunLogin, Identity, IdentityProvider, NameProof, ProvenUser, SecretSource};
 use dockless_http::ClientOptions;
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Url;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -16,6 +18,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::OnceCell;
 
 use crate::claims::{Claims, Expected, UserInfo};
+use crate::name::name_of;
 
 /// How long a user waits for the provider.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -27,6 +30,9 @@ const ANSWER_BYTES_MAX: usize = 256 << 10;
 const RANDOM_BYTES: usize = 16;
 const VERIFIER_BYTES: usize = 32;
 
+/// How the message for an error response of the provider begins. Its error code follows.
+const REFUSES: &str = "the provider refuses";
+
 /// Where users log in, and as whom the node asks there.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -35,9 +41,11 @@ pub struct Settings {
     /// The id under which the provider knows this registry.
     pub client_id: String,
     /// The secret that the provider gave for it; `None` for a public client.
-    pub client_secret: Option<String>,
+    pub client_secret: Option<SecretSource>,
     /// The claim with the user name.
     pub name_claim: String,
+    /// The domains of addresses that are admitted at a first login; all if empty.
+    pub domains: Vec<String>,
     /// What people call the provider.
     pub label: String,
     /// Additional trusted certificates, PEM.
@@ -63,6 +71,8 @@ pub struct OpenIdProvider {
     http: reqwest::Client,
     /// Read at the first login: the node starts without the provider.
     endpoints: OnceCell<Endpoints>,
+    /// Whether the provider has refused the way of sending the secret that is otherwise tried first.
+    method_refused: AtomicBool,
 }
 
 /// From the provider's description (OpenID Connect Discovery 1.0, section 3).
@@ -72,6 +82,7 @@ struct Endpoints {
     authorization_endpoint: String,
     token_endpoint: String,
     userinfo_endpoint: Option<String>,
+    token_endpoint_auth_methods_supported: Option<Vec<String>>,
 }
 
 #[derive(Deserialize)]
@@ -92,7 +103,13 @@ impl OpenIdProvider {
             .timeout(ANSWER_MAX)
             .build()
             .map_err(|error| SettingsError(error.to_string()))?;
-        Ok(Self { runtime, settings, http, endpoints: OnceCell::new() })
+        Ok(Self {
+            runtime,
+            settings,
+            http,
+            endpoints: OnceCell::new(),
+            method_refused: AtomicBool::new(false),
+        })
     }
 
     async fn endpoints(&self) -> Result<&Endpoints, String> {
@@ -110,27 +127,56 @@ impl OpenIdProvider {
             })
             .await
     }
-}
 
-impl OpenIdProvider {
-    /// The name of the user `subject` from the provider's userinfo endpoint. Many providers tell names only there (OpenID
-    /// Connect Core, sections 5.3 and 5.4).
-    async fn asked_name(
-        &self,
-        endpoints: &Endpoints,
-        tokens: &Tokens,
-        subject: &str,
-    ) -> Result<Option<String>, String> {
+    /// Exchanges a code for tokens. The description lists the ways of sending the secret that the provider supports, but not
+    /// the one that is registered for this client, so the other one is tried after a refusal.
+    async fn exchange(&self, endpoints: &Endpoints, form: &[(&str, &str)]) -> Result<Tokens, String> {
+        let request = |more: &[(&str, &str)]| {
+            let pairs =
+                form.iter().chain(more).map(|(name, value)| format!("{name}={}", form_encoded(value)));
+            let request = self.http.post(&endpoints.token_endpoint).body(pairs.collect::<Vec<_>>().join("&"));
+            request.header("content-type", "application/x-www-form-urlencoded")
+        };
+        let id = self.settings.client_id.as_str();
+        let Some(secret) = &self.settings.client_secret else {
+            return answer(request(&[("client_id", id)])).await;
+        };
+        let secret = secret.current(&self.runtime).await;
+        let send = |in_body: bool| {
+            answer::<Tokens>(if in_body {
+                request(&[("client_id", id), ("client_secret", &secret)])
+            } else {
+                // RFC 6749, section 2.3.1.
+                request(&[]).basic_auth(form_encoded(id), Some(form_encoded(&secret)))
+            })
+        };
+        let mut methods = endpoints.token_endpoint_auth_methods_supported.iter().flatten();
+        let refused = self.method_refused.load(Ordering::Relaxed);
+        let in_body = methods.any(|method| method == "client_secret_post") != refused;
+        match send(in_body).await {
+            // A wrong code says nothing about the client.
+            Err(first) if first.starts_with(REFUSES) && !first.ends_with("invalid_grant") => {
+                // Also if the first attempt has used up the code: the next login then succeeds.
+                self.method_refused.store(!refused, Ordering::Relaxed);
+                send(!in_body).await.map_err(|_| first)
+            }
+            done => done,
+        }
+    }
+
+    /// Asks the userinfo endpoint. Many providers tell names only there (OpenID Connect Core, sections 5.3 and 5.4).
+    async fn user_info(&self, endpoints: &Endpoints, tokens: &Tokens) -> Result<Option<UserInfo>, String> {
         let (Some(address), Some(token)) = (&endpoints.userinfo_endpoint, &tokens.access_token) else {
             return Ok(None);
         };
         check_encrypted(address)?;
-        let user: UserInfo = answer(self.http.get(address).bearer_auth(token)).await?;
-        if user.sub != subject {
-            return Err("the provider describes another user than the one who logged in".to_owned());
-        }
-        Ok(user.text(&self.settings.name_claim).map(str::to_owned))
+        answer(self.http.get(address).bearer_auth(token)).await.map(Some)
     }
+}
+
+fn form_encoded(text: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 /// Refuses an address over which others could read secrets or answer in the provider's place.
@@ -164,7 +210,7 @@ async fn answer<T: DeserializeOwned>(request: reqwest::RequestBuilder) -> Result
             error: String,
         }
         let refusal = serde_json::from_slice(&body).map(|refusal: Refusal| refusal.error);
-        return Err(format!("the provider refuses: {}", refusal.unwrap_or_else(|_| status.to_string())));
+        return Err(format!("{REFUSES}: {}", refusal.unwrap_or_else(|_| status.to_string())));
     }
     serde_json::from_slice(&body).map_err(|error| format!("the provider's answer makes no sense: {error}"))
 }
@@ -222,31 +268,31 @@ impl IdentityProvider for OpenIdProvider {
         let proof = Proof::read(proof).filter(|proof| proof.state == state && !state.is_empty());
         let proof = proof.ok_or("the login began in another browser, or too long ago: begin again")?;
         let endpoints = self.endpoints().await?;
-        let Settings { client_id, client_secret, name_claim, .. } = &self.settings;
+        let Settings { client_id, name_claim, domains, .. } = &self.settings;
         let form = [
             ("grant_type", "authorization_code"),
             ("code", code),
             ("redirect_uri", callback),
             ("code_verifier", proof.verifier),
-            ("client_id", client_id),
         ];
-        let secret = client_secret.as_deref().map(|secret| ("client_secret", secret));
-        let body = Url::parse_with_params("http://form", form.into_iter().chain(secret));
-        let body = body.ok().and_then(|url| url.query().map(str::to_owned)).unwrap_or_default();
-        let request = self.http.post(&endpoints.token_endpoint);
-        let request = request.header("content-type", "application/x-www-form-urlencoded").body(body);
-        let tokens: Tokens = answer(request).await?;
+        let tokens = self.exchange(endpoints, &form).await?;
         let now_s = self.runtime.clock.unix_ms() / 1000;
         let expected = Expected { issuer: &endpoints.issuer, client_id, nonce: proof.nonce, now_s };
-        let claims = Claims::read(&tokens.id_token, &expected)?;
-        let name = match claims.text(name_claim) {
-            Some(name) => Some(name.to_owned()),
-            None => self.asked_name(endpoints, &tokens, &claims.sub).await?,
-        };
-        let name =
-            name.ok_or_else(|| format!("the provider does not say what you are called (`{name_claim}`)"))?;
-        // Of an address, the part that names the person.
-        let name = name.split('@').next().unwrap_or_default().to_lowercase();
-        Ok(ProvenUser { identity: Identity { issuer: endpoints.issuer.clone(), subject: claims.sub }, name })
+        let mut claims = Claims::read(&tokens.id_token, &expected)?;
+        let has_name = claims.text(name_claim).is_some();
+        if !has_name || name_of(&claims, name_claim, domains).1 != NameProof::Verified {
+            match self.user_info(endpoints, &tokens).await {
+                Ok(Some(user)) => claims.complete(user)?,
+                // A new account would keep a substitute name for good.
+                Err(why) if !has_name => return Err(why),
+                Ok(None) | Err(_) => {}
+            }
+        }
+        let (name, proof) = name_of(&claims, name_claim, domains);
+        Ok(ProvenUser {
+            identity: Identity { issuer: endpoints.issuer.clone(), subject: claims.sub },
+            name,
+            proof,
+        })
     }
 }

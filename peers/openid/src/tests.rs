@@ -15,6 +15,20 @@ use crate::{OpenIdProvider, Settings};
 /// Answers the description, the token endpoint and the userinfo endpoint, which describes the user `described`. `nonce` is
 /// what the next ID token says.
 async fn provider(nonce: Arc<Mutex<String>>, described: &'static str) -> String {
+    provider_with(nonce, described, &[], IN_BODY).await
+}
+
+/// The client's secret in the form, and in the header as `dockless:se%3Acret%2B`.
+const IN_BODY: &str = "client_id=dockless&client_secret=se%3Acret%2B";
+const IN_HEADER: &str = "Basic ZG9ja2xlc3M6c2UlM0FjcmV0JTJC";
+
+/// As [`provider`]. It announces `methods`, and accepts only requests for tokens that contain `secret`.
+async fn provider_with(
+    nonce: Arc<Mutex<String>>,
+    described: &'static str,
+    methods: &'static [&str],
+    secret: &'static str,
+) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let issuer = format!("http://{}", listener.local_addr().unwrap());
     let own = issuer.clone();
@@ -30,8 +44,11 @@ async fn provider(nonce: Arc<Mutex<String>>, described: &'static str) -> String 
                     "authorization_endpoint": endpoint("auth"),
                     "token_endpoint": endpoint("token"),
                     "userinfo_endpoint": endpoint("userinfo"),
+                    "token_endpoint_auth_methods_supported": methods,
                 });
                 (200, body)
+            } else if request.starts_with("POST /token ") && !request.contains(secret) {
+                (401, json!({ "error": "invalid_client" }))
             } else if request.starts_with("POST /token ") && request.contains("code=good") {
                 let claims = json!({
                     "iss": own, "sub": "7", "aud": "dockless", "exp": 99_999_999_999_u64,
@@ -58,7 +75,8 @@ fn settings(issuer: &str) -> Settings {
     Settings {
         issuer: issuer.to_owned(),
         client_id: "dockless".to_owned(),
-        client_secret: Some("secret".to_owned()),
+        client_secret: Some("se:cret+".into()),
+        domains: Vec::new(),
         name_claim: "email".to_owned(),
         label: "Example".to_owned(),
         ca: None,
@@ -118,5 +136,20 @@ async fn a_provider_elsewhere_needs_encryption() {
         ("", false),
     ] {
         assert_eq!(OpenIdProvider::new(Runtime::real(), settings(issuer)).is_ok(), accepted, "{issuer}");
+    }
+}
+
+#[tokio::test]
+async fn the_secret_is_sent_in_the_way_that_the_provider_accepts() {
+    const BOTH: &[&str] = &["client_secret_basic", "client_secret_post"];
+    for (methods, secret) in [(&BOTH[..1], IN_HEADER), (BOTH, IN_HEADER), (BOTH, IN_BODY), (BOTH, "another")]
+    {
+        let issuer = provider_with(Arc::new(Mutex::new("n".to_owned())), "7", methods, secret).await;
+        let client = OpenIdProvider::new(Runtime::real(), settings(&issuer)).unwrap();
+        let refusal = client.finish("http://127.0.0.1:5000/", "s.n.v", "s", "good").await.err();
+        assert_eq!(
+            refusal.as_deref(),
+            (secret == "another").then_some("the provider refuses: invalid_client")
+        );
     }
 }

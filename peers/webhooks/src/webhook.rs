@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_access::Pattern;
+use dockless_access::{Pattern, SecretSource};
 use dockless_http::ClientOptions;
 use dockless_meta::event::EVENTS_PAGE_MAX;
 use dockless_meta::{AccountChange, Command, Event, Ledger, LedgerError};
@@ -31,7 +31,7 @@ pub struct Settings {
     /// Where notifications are sent.
     pub url: String,
     /// The value of the header `Authorization`.
-    pub authorization: Option<String>,
+    pub authorization: Option<SecretSource>,
     /// Patterns of repositories; without any, all.
     pub repositories: Vec<Pattern>,
     /// Patterns of tags; without any, all changes, also those without a tag.
@@ -83,7 +83,11 @@ impl Webhook {
                 settings.url
             )));
         }
-        if settings.authorization.as_deref().is_some_and(|value| HeaderValue::from_str(value).is_err()) {
+        if settings
+            .authorization
+            .as_ref()
+            .is_some_and(|value| HeaderValue::from_str(&value.loaded()).is_err())
+        {
             return Err(SettingsError("`authorization` has characters that a header cannot have".to_owned()));
         }
         let http = dockless_http::client(ClientOptions { ca: settings.ca.as_deref(), ..Default::default() })
@@ -182,7 +186,7 @@ impl Webhook {
             let mut request = self.http.post(&self.settings.url).timeout(ANSWER_MAX).body(body.to_vec());
             request = request.header(CONTENT_TYPE, MEDIA_TYPE);
             if let Some(authorization) = &self.settings.authorization {
-                request = request.header(AUTHORIZATION, authorization);
+                request = request.header(AUTHORIZATION, authorization.current(&self.runtime).await);
             }
             let problem = match request.send().await {
                 Ok(answer) if answer.status().is_success() => return Ok(()),

@@ -210,7 +210,7 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
     let sent = *visit.call.method == Method::POST;
     match page {
         Page::Login if sent => login::send(visit).await,
-        Page::Logout if sent => Ok(login::end(visit)),
+        Page::Logout if sent => Ok(login::end(visit).await),
         Page::Retention if sent => retention::send(visit).await,
         Page::Delete if sent => delete::send(visit).await,
         Page::Account if sent => account::send(visit).await,
@@ -234,7 +234,7 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::Delete => delete::ask(visit),
         Page::Login => Ok(login::show(visit)),
         Page::BeginOpenId => openid::begin(visit).await,
-        Page::FinishOpenId => openid::finish(visit).await,
+        Page::FinishOpenId => Ok(openid::finish(visit).await),
         Page::Account => account::show(visit).await,
         Page::Users => users::show(visit).await,
         Page::Organisations => organisations::list(visit).await,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dockless_registry::access::Access;
+use dockless_registry::access::{Access, Caller};
 use dockless_registry::{Reason, Registry};
 use dockless_runtime::{MetricRegistry, Runtime};
 use http::{HeaderValue, Response, StatusCode, header};
@@ -11,6 +11,7 @@ use serde_json::json;
 use crate::body::response::ResponseBody;
 use crate::error::ApiError;
 use crate::reply;
+use crate::telemetry::private_labels;
 use crate::tls::Certificates;
 
 /// The content type of `MetricRegistry::encode`.
@@ -96,8 +97,9 @@ pub(crate) async fn warnings(
 }
 
 /// `GET /metrics`
-pub(crate) fn metrics(metrics: &MetricRegistry) -> Response<ResponseBody> {
-    uncached(reply::content(StatusCode::OK, METRICS_TYPE, metrics.encode().into()))
+pub(crate) fn metrics(metrics: &MetricRegistry, access: &Access, caller: &Caller) -> Response<ResponseBody> {
+    let text = private_labels::hide(&metrics.encode(), access, caller);
+    uncached(reply::content(StatusCode::OK, METRICS_TYPE, text.into()))
 }
 
 fn uncached(mut response: Response<ResponseBody>) -> Response<ResponseBody> {

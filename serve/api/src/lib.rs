@@ -37,4 +37,5 @@ pub use settings::{Protocols, Settings, SettingsError};
 pub use swarm::{SwarmAnswer, SwarmApi, SwarmParts, SwarmRequest};
 pub use telemetry::Telemetry;
 pub use telemetry::audit::{AuditLog, AuditTarget};
+pub use telemetry::details::Details as AuditDetails;
 pub use telemetry::trace::ContinueTrace;

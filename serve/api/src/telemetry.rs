@@ -1,7 +1,9 @@
 //! The access log, the audit log, traces and the metrics.
 
 pub(crate) mod audit;
+pub(crate) mod details;
 pub(crate) mod metrics;
+pub(crate) mod private_labels;
 pub(crate) mod record;
 pub(crate) mod target;
 pub(crate) mod trace;

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
+use dockless_registry::access::SecretSource;
 use dockless_registry::{Access, Caller, Credentials, Refusal};
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
@@ -14,7 +15,7 @@ pub struct AccessKey {
     /// The access key id.
     pub id: String,
     /// The secret access key.
-    pub secret: String,
+    pub secret: SecretSource,
     /// The user whose rights it has.
     pub user: String,
 }
@@ -41,6 +42,7 @@ impl Subject {
 pub(crate) struct Keys {
     pub(crate) access: Arc<Access>,
     pub(crate) configured: Arc<[AccessKey]>,
+    pub(crate) runtime: dockless_runtime::Runtime,
 }
 
 impl Keys {
@@ -70,7 +72,7 @@ impl Keys {
 impl S3Auth for Keys {
     async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
         if let Some(key) = self.configured(id) {
-            return Ok(key.secret.as_str().into());
+            return Ok(key.secret.current(&self.runtime).await.into());
         }
         if !self.access.required() {
             // Everybody may do everything here, but clients cannot do without a key.

@@ -44,6 +44,10 @@ impl DeleteIf {
     }
 }
 
+/// The keys that a request for several objects has deleted, for the audit log. It is an extension of the response.
+#[derive(Clone, Debug)]
+pub struct DeletedKeys(pub Vec<String>);
+
 impl ObjectStore {
     pub(crate) async fn delete(
         &self,
@@ -95,6 +99,8 @@ impl ObjectStore {
             }
         });
         let done: Vec<_> = stream::iter(deleting).buffered(AT_ONCE).collect().await;
+        let keys =
+            done.iter().filter(|(_, result)| result.is_ok()).map(|(object, _)| object.key.clone()).collect();
         let (mut deleted, mut errors) = (Vec::new(), Vec::new());
         for (ObjectIdentifier { key, version_id, .. }, result) in done {
             match result {
@@ -118,6 +124,8 @@ impl ObjectStore {
             errors: Some(errors).filter(|errors| !errors.is_empty()),
             ..DeleteObjectsOutput::default()
         };
-        Ok(S3Response::new(output))
+        let mut response = S3Response::new(output);
+        response.extensions.insert(DeletedKeys(keys));
+        Ok(response)
     }
 }

@@ -30,6 +30,7 @@ mod upload;
 mod version;
 
 pub use caller::AccessKey;
+pub use delete::DeletedKeys;
 pub use expire::Expired;
 pub use service::{Answer, Data, RequestBody, S3Service};
 pub use store::Parts;

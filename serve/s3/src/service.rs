@@ -65,7 +65,7 @@ impl S3Service {
     #[must_use]
     pub fn new(parts: Parts) -> Self {
         let Parts { registry, access, runtime, keys } = parts;
-        let keys = Keys { access, configured: keys.into() };
+        let keys = Keys { access, configured: keys.into(), runtime: runtime.clone() };
         let mut config = S3Config::default();
         config.xml_max_body_size = XML_BYTES_MAX;
         config.post_object_max_file_size = FORM_BYTES_MAX;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use dockless_registry::access::read_secret_file;
 use dockless_runtime::{Runtime, disk};
 use dockless_upstream::{Credentials, accounts};
 use http::{HeaderMap, HeaderValue, header};
@@ -22,7 +23,7 @@ use crate::failure::Failure;
 /// The time limit for connecting, including the TLS handshake. Short, because a user waits for it.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 
-/// The maximum size of a file with logins or certificates.
+/// The maximum size of a file with certificates.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// The address of a node on another machine.
@@ -65,7 +66,7 @@ impl ClientFiles {
             config::directory(environment, variable).map(|directory| directory.join(rest))
         };
         let logins = [
-            of("REGISTRY_AUTH_FILE", ""),
+            environment.iter().find(|(name, _)| name == "REGISTRY_AUTH_FILE").map(|(_, path)| path.into()),
             of("XDG_RUNTIME_DIR", "containers/auth.json"),
             of("XDG_CONFIG_HOME", "containers/auth.json"),
             of("HOME", ".config/containers/auth.json"),
@@ -143,8 +144,8 @@ fn login(runtime: &Runtime, remote: &Remote, files: &ClientFiles) -> Option<Head
     let address = format!("node=https://{}", remote.host).parse().ok()?;
     let mut files = files.logins.iter();
     let (username, password) = files.find_map(|path| {
-        let file = disk::read_file(&*runtime.disk, path, FILE_BYTES_MAX).ok()?;
-        accounts(&file, &address).ok()?.into_iter().find_map(|account| match account.credentials {
+        let file = read_secret_file(&*runtime.disk, path).ok()?;
+        accounts(file.as_bytes(), &address).ok()?.into_iter().find_map(|account| match account.credentials {
             Credentials::Password { username, password } if account.path.is_empty() => {
                 Some((username, password))
             }

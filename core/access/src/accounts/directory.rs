@@ -13,6 +13,9 @@ pub(super) const ORGANISATION: &str = "organisation/";
 pub(super) const TOKEN: &str = "token/";
 pub(super) const PUBLIC: &str = "public/";
 
+/// The longest chain of tokens that were made with each other. Each request checks the whole chain.
+pub(super) const LINEAGE_MAX: usize = 8;
+
 /// All accounts at one moment.
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
@@ -98,6 +101,11 @@ impl Directory {
         Ok(directory)
     }
 
+    /// A user, even a disabled one.
+    pub(crate) fn account(&self, name: &str) -> Option<&User> {
+        self.users.get(name)
+    }
+
     /// A user who is not kept out.
     pub(crate) fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name).filter(|user| !user.disabled)
@@ -111,11 +119,22 @@ impl Directory {
         self.public.clone()
     }
 
-    /// A token by its id, if it has not ended.
+    /// A token by its id, unless it or one with which it was made has expired, was deleted or has a disabled owner.
     pub(crate) fn token(&self, id: &str, now_ms: u64) -> Option<Arc<ReadToken>> {
-        let token = self.tokens.get(id)?;
-        let ended = token.record.expires_ms.is_some_and(|end| end <= now_ms);
-        (!ended).then(|| token.clone())
+        let is_valid = |token: &&Token| {
+            token.expires_ms.is_none_or(|end| now_ms < end)
+                && self.users.get(&token.owner).is_none_or(|owner| !owner.disabled)
+        };
+        let reaches_root = self.lineage(id).take_while(is_valid).any(|token| token.parent.is_none());
+        self.tokens.get(id).filter(|_| reaches_root).cloned()
+    }
+
+    /// A token, the one with which it was made, and so on, as far as they exist.
+    pub(super) fn lineage(&self, id: &str) -> impl Iterator<Item = &Token> {
+        let chain = std::iter::successors(self.tokens.get(id), |token| {
+            self.tokens.get(token.record.parent.as_ref()?)
+        });
+        chain.take(LINEAGE_MAX).map(|token| &token.record)
     }
 
     /// The token of a robot with this user name.

@@ -1,6 +1,8 @@
 //! Names of users, organisations, teams and robots.
 
 use dockless_oci::RepositoryName;
+use unicode_normalization::UnicodeNormalization as _;
+use unicode_normalization::char::is_combining_mark;
 
 use super::AccountError;
 use crate::policy::ANONYMOUS;
@@ -10,6 +12,13 @@ pub(super) const CHARS_MAX: usize = 64;
 
 /// Names with a meaning of their own: in rules and logs, and in paths below `/v2/`.
 const RESERVED: [&str; 3] = [ANONYMOUS, "administrator", "token"];
+
+/// Namespaces that are no person's: Docker's official images, buckets, and the local images of engines.
+const SHARED: [&str; 3] = ["library", "s3", "localhost"];
+
+/// The endings of names that are hosts of registries rather than `first.last`.
+const HOST_ENDINGS: [&str; 9] =
+    [".io", ".com", ".org", ".net", ".dev", ".aws", ".lan", ".local", ".internal"];
 
 /// Checks that a name can begin the name of a repository.
 pub(super) fn check(name: &str) -> Result<(), AccountError> {
@@ -26,4 +35,72 @@ pub(super) fn check(name: &str) -> Result<(), AccountError> {
         )));
     }
     Ok(())
+}
+
+/// Checks the name of a new user, who gets all repositories below it. An organisation may have a shared namespace, which
+/// is how an administrator delegates one.
+pub(super) fn check_user(name: &str, upstreams: &[String]) -> Result<(), AccountError> {
+    check(name)?;
+    // Hosts are written with `_` before their port.
+    let host =
+        name.rsplit_once('_').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(name, |(host, _)| host);
+    if SHARED.contains(&host)
+        || HOST_ENDINGS.iter().any(|ending| host.ends_with(ending))
+        || upstreams.iter().any(|upstream| upstream == name)
+    {
+        return Err(AccountError::Invalid(format!(
+            "the name {name} is reserved, because {name}/... names buckets or images of other registries: choose another"
+        )));
+    }
+    Ok(())
+}
+
+/// The valid name that is closest to what a person is called; empty if that has no Latin letter or digit.
+pub(super) fn simplified(text: &str) -> String {
+    let text = text.to_lowercase();
+    if check(&text).is_ok() {
+        return text;
+    }
+    let mut name = String::new();
+    for letter in text.nfkd().filter(|letter| !is_combining_mark(*letter)) {
+        match letter {
+            'a'..='z' | '0'..='9' => name.push(letter),
+            '\'' | '’' => {}
+            // Letters that Unicode does not decompose.
+            'ß' => name.push_str("ss"),
+            'æ' => name.push_str("ae"),
+            'œ' => name.push_str("oe"),
+            'þ' => name.push_str("th"),
+            'ø' => name.push('o'),
+            'ł' => name.push('l'),
+            'ı' => name.push('i'),
+            'đ' | 'ð' => name.push('d'),
+            _ if !name.ends_with(char::is_alphanumeric) => {}
+            '.' | '_' => name.push(letter),
+            _ => name.push('-'),
+        }
+    }
+    name.truncate(CHARS_MAX);
+    name.trim_end_matches(['.', '_', '-']).to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_of_people_become_valid_names() {
+        for (text, expected) in [
+            ("Pat.O'Hara", "pat.ohara"),
+            ("Jörg Weiß", "jorg-weiss"),
+            (" Łukasz  Søren ", "lukasz-soren"),
+            ("sam+work", "sam-work"),
+            ("h.-p.meier", "h.p.meier"),
+            ("a--b", "a--b"),
+            ("李明", ""),
+        ] {
+            assert_eq!(simplified(text), expected);
+        }
+        assert_eq!(check(&simplified(&"é ".repeat(100))), Ok(()));
+    }
 }

@@ -71,6 +71,19 @@ pub struct User {
     /// The identity at an OpenID provider.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
+    /// A random value that changes whenever an administrator links or unlinks an identity, so that sessions end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link_id: Option<String>,
+    /// Whether an administrator linked the identity to the user of this name in the password file.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub file_user: bool,
+}
+
+impl User {
+    /// Whether the name belongs to somebody else, in the password file. The account and its tokens are unusable then.
+    pub(crate) fn is_shadowed(&self, name_is_in_file: bool) -> bool {
+        name_is_in_file && !self.file_user && (self.identity.is_some() || self.link_id.is_some())
+    }
 }
 
 /// A user of an OpenID provider (OpenID Connect Core, section 2).
@@ -137,6 +150,9 @@ pub struct Token {
     /// When it ends, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
+    /// The id of the token with which it was made. It is valid only as long as that one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<String>,
 }
 
 impl Token {
@@ -158,12 +174,12 @@ struct Versioned<T> {
 }
 
 /// Writes a value.
-pub(super) fn encode(record: impl Serialize) -> String {
+pub(crate) fn encode(record: impl Serialize) -> String {
     serde_json::to_string(&Versioned { version: VERSION, record }).expect("records have only string keys")
 }
 
 /// Reads a value.
-pub(super) fn decode<T: DeserializeOwned>(key: &str, value: &str) -> Result<T, String> {
+pub(crate) fn decode<T: DeserializeOwned>(key: &str, value: &str) -> Result<T, String> {
     #[derive(Deserialize)]
     struct OnlyVersion {
         version: u32,
@@ -203,6 +219,7 @@ mod tests {
             grants: vec![grant],
             created_ms: 5,
             expires_ms: Some(6),
+            parent: None,
         };
         fn check<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(record: T, expected: &str) {
             assert_eq!(encode(&record), expected);

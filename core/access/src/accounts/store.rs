@@ -39,6 +39,14 @@ pub trait AccountStore: Send + Sync {
     /// Why they cannot be read.
     fn rows(&self) -> Result<Rows, String>;
 
+    /// The value of one row.
+    ///
+    /// # Errors
+    /// Why it cannot be read.
+    fn row(&self, key: &str) -> Result<Option<String>, String> {
+        Ok(self.rows()?.rows.remove(key))
+    }
+
     /// Makes all changes, or none: `false` if a row is not what it must be.
     ///
     /// # Errors

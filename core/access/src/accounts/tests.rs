@@ -1,12 +1,15 @@
 //! Accounts: who may do what with them, and who is let in.
 
+mod derived;
+mod identities;
+
 use std::sync::Mutex;
 
 use dockless_runtime::simulation::Simulation;
 
 use super::*;
 use crate::policy::{Action, Rule};
-use crate::{Access, Credentials, Refusal, Scope, Settings};
+use crate::{Access, Credentials, NameProof, ProvenUser, Refusal, Scope, Settings};
 
 #[derive(Default)]
 struct MemoryRows(Mutex<Rows>);
@@ -160,6 +163,8 @@ fn public_repositories_are_for_everybody() {
     let why = set(&alice, "acme/open/a", false).unwrap_err().to_string();
     assert!(why.contains("acme/open/**"), "{why}");
     set(&alice, "acme/app", false).unwrap();
+    // Members of a swarm and NDN are answered without a login that would read the accounts again.
+    assert!(!fixture.access.may_pull(&crate::Principal::Anonymous, "acme/app"));
     assert_eq!(rights(&fixture.nobody(), "acme/app"), []);
 }
 
@@ -261,7 +266,7 @@ fn only_administrators_manage_users() {
 fn a_session_ends_with_the_password_and_with_the_user() {
     let fixture = Fixture::new();
     let bob = fixture.user("bob");
-    let begin = || fixture.simulation.block_on(fixture.access.begin_session(&fixture.user("bob"))).unwrap();
+    let begin = || fixture.access.begin_session(&fixture.user("bob")).unwrap();
     let session = |text: &str| fixture.simulation.block_on(fixture.access.session(text));
     let first = begin();
     assert_eq!(session(&first).unwrap().user(), Some("bob"));
@@ -306,11 +311,13 @@ fn a_user_of_a_provider_gets_an_account_of_the_same_name() {
     let proven = |subject: &str, name: &str| ProvenUser {
         identity: Identity { issuer: "https://login.example".into(), subject: subject.into() },
         name: name.into(),
+        proof: NameProof::Verified,
     };
     let mut fixture = Fixture::new();
     let log_in = |fixture: &Fixture, subject: &str, name: &str| {
         let user = proven(subject, name);
-        let caller = fixture.simulation.block_on(fixture.access.log_in_proven(&user, |name| name == "taken"));
+        let caller =
+            fixture.simulation.block_on(fixture.access.log_in_proven(&user, async { name == "taken" }));
         caller.map(|caller| caller.user().unwrap().to_owned())
     };
     assert!(matches!(log_in(&fixture, "1", "carol"), Err(AccountError::Denied(_))));
@@ -324,5 +331,6 @@ fn a_user_of_a_provider_gets_an_account_of_the_same_name() {
     fixture.access.settings.create_users = true;
     assert_eq!(log_in(&fixture, "3", "dave").unwrap(), "dave");
     assert!(matches!(log_in(&fixture, "4", "taken"), Err(AccountError::Denied(_))));
-    assert!(matches!(log_in(&fixture, "5", "No Name"), Err(AccountError::Invalid(_))));
+    assert_eq!(log_in(&fixture, "5", "Kim Lee").unwrap(), "kim-lee");
+    assert!(log_in(&fixture, "6", "李明").unwrap().starts_with("user-"));
 }

@@ -2,7 +2,8 @@
 
 use dockless_oci::ErrorCode;
 use dockless_registry::access::{
-    Accounts, Caller, Grant, Organisation, Pattern, Principal, Role, Team, Token, TokenRequest, User,
+    Accounts, Caller, Grant, Identity, Organisation, Pattern, Principal, Role, Team, Token, TokenRequest,
+    User,
 };
 use http::{Method, Response};
 use serde::de::DeserializeOwned;
@@ -13,6 +14,7 @@ use super::json;
 use crate::body::response::ResponseBody;
 use crate::call::Call;
 use crate::error::ApiError;
+use crate::telemetry::details::Details;
 
 /// The largest request body: a team with thousands of members.
 const BODY_BYTES_MAX: usize = 512 << 10;
@@ -24,6 +26,8 @@ pub(crate) enum AccountPlace {
     Own,
     Users,
     User(String),
+    /// A user's identity at the OpenID provider.
+    Identity(String),
     Organisations,
     Organisation(String),
     Member(String, String),
@@ -40,7 +44,10 @@ impl AccountPlace {
         Some(match (kind, rest) {
             ("user", "") => Self::Own,
             ("users", "") => Self::Users,
-            ("users", name) => Self::User(name.to_owned()),
+            ("users", name) => match name.strip_suffix("/identity") {
+                Some(name) => Self::Identity(name.to_owned()),
+                None => Self::User(name.to_owned()),
+            },
             ("organisations", "") => Self::Organisations,
             ("organisations", rest) => match rest.split_once('/') {
                 None => Self::Organisation(rest.to_owned()),
@@ -63,6 +70,7 @@ impl AccountPlace {
             Self::Own => "/user",
             Self::Users => "/users",
             Self::User(_) => "/users/{user}",
+            Self::Identity(_) => "/users/{user}/identity",
             Self::Organisations => "/organisations",
             Self::Organisation(_) => "/organisations/{organisation}",
             Self::Member(..) => "/organisations/{organisation}/members/{user}",
@@ -83,12 +91,14 @@ struct UserRow {
     created_ms: u64,
     /// Whether the user can log in with a password.
     password: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    identity: Option<Identity>,
 }
 
 impl UserRow {
     fn new((name, user): (String, User)) -> Self {
-        let User { password, administrator, disabled, created_ms, identity: _ } = user;
-        Self { name, administrator, disabled, created_ms, password: password.is_some() }
+        let User { password, administrator, disabled, created_ms, identity, .. } = user;
+        Self { name, administrator, disabled, created_ms, password: password.is_some(), identity }
     }
 }
 
@@ -110,13 +120,14 @@ struct TokenRow {
     grants: Vec<Grant>,
     created_ms: u64,
     expires_ms: Option<u64>,
+    parent: Option<String>,
 }
 
 impl TokenRow {
     fn new((id, token): (String, Token)) -> Self {
         let user = token.user();
-        let Token { owner, name, robot, hash: _, grants, created_ms, expires_ms } = token;
-        Self { id, user, owner, name, robot, grants, created_ms, expires_ms }
+        let Token { owner, name, robot, hash: _, grants, created_ms, expires_ms, parent } = token;
+        Self { id, user, owner, name, robot, grants, created_ms, expires_ms, parent }
     }
 }
 
@@ -135,6 +146,12 @@ struct ChangedUser {
     password: Option<String>,
     administrator: Option<bool>,
     disabled: Option<bool>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewIdentity {
+    subject: String,
 }
 
 #[derive(Deserialize)]
@@ -189,7 +206,7 @@ pub(super) async fn answer(
     let caller = call.caller.clone();
     match *call.method {
         Method::GET | Method::HEAD => list(accounts, &caller, &place).await,
-        Method::DELETE => remove(accounts, &caller, place).await,
+        Method::DELETE => remove(accounts, &caller, call, place).await,
         _ => change(accounts, &caller, call, place).await,
     }
 }
@@ -221,6 +238,7 @@ async fn list(
 async fn remove(
     accounts: &Accounts,
     caller: &Caller,
+    call: &Call<'_>,
     place: AccountPlace,
 ) -> Result<Response<ResponseBody>, ApiError> {
     match place {
@@ -228,7 +246,12 @@ async fn remove(
         AccountPlace::Organisation(name) => accounts.remove_organisation(caller, &name).await?,
         AccountPlace::Member(name, member) => accounts.set_member(caller, &name, &member, None).await?,
         AccountPlace::Team(name, team) => accounts.set_team(caller, &name, &team, None).await?,
-        AccountPlace::Token(id) => accounts.remove_token(caller, &id).await?,
+        AccountPlace::Identity(name) => call.access.link(caller, &name, None).await?,
+        AccountPlace::Token(id) => {
+            let token = accounts.remove_token(caller, &id).await?;
+            let response = json(&json!({ "removed": true }))?;
+            return Ok(Details::attach(response, &[("user", &token.user()), ("name", &token.name)]));
+        }
         _ => return Err(ApiError::wrong_method("GET, HEAD, POST")),
     }
     json(&json!({ "removed": true }))
@@ -247,6 +270,10 @@ async fn change(
         }
         AccountPlace::User(name) => {
             let ChangedUser { password, administrator, disabled } = read(call).await?;
+            // Checked first, so that a refused request has not changed the password.
+            if administrator.is_some() || disabled.is_some() {
+                call.require_administrator()?;
+            }
             if let Some(password) = password {
                 accounts.set_password(caller, &name, &password).await?;
             }
@@ -256,6 +283,10 @@ async fn change(
             if let Some(disabled) = disabled {
                 accounts.set_disabled(caller, &name, disabled).await?;
             }
+        }
+        AccountPlace::Identity(name) => {
+            let NewIdentity { subject } = read(call).await?;
+            call.access.link(caller, &name, Some(&subject)).await?;
         }
         AccountPlace::Organisations => {
             let NewOrganisation { name, owner } = read(call).await?;
@@ -282,12 +313,15 @@ async fn change(
             let request = TokenRequest { owner, name, robot, grants, expires_ms };
             let made = accounts.add_token(caller, &request).await?;
             let signing_secret = call.access.signing_secret(&made.id).await;
-            return json(&json!({
+            let response = json(&json!({
                 "id": made.id,
                 "user": made.user,
                 "token": made.secret,
                 "signing_secret": signing_secret,
-            }));
+                "expires_ms": made.expires_ms,
+                "parent": made.parent,
+            }))?;
+            return Ok(Details::attach(response, &[("id", &made.id), ("user", &made.user)]));
         }
         AccountPlace::Public => {
             let Visibility { repositories, public } = read(call).await?;

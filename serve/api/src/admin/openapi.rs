@@ -254,6 +254,7 @@ fn schemas() -> Value {
         ("disabled", flag.clone()),
         ("created_ms", integer.clone()),
         ("password", flag.clone()),
+        ("identity?", object(&[("issuer", text.clone()), ("subject", text.clone())])),
     ]);
     let organisation = object(&[
         ("name", text.clone()),
@@ -270,6 +271,7 @@ fn schemas() -> Value {
         ("grants", list(&grant)),
         ("created_ms", integer.clone()),
         ("expires_ms", maybe("integer")),
+        ("parent", maybe("string")),
     ]);
     json!({
         "Any": { "type": "object" },
@@ -285,6 +287,7 @@ fn schemas() -> Value {
             ("administrator?", flag.clone()),
             ("disabled?", flag.clone()),
         ]),
+        "NewIdentity": object(&[("subject", text.clone())]),
         "Organisations": object(&[("organisations", list(&organisation))]),
         "NewOrganisation": object(&[("name", text.clone()), ("owner?", text.clone())]),
         "NewMember": object(&[("role", role)]),
@@ -302,6 +305,8 @@ fn schemas() -> Value {
             ("user", text.clone()),
             ("token", text.clone()),
             ("signing_secret", text.clone()),
+            ("expires_ms", maybe("integer")),
+            ("parent", maybe("string")),
         ]),
         "Public": object(&[("repositories", list(&text))]),
         "Visibility": object(&[("repositories", text.clone()), ("public", flag.clone())]),

@@ -333,6 +333,24 @@ pub(super) static OPERATIONS: &[Operation] = &[
         answer: "RemovedAccount",
     },
     Operation {
+        method: Method::POST,
+        path: "/users/{user}/identity",
+        summary: "Let a user of the OpenID provider log in as this user",
+        right: Right::Administrator,
+        query: &[],
+        body: Some("NewIdentity"),
+        answer: "Changed",
+    },
+    Operation {
+        method: Method::DELETE,
+        path: "/users/{user}/identity",
+        summary: "Stop the user's logins at the OpenID provider",
+        right: Right::Administrator,
+        query: &[],
+        body: None,
+        answer: "RemovedAccount",
+    },
+    Operation {
         method: Method::GET,
         path: "/organisations",
         summary: "List the organisations of the caller with their members and teams",
@@ -500,9 +518,11 @@ fn needed(
         return Err(ApiError::wrong_method(allow(template)));
     };
     let Right::Repository(_) = operation.right else { return Ok((operation.right, None)) };
+    // Only the parameter that the operation reads: permission for another repository must not count.
+    let parameter = if *place == Place::Repositories { "name" } else { "repository" };
     let named = match place.repository() {
         Some(name) => Some(name.clone()),
-        None => query.get("repository").or(query.get("name")).map(repository).transpose()?,
+        None => query.get(parameter).map(repository).transpose()?,
     };
     // Without a repository it is about all of them.
     let of_all = if *method == Method::GET { Right::State } else { Right::Administrator };
@@ -516,7 +536,8 @@ fn allow(template: &str) -> &'static str {
         (true, true, _) => "GET, HEAD, POST",
         (true, false, true) => "GET, HEAD, DELETE",
         (true, false, false) => "GET, HEAD",
-        (false, true, _) => "POST",
+        (false, true, true) => "POST, DELETE",
+        (false, true, false) => "POST",
         (false, false, _) => "DELETE",
     }
 }

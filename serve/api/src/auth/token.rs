@@ -1,5 +1,7 @@
 //! The token endpoint, `/v2/token` and `/token`: by Docker's specification (GET, Basic) and by OAuth2 (POST, form).
 
+use std::net::IpAddr;
+
 use dockless_oci::ErrorCode;
 use dockless_registry::Credentials;
 use dockless_registry::access::{Access, Caller, Refusal, Scope};
@@ -42,6 +44,7 @@ pub(crate) struct TokenRequest<'a> {
     pub(crate) query: Query,
     pub(crate) realm: String,
     pub(crate) now_ms: u64,
+    pub(crate) address: Option<IpAddr>,
     pub(crate) body: &'a mut RequestBody,
 }
 
@@ -52,24 +55,28 @@ impl TokenRequest<'_> {
         record: &mut RequestRecord,
     ) -> Result<Response<ResponseBody>, ApiError> {
         match *self.method {
-            Method::GET | Method::HEAD => self.get(&mut record.subject).await,
+            Method::GET | Method::HEAD => self.get(record).await,
             Method::POST => self.post(record).await,
             _ => Err(ApiError::wrong_method("GET, HEAD, POST")),
         }
     }
 
-    async fn get(&self, subject: &mut String) -> Result<Response<ResponseBody>, ApiError> {
+    async fn get(&self, record: &mut RequestRecord) -> Result<Response<ResponseBody>, ApiError> {
         let shown = credentials(self.headers).map_err(|_| self.refused(Refusal::Invalid))?;
         // A token cannot be exchanged for another one, or it would never expire.
         if matches!(shown, Credentials::Bearer(_)) {
             return Err(self.refused(Refusal::Invalid));
         }
-        let caller = self.access.authenticate(shown).await.map_err(|refusal| self.refused(refusal))?;
-        *subject = caller.subject().to_owned();
+        let caller = self
+            .access
+            .authenticate_from(shown, self.address)
+            .await
+            .map_err(|refusal| self.refused(refusal))?;
+        record.identify(&caller);
         // `docker login` always asks for a refresh token.
         let offline = self.access.replaces_passwords()
             && self.query.get("offline_token").is_some_and(|value| value == "true" || value == "1");
-        self.issue(&caller, &self.query, offline, false).await
+        self.issue(&caller, &self.query, offline, false)
     }
 
     async fn post(&mut self, record: &mut RequestRecord) -> Result<Response<ResponseBody>, ApiError> {
@@ -81,7 +88,7 @@ impl TokenRequest<'_> {
                 let user = form.get("username").unwrap_or_default().to_owned();
                 let password = form.get("password").unwrap_or_default().to_owned();
                 record.claimed = Some(audit::shown(&user));
-                self.access.authenticate(Credentials::Basic { user, password }).await
+                self.access.authenticate_from(Credentials::Basic { user, password }, self.address).await
             }
             Some("refresh_token") => self.access.redeem(form.get("refresh_token").unwrap_or_default()).await,
             _ => {
@@ -90,12 +97,12 @@ impl TokenRequest<'_> {
             }
         };
         let caller = caller.map_err(|refusal| self.refused(refusal))?;
-        record.subject = caller.subject().to_owned();
+        record.identify(&caller);
         let offline = form.get("access_type") == Some("offline") || form.get("offline_token") == Some("true");
-        self.issue(&caller, &form, offline, true).await
+        self.issue(&caller, &form, offline, true)
     }
 
-    async fn issue(
+    fn issue(
         &self,
         caller: &Caller,
         asked: &Query,
@@ -114,7 +121,7 @@ impl TokenRequest<'_> {
         let scopes = Scope::parse_all(asked.all("scope")).map_err(|error| unreadable(&error))?;
         let issued =
             self.access.issue(caller, &scopes, asked.get("service")).map_err(|error| unreadable(&error))?;
-        let refresh_token = if offline { self.access.issue_refresh(caller).await } else { None };
+        let refresh_token = if offline { self.access.issue_refresh(caller) } else { None };
         let issued_at_ms = if issued.issued_at_ms == 0 { self.now_ms } else { issued.issued_at_ms };
         let scope =
             oauth.then(|| issued.scopes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "));

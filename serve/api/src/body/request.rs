@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -39,6 +39,7 @@ pub(crate) struct RequestBody {
     metrics: Arc<HttpMetrics>,
     length: Option<u64>,
     received: u64,
+    copy: Option<Arc<OnceLock<Bytes>>>,
 }
 
 impl RequestBody {
@@ -65,6 +66,7 @@ impl RequestBody {
             metrics: metrics.clone(),
             length,
             received: 0,
+            copy: None,
         }
     }
 
@@ -88,6 +90,7 @@ impl RequestBody {
             metrics: self.metrics.clone(),
             length: self.length,
             received: self.received,
+            copy: None,
         }
     }
 
@@ -142,7 +145,16 @@ impl RequestBody {
             }
             whole.extend_from_slice(&bytes);
         }
-        Ok(whole.freeze())
+        let whole = whole.freeze();
+        if let Some(copy) = &self.copy {
+            copy.get_or_init(|| whole.clone());
+        }
+        Ok(whole)
+    }
+
+    /// Receives what [`RequestBody::collect`] reads, for the audit log.
+    pub(crate) fn copy(&mut self) -> Arc<OnceLock<Bytes>> {
+        self.copy.get_or_insert_default().clone()
     }
 
     /// Bytes received so far.

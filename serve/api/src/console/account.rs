@@ -11,6 +11,7 @@ use crate::body::response::ResponseBody;
 use crate::error::ApiError;
 use crate::query::Query;
 use crate::readable::date;
+use crate::telemetry::details::Details;
 
 /// The lifetimes of a new token that the form offers, in days; 0 for one that does not end.
 const LIFETIMES: [(u64, &str); 4] = [(30, "30 days"), (90, "90 days"), (365, "a year"), (0, "until deleted")];
@@ -63,14 +64,13 @@ pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>
     let user = visit.user()?;
     match form.get("do") {
         Some("token") => make_token(visit, &form, user, false).await,
-        Some("delete-token") => {
-            accounts.remove_token(&visit.call.caller, form.get("id").unwrap_or_default()).await?;
-            Ok(see_other("/account"))
-        }
+        Some("delete-token") => delete_token(visit, &form, "/account").await,
         Some("password") => {
             let current = form.get("current").unwrap_or_default().to_owned();
             let credentials = Credentials::Basic { user: user.to_owned(), password: current };
-            if visit.access().authenticate(credentials).await.is_err() {
+            let proven = visit.access().authenticate_from(credentials, visit.call.address).await;
+            // A token is accepted in place of a password everywhere else.
+            if !proven.is_ok_and(|caller| caller.login_token().is_none()) {
                 return Err(ApiError::bad(ErrorCode::Unsupported, "the current password is wrong"));
             }
             accounts.set_password(&visit.call.caller, user, form.get("new").unwrap_or_default()).await?;
@@ -79,6 +79,17 @@ pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>
         }
         _ => Err(unknown_form()),
     }
+}
+
+/// Deletes the token that a form names, and returns to the page `back`.
+pub(super) async fn delete_token(
+    visit: &Visit<'_>,
+    form: &Query,
+    back: &str,
+) -> Result<Response<ResponseBody>, ApiError> {
+    let token =
+        visit.accounts()?.remove_token(&visit.call.caller, form.get("id").unwrap_or_default()).await?;
+    Ok(Details::attach(see_other(back), &[("user", &token.user()), ("name", &token.name)]))
 }
 
 pub(super) fn unknown_form() -> ApiError {
@@ -140,7 +151,7 @@ pub(super) fn new_token(path: &str, robot: bool) -> Markup {
             label { @if robot { "Repositories" } @else { "Only for these repositories (optional)" }
                 input name="repositories" placeholder="team/**" required[robot] autocomplete="off";
             }
-            (permission_choice())
+            (permission_choice(!robot))
             label { "Valid for"
                 select name="days" {
                     @for (days, text) in LIFETIMES { option value=(days) selected[days == 90] { (text) } }
@@ -151,25 +162,32 @@ pub(super) fn new_token(path: &str, robot: bool) -> Markup {
     }
 }
 
-pub(super) fn permission_choice() -> Markup {
+/// The choice of a permission; with `unlimited`, also of a token that is as good as the password.
+pub(super) fn permission_choice(unlimited: bool) -> Markup {
     html! {
         label { "It may"
             select name="permission" {
                 option value="pull" { "pull" }
                 option value="push" selected { "pull and push" }
                 option value="delete" { "pull, push and delete" }
+                @if unlimited { option value="all" { "do all that you may, also manage accounts" } }
             }
         }
     }
 }
 
-/// The grants that a form names; none if it names no repositories.
-pub(super) fn read_grants(form: &Query) -> Result<Vec<Grant>, ApiError> {
-    let patterns = form.get("repositories").unwrap_or_default();
+/// The grants that a form names. If it names no repositories, they are for the pattern `otherwise`, which may be empty.
+pub(super) fn read_grants(form: &Query, otherwise: &str) -> Result<Vec<Grant>, ApiError> {
+    let named = form.get("repositories").filter(|text| !text.trim_matches([',', ' ']).is_empty());
     let permission = match form.get("permission") {
         Some("delete") => Permission::Delete,
         Some("push") => Permission::Push,
-        _ => Permission::Pull,
+        Some("pull") | None => Permission::Pull,
+        Some("all") if named.is_none() => return Ok(Vec::new()),
+        Some(_) => {
+            let message = "for single repositories, choose pull, push or delete";
+            return Err(ApiError::bad(ErrorCode::Unsupported, message));
+        }
     };
     let read = |text: &str| {
         let repositories = Pattern::parse(text);
@@ -177,7 +195,7 @@ pub(super) fn read_grants(form: &Query) -> Result<Vec<Grant>, ApiError> {
             repositories.map_err(|error| ApiError::bad(ErrorCode::NameInvalid, error.to_string()))?;
         Ok(Grant { repositories, permission })
     };
-    patterns.split([',', ' ']).filter(|text| !text.is_empty()).map(read).collect()
+    named.unwrap_or(otherwise).split([',', ' ']).filter(|text| !text.is_empty()).map(read).collect()
 }
 
 /// Makes the token that a form describes, and shows it.
@@ -193,7 +211,7 @@ pub(super) async fn make_token(
         owner: owner.to_owned(),
         name: form.get("name").unwrap_or_default().trim().to_owned(),
         robot,
-        grants: read_grants(form)?,
+        grants: read_grants(form, if robot { "" } else { "**" })?,
         expires_ms: (days > 0).then(|| now_ms.saturating_add(days.saturating_mul(DAY_MS))),
     };
     let accounts: &Accounts = visit.accounts()?;
@@ -203,9 +221,11 @@ pub(super) async fn make_token(
         h1 { "New token" }
         p class="note" { "Copy it now: it is not shown again." }
         pre { code { (made.secret) } }
+        @if made.parent.is_some() { p { "It ends with the token with which you logged in." } }
         p { "Log in with it as a password:" }
         pre { code { "docker login -u " (made.user) " " (visit.host) } }
         p { a class="button" href=(back) { "Done" } }
     };
-    Ok(respond(StatusCode::OK, page(visit, "New token", &content)))
+    let response = respond(StatusCode::OK, page(visit, "New token", &content));
+    Ok(Details::attach(response, &[("id", &made.id), ("user", &made.user)]))
 }

@@ -1,16 +1,16 @@
 //! Logging in and out.
 
 use dockless_registry::Credentials;
-use dockless_registry::access::Refusal;
+use dockless_registry::access::{Caller, Refusal};
 use http::{Response, StatusCode, header};
 use maud::html;
 
-use super::frame::page;
+use super::frame::{self, page};
 use super::{Visit, html as respond, see_other, session};
 use crate::body::response::ResponseBody;
 use crate::error::ApiError;
 use crate::reply;
-use crate::telemetry::audit::Claimed;
+use crate::telemetry::audit::SessionEvent;
 
 pub(super) fn show(visit: &Visit<'_>) -> Response<ResponseBody> {
     form(visit, StatusCode::OK, None)
@@ -43,30 +43,44 @@ pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>
     let credentials = Credentials::Basic { user: user.clone(), password };
     let refuse = |status, problem| {
         let mut response = self::form(visit, status, Some(problem));
-        response.extensions_mut().insert(Claimed(user));
+        response.extensions_mut().insert(SessionEvent::Refused(Some(user)));
         Ok(response)
     };
-    let access = visit.access();
-    let session = match access.authenticate(credentials).await {
-        Ok(caller) => access.begin_session(&caller).await,
+    let begun = match visit.access().authenticate_from(credentials, visit.call.address).await {
+        Ok(caller) => begin(visit, caller),
         Err(Refusal::TooMany) => {
-            let problem = "Too many logins at once. Try again in a moment.";
-            return refuse(StatusCode::TOO_MANY_REQUESTS, problem);
+            return refuse(
+                StatusCode::TOO_MANY_REQUESTS,
+                "Too many logins or wrong passwords. Try again in a moment.",
+            );
         }
         Err(Refusal::Invalid | Refusal::Expired) => None,
     };
-    let Some(session) = session else {
-        return refuse(StatusCode::UNPROCESSABLE_ENTITY, "The user name or the password is wrong.");
-    };
+    begun.map_or_else(
+        || refuse(StatusCode::UNPROCESSABLE_ENTITY, "The user name or the password is wrong."),
+        Ok,
+    )
+}
+
+/// The response that begins a session; `None` if the caller is no user.
+pub(super) fn begin(visit: &Visit<'_>, caller: Caller) -> Option<Response<ResponseBody>> {
+    let session = visit.access().begin_session(&caller)?;
     let mut response = see_other("/");
     let cookie = session::cookie(visit.call.host.unwrap_or_default(), visit.scheme, &session);
     reply::set(response.headers_mut(), header::SET_COOKIE, &cookie);
-    Ok(response)
+    response.extensions_mut().insert(SessionEvent::Began(caller));
+    Some(response)
 }
 
-pub(super) fn end(visit: &Visit<'_>) -> Response<ResponseBody> {
+/// Ends the session. The browser forgets it even if the node cannot record that.
+pub(super) async fn end(visit: &Visit<'_>) -> Response<ResponseBody> {
+    let host = visit.call.host.unwrap_or_default();
     let mut response = see_other("/");
-    let cookie = session::cookie(visit.call.host.unwrap_or_default(), visit.scheme, "");
-    reply::set(response.headers_mut(), header::SET_COOKIE, &cookie);
+    match visit.access().end_session(session::read(visit.call.headers, host).unwrap_or_default()).await {
+        Ok(()) if visit.call.caller.user().is_none() => {}
+        Ok(()) => drop(response.extensions_mut().insert(SessionEvent::Ended)),
+        Err(error) => response = frame::error(visit, error.into()),
+    }
+    reply::set(response.headers_mut(), header::SET_COOKIE, &session::cookie(host, visit.scheme, ""));
     response
 }

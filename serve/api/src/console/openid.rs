@@ -1,14 +1,17 @@
 //! Logging in at an identity provider.
 
-use std::ops::ControlFlow;
-
 use dockless_oci::ErrorCode;
+use dockless_registry::access::ProvenUser;
 use http::{Response, StatusCode, header};
+use maud::html;
 
-use super::{Visit, see_other, session};
+use super::frame::page;
+use super::{Visit, html as respond, login, see_other, session};
 use crate::body::response::ResponseBody;
 use crate::error::ApiError;
 use crate::reply;
+use crate::telemetry::audit::SessionEvent;
+use crate::telemetry::details::Details;
 
 /// The path to which the provider sends the browser back. Providers have to know it.
 pub(super) const CALLBACK: &str = "/login/openid/callback";
@@ -34,7 +37,29 @@ fn callback(visit: &Visit<'_>) -> String {
 }
 
 /// The browser comes back from the provider.
-pub(super) async fn finish(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
+pub(super) async fn finish(visit: &Visit<'_>) -> Response<ResponseBody> {
+    let user = match proven_user(visit).await {
+        Ok(user) => user,
+        Err(error) => return refused(visit, &error, None),
+    };
+    let response =
+        log_in(visit, &user).await.unwrap_or_else(|error| refused(visit, &error, Some(user.account_name())));
+    Details::attach(response, &[("issuer", &user.identity.issuer), ("subject", &user.identity.subject)])
+}
+
+/// Other pages hide the reason of a refusal. This one must tell it, as the user has to pass it on to an administrator.
+fn refused(visit: &Visit<'_>, error: &ApiError, claimed: Option<String>) -> Response<ResponseBody> {
+    let content = html! {
+        h1 { "You are not logged in" }
+        @for entry in &error.body.errors { p { (entry.message) } }
+        p { a href="/login" { "Try again" } }
+    };
+    let mut response = respond(error.status, page(visit, "Log in", &content));
+    response.extensions_mut().insert(SessionEvent::Refused(claimed));
+    response
+}
+
+async fn proven_user(visit: &Visit<'_>) -> Result<ProvenUser, ApiError> {
     let (access, query) = (visit.access(), &visit.call.query);
     let provider = access.provider().ok_or_else(ApiError::no_such_endpoint)?;
     if let Some(error) = query.get("error") {
@@ -44,22 +69,24 @@ pub(super) async fn finish(visit: &Visit<'_>) -> Result<Response<ResponseBody>, 
     let field = |name: &str| query.get(name).unwrap_or_default();
     let host = visit.call.host.unwrap_or_default();
     let proof = session::login_proof(visit.call.headers, host).unwrap_or_default();
-    let user =
-        provider.finish(&callback(visit), proof, field("state"), field("code")).await.map_err(failed)?;
-    let view = visit.call.registry.snapshot()?;
-    let has_repositories = |name: &str| {
-        let mut found = false;
-        let read = view.usages(&format!("{name}/"), &mut |_, _| {
-            found = true;
-            ControlFlow::Break(())
-        });
+    provider.finish(&callback(visit), proof, field("state"), field("code")).await.map_err(failed)
+}
+
+async fn log_in(visit: &Visit<'_>, user: &ProvenUser) -> Result<Response<ResponseBody>, ApiError> {
+    let caller = visit.access().log_in_proven(user, has_repositories(visit, &user.account_name())).await?;
+    login::begin(visit, caller).ok_or_else(ApiError::no_accounts)
+}
+
+/// Whether clients get repositories below `name` here: the node's own, those of engines and members, or mirrored ones.
+async fn has_repositories(visit: &Visit<'_>, name: &str) -> bool {
+    let mirrored = visit.access().upstreams().iter().map(|upstream| format!("{upstream}/{name}/"));
+    let prefixes: Vec<_> = mirrored.chain([format!("{name}/")]).collect();
+    for prefix in prefixes {
         // What cannot be read is not given away.
-        found || read.is_err()
-    };
-    let caller = access.log_in_proven(&user, has_repositories).await?;
-    let begun = access.begin_session(&caller).await.ok_or_else(ApiError::no_accounts)?;
-    let mut response = see_other("/");
-    let cookie = session::cookie(host, visit.scheme, &begun);
-    reply::set(response.headers_mut(), header::SET_COOKIE, &cookie);
-    Ok(response)
+        let Ok(next) = visit.call.registry.repositories(1, Some(&prefix)).await else { return true };
+        if next.items.iter().any(|found| found.as_str().starts_with(&prefix)) {
+            return true;
+        }
+    }
+    false
 }

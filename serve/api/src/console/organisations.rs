@@ -5,7 +5,7 @@ use http::{Response, StatusCode};
 use maud::{Markup, html};
 
 use super::account::{
-    grants, make_token, new_token, permission_choice, read_grants, tokens_of, unknown_form,
+    delete_token, grants, make_token, new_token, permission_choice, read_grants, tokens_of, unknown_form,
 };
 use super::frame::{page, with_query};
 use super::{Visit, html as respond, see_other};
@@ -146,7 +146,7 @@ fn teams(name: &str, organisation: &Organisation, manages: bool) -> Markup {
                 label { "Team" input name="team" required maxlength="64" autocomplete="off"; }
                 label { "Members" input name="members" placeholder="alice, bob" autocomplete="off"; }
                 label { "Repositories" input name="repositories" value={ (name) "/**" } required autocomplete="off"; }
-                (permission_choice())
+                (permission_choice(false))
                 button { "Save" }
             }
         }
@@ -157,6 +157,9 @@ pub(super) async fn send(visit: &mut Visit<'_>, name: &str) -> Result<Response<R
     let form = visit.form().await?;
     if form.get("do") == Some("token") {
         return make_token(visit, &form, name, true).await;
+    }
+    if form.get("do") == Some("delete-token") {
+        return delete_token(visit, &form, &path(name)).await;
     }
     change(visit, name, &form).await?;
     Ok(see_other(&path(name)))
@@ -173,11 +176,10 @@ async fn change(visit: &Visit<'_>, name: &str, form: &Query) -> Result<(), ApiEr
         Some("remove-member") => accounts.set_member(caller, name, field("user"), None).await?,
         Some("team") => {
             let members = field("members").split([',', ' ']).filter(|member| !member.is_empty());
-            let team = Team { members: members.map(str::to_owned).collect(), grants: read_grants(form)? };
+            let team = Team { members: members.map(str::to_owned).collect(), grants: read_grants(form, "")? };
             accounts.set_team(caller, name, field("team"), Some(team)).await?;
         }
         Some("remove-team") => accounts.set_team(caller, name, field("team"), None).await?,
-        Some("delete-token") => accounts.remove_token(caller, field("id")).await?,
         _ => return Err(unknown_form()),
     }
     Ok(())

@@ -19,8 +19,7 @@ pub(crate) async fn caller(
     headers: &HeaderMap,
     origin: &RequestOrigin,
 ) -> Result<Caller, Refusal> {
-    let name = name(origin.host.as_deref().unwrap_or_default());
-    if let Some(session) = value(headers, &name) {
+    if let Some(session) = read(headers, origin.host.as_deref().unwrap_or_default()) {
         match access.session(session).await {
             // One that has ended, or that another node at this address made.
             Err(Refusal::Invalid | Refusal::Expired) => {}
@@ -28,6 +27,11 @@ pub(crate) async fn caller(
         }
     }
     access.authenticate(Credentials::None).await
+}
+
+/// The session in the cookies of a request.
+pub(super) fn read<'a>(headers: &'a HeaderMap, host: &str) -> Option<&'a str> {
+    value(headers, &name(host))
 }
 
 fn value<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {

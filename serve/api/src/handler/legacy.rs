@@ -15,6 +15,7 @@ use crate::error::ApiError;
 use crate::legacy;
 use crate::objects;
 use crate::query::Query;
+use crate::telemetry::details::Details;
 use crate::telemetry::record::RequestRecord;
 
 impl Handler {
@@ -36,13 +37,13 @@ impl Handler {
                 .authenticate(credentials)
                 .await
                 .map_err(|refusal| token::refused(refusal, &realm, self.access.service(), &[])),
-            None => self.caller(None, parts, &realm, &[]).await,
+            None => self.caller(None, parts, origin, &realm, &[]).await,
         };
         let caller = match caller {
             Ok(caller) => caller,
             Err(error) => return legacy::v1_error(error),
         };
-        record.subject = caller.subject().to_owned();
+        record.identify(&caller);
         let mut call = self.call(query, parts, caller, origin, body);
         call.realm = realm;
         legacy::answer_v1(&self.legacy, &mut call, path.trim_start_matches("/v1/")).await
@@ -104,7 +105,7 @@ impl Handler {
     ) -> Result<Response<ResponseBody>, ApiError> {
         record.route = "torrent";
         let caller = legacy::torrent_caller(&self.access, &request).await?;
-        record.subject = caller.subject().to_owned();
+        record.identify(&caller);
         let mut call = self.call(Query::default(), parts, caller, origin, body);
         let query = parts.uri.query().unwrap_or_default();
         legacy::answer_torrent(&self.legacy, &mut call, request, query).await
@@ -120,6 +121,7 @@ impl Handler {
         record: &mut RequestRecord,
     ) -> Result<Response<ResponseBody>, ApiError> {
         record.route = "objects";
+        record.details = Some(Details::of_path_headers(&parts.headers));
         let Call { caller, .. } = self.legacy_call(query, parts, body, origin, record).await?;
         let api = self.objects.get().ok_or_else(ApiError::no_such_endpoint)?;
         let path = path.strip_prefix(OLDER_OBJECTS).unwrap_or_default();
@@ -135,8 +137,8 @@ impl Handler {
         record: &mut RequestRecord,
     ) -> Result<Call<'a>, ApiError> {
         let realm = self.realm(origin);
-        let caller = self.caller(None, parts, &realm, &[]).await?;
-        record.subject = caller.subject().to_owned();
+        let caller = self.caller(None, parts, origin, &realm, &[]).await?;
+        record.identify(&caller);
         let mut call = self.call(query, parts, caller, origin, body);
         call.realm = realm;
         Ok(call)

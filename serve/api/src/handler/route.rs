@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use dockless_oci::ErrorCode;
 use dockless_oci::endpoint::Endpoint;
-use dockless_registry::access::Caller;
+use dockless_registry::access::{Caller, Credentials};
 use http::request::Parts;
 use http::{HeaderMap, Method, Response, StatusCode, header};
 
@@ -71,7 +71,7 @@ impl Handler {
                 self.answer_v2((path, query), (parts, connection), body, origin, record).await
             }
             "/healthz" | "/readyz" | "/metrics" => {
-                self.answer_health(&path, &query, &parts.method, record).await
+                self.answer_health(&path, &query, parts, origin, record).await
             }
             path if path.starts_with("/admin/v1/") || path.starts_with("/api/v1/") => {
                 self.answer_api((path, query), (parts, connection), body, origin, record).await
@@ -108,6 +108,7 @@ impl Handler {
         record: &mut RequestRecord,
     ) -> Result<Response<ResponseBody>, ApiError> {
         record.route = "admin";
+        record.body = Some(body.copy());
         let of_everybody = path.strip_prefix("/api/v1/");
         if of_everybody.is_none() && !connection.admin {
             let message = "the admin API is answered only on the socket in the node's data directory";
@@ -120,9 +121,9 @@ impl Handler {
         let caller = if connection.admin {
             Caller::administrator()
         } else {
-            self.caller(None, parts, &realm, &wanted).await?
+            self.caller(None, parts, origin, &realm, &wanted).await?
         };
-        record.subject = caller.subject().to_owned();
+        record.identify(&caller);
         let mut call = self.call(query, parts, caller, origin, body);
         (call.wanted, call.realm) = (wanted, realm);
         if !connection.admin {
@@ -155,9 +156,9 @@ impl Handler {
         let caller = if connection.admin {
             Caller::administrator()
         } else {
-            self.caller(Some(&endpoint), parts, &realm, &wanted).await?
+            self.caller(Some(&endpoint), parts, origin, &realm, &wanted).await?
         };
-        record.subject = caller.subject().to_owned();
+        record.identify(&caller);
         let namespace = query.get("ns").and_then(head::namespace);
         let mut call = self.call(query, parts, caller, origin, body);
         (call.wanted, call.realm) = (wanted, realm);
@@ -203,9 +204,11 @@ impl Handler {
         record: &mut RequestRecord,
     ) -> Result<Response<ResponseBody>, ApiError> {
         record.route = "page";
+        // People type their password into the field for the user, too.
+        record.body = (page != console::Page::Login).then(|| body.copy());
         let caller = console::caller(&self.access, &parts.headers, origin).await;
         let caller = caller.map_err(|refusal| token::refused(refusal, "", self.access.service(), &[]))?;
-        record.subject = caller.subject().to_owned();
+        record.identify(&caller);
         let (scheme, host) = console::address(self.settings.public_url.as_deref(), origin);
         let call = self.call(query, parts, caller, origin, body);
         let visit = console::Visit { host, scheme, path: parts.uri.path(), call, node: self.node() };
@@ -222,8 +225,8 @@ impl Handler {
         record: &mut RequestRecord,
     ) -> Result<Response<ResponseBody>, ApiError> {
         record.route = "search";
-        let caller = self.caller(None, parts, &self.realm(origin), &[]).await?;
-        record.subject = caller.subject().to_owned();
+        let caller = self.caller(None, parts, origin, &self.realm(origin), &[]).await?;
+        record.identify(&caller);
         let call = self.call(query, parts, caller, origin, body);
         if search::is_better_below_v2(&call) { Err(only_v2()) } else { search::answer(&call).await }
     }
@@ -240,6 +243,7 @@ impl Handler {
         &self,
         endpoint: Option<&Endpoint>,
         parts: &Parts,
+        origin: &RequestOrigin,
         realm: &str,
         wanted: &[RequiredScope],
     ) -> Result<Caller, ApiError> {
@@ -248,9 +252,9 @@ impl Handler {
             challenge::unauthorized(realm, service, wanted, challenge::ChallengeReason::Invalid)
         })?;
         let caller = if matches!(endpoint, Some(Endpoint::Upload { .. })) {
-            self.access.authenticate_upload(shown).await
+            self.access.authenticate_upload(shown, origin.client).await
         } else {
-            self.access.authenticate(shown).await
+            self.access.authenticate_from(shown, origin.client).await
         };
         caller.map_err(|refusal| token::refused(refusal, realm, service, wanted))
     }
@@ -271,6 +275,7 @@ impl Handler {
             query,
             realm: self.realm(origin),
             now_ms: self.runtime.clock.unix_ms(),
+            address: origin.client,
             body,
         };
         request.answer(record).await
@@ -280,16 +285,27 @@ impl Handler {
         &self,
         path: &str,
         query: &Query,
-        method: &Method,
+        parts: &Parts,
+        origin: &RequestOrigin,
         record: &mut RequestRecord,
     ) -> Result<Response<ResponseBody>, ApiError> {
         record.route = if path == "/metrics" { "metrics" } else { "health" };
-        if *method != Method::GET && *method != Method::HEAD {
+        if parts.method != Method::GET && parts.method != Method::HEAD {
             return Err(ApiError::wrong_method("GET, HEAD"));
         }
         match path {
             "/healthz" => Ok(health::healthz(&self.registry)),
-            "/metrics" => Ok(health::metrics(&self.registered)),
+            "/metrics" => {
+                let caller = match self.caller(None, parts, origin, "", &[]).await {
+                    Ok(caller) => {
+                        record.identify(&caller);
+                        caller
+                    }
+                    // The credentials of a scraper may be meant for a proxy.
+                    Err(error) => self.access.authenticate(Credentials::None).await.map_err(|_| error)?,
+                };
+                Ok(health::metrics(&self.registered, &self.access, &caller))
+            }
             _ => {
                 let draining = self.draining.load(Ordering::Relaxed);
                 let problems = health::problems(&self.access, self.tls.as_deref());

@@ -1,4 +1,4 @@
-//! The audit log: a line of JSON for each change and each refused attempt.
+//! The audit log: a line of JSON for each change, each login and each refused attempt.
 //!
 //! A response is sent only after its entry was queued, and the queue is bounded: when the disk does not keep up, changes
 //! wait.
@@ -6,9 +6,11 @@
 use std::io::{self, ErrorKind, Write as _};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
+use dockless_registry::Caller;
 use dockless_runtime::disk::{self, DiskFile, OpenMode};
-use dockless_runtime::{Disk, Runtime};
+use dockless_runtime::{Disk, Lru, Runtime};
 use http::{HeaderMap, Method, Response, StatusCode, header};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
@@ -16,6 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::auth::credentials::credentials;
 use crate::body::response::ResponseBody;
 use crate::reply;
+use crate::telemetry::details::Details;
 use crate::telemetry::record::RequestRecord;
 
 /// The entries that wait to be written, about 400 bytes each.
@@ -26,6 +29,9 @@ const CLAIMED_BYTES_MAX: usize = 64;
 
 /// The beginning of tokens, which some clients send as the user.
 const TOKEN_PREFIX: &str = "dockless_";
+
+/// How often a client is logged that sends its credentials with every request or pull.
+const LOGIN_EVERY: Duration = Duration::from_secs(3600);
 
 /// Where the entries go.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +45,11 @@ pub enum AuditTarget {
 
 /// Writes the audit log. Clones share it.
 #[derive(Clone, Debug)]
-pub struct AuditLog(mpsc::Sender<Message>);
+pub struct AuditLog {
+    sender: mpsc::Sender<Message>,
+    /// When each combination of user, token and address was last logged as a login.
+    logins: Arc<Lru<String, Duration>>,
+}
 
 #[derive(Debug)]
 enum Message {
@@ -52,10 +62,16 @@ enum Message {
 pub(crate) struct Entry<'a> {
     /// RFC 3339, UTC.
     time: String,
-    /// `done` or `refused`.
+    /// `done`, `refused` or `interrupted`.
     result: &'static str,
+    /// `login` or `logout`; absent for changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    event: Option<&'static str>,
     /// The user; `-` without a login.
     user: &'a str,
+    /// The id of the personal token or robot's token that was used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<&'a str>,
     /// The user of a refused login, as the client sent it.
     #[serde(skip_serializing_if = "Option::is_none")]
     claimed: Option<String>,
@@ -69,9 +85,47 @@ pub(crate) struct Entry<'a> {
     /// The manifest or blob that was stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     digest: Option<&'a str>,
+    #[serde(skip_serializing_if = "serde_json::Map::is_empty")]
+    details: serde_json::Map<String, serde_json::Value>,
     status: u16,
     request_id: &'a str,
     client: &'a str,
+    /// The monotonic time of a login that clients repeat by themselves.
+    #[serde(skip)]
+    routine: Option<Duration>,
+}
+
+impl<'a> Entry<'a> {
+    /// An entry with what is known without the response.
+    fn new(record: &'a RequestRecord, result: &'static str, status: StatusCode) -> Self {
+        let now = i64::try_from(record.clock.unix_ms())
+            .ok()
+            .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+        Self {
+            time: now.unwrap_or_default().to_string(),
+            result,
+            event: None,
+            user: &record.subject,
+            token: record.token.as_deref(),
+            claimed: None,
+            address: &record.peer,
+            method: record.method.as_str(),
+            target: &record.target,
+            repository: record.repository.as_ref().map(|name| name.as_str()),
+            digest: None,
+            details: Details::of_request(record).map(|details| details.0).unwrap_or_default(),
+            status: status.as_u16(),
+            request_id: &record.request_id,
+            client: &record.user_agent,
+            routine: None,
+        }
+    }
+
+    fn line(&self) -> Vec<u8> {
+        let mut line = serde_json::to_vec(self).expect("strings and integers always serialise");
+        line.push(b'\n');
+        line
+    }
 }
 
 impl AuditLog {
@@ -88,21 +142,37 @@ impl AuditLog {
         let file = runtime.blocking("open audit log", open).await.map_err(io::Error::other)??;
         let (sender, receiver) = mpsc::channel(QUEUE_MAX);
         runtime.spawn("audit log", run(runtime.clone(), target, file, receiver));
-        Ok(Self(sender))
+        Ok(Self { sender, logins: Arc::default() })
     }
 
     /// Adds an entry.
     pub(crate) async fn write(&self, entry: &Entry<'_>) {
-        let mut line = serde_json::to_vec(entry).expect("strings and integers always serialise");
-        line.push(b'\n');
+        if let Some(now) = entry.routine {
+            let client = format!("{} {} {}", entry.address, entry.token.unwrap_or_default(), entry.user);
+            if self.logins.get(&client).is_some_and(|logged| now < logged + LOGIN_EVERY) {
+                return;
+            }
+            self.logins.insert(client, now);
+        }
         // The writer ends only with the process.
-        let _ = self.0.send(Message::Entry(line)).await;
+        let _ = self.sender.send(Message::Entry(entry.line())).await;
+    }
+
+    /// Adds a change whose client disconnected before the response. It may have been made nevertheless.
+    pub(crate) fn write_interrupted(&self, record: &RequestRecord, status: StatusCode) {
+        if record.method.is_safe() || ["member", "token", "upload"].contains(&record.route) {
+            return;
+        }
+        let entry = Entry::new(record, "interrupted", status);
+        if self.sender.try_send(Message::Entry(entry.line())).is_err() {
+            tracing::error!(entries = %String::from_utf8_lossy(&entry.line()), "cannot write to the audit log");
+        }
     }
 
     /// Waits until all entries so far are written.
     pub async fn flush(&self) {
         let (done, written) = oneshot::channel();
-        if self.0.send(Message::Flush(done)).await.is_ok() {
+        if self.sender.send(Message::Flush(done)).await.is_ok() {
             let _ = written.await;
         }
     }
@@ -174,41 +244,74 @@ fn open(disk: &dyn Disk, path: &std::path::Path) -> io::Result<Arc<dyn DiskFile>
     }
 }
 
-/// The user of a login form that was refused, as an extension of the response.
+/// What happened to the login of a browser, as an extension of the response.
 #[derive(Clone)]
-pub(crate) struct Claimed(pub(crate) String);
+pub(crate) enum SessionEvent {
+    Began(Caller),
+    /// With the name that was claimed.
+    Refused(Option<String>),
+    Ended,
+}
 
-/// The entry of a request, if it changed something or was refused.
+/// The entry of a request, if it changed something, logged in or was refused.
 pub(crate) fn entry<'a>(
     record: &'a RequestRecord,
     headers: &HeaderMap,
     response: &'a Response<ResponseBody>,
 ) -> Option<Entry<'a>> {
     let status = response.status();
-    let in_form = response.extensions().get().map(|Claimed(user)| shown(user));
+    let (mut user, mut token) = (record.subject.as_str(), record.token.as_deref());
+    let (mut in_form, mut routine) = (None, None);
     let claimed = || record.claimed.clone().or_else(|| claimed(headers));
-    let result = result(record, headers, response)?;
+    let (result, event) = match (response.extensions().get(), result(record, headers, response)) {
+        (Some(SessionEvent::Began(caller)), _) => {
+            (user, token) = (caller.subject(), caller.login_token());
+            (DONE, Some(LOGIN))
+        }
+        (Some(SessionEvent::Refused(name)), _) => {
+            in_form = name.as_deref().map(shown);
+            (REFUSED, Some(LOGIN))
+        }
+        (Some(SessionEvent::Ended), _) => (DONE, Some("logout")),
+        (None, Some(result)) => (result, (user == "-" && claimed().is_some()).then_some(LOGIN)),
+        (None, None) if is_login(record, headers) => {
+            // `docker login` asks for a token without a scope.
+            let is_explicit =
+                record.route == "token" && record.method == Method::GET && !record.target.contains("scope=");
+            routine = (!is_explicit).then_some(record.began);
+            (DONE, Some(LOGIN))
+        }
+        (None, None) => return None,
+    };
     let digest = response.headers().get(reply::DOCKER_CONTENT_DIGEST).and_then(|digest| digest.to_str().ok());
-    let now =
-        i64::try_from(record.clock.unix_ms()).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    Some(Entry {
-        time: now.unwrap_or_default().to_string(),
-        result,
-        user: &record.subject,
+    let mut entry = Entry {
+        event,
+        user,
+        token,
         claimed: if result == REFUSED && record.subject == "-" { claimed() } else { in_form },
-        address: &record.peer,
-        method: record.method.as_str(),
-        target: &record.target,
-        repository: record.repository.as_ref().map(|name| name.as_str()),
-        digest: digest.filter(|_| result == DONE),
-        status: status.as_u16(),
-        request_id: &record.request_id,
-        client: &record.user_agent,
-    })
+        digest: digest.filter(|_| result == DONE && event.is_none()),
+        routine,
+        ..Entry::new(record, result, status)
+    };
+    if let Some(Details(attached)) = response.extensions().get() {
+        entry.details.extend(attached.clone());
+    }
+    Some(entry)
 }
 
 const DONE: &str = "done";
 const REFUSED: &str = "refused";
+const LOGIN: &str = "login";
+
+/// Whether a request had credentials that were accepted.
+fn is_login(record: &RequestRecord, headers: &HeaderMap) -> bool {
+    let has_credentials = match record.route {
+        "token" | "objects" => true,
+        "member" | "page" => false,
+        _ => headers.contains_key(header::AUTHORIZATION),
+    };
+    has_credentials && !["-", "anonymous"].contains(&record.subject.as_str())
+}
 
 /// What became of the request, if that belongs into the log.
 fn result(
@@ -229,9 +332,10 @@ fn result(
         StatusCode::METHOD_NOT_ALLOWED | StatusCode::CONFLICT | StatusCode::PAYLOAD_TOO_LARGE if !reads => {
             Some(REFUSED)
         }
-        // The answer of the console to a wrong password. Sessions change nothing.
-        StatusCode::UNPROCESSABLE_ENTITY if record.route == "page" => Some(REFUSED),
-        StatusCode::SEE_OTHER if ["/login", "/logout"].contains(&record.target.as_str()) => None,
+        // The metrics answer a wrong password as they answer anybody.
+        StatusCode::OK if record.route == "metrics" && record.subject == "-" => Some(REFUSED),
+        // Without a session.
+        StatusCode::SEE_OTHER if record.target == "/logout" => None,
         // Uploads change something when they end.
         StatusCode::ACCEPTED | StatusCode::NO_CONTENT if record.route == "upload" => None,
         _ if reads || record.route == "token" => None,

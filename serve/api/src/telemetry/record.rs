@@ -1,14 +1,18 @@
 //! The record of one request, for the access log and the metrics.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use dockless_oci::RepositoryName;
+use dockless_registry::Caller;
 use dockless_runtime::Clock;
 use http::{Method, StatusCode, Version};
 use tracing::Span;
 
 use crate::connection::activity::ActiveRequest;
+use crate::telemetry::audit::AuditLog;
+use crate::telemetry::details::Details;
 use crate::telemetry::metrics::HttpMetrics;
 use crate::telemetry::trace;
 
@@ -28,6 +32,14 @@ pub(crate) struct RequestRecord {
     pub(crate) subject: String,
     /// The user of a login in a form, until it is accepted.
     pub(crate) claimed: Option<String>,
+    /// The id of the personal token or robot's token behind the request.
+    pub(crate) token: Option<String>,
+    /// What the request is about, where its target does not say so.
+    pub(crate) details: Option<Details>,
+    /// The form or JSON body of the console or the REST API, once it was read.
+    pub(crate) body: Option<Arc<OnceLock<Bytes>>>,
+    /// Is told if the request ends without a response.
+    pub(crate) audit: Option<AuditLog>,
     /// The repository in the path of a request below `/v2`.
     pub(crate) repository: Option<RepositoryName>,
     pub(crate) status: Option<StatusCode>,
@@ -44,6 +56,12 @@ impl RequestRecord {
     /// Whether the access log is enabled. If not, its texts need not be built.
     pub(crate) fn is_logged() -> bool {
         tracing::enabled!(target: "access", tracing::Level::INFO)
+    }
+
+    /// Notes who sent the request.
+    pub(crate) fn identify(&mut self, caller: &Caller) {
+        self.subject = caller.subject().to_owned();
+        self.token = caller.login_token().map(str::to_owned);
     }
 
     /// The response begins with `status`; `remaining` bytes of its body follow.
@@ -73,6 +91,9 @@ impl Drop for RequestRecord {
         // nginx's code for a client that disconnected before the response. Only logged, never sent.
         let status = self.status.or(StatusCode::from_u16(499).ok()).unwrap_or(StatusCode::BAD_REQUEST);
         self.metrics.ended(&self.method, self.route, status, took, whole);
+        if let (Some(audit), None) = (&self.audit, self.status) {
+            audit.write_interrupted(self, status);
+        }
         trace::finish(self, status.as_u16(), whole);
         // Members query each other several times per pull. At `info` they would hide the clients.
         macro_rules! log {

@@ -234,6 +234,7 @@ fn body(schema: &str, repository: &str) -> Value {
         "NewUser" => json!({ "name": "new", "password": "correct horse" }),
         "ChangedUser" => json!({ "administrator": true }),
         "NewOrganisation" => json!({ "name": "new-one" }),
+        "NewIdentity" => json!({ "subject": "1" }),
         "NewMember" => json!({ "role": "owner" }),
         "Team" => json!({ "members": ["u"], "grants": [grant] }),
         "NewToken" => json!({ "owner": "o", "name": "ci", "robot": true, "grants": [grant] }),
@@ -245,8 +246,12 @@ fn body(schema: &str, repository: &str) -> Value {
 #[test]
 fn every_described_operation_answers_as_described() {
     let administrators = vec!["alice".to_owned()];
-    let settings =
-        dockless_registry::access::Settings { accounts: true, administrators, ..Default::default() };
+    let settings = dockless_registry::access::Settings {
+        accounts: true,
+        issuer: Some("https://login.example".to_owned()),
+        administrators,
+        ..Default::default()
+    };
     let node = Node::guarded_by(&[], settings);
     let post = |path: &str, body: Value| {
         node.send(&format!("POST /api/v1/{path}"), &[("authorization", ALICE)], body.to_string()).json()
@@ -295,7 +300,7 @@ fn every_described_operation_answers_as_described() {
             answered += 1;
         }
     }
-    assert_eq!(answered, 36);
+    assert_eq!(answered, 38);
 }
 
 #[test]

@@ -54,7 +54,7 @@ pub(crate) async fn answer(legacy: &Legacy, call: &Call<'_>, address: &Address, 
     let repository = subject.repository();
     call.require(repository, Action::Pull)?;
     let link = if call.access.required() {
-        let link = call.access.issue_link(&call.caller, repository).await;
+        let link = call.access.issue_link(&call.caller, repository);
         link.ok_or_else(|| {
             malformed("a torrent file needs a login with user and password, as `curl -u` does it")
         })?

@@ -1,0 +1,131 @@
+//! Users of an identity provider beside a password file, rules and existing accounts.
+
+use std::time::Duration;
+
+use super::*;
+use crate::tests::{FILE, line, write};
+
+const ISSUER: &str = "https://login.example";
+
+fn fixture() -> Fixture {
+    let simulation = Simulation::new(1);
+    write(&simulation, &(line("admin", "secret") + &line("filed", "secret")));
+    let settings = Settings {
+        accounts: true,
+        create_users: true,
+        issuer: Some(ISSUER.into()),
+        administrators: vec!["admin".into(), "boss".into()],
+        upstreams: vec!["hub".into()],
+        ..Settings::default()
+    };
+    let rule = Rule {
+        users: vec!["ruled".into()],
+        repositories: vec![pattern("base/**")],
+        actions: vec![Action::Pull],
+    };
+    let access =
+        Access::open(simulation.runtime(), Some(FILE.into()), vec![rule], [1; 32], settings).unwrap();
+    access.connect(Arc::new(MemoryRows::default()));
+    Fixture { simulation, access, operator: Caller::administrator() }
+}
+
+impl Fixture {
+    fn arrive_from(&self, issuer: &str, subject: &str, name: &str, proof: NameProof) -> Result<Caller> {
+        let identity = Identity { issuer: issuer.into(), subject: subject.into() };
+        self.simulation.block_on(
+            self.access.log_in_proven(&ProvenUser { identity, name: name.into(), proof }, async { false }),
+        )
+    }
+
+    fn arrive(&self, subject: &str, name: &str) -> Result<Caller> {
+        self.arrive_from(ISSUER, subject, name, NameProof::Verified)
+    }
+
+    fn link(&self, name: &str, subject: Option<&str>) -> Result<()> {
+        self.run(|_, operator| self.access.link(operator, name, subject))
+    }
+}
+
+#[test]
+fn a_name_with_a_meaning_is_not_given_away() {
+    let fixture = fixture();
+    fixture.run(|accounts, operator| accounts.add_organisation(operator, "acme", Some("invited"))).unwrap();
+    let open = pattern("open/**");
+    fixture.run(|accounts, operator| accounts.set_public(operator, &open, true)).unwrap();
+    let shared = ["library", "s3", "hub", "index.docker.io", "localhost_5000", "anonymous"];
+    for name in
+        ["Admin", "ädmin", "filed", "boss", "ruled", "base", "acme", "invited", "open"].iter().chain(&shared)
+    {
+        let why = fixture.arrive("7", name).unwrap_err().to_string();
+        assert!(why.contains("dockless user link NAME --subject='7'"), "{name}: {why}");
+    }
+    for name in shared {
+        assert!(
+            fixture.run(|accounts, operator| accounts.add_user(operator, name, None, false)).is_err(),
+            "{name}"
+        );
+    }
+    assert!(fixture.arrive_from(ISSUER, "7", "guest", NameProof::ForeignDomain).is_err());
+    assert_eq!(fixture.run(|accounts, operator| accounts.users(operator)).unwrap(), []);
+}
+
+#[test]
+fn a_prepared_account_needs_a_proven_name() {
+    for (name, administrator, called, proof, expected) in [
+        ("dana", true, "Dana", NameProof::Verified, true),
+        ("dana", false, "dana", NameProof::AnyDomain, true),
+        ("dana", true, "dana", NameProof::AnyDomain, false),
+        ("boss", false, "boss", NameProof::AnyDomain, false),
+        ("dana", false, "dana", NameProof::Unverified, false),
+        ("dana", false, "däna", NameProof::Verified, false),
+        ("filed", false, "filed", NameProof::Verified, false),
+    ] {
+        let fixture = fixture();
+        fixture.run(|accounts, operator| accounts.add_user(operator, name, None, administrator)).unwrap();
+        assert_eq!(fixture.arrive_from(ISSUER, "1", called, proof).is_ok(), expected, "{called} {proof:?}");
+    }
+}
+
+#[test]
+fn an_account_does_not_become_a_later_user_of_the_file() {
+    let fixture = fixture();
+    let carol = fixture.arrive("1", "carol").unwrap();
+    let request = TokenRequest { owner: "carol".into(), name: "t".into(), ..TokenRequest::default() };
+    let token = fixture.run(|accounts, _| accounts.add_token(&carol, &request)).unwrap().secret;
+    write(&fixture.simulation, &line("carol", "secret"));
+    fixture.simulation.run_for(Duration::from_secs(3));
+    assert!(fixture.arrive("1", "carol").is_err() && fixture.login("carol", &token).is_err());
+    assert!(fixture.login("carol", "secret").is_ok());
+    assert!(fixture.link("carol", Some("2")).is_err());
+    fixture.link("carol", Some("1")).unwrap();
+    assert!(fixture.arrive("1", "carol").is_ok() && fixture.login("carol", &token).is_ok());
+}
+
+#[test]
+fn an_administrator_links_and_unlinks_identities() {
+    let fixture = fixture();
+    fixture.run(|accounts, operator| accounts.add_user(operator, "bob", None, false)).unwrap();
+    for name in ["bob", "admin"] {
+        fixture.link(name, Some("1")).unwrap();
+        let caller = fixture.arrive("1", "somebody").unwrap();
+        assert_eq!((caller.subject(), caller.is_administrator()), (name, name == "admin"));
+        assert!(matches!(fixture.link("filed", Some("1")), Err(AccountError::Exists(_))));
+        let session = fixture.access.begin_session(&caller).unwrap();
+        fixture.link(name, None).unwrap();
+        assert!(fixture.simulation.block_on(fixture.access.session(&session)).is_err());
+        assert!(fixture.arrive("1", name).is_err());
+    }
+    assert!(matches!(fixture.link("nobody", Some("1")), Err(AccountError::Unknown(_))));
+    assert!(matches!(fixture.link("bob", Some("")), Err(AccountError::Invalid(_))));
+}
+
+#[test]
+fn accounts_follow_a_provider_only_from_a_listed_issuer() {
+    let mut fixture = fixture();
+    fixture.arrive_from("https://old.example/", "1", "carol", NameProof::Verified).unwrap();
+    assert!(fixture.arrive("1", "carol").unwrap_err().to_string().contains("openid.former_issuers"));
+    for former in [vec!["https://old.example".to_owned()], Vec::new()] {
+        fixture.access.settings.former_issuers = former;
+        assert_eq!(fixture.arrive("1", "caroline").unwrap().subject(), "carol");
+    }
+}

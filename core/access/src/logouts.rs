@@ -1,0 +1,77 @@
+//! Sessions that were ended before their expiry. They are kept in the row `logout/USER`, so that a logout survives a restart
+//! and counts on all nodes of a cluster.
+
+use std::sync::{Arc, OnceLock};
+
+use serde::{Deserialize, Serialize};
+
+use crate::access::SESSION_LIFETIME;
+use crate::accounts::{ATTEMPTS_MAX, AccountStore, RowChange, decode, encode};
+use crate::token::Claims;
+
+/// The most ended sessions that are listed for a user. Beyond that, the user's oldest sessions all end.
+const LISTED_MAX: usize = 64;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Ended {
+    /// Issue time and id of each session, oldest first.
+    sessions: Vec<(u64, String)>,
+    /// All sessions that were issued before this time have ended. In seconds since 1970.
+    before_s: u64,
+}
+
+impl Ended {
+    fn contains(&self, session: &Claims) -> bool {
+        session.iat < self.before_s || self.sessions.iter().any(|(_, id)| *id == session.jti)
+    }
+}
+
+/// The ended sessions of all users.
+#[derive(Default)]
+pub(crate) struct Logouts(OnceLock<Arc<dyn AccountStore>>);
+
+impl Logouts {
+    pub(crate) fn connect(&self, store: Arc<dyn AccountStore>) {
+        let _already_connected = self.0.set(store);
+    }
+
+    /// Whether a session has ended, or that is unknown.
+    pub(crate) fn contains(&self, session: &Claims) -> bool {
+        self.0
+            .get()
+            .and_then(|store| read(&**store, &key(session)).ok())
+            .is_none_or(|(_, ended)| ended.contains(session))
+    }
+
+    /// Ends a session durably.
+    pub(crate) async fn insert(&self, session: &Claims, now_s: u64) -> Result<(), String> {
+        let store = self.0.get().ok_or("the node is still starting")?;
+        for _ in 0..ATTEMPTS_MAX {
+            let key = key(session);
+            let (before, mut ended) = read(&**store, &key)?;
+            if ended.contains(session) {
+                return Ok(());
+            }
+            ended.sessions.retain(|(issued, _)| issued + SESSION_LIFETIME.as_secs() > now_s);
+            ended.sessions.push((session.iat, session.jti.clone()));
+            ended.sessions.sort();
+            if ended.sessions.len() > LISTED_MAX {
+                ended.before_s = ended.before_s.max(ended.sessions.remove(0).0 + 1);
+            }
+            if store.change(vec![RowChange { key, before, after: Some(encode(ended)) }]).await? {
+                return Ok(());
+            }
+        }
+        Err("other sessions of the user end at the same time".to_owned())
+    }
+}
+
+fn key(session: &Claims) -> String {
+    format!("logout/{}", session.sub.as_deref().unwrap_or_default())
+}
+
+fn read(store: &dyn AccountStore, key: &str) -> Result<(Option<String>, Ended), String> {
+    let row = store.row(key)?;
+    let ended = row.as_deref().map(|row| decode(key, row)).transpose()?;
+    Ok((row, ended.unwrap_or_default()))
+}

@@ -1,0 +1,192 @@
+//! The reader of all files with secrets: the encodings that editors write, and renewal on disk.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dockless_runtime::disk::read_file;
+use dockless_runtime::{Disk, Runtime};
+
+/// The largest file. A bundle of all public certificate authorities has about 200 KiB.
+const FILE_BYTES_MAX: usize = 1 << 20;
+
+/// A file is read again at most this often, because some secrets are needed for each request.
+const READ_EVERY: Duration = Duration::from_secs(1);
+
+/// The bytes are neither UTF-8 nor UTF-16 with a byte-order mark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line} is not UTF-8 text; save it as UTF-8")]
+pub struct NotText {
+    /// Counted from 1.
+    pub line: usize,
+}
+
+/// The text of a file without a byte-order mark. Windows PowerShell writes UTF-16.
+pub fn decode_text(bytes: &[u8]) -> Result<String, NotText> {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let (pairs, odd) = rest.as_chunks();
+        let text = String::from_utf16(&pairs.iter().map(|pair| unit(*pair)).collect::<Vec<_>>());
+        text.ok().filter(|_| odd.is_empty()).ok_or(NotText { line: 1 })
+    };
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => return utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => return utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] => rest,
+        rest => rest,
+    };
+    let readable = match std::str::from_utf8(text) {
+        Err(error) => error.valid_up_to(),
+        // UTF-16 without a mark is valid UTF-8 with many zeros.
+        Ok(text) => match text.find('\0') {
+            None => return Ok(text.to_owned()),
+            Some(zero) => zero,
+        },
+    };
+    let line = 1 + text[..readable].iter().filter(|byte| **byte == b'\n').count();
+    Err(NotText { line })
+}
+
+/// Reads a whole file as [`decode_text`] does. Blocks.
+pub fn read_secret_file(disk: &dyn Disk, path: &Path) -> io::Result<String> {
+    let bytes = read_file(disk, path, FILE_BYTES_MAX)?;
+    decode_text(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
+/// The only line of a file, without the white space around it.
+fn read_line(disk: &dyn Disk, path: &Path) -> io::Result<String> {
+    let invalid = |why| Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    match read_secret_file(disk, path)?.trim() {
+        "" => invalid("the file is empty; write the secret into it"),
+        text if text.contains(['\r', '\n']) => {
+            invalid("the file has several lines; leave only the secret in it")
+        }
+        text => Ok(text.to_owned()),
+    }
+}
+
+/// A secret of one line: a fixed value, or that of a file that may be renewed while the node runs. Clones share it.
+#[derive(Clone)]
+pub struct SecretSource {
+    path: Option<PathBuf>,
+    state: Arc<Mutex<State>>,
+}
+
+struct State {
+    value: String,
+    /// By the monotonic clock.
+    next_read: Duration,
+    /// Whether the last read failed, so that a problem is logged once.
+    failing: bool,
+}
+
+impl SecretSource {
+    /// Reads the file for the first time. Blocks.
+    pub fn open(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
+        Ok(Self { path: Some(path.to_owned()), ..Self::from(read_line(disk, path)?.as_str()) })
+    }
+
+    /// The value as of the last read.
+    pub fn loaded(&self) -> String {
+        self.state().value.clone()
+    }
+
+    /// The current value. While the file is missing or invalid, as it may be during a renewal, the last one stays in use.
+    pub async fn current(&self, runtime: &Runtime) -> String {
+        if let Some(path) = &self.path
+            && self.is_due(runtime.clock.monotonic())
+        {
+            let (this, disk, path) = (self.clone(), runtime.disk.clone(), path.clone());
+            // Fails only while the node is stopping.
+            let _ = runtime.blocking("secret file", move || this.refresh(&*disk, &path)).await;
+        }
+        self.loaded()
+    }
+
+    fn is_due(&self, now: Duration) -> bool {
+        let mut state = self.state();
+        let due = state.next_read <= now;
+        if due {
+            state.next_read = now + READ_EVERY;
+        }
+        due
+    }
+
+    fn refresh(&self, disk: &dyn Disk, path: &Path) {
+        let read = read_line(disk, path);
+        let mut state = self.state();
+        let was_failing = std::mem::replace(&mut state.failing, read.is_err());
+        match read {
+            Ok(value) => state.value = value,
+            Err(_) if was_failing => {}
+            Err(error) => {
+                tracing::error!(path = %path.display(), %error, "cannot read a secret again; the last one stays in use");
+            }
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl From<&str> for SecretSource {
+    fn from(value: &str) -> Self {
+        let state = State { value: value.to_owned(), next_read: Duration::ZERO, failing: false };
+        Self { path: None, state: Arc::new(Mutex::new(state)) }
+    }
+}
+
+impl std::fmt::Debug for SecretSource {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("SecretSource").field("path", &self.path).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dockless_runtime::disk::write_file_durable;
+    use dockless_runtime::simulation::Simulation;
+
+    use super::*;
+
+    fn open(simulation: &Simulation, bytes: &[u8]) -> io::Result<SecretSource> {
+        let (disk, path) = (simulation.disk(), Path::new("/secret"));
+        write_file_durable(&*disk, path, bytes, true).unwrap();
+        SecretSource::open(&*disk, path)
+    }
+
+    #[test]
+    fn a_secret_is_read_as_editors_save_it_or_refused() {
+        let simulation = Simulation::new(1);
+        for saved in [
+            &b"a b"[..],
+            b"a b \r\n\r\n",
+            b"\xef\xbb\xbfa b\n",
+            b"\xff\xfea\0 \0b\0\r\0\n\0",
+            b"\xfe\xff\0a\0 \0b",
+        ] {
+            assert_eq!(open(&simulation, saved).unwrap().loaded(), "a b", "{saved:?}");
+        }
+        for (saved, why) in [
+            (&b"\r\n"[..], "empty"),
+            (b"# key\na", "several lines"),
+            (b"a\0b\0", "UTF-8"),
+            (b"\xe4", "UTF-8"),
+        ] {
+            assert!(open(&simulation, saved).unwrap_err().to_string().contains(why), "{saved:?}");
+        }
+    }
+
+    #[test]
+    fn a_renewed_file_counts_and_a_truncated_one_does_not() {
+        let simulation = Simulation::new(1);
+        let secret = open(&simulation, b"first").unwrap();
+        for (saved, expected) in [("second\n", "second"), ("", "second"), ("third", "third")] {
+            let _ = open(&simulation, saved.as_bytes());
+            simulation.run_for(READ_EVERY);
+            assert_eq!(simulation.block_on(secret.current(&simulation.runtime())), expected);
+        }
+        assert!(!format!("{secret:?}").contains("third"));
+    }
+}

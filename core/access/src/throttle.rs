@@ -1,0 +1,182 @@
+//! Slows down password guessing without locking accounts.
+//!
+//! The attempts of a client are checked one at a time, and after some failures each further one delays the next attempt.
+//! The delay comes before the check, so a client learns nothing by sending guesses in parallel or by disconnecting early.
+//! Failures at one address never delay another address.
+
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_runtime::{Clock, Lru, timeout};
+use sha2::{Digest as _, Sha256};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+use crate::error::Refusal;
+
+/// Failures without a delay for one user at one address: some typing errors.
+const FREE_PER_USER: u32 = 5;
+
+/// Failures without a delay for all users at one address, which may be that of a whole office.
+const FREE_PER_ADDRESS: u32 = 30;
+
+/// The first delay. It doubles with each failure, up to a pause that users at the same address can bear.
+const DELAY_MIN: Duration = Duration::from_millis(250);
+const DELAY_MAX: Duration = Duration::from_secs(2);
+
+/// How long an attempt waits in a queue before it is told to come back. docker gives up after 15 s.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Failures are forgotten after so long without another one.
+const FORGET_AFTER: Duration = Duration::from_secs(15 * 60);
+
+/// The most queues of each kind, at about 300 bytes each.
+const QUEUES_MAX: usize = 16_384;
+
+type Queue = Arc<Mutex<History>>;
+
+#[derive(Clone, Copy, Default)]
+struct History {
+    failures: u32,
+    /// The earliest time of the next attempt, by the monotonic clock.
+    next: Duration,
+    has_succeeded: bool,
+}
+
+/// The recent failures of clients.
+pub(crate) struct Throttle {
+    clock: Arc<dyn Clock>,
+    /// By address and the hash of the user name, which may be of any length.
+    users: Lru<(Option<IpAddr>, [u8; 32]), Queue>,
+    addresses: Lru<IpAddr, Queue>,
+}
+
+/// The permission to check one password. It counts as a failure unless [`Attempt::succeed`] is called.
+pub(crate) struct Attempt(Vec<(OwnedMutexGuard<History>, History)>);
+
+impl Throttle {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, users: Lru::new(QUEUES_MAX), addresses: Lru::new(QUEUES_MAX) }
+    }
+
+    /// Waits until this client may try a password of `user`.
+    pub(crate) async fn admit(&self, address: Option<IpAddr>, user: &str) -> Result<Attempt, Refusal> {
+        let address = address.map(network);
+        let key = (address, Sha256::digest(user).into());
+        let of_user = self.wait(self.users.get_or_insert_with(&key, 0, Queue::default)).await?;
+        let mut charged = Vec::new();
+        // A user who has logged in from here before does not wait for the failures of other names.
+        if let Some(address) = address.filter(|_| !of_user.has_succeeded) {
+            let of_address =
+                self.wait(self.addresses.get_or_insert_with(&address, 0, Queue::default)).await?;
+            charged.push(self.charge(of_address, FREE_PER_ADDRESS));
+        }
+        charged.push(self.charge(of_user, FREE_PER_USER));
+        Ok(Attempt(charged))
+    }
+
+    async fn wait(&self, queue: Queue) -> Result<OwnedMutexGuard<History>, Refusal> {
+        let history = match queue.clone().try_lock_owned() {
+            Ok(history) => history,
+            Err(_) => {
+                timeout(&*self.clock, WAIT_MAX, queue.lock_owned()).await.map_err(|_| Refusal::TooMany)?
+            }
+        };
+        let delay = history.next.saturating_sub(self.clock.monotonic());
+        if !delay.is_zero() {
+            self.clock.sleep(delay).await;
+        }
+        Ok(history)
+    }
+
+    /// Records a failure in advance, and also returns the history without it.
+    fn charge(
+        &self,
+        mut history: OwnedMutexGuard<History>,
+        free: u32,
+    ) -> (OwnedMutexGuard<History>, History) {
+        let (before, now) = (*history, self.clock.monotonic());
+        history.failures =
+            if now < before.next + FORGET_AFTER { before.failures.saturating_add(1) } else { 1 };
+        let doubled = |times| DELAY_MIN.saturating_mul(2_u32.saturating_pow(times)).min(DELAY_MAX);
+        history.next = now + history.failures.checked_sub(free).map_or(Duration::ZERO, doubled);
+        (history, before)
+    }
+}
+
+impl Attempt {
+    /// Earlier failures still count: otherwise each login of the user would give a neighbour new guesses.
+    pub(crate) fn succeed(self) {
+        for (mut history, before) in self.0 {
+            *history = History { has_succeeded: true, ..before };
+        }
+    }
+}
+
+/// An IPv6 client can choose any address of its /64.
+fn network(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
+        address => address,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dockless_runtime::simulation::Simulation;
+    use futures_util::future::join_all;
+
+    use super::*;
+
+    struct Fixture(Simulation, Throttle);
+
+    impl Fixture {
+        fn new() -> Self {
+            let simulation = Simulation::new(1);
+            let throttle = Throttle::new(simulation.runtime().clock);
+            Self(simulation, throttle)
+        }
+
+        /// How long an attempt waits, in milliseconds.
+        fn delay(&self, address: &str, user: &str, right: bool) -> u128 {
+            let began = self.1.clock.monotonic();
+            let attempt = self.0.block_on(self.1.admit(Some(address.parse().unwrap()), user)).unwrap();
+            if right {
+                attempt.succeed();
+            }
+            (self.1.clock.monotonic() - began).as_millis()
+        }
+    }
+
+    #[test]
+    fn guesses_are_slowed_and_the_user_still_gets_in() {
+        let fixture = Fixture::new();
+        let delays: Vec<_> =
+            (1..=10).map(|host| fixture.delay(&format!("2001:db8::{host}"), "alice", false)).collect();
+        assert_eq!(delays, [0, 0, 0, 0, 0, 250, 500, 1000, 2000, 2000]);
+        assert_eq!(fixture.delay("192.0.2.1", "alice", true), 0);
+        assert_eq!(fixture.delay("2001:db8::1", "bob", true), 0);
+        let here = |right| fixture.delay("2001:db8::1", "alice", right);
+        assert_eq!([true, true, false, false].map(here), [2000, 0, 0, 2000]);
+        fixture.0.run_for(FORGET_AFTER + DELAY_MAX);
+        assert_eq!([false, false].map(here), [0, 0]);
+    }
+
+    #[test]
+    fn guesses_at_many_names_do_not_delay_known_users() {
+        let fixture = Fixture::new();
+        fixture.delay("192.0.2.1", "alice", true);
+        let delays: Vec<_> =
+            (0..40).map(|number| fixture.delay("192.0.2.1", &format!("u{number}"), false)).collect();
+        assert_eq!((delays[29], delays[39]), (0, 2000));
+        assert_eq!(fixture.delay("192.0.2.1", "alice", true), 0);
+    }
+
+    #[test]
+    fn parallel_guesses_are_no_faster() {
+        let Fixture(simulation, throttle) = Fixture::new();
+        let guesses = (0..100).map(|_| async { throttle.admit(None, "alice").await.is_ok() });
+        let checked = simulation.block_on(join_all(guesses)).into_iter().filter(|admitted| *admitted).count();
+        assert_eq!(checked, 13);
+    }
+}
