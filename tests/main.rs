@@ -1,6 +1,8 @@
 //! The one integration binary: tests of the whole product.
 
 #[cfg(test)]
+mod access;
+#[cfg(test)]
 mod bad_input;
 #[cfg(test)]
 mod cli;

@@ -1,0 +1,188 @@
+//! A node that speaks all protocols, with users, content and a small OpenID provider.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use dockless_runtime::Runtime;
+use dockless_runtime::disk::{RealDisk, read_file, write_file_durable};
+use dockless_testkit::process::{Options, binary, free_port};
+use dockless_testkit::{Client, Image, ImageBuilder, Process, Response};
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpListener;
+
+use crate::cli::on;
+
+/// The password of all users, and the content of the secret file.
+pub(super) const PASSWORD: &str = "wonderland";
+const HASH: &str = "$2y$05$gz.0xYumKv36OJu.PMR4l.wn4xePV45xS68rUXLo.Att03.AEShuS";
+
+/// `root` is an administrator. The account `alice`, `fred` of the password file and `olga` of the provider own the
+/// organisations `acme` and `s3`. There are the images `acme/app:1` and `alice/app:1`, and the bucket `oss`.
+pub(super) struct Site {
+    pub(super) node: Process,
+    pub(super) objects: Client,
+    pub(super) ndn_port: u16,
+    pub(super) image: Image,
+    /// All requests to the provider, which is also the node's webhook.
+    pub(super) received: Arc<Mutex<String>>,
+    options: Options,
+}
+
+impl Site {
+    pub(super) async fn start() -> Self {
+        Self::start_with(&binary(), "").await
+    }
+
+    pub(super) async fn start_with(binary: &Path, more_settings: &str) -> Self {
+        let received = Arc::default();
+        let (issuer, s3_port, ndn_port) = (provider(Arc::clone(&received)).await, free_port(), free_port());
+        let settings = format!(
+            "access = {{ accounts = true, htpasswd = 'users', administrators = ['setup'] }}
+             audit.file = 'audit.log'
+             log.access = false
+             http.trusted_proxies = ['127.0.0.1']
+             storage.quotas = [{{ repositories = 'acme/app', bytes = '1GB' }}, {{ repositories = 'alice/app', bytes = '1GB' }}]
+             openid = {{ issuer = '{issuer}', client_secret_file = 'secret', create_users = true }}
+             webhook = [{{ url = '{issuer}/hook', authorization_file = 'secret', repositories = ['hooked'] }}]
+             ndn = {{ name = '/test', listen = ['tcp://127.0.0.1:{ndn_port}'], serve = ['**'] }}
+             s3.listen = ['127.0.0.1:{s3_port}']
+             s3.keys = [{{ id = 'configured', secret_file = 'secret', user = 'alice' }}]
+             {more_settings}"
+        );
+        let directory = Arc::new(tempfile::tempdir().unwrap());
+        let users = format!("setup:{HASH}\nfred:{HASH}\n");
+        for (name, text) in [("node.toml", settings.as_str()), ("users", &users), ("secret", PASSWORD)] {
+            write_file_durable(&RealDisk, &directory.path().join(name), text.as_bytes(), true).unwrap();
+        }
+        let arguments = vec!["--config".to_owned(), "node.toml".to_owned()];
+        let options = Options { arguments, port: Some(free_port()), ..Options::default() };
+        let node = Process::start_binary(binary, directory, &options);
+        let objects = Client::new(([127, 0, 0, 1], s3_port).into());
+        let image = ImageBuilder::new(1).layers(1, 100).build();
+        let site = Self { node, objects, ndn_port, image, received, options };
+        site.fill().await;
+        site
+    }
+
+    async fn fill(&self) {
+        let setup = self.client("setup", PASSWORD);
+        post(&setup, "users", json!({ "name": "root", "password": PASSWORD, "administrator": true })).await;
+        post(&setup, "users", json!({ "name": "alice", "password": PASSWORD })).await;
+        post(&setup, "users", json!({ "name": "olga" })).await;
+        post(&setup, "users", json!({ "name": "guest" })).await;
+        for name in ["acme", "s3"] {
+            post(&setup, "organisations", json!({ "name": name })).await;
+            for user in ["alice", "fred", "olga"] {
+                post(&setup, &format!("organisations/{name}/members/{user}"), json!({ "role": "owner" }))
+                    .await;
+            }
+        }
+        for repository in ["acme/app", "alice/app"] {
+            setup.push_image(repository, Some("1"), &self.image).await;
+            setup.put(&format!("/app/v1/{repository}/linux/amd64/tool")).body("x").send().await.expect(200);
+        }
+        let file = setup.post("/oss/v1/file").header("path", "file").header("fragment-index", "0");
+        file.header("bytes-range", "0-1").header("is-last", "true").body("x").send().await.expect(200);
+    }
+
+    /// Kills the node and starts the current binary with its data.
+    pub(super) fn restart(self) -> Self {
+        Self { node: Process::start_in(self.node.kill(), &self.options), ..self }
+    }
+
+    pub(super) fn client(&self, user: &str, password: &str) -> Client {
+        self.node.client().with_basic(user, password)
+    }
+
+    /// Runs a command on the node's machine.
+    pub(super) fn run(&self, command: &str) -> Value {
+        on(&self.node.data(), &command.split(' ').chain(["--json"]).collect::<Vec<_>>()).expect(0).json()
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.node.directory().path().join(name)
+    }
+
+    pub(super) fn read(&self, name: &str) -> String {
+        read(&self.path(name))
+    }
+
+    pub(super) fn write(&self, name: &str, bytes: &[u8]) {
+        write_file_durable(&RealDisk, &self.path(name), bytes, true).unwrap();
+    }
+
+    pub(super) async fn form(&self, session: &str, target: &str, form: &str) -> Response {
+        self.node.client().post(target).header("cookie", session).body(form.replace('+', "%2B")).send().await
+    }
+
+    pub(super) async fn session(&self, user: &str, password: &str) -> String {
+        cookie(&self.form("", "/login", &format!("user={user}&password={password}")).await.expect(303))
+    }
+
+    /// Logs in as the provider's user `name`.
+    pub(super) async fn openid(&self, name: &str) -> Response {
+        let client = self.node.client();
+        let begun = client.get("/login/openid").send().await.expect(303);
+        let [state, nonce] =
+            ["state=", "nonce="].map(|key| between(begun.header("location").unwrap(), key, "&"));
+        let callback = format!("/login/openid/callback?state={state}&code={nonce}-{name}");
+        client.get(&callback).header("cookie", cookie(&begun)).send().await
+    }
+}
+
+/// Calls the REST API.
+pub(super) async fn post(client: &Client, path: &str, body: Value) -> Value {
+    client.post(&format!("/api/v1/{path}")).body(body.to_string()).send().await.expect(200).json()
+}
+
+pub(super) fn read(path: &Path) -> String {
+    String::from_utf8(read_file(&RealDisk, path, 1 << 20).unwrap()).unwrap()
+}
+
+pub(super) fn text(response: &Response) -> String {
+    String::from_utf8_lossy(&response.body).into_owned()
+}
+
+pub(super) fn cookie(response: &Response) -> String {
+    between(response.header("set-cookie").unwrap(), "", ";").to_owned()
+}
+
+/// The text after the first `start`, up to the next `end`.
+pub(super) fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
+    let (_, rest) = text.split_once(start).unwrap_or_else(|| panic!("no `{start}` in {text}"));
+    rest.split(end).next().unwrap()
+}
+
+/// Starts a provider whose codes are `NONCE-NAME`, and returns its address.
+async fn provider(received: Arc<Mutex<String>>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = format!("http://{}", listener.local_addr().unwrap());
+    let issuer = address.clone();
+    Runtime::real().spawn("provider", async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            let (mut socket, mut request) = (BufReader::new(socket), String::new());
+            while !request.ends_with("\r\n\r\n") && socket.read_line(&mut request).await.unwrap() > 0 {}
+            let answer = if request.starts_with("POST /token") {
+                let length = between(&request, "content-length: ", "\r").parse().unwrap();
+                (&mut socket).take(length).read_to_string(&mut request).await.unwrap();
+                let (nonce, name) = between(&request, "&code=", "&").split_once('-').unwrap();
+                let claims = json!({
+                    "iss": issuer, "aud": "dockless", "exp": u64::MAX, "nonce": nonce,
+                    "sub": format!("id-{name}"), "preferred_username": name,
+                });
+                json!({ "id_token": format!("e30.{}.c2ln", URL_SAFE_NO_PAD.encode(claims.to_string())) })
+            } else {
+                json!({
+                    "issuer": issuer, "authorization_endpoint": issuer, "token_endpoint": format!("{issuer}/token"),
+                    "token_endpoint_auth_methods_supported": ["client_secret_post"],
+                })
+            };
+            received.lock().unwrap().push_str(&request);
+            socket.write_all(format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{answer}").as_bytes()).await.unwrap();
+        }
+    });
+    address
+}
