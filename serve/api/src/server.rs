@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_runtime::{Shutdown, shutdown, timeout};
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{Semaphore, mpsc};
@@ -104,7 +104,17 @@ pub struct Served {
 
 /// Accepts and serves connections until `shutdown`. Closes the listening sockets, then gives running requests at most
 /// [`Settings::drain_timeout`](crate::Settings::drain_timeout) to finish.
-pub async fn serve(handler: Arc<Handler>, listeners: Vec<BoundListener>, shutdown: Shutdown) -> Served {
+#[inline(never)]
+pub fn serve(
+    handler: Arc<Handler>,
+    listeners: Vec<BoundListener>,
+    shutdown: Shutdown,
+) -> BoxFuture<'static, Served> {
+    // An `async fn` is compiled in the crate that awaits it, and the binary is optimised for size.
+    Box::pin(run(handler, listeners, shutdown))
+}
+
+async fn run(handler: Arc<Handler>, listeners: Vec<BoundListener>, shutdown: Shutdown) -> Served {
     if let Some(objects) = listeners.iter().find_map(|listener| listener.objects.clone()) {
         // Already set if the handler serves other listeners, too.
         let _ = handler.objects.set(objects);
