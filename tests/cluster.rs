@@ -33,7 +33,7 @@ fn options(port: u16) -> Options {
 }
 
 /// Tries again and again until something holds.
-async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+pub(crate) async fn until(what: &str, holds: impl AsyncFn() -> bool) {
     let clock = RealClock::new();
     let wait = async {
         while !holds().await {

@@ -251,3 +251,18 @@ async fn a_swarm_loses_no_acknowledged_object_when_a_member_is_killed() {
         assert!(list(client, "kept").await.len() >= acknowledged.len());
     }
 }
+
+#[tokio::test]
+async fn a_cluster_member_without_a_majority_serves_its_objects_and_denies_none() {
+    let [node, other] = [Node::start(), Node::start()];
+    let created = on(&node.process.data(), &["cluster", "create"]).expect(0).stdout;
+    let client = node.objects();
+    client.put("/kept").send().await.expect(200);
+    client.put("/kept/a").body(data("a")).send().await.expect(200);
+    on(&other.process.data(), &["cluster", "join", created.trim()]).expect(0);
+    client.get("/kept/b").send().await.expect(404);
+    drop(other);
+    crate::cluster::until("the object is denied", async || client.get("/kept/b").send().await.status == 503)
+        .await;
+    assert!(has(&client, "a").await);
+}

@@ -36,7 +36,7 @@ fn as_founders(machines: &mut [Machine; 3]) {
 async fn assert_fenced(machine: &Machine) {
     let client = machine.client();
     client.put_manifest("app", "alone", &image(1).manifest).await.expect(503);
-    for target in ["/readyz", "/readyz?for=pulls", "/v2/app/manifests/other"] {
+    for target in ["/readyz", "/readyz?for=pulls", "/v2/app/manifests/other", "/v2/other/tags/list"] {
         client.get(target).send().await.expect(503);
     }
 }

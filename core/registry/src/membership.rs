@@ -2,6 +2,9 @@
 
 use std::sync::{Arc, Weak};
 
+use dockless_meta::LedgerError;
+
+use crate::error::Error;
 use crate::inner::Inner;
 use crate::registry::Registry;
 
@@ -30,6 +33,14 @@ impl Registry {
 impl Inner {
     fn membership(&self) -> Option<Arc<dyn Membership>> {
         self.membership.get()?.upgrade()
+    }
+
+    /// Refuses on a cluster member whose ledger may lack acknowledged changes.
+    pub(crate) fn follows_cluster(&self) -> Result<(), Error> {
+        match self.ledger.is_replicated().then(|| self.ledger.check()) {
+            None | Some(Ok(()) | Err(LedgerError::Full)) => Ok(()),
+            Some(Err(error)) => Err(error.into()),
+        }
     }
 
     /// Whether this node's retention rules may be applied.

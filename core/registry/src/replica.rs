@@ -104,12 +104,14 @@ impl Registry {
         repository: &RepositoryName,
         name: Option<&Reference>,
     ) -> Result<(), Error> {
+        // An upstream registry decides what exists in its repositories.
+        if self.is_mirrored(repository) {
+            return Ok(());
+        }
+        self.inner.follows_cluster()?;
         match &self.names {
-            // An upstream registry decides what exists in its repositories.
-            Some(others) if !self.is_mirrored(repository) => {
-                others.confirm_absent(repository, name).await.map_err(Error::Unavailable)
-            }
-            _ => Ok(()),
+            Some(others) => others.confirm_absent(repository, name).await.map_err(Error::Unavailable),
+            None => Ok(()),
         }
     }
 

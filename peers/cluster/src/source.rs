@@ -50,14 +50,6 @@ impl ClusterSource {
         };
         Arc::new(Self { cluster, traits })
     }
-
-    /// The answer for what the ledger of this node lacks. Only a node that follows its cluster knows that it is absent.
-    fn absent<T>(&self) -> Result<Option<T>, SourceError> {
-        match self.cluster.member().map(|member| member.check()) {
-            Some(Err(error)) => Err(SourceError::Refused(error.to_string())),
-            _ => Ok(None),
-        }
-    }
 }
 
 #[async_trait]
@@ -67,14 +59,12 @@ impl Source for ClusterSource {
     }
 
     fn is_present(&self) -> bool {
-        self.cluster
-            .member()
-            .is_some_and(|member| member.members().nodes.len() > 1 || member.check().is_err())
+        self.cluster.member().is_some_and(|member| member.members().nodes.len() > 1)
     }
 
     /// All nodes have the same manifests.
     async fn manifest(&self, _: &RequestContext, _: &Reference) -> Result<Option<Manifest>, SourceError> {
-        self.absent()
+        Ok(None)
     }
 
     async fn blob(
@@ -85,7 +75,7 @@ impl Source for ClusterSource {
         let Some(member) = self.cluster.member() else { return Ok(None) };
         let linked = member.replica.view().blob(&context.repository, digest);
         if linked.map_err(|error| SourceError::Unavailable(error.to_string()))?.is_none() {
-            return self.absent();
+            return Ok(None);
         }
         let mut download = Download { member, digest: digest.clone(), offset: 0, failed: Vec::new() };
         let Some((stream, size, from)) = download.find().await? else { return Ok(None) };
@@ -107,7 +97,7 @@ impl Source for ClusterSource {
     }
 
     async fn tags(&self, _: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {
-        self.absent()
+        Ok(None)
     }
 
     async fn repositories(&self, _: &Principal) -> Result<Vec<RepositoryName>, SourceError> {
