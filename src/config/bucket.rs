@@ -93,6 +93,11 @@ fn check_endpoint(key: &str, endpoint: &str, example: &str) -> Result<(), Config
     contradiction(&format!("`{key}` is the URL of the service, such as `{example}`"))
 }
 
+/// The content of the file `ca`, if one is set.
+fn authorities(disk: &dyn Disk, path: Option<&Path>) -> Result<Option<Vec<u8>>, ConfigError> {
+    path.map(|path| text(disk, path).map(String::into_bytes)).transpose()
+}
+
 /// A secret from the configuration or from its file, if one of them is set.
 fn secret(
     disk: &dyn Disk,
@@ -147,6 +152,12 @@ mod tests {
         assert!(refusal(s3).contains("secret_access_key"));
         check(&parse(&format!("{s3}secret_access_key = 's'"))).unwrap();
         assert!(refusal(&s3.replace("http://", "")).contains("endpoint"));
+        let role = s3.replace("access_key_id", "role_arn");
+        assert!(refusal(&role).contains("web_identity_token_file"));
+        let role = format!("{role}web_identity_token_file = '/t'\n");
+        check(&parse(&role)).unwrap();
+        assert!(refusal(&format!("{role}sts_endpoint = 'http://sts'")).contains("https://"));
+        assert!(refusal(&format!("{role}session_token = 't'")).contains("not both"));
         let azure = "[storage.azure]\ncontainer = 'c'\n";
         assert!(refusal(azure).contains("account_name"));
         let azure = format!("{azure}account_name = 'a'\n");

@@ -2,6 +2,7 @@
 //! another node.
 
 mod azure;
+mod gateway;
 mod google;
 
 use std::process::Command;
@@ -9,7 +10,7 @@ use std::process::Command;
 use dockless_oci::digest::Digest;
 use dockless_runtime::Runtime;
 use dockless_store::conformance::{Case, cases, check_blob, content, push, settings};
-use dockless_store::{AzureLogin, BucketSettings, BucketStore, FilesystemStore, Service, Settings};
+use dockless_store::{AzureLogin, BucketSettings, BucketStore, FilesystemStore, S3Login, Service, Settings};
 use dockless_testkit::process::{Options, free_port};
 use futures_util::{StreamExt as _, stream};
 
@@ -45,6 +46,7 @@ impl Cloud {
             bucket: "images".to_owned(),
             prefix: prefix.to_owned(),
             leaving: false,
+            ca: None,
         }
     }
 
@@ -72,8 +74,7 @@ fn amazon(endpoint: String, daemon: Option<Daemon>) -> Cloud {
         ),
         service: Service::S3 {
             region: "us-east-1".to_owned(),
-            access_key_id: KEY.to_owned(),
-            secret_access_key: KEY.to_owned(),
+            login: S3Login::Key { id: KEY.to_owned(), secret: KEY.to_owned(), session_token: None },
         },
         list: list_with_aws(&endpoint),
         endpoint,
@@ -100,7 +101,7 @@ fn behaves_like_every_store(sandbox: &Sandbox, cloud: &Cloud) {
         let limits = Settings { upload_bytes_max: 64 << 20, ..settings() };
         let limits = if name == "parts" { limits } else { settings() };
         let disk = FilesystemStore::open(Runtime::real(), sandbox.path(name), limits).await.unwrap();
-        BucketStore::open(Runtime::real(), disk, &cloud.settings(name)).await.unwrap()
+        BucketStore::open(Runtime::real(), disk, &cloud.settings(name), "node").await.unwrap()
     };
     let run = async {
         let cases = stream::iter(cases().into_iter().enumerate());
@@ -205,7 +206,7 @@ fn a_wrong_key_or_bucket_is_named_at_the_start() {
     let run = async {
         let disk = FilesystemStore::open(Runtime::real(), sandbox.path("store"), settings()).await.unwrap();
         let refusal = async |settings: &BucketSettings| {
-            BucketStore::open(Runtime::real(), disk.clone(), settings).await.unwrap_err().to_string()
+            BucketStore::open(Runtime::real(), disk.clone(), settings, "node").await.unwrap_err().to_string()
         };
         for (cloud, service) in [&azure, &google].into_iter().zip(wrong) {
             let right = cloud.settings("node");

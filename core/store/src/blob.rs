@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
@@ -41,6 +42,9 @@ pub trait BlobRead: Send + Sync {
     /// As [`Blob::try_read`]; `max` is at least 1 and at most [`READ_BYTES_MAX`], and `offset + max` within the blob.
     fn try_read(&self, offset: u64, max: usize) -> Option<Result<Bytes, StoreError>>;
 
+    /// As [`Blob::will_read`].
+    fn will_read(&self, _range: Range<u64>) {}
+
     /// As [`Blob::sendable`]; `max` is at least 1, and `offset + max` within the blob.
     fn sendable(&self, _offset: u64, _max: usize) -> usize {
         0
@@ -68,6 +72,11 @@ impl Blob {
     #[must_use]
     pub fn new(size: u64, reader: Arc<dyn BlobRead>) -> Self {
         Self { size, reader }
+    }
+
+    /// Announces that `range` will be read in order, so that a driver can read ahead that far. Reads nothing.
+    pub fn will_read(&self, range: Range<u64>) {
+        self.reader.will_read(range);
     }
 
     /// Up to `max` bytes (at most [`READ_BYTES_MAX`]) from `offset`, if they are verified and in memory. Never blocks.

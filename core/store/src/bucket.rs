@@ -8,20 +8,25 @@
 //! one, which is `leaving`, still has.
 //!
 //! ```text
+//! PREFIX/owner                                     the node that uses the prefix
 //! PREFIX/blobs/sha256/<first two digits>/<hex>     the blob
 //! PREFIX/chains/sha256/<first two digits>/<hex>    derived: its chain list (`crate::chain`), with a checksum
 //! PREFIX/quarantine/sha256-<hex>                   what failed its digest
 //! PREFIX/deleted/<id>                              deleted while it is read; removed with the last reader
 //! ```
 
+mod client;
 mod object;
+mod owner;
+mod reader;
 mod settings;
 #[cfg(test)]
 mod tests;
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -31,11 +36,14 @@ use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt as _};
+use object_store::{GetOptions, ObjectStore, ObjectStoreExt as _};
 
-pub use self::settings::{AzureLogin, BucketSettings, Service};
+pub use self::settings::{AzureLogin, BucketSettings, S3Login, Service};
 
+use self::client::Connector;
 use self::object::Object;
+use self::owner::Owner;
+use self::reader::{Reader, SPAN_BYTES, SPANS_MAX};
 use crate::blob::{Blob, READ_BYTES_MAX};
 use crate::blob_store::BlobStore;
 use crate::chain::{ChainList, STATE_BYTES, piece_bytes};
@@ -66,9 +74,20 @@ const LOCKS: usize = 64;
 const COPY_LOOKS_MAX: usize = 600;
 const COPY_PAUSE: Duration = Duration::from_millis(100);
 
+/// How long a request is retried when the service does not answer or is too busy.
+const RETRIED_MAX: Duration = Duration::from_secs(60);
+
+/// The same for the first request, so that a wrong address is reported soon.
+const RETRIED_AT_START: Duration = Duration::from_secs(3);
+
+/// The codes of the three services for an object that does not exist.
+const ABSENT: [&str; 2] = ["NoSuchKey", "BlobNotFound"];
+
 /// Blobs in a bucket, with a local disk for uploads.
 pub struct BucketStore {
     inside: Arc<Inside>,
+    /// `None` for a bucket in memory.
+    connector: Option<Connector>,
     /// Whether new blobs are kept elsewhere, so that the bucket is only read and emptied.
     leaving: bool,
     copying: tokio::sync::Semaphore,
@@ -82,40 +101,69 @@ pub(crate) struct Inside {
     disk: Arc<dyn BlobStore>,
     bucket: Arc<dyn ObjectStore>,
     prefix: Path,
+    owner: Option<Owner>,
+    /// One permit for each span that readers hold.
+    read_ahead: Arc<tokio::sync::Semaphore>,
     /// The blobs that somebody reads.
     opened: Mutex<HashMap<Digest, Weak<Object>>>,
 }
 
 impl BucketStore {
-    /// Keeps blobs in the bucket of `settings`, and uploads in `disk`, which may be another bucket's store.
+    /// Keeps blobs in the bucket of `settings`, and uploads in `disk`, which may be another bucket's store. `node` is a
+    /// lasting id without blanks, by which the node owns the prefix.
     ///
     /// # Errors
-    /// [`StoreError::Io`]: the settings are invalid, the bucket cannot be used, or it is the one of `disk`.
+    /// [`StoreError::Io`]: the settings are invalid, the bucket cannot be used, it is the one of `disk`, or another node
+    /// owns the prefix.
     pub async fn open(
         runtime: Runtime,
         disk: Arc<dyn BlobStore>,
         settings: &BucketSettings,
+        node: &str,
     ) -> Result<Arc<Self>, StoreError> {
-        let bucket = settings.connect()?;
-        let store = Self::over(runtime, disk, bucket, &settings.prefix, settings.leaving);
-        store.inside.clean().await.map_err(|error| settings.explain(error))?;
-        if !settings.leaving {
-            store.inside.try_out().await.map_err(|error| settings.explain(error))?;
-        }
-        Ok(store)
+        let connector = Connector::new(settings)?;
+        let (probe, bucket) = (connector.connect(RETRIED_AT_START)?, connector.connect(RETRIED_MAX)?);
+        let owner = Some(Owner::new(&runtime, node, settings.leaving));
+        let store = Self::new(runtime, disk, bucket, &settings.prefix, settings.leaving, owner);
+        let inside = &store.inside;
+        let prepared = async {
+            // What readers of an earlier run held.
+            let left: Vec<_> = probe.list(Some(&inside.deleted())).try_collect().await.map_err(failed)?;
+            inside.claim().await?;
+            for object in left {
+                inside.remove(&object.location).await?;
+            }
+            if !settings.leaving {
+                inside.try_out().await?;
+            }
+            inside.check_owner().await
+        };
+        prepared.await.map_err(|error| settings.explain(error))?;
+        Ok(Arc::new(Self { connector: Some(connector), ..store }))
     }
 
-    fn over(
+    /// Replaces the key for Amazon S3 or Azure.
+    ///
+    /// # Errors
+    /// [`StoreError::Io`]: the key is malformed. The previous one stays in use.
+    pub fn renew(&self, service: &Service) -> Result<(), StoreError> {
+        self.connector.as_ref().map_or(Ok(()), |connector| connector.renew(service))
+    }
+
+    fn new(
         runtime: Runtime,
         disk: Arc<dyn BlobStore>,
         bucket: Arc<dyn ObjectStore>,
         prefix: &str,
         leaving: bool,
-    ) -> Arc<Self> {
+        owner: Option<Owner>,
+    ) -> Self {
+        let read_ahead = Arc::new(tokio::sync::Semaphore::new(SPANS_MAX));
         let prefix = Path::from(prefix);
-        let inside = Arc::new(Inside { runtime, disk, bucket, prefix, opened: Mutex::default() });
+        let inside =
+            Arc::new(Inside { runtime, disk, bucket, prefix, owner, read_ahead, opened: Mutex::default() });
         let locks = (0..LOCKS).map(|_| tokio::sync::Mutex::default()).collect();
-        Arc::new(Self { inside, leaving, copying: tokio::sync::Semaphore::new(BLOBS_AT_ONCE), locks })
+        Self { inside, connector: None, leaving, copying: tokio::sync::Semaphore::new(BLOBS_AT_ONCE), locks }
     }
 
     /// Serialises changes of one blob.
@@ -134,12 +182,15 @@ impl BucketStore {
         let Some(blob) = self.inside.disk.open(digest).await? else { return Ok(None) };
         // Never closed.
         let _permit = self.copying.acquire().await;
-        let list = self.inside.send(digest, &blob).await?;
-        if let Some(list) = list {
+        blob.will_read(0..blob.size);
+        let (owned, list) = tokio::join!(self.inside.check_owner(), self.inside.send(digest, &blob));
+        if let Some(list) = owned.and(list)? {
             self.inside.put(&self.inside.chain(digest), encode_list(&list)).await?;
         }
+        let size = blob.size;
+        drop(blob);
         self.inside.disk.delete(std::slice::from_ref(digest)).await?;
-        Ok(Some(blob.size))
+        Ok(Some(size))
     }
 
     /// Deletes a blob in both places; the freed bytes.
@@ -153,8 +204,9 @@ impl BucketStore {
     /// Copies a blob from the bucket to the disk, verified, and removes it from the bucket.
     async fn to_disk(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
         let Some(object) = self.inside.find(digest).await? else { return Ok(None) };
-        let size = object.size();
-        let blob = Blob::new(size, object);
+        let size = object.size;
+        let blob = Reader::open(object);
+        blob.will_read(0..size);
         let repository = dockless_oci::name::RepositoryName::parse("storage/move")
             .map_err(|error| StoreError::Io(error.to_string()))?;
         let upload = NewUpload { repository, subject: String::new(), hint: None, resumable: false };
@@ -177,6 +229,8 @@ impl BucketStore {
             let _ = disk.cancel(&id).await;
             return Err(error);
         }
+        // An open blob would be copied for its reader.
+        drop(blob);
         let _alone = self.lock(digest).await;
         self.inside.delete(digest).await?;
         Ok(Some(size))
@@ -208,13 +262,22 @@ impl Inside {
         Path::from(format!("{}/deleted", self.prefix))
     }
 
-    /// Removes what readers of an earlier run held.
-    async fn clean(&self) -> Result<(), StoreError> {
-        let left: Vec<_> = self.bucket.list(Some(&self.deleted())).try_collect().await.map_err(failed)?;
-        for object in left {
-            self.remove(&object.location).await?;
-        }
-        Ok(())
+    /// The size of a blob. Reads one byte, because a gateway's answer to `HEAD` cannot be told from the service's.
+    async fn size(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
+        let range = (*digest != Digest::sha256(b"")).then(|| (0..1).into());
+        let found = match self
+            .bucket
+            .get_opts(&self.blob(digest), GetOptions { range, ..GetOptions::default() })
+            .await
+        {
+            Err(error) if error.to_string().contains("InvalidRange") => return Ok(Some(0)),
+            found => existing(found)?,
+        };
+        let Some(found) = found else { return Ok(None) };
+        let size = found.meta.size;
+        // The connection is reused only after the whole response.
+        found.bytes().await.map_err(failed)?;
+        Ok(Some(size))
     }
 
     /// Writes and removes a blob. So a missing right is known at the start, and so is a bucket that `disk` has, too: a blob
@@ -245,6 +308,15 @@ impl Inside {
             self.runtime.clock.sleep(COPY_PAUSE).await;
         }
         Err(StoreError::Io("the bucket: a copy takes longer than a minute".into()))
+    }
+
+    /// Reads a range. A short response is an error of the service, not damage of the blob.
+    async fn range(&self, place: &Path, range: Range<u64>) -> Result<Bytes, StoreError> {
+        let bytes = self.bucket.get_range(place, range.clone()).await.map_err(failed)?;
+        if bytes.len() as u64 != range.end - range.start {
+            return Err(StoreError::Io("the bucket: a response is incomplete".into()));
+        }
+        Ok(bytes)
     }
 
     async fn put(&self, place: &Path, bytes: Bytes) -> Result<(), StoreError> {
@@ -303,15 +375,19 @@ impl Inside {
         if let Some(opened) = self.opened().get(digest).and_then(Weak::upgrade) {
             return Ok(Some(opened));
         }
-        let place = self.blob(digest);
-        let size = match self.bucket.head(&place).await {
-            Ok(found) => found.size,
-            Err(object_store::Error::NotFound { .. }) => return Ok(None),
-            Err(error) => return Err(failed(error)),
-        };
+        let Some(size) = self.size(digest).await? else { return Ok(None) };
         let list = if size > piece_bytes(size) { self.list(digest, size).await? } else { None };
-        let object = Arc::new(Object::new(self.clone(), digest.clone(), size, list, place));
         let mut opened = self.opened();
+        // A deletion must reach all readers, also those that opened the blob at the same time.
+        let object = opened.get(digest).and_then(Weak::upgrade).unwrap_or_else(|| {
+            Arc::new(Object {
+                inside: self.clone(),
+                digest: digest.clone(),
+                size,
+                list,
+                copy: OnceLock::new(),
+            })
+        });
         opened.retain(|_, object| object.strong_count() > 0);
         opened.insert(digest.clone(), Arc::downgrade(&object));
         Ok(Some(object))
@@ -324,14 +400,10 @@ impl Inside {
 
     /// The chain list of a blob in the bucket. If it is missing, the blob is read and hashed once.
     async fn list(&self, digest: &Digest, size: u64) -> Result<Option<ChainList>, StoreError> {
-        match self.bucket.get(&self.chain(digest)).await {
-            Ok(found) => {
-                if let Some(list) = decode_list(size, &found.bytes().await.map_err(failed)?) {
-                    return Ok(Some(list));
-                }
-            }
-            Err(object_store::Error::NotFound { .. }) => {}
-            Err(error) => return Err(failed(error)),
+        if let Some(found) = existing(self.bucket.get(&self.chain(digest)).await)?
+            && let Some(list) = decode_list(size, &found.bytes().await.map_err(failed)?)
+        {
+            return Ok(Some(list));
         }
         let list = self.hash(digest, None).await?.and_then(|progress| progress.chain());
         if let Some(list) = &list {
@@ -343,15 +415,17 @@ impl Inside {
     /// Reads and hashes a whole blob of the bucket, at most at `rate` bytes per second. A damaged one is put aside.
     async fn hash(&self, digest: &Digest, rate: Option<u64>) -> Result<Option<Progress>, StoreError> {
         let place = self.blob(digest);
-        let mut bytes = match self.bucket.get(&place).await {
-            Ok(found) => found.into_stream(),
-            Err(object_store::Error::NotFound { .. }) => return Ok(None),
-            Err(error) => return Err(failed(error)),
-        };
+        let Some(size) = self.size(digest).await? else { return Ok(None) };
         let mut progress = Progress::new(None);
-        while let Some(bytes) = bytes.next().await {
-            let bytes = bytes.map_err(failed)?;
-            progress.update(&bytes, |_| ());
+        // In ranges: a single throttled response would outlast time limits and could not be retried.
+        for at in (0..size).step_by(SPAN_BYTES as usize) {
+            let bytes = self.range(&place, at..size.min(at + SPAN_BYTES)).await?;
+            let part = bytes.clone();
+            let hash = move || {
+                progress.update(&part, |_| ());
+                progress
+            };
+            progress = self.runtime.blocking("hash a blob", hash).await?;
             if let Some(rate) = rate.filter(|rate| *rate > 0) {
                 let pause = Duration::from_secs_f64(bytes.len() as f64 / rate as f64);
                 self.runtime.clock.sleep(pause).await;
@@ -384,19 +458,20 @@ impl Inside {
         if digest.algorithm() != Algorithm::Sha256 {
             return Ok(0);
         }
-        let opened = self.opened().remove(digest).and_then(|object| object.upgrade());
-        let size = match self.bucket.head(&self.blob(digest)).await {
-            Ok(found) => found.size,
-            Err(object_store::Error::NotFound { .. }) => return Ok(0),
-            Err(error) => return Err(failed(error)),
+        let Some(size) = self.size(digest).await? else {
+            self.opened().remove(digest);
+            return Ok(0);
         };
+        self.check_owner().await?;
+        let opened = self.opened().remove(digest).and_then(|object| object.upgrade());
         if let Some(object) = opened {
             let place = Path::from(format!("{}/{}", self.deleted(), hex_id(&*self.runtime.entropy, 16)));
             self.copy(&self.blob(digest), &place, size).await?;
-            object.is_moved_to(place);
+            object.copy.get_or_init(|| place);
         }
         self.remove(&self.blob(digest)).await?;
         self.remove(&self.chain(digest)).await?;
+        self.release_if_empty().await?;
         Ok(size)
     }
 }
@@ -435,8 +510,21 @@ fn decode_list(size: u64, bytes: &[u8]) -> Option<ChainList> {
     list.id().bytes().eq(id.iter().copied()).then_some(list)
 }
 
+/// The result of a `GET`; `None` only if the service itself says that the object does not exist. The 404 of a gateway, or
+/// of a bucket that is away, is an error.
+fn existing<T>(result: object_store::Result<T>) -> Result<Option<T>, StoreError> {
+    let is_proof =
+        |text: String| !text.contains("404 Not Found") || ABSENT.iter().any(|code| text.contains(code));
+    match result {
+        Err(object_store::Error::NotFound { source, .. }) if is_proof(source.to_string()) => Ok(None),
+        result => result.map(Some).map_err(failed),
+    }
+}
+
 fn failed(error: object_store::Error) -> StoreError {
-    StoreError::Io(format!("the bucket: {error}"))
+    // Only the innermost error names a refused connection or an unknown certificate.
+    let (text, cause) = (format!("the bucket: {error}"), dockless_http::root_cause(&error).to_string());
+    StoreError::Io(if text.contains(&cause) { text } else { format!("{text}: {cause}") })
 }
 
 #[async_trait]
@@ -446,7 +534,7 @@ impl BlobStore for BucketStore {
             return Ok(Some(blob));
         }
         if let Some(object) = self.inside.find(digest).await? {
-            return Ok(Some(Blob::new(object.size(), object)));
+            return Ok(Some(Reader::open(object)));
         }
         // It may have been moved from the bucket to the disk in between.
         self.inside.disk.open(digest).await
@@ -455,7 +543,7 @@ impl BlobStore for BucketStore {
     async fn chain_list(&self, digest: &Digest) -> Result<Option<ChainList>, StoreError> {
         match self.inside.disk.chain_list(digest).await? {
             Some(list) => Ok(Some(list)),
-            None => Ok(self.inside.find(digest).await?.and_then(|object| object.list().cloned())),
+            None => Ok(self.inside.find(digest).await?.and_then(|object| object.list.clone())),
         }
     }
 

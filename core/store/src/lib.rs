@@ -21,7 +21,7 @@ mod upload;
 
 pub use blob::{Blob, BlobRead, READ_BYTES_FIRST, READ_BYTES_MAX, Sent};
 pub use blob_store::BlobStore;
-pub use bucket::{AzureLogin, BucketSettings, BucketStore, Service};
+pub use bucket::{AzureLogin, BucketSettings, BucketStore, S3Login, Service};
 pub use chain::{ChainList, PIECE_BYTES_MAX, PIECE_BYTES_MIN, piece_bytes, piece_length};
 pub use data_directory::{DataDirectory, DataDirectoryError, FORMAT};
 pub use error::StoreError;

@@ -7,7 +7,7 @@ use dockless_store::{AzureLogin, BucketSettings, Service};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ConfigError, PREFIX, Secret, check_endpoint, contradiction, secret};
+use super::{ConfigError, PREFIX, Secret, authorities, check_endpoint, contradiction, secret};
 
 /// A container of Azure Blob Storage.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
@@ -22,6 +22,8 @@ pub(crate) struct Azure {
     container: String,
     /// What the names of all blobs begin with. Nodes that share a container need different ones.
     prefix: String,
+    /// A file with certificates in PEM format that are trusted in addition to the public authorities.
+    ca: Option<PathBuf>,
     /// A key of the storage account. Either this or a SAS token is needed.
     account_key: Option<Secret>,
     /// A file with the value of `storage.azure.account_key`.
@@ -39,6 +41,7 @@ impl Default for Azure {
             account_name: String::new(),
             container: String::new(),
             prefix: PREFIX.to_owned(),
+            ca: None,
             account_key: None,
             account_key_file: None,
             sas_token: None,
@@ -98,6 +101,7 @@ impl Azure {
             bucket: self.container.clone(),
             prefix: self.prefix.clone(),
             leaving: false,
+            ca: authorities(disk, self.ca.as_deref())?,
         }))
     }
 }

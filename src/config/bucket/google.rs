@@ -7,7 +7,7 @@ use dockless_store::{BucketSettings, Service};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ConfigError, PREFIX, check_endpoint, contradiction, text};
+use super::{ConfigError, PREFIX, authorities, check_endpoint, contradiction, text};
 
 /// A bucket of Google Cloud Storage.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
@@ -19,6 +19,8 @@ pub(crate) struct Google {
     bucket: String,
     /// What the names of all objects begin with. Nodes that share a bucket need different ones.
     prefix: String,
+    /// A file with certificates in PEM format that are trusted in addition to the public authorities.
+    ca: Option<PathBuf>,
     /// The key file of a service account, in JSON.
     key_file: Option<PathBuf>,
 }
@@ -29,6 +31,7 @@ impl Default for Google {
             endpoint: "https://storage.googleapis.com".to_owned(),
             bucket: String::new(),
             prefix: PREFIX.to_owned(),
+            ca: None,
             key_file: None,
         }
     }
@@ -75,6 +78,7 @@ impl Google {
             bucket: self.bucket.clone(),
             prefix: self.prefix.clone(),
             leaving: false,
+            ca: authorities(disk, self.ca.as_deref())?,
         }))
     }
 }

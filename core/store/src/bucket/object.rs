@@ -1,129 +1,64 @@
-//! An open blob of a bucket: read in pieces, each verified before any of its bytes is returned.
+//! An open blob of a bucket: fetched in pieces, each verified before any of its bytes is returned.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::digest::Digest;
-use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
 
-use super::{Inside, failed};
-use crate::blob::BlobRead;
-use crate::chain::{ChainList, piece_bytes, piece_length};
+use super::Inside;
+use crate::chain::{ChainList, piece_bytes};
 use crate::error::StoreError;
 
-/// A blob that somebody reads.
-pub(super) struct Object {
-    inside: Arc<Inside>,
-    digest: Digest,
-    size: u64,
-    /// `None` for a blob of one piece, whose digest verifies it.
-    list: Option<ChainList>,
-    place: Mutex<Path>,
-    /// The place is a copy for the last readers of a deleted blob.
-    held: Mutex<Held>,
-    /// Held while a piece is fetched, so that readers of the same piece fetch it once.
-    fetching: tokio::sync::Mutex<()>,
-}
+/// Consecutive pieces of a blob; `None` for a damaged one.
+pub(super) type Pieces = Arc<[Option<Bytes>]>;
 
-#[derive(Default)]
-struct Held {
-    /// The latest piece. At most 4 MiB.
-    piece: Option<(usize, Bytes)>,
-    is_deleted: bool,
+/// What all readers of a blob share.
+pub(super) struct Object {
+    pub(super) inside: Arc<Inside>,
+    pub(super) digest: Digest,
+    pub(super) size: u64,
+    /// `None` for a blob of one piece, whose digest verifies it.
+    pub(super) list: Option<ChainList>,
+    /// The copy for the last readers, once the blob is deleted.
+    pub(super) copy: OnceLock<Path>,
 }
 
 impl Object {
-    pub(super) fn new(
-        inside: Arc<Inside>,
-        digest: Digest,
-        size: u64,
-        list: Option<ChainList>,
-        place: Path,
-    ) -> Self {
-        let (held, fetching) = (Mutex::default(), tokio::sync::Mutex::default());
-        Self { inside, digest, size, list, place: Mutex::new(place), held, fetching }
+    /// Fetches whole pieces with one request.
+    pub(super) async fn fetch(self: Arc<Self>, range: Range<u64>) -> Result<Pieces, StoreError> {
+        let place = self.copy.get().cloned().unwrap_or_else(|| self.inside.blob(&self.digest));
+        let bytes = match (self.inside.range(&place, range.clone()).await, self.copy.get()) {
+            (Err(_), Some(copy)) if *copy != place => self.inside.range(copy, range.clone()).await,
+            (fetched, _) => fetched,
+        }?;
+        let object = self.clone();
+        Ok(self.inside.runtime.blocking("verify pieces", move || object.verify(range.start, &bytes)).await?)
     }
 
-    pub(super) fn size(&self) -> u64 {
-        self.size
-    }
-
-    pub(super) fn list(&self) -> Option<&ChainList> {
-        self.list.as_ref()
-    }
-
-    /// The blob was deleted, and a copy is left for its readers.
-    pub(super) fn is_moved_to(&self, place: Path) {
-        *self.place.lock().unwrap_or_else(PoisonError::into_inner) = place;
-        self.held().is_deleted = true;
-    }
-
-    fn held(&self) -> std::sync::MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn index(&self, offset: u64) -> usize {
-        usize::try_from(offset / piece_bytes(self.size)).unwrap_or(usize::MAX)
-    }
-
-    /// Bytes of the piece in memory.
-    fn held_piece(&self, offset: u64, max: usize) -> Option<Bytes> {
-        let index = self.index(offset);
-        let held = self.held();
-        let (_, piece) = held.piece.as_ref().filter(|(held, _)| *held == index)?;
-        let from = usize::try_from(offset - index as u64 * piece_bytes(self.size)).ok()?;
-        Some(piece.slice(from..piece.len().min(from + max)))
-    }
-
-    async fn fetch(&self, index: usize) -> Result<Bytes, StoreError> {
-        let first = index as u64 * piece_bytes(self.size);
-        let range = first..first + piece_length(self.size, index);
-        if range.is_empty() {
-            return Ok(Bytes::new());
-        }
-        let place = self.place.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let bytes = self.inside.bucket.get_range(&place, range).await.map_err(failed)?;
-        let is_right = match &self.list {
-            Some(list) => list.accepts(&self.digest, index, &bytes),
-            None => Digest::sha256(&bytes) == self.digest,
+    fn verify(&self, offset: u64, bytes: &Bytes) -> Pieces {
+        let length = piece_bytes(self.size);
+        let pieces = bytes.chunks(length as usize).zip((offset / length) as usize..);
+        let is_right = |piece: &[u8], index| match &self.list {
+            Some(list) => list.accepts(&self.digest, index, piece),
+            None => Digest::sha256(piece) == self.digest,
         };
-        if is_right {
-            return Ok(bytes);
-        }
-        if !self.held().is_deleted {
+        pieces.map(|(piece, index)| is_right(piece, index).then(|| bytes.slice_ref(piece))).collect()
+    }
+
+    /// Puts the blob aside because a piece is damaged, and returns the error for its reader.
+    pub(super) async fn damaged(&self) -> StoreError {
+        if self.copy.get().is_none() {
             self.inside.put_aside(&self.digest).await;
         }
-        Err(StoreError::Damaged(self.digest.clone()))
-    }
-}
-
-#[async_trait]
-impl BlobRead for Object {
-    fn try_read(&self, offset: u64, max: usize) -> Option<Result<Bytes, StoreError>> {
-        self.held_piece(offset, max).map(Ok)
-    }
-
-    async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
-        let _fetching = self.fetching.lock().await;
-        if let Some(bytes) = self.held_piece(offset, max) {
-            return Ok(bytes);
-        }
-        let index = self.index(offset);
-        let piece = self.fetch(index).await?;
-        self.held().piece = Some((index, piece));
-        self.held_piece(offset, max)
-            .ok_or_else(|| StoreError::Io("a piece was replaced while it was read".into()))
+        StoreError::Damaged(self.digest.clone())
     }
 }
 
 impl Drop for Object {
     fn drop(&mut self) {
-        if !self.held().is_deleted {
-            return;
-        }
-        let place = self.place.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let Some(place) = self.copy.take() else { return };
         let inside = self.inside.clone();
         self.inside.runtime.spawn("remove a deleted blob", async move {
             // If this fails, the next start removes it.

@@ -1,27 +1,11 @@
 //! Where a bucket is, and how it is accessed.
 
 use std::fmt;
-use std::sync::Arc;
-use std::time::Duration;
+use std::path::PathBuf;
 
-use object_store::aws::AmazonS3Builder;
-use object_store::azure::{AzureAccessKey, AzureCredential, MicrosoftAzureBuilder, split_sas};
-use object_store::gcp::GoogleCloudStorageBuilder;
-use object_store::{
-    BackoffConfig, ClientOptions, ObjectStore, Result, RetryConfig, StaticCredentialProvider,
-};
+use object_store::azure::{AzureAccessKey, AzureCredential, split_sas};
 
-use super::failed;
 use crate::error::StoreError;
-
-/// How long a request may take: enough for a part of 120 MB, the largest, at 1 MB/s.
-const REQUEST_MAX: Duration = Duration::from_secs(120);
-
-/// How long a request is repeated when the service does not answer or is too busy.
-const RETRIED_MAX: Duration = Duration::from_secs(60);
-
-/// How often a request is repeated.
-const RETRIES_MAX: usize = 6;
 
 /// The codes of the three services for a bucket that does not exist.
 const MISSING: [&str; 2] = ["NoSuchBucket", "ContainerNotFound"];
@@ -42,6 +26,8 @@ pub struct BucketSettings {
     pub prefix: String,
     /// Whether new blobs are kept elsewhere, and those of the bucket are moved there.
     pub leaving: bool,
+    /// Certificates in PEM format that are trusted in addition to the public authorities.
+    pub ca: Option<Vec<u8>>,
 }
 
 /// The protocol of an object storage service, with what logs in to it.
@@ -51,10 +37,8 @@ pub enum Service {
     S3 {
         /// The region that requests are signed for.
         region: String,
-        /// The access key id.
-        access_key_id: String,
-        /// The secret access key.
-        secret_access_key: String,
+        /// What logs in to it.
+        login: S3Login,
     },
     /// Azure Blob Storage.
     Azure {
@@ -67,6 +51,29 @@ pub enum Service {
     Google {
         /// The content of the key file of a service account, in JSON.
         key: String,
+    },
+}
+
+/// What logs in to Amazon S3.
+#[derive(Clone, PartialEq, Eq)]
+pub enum S3Login {
+    /// An access key.
+    Key {
+        /// The access key id.
+        id: String,
+        /// The secret access key.
+        secret: String,
+        /// The session token of a temporary key.
+        session_token: Option<String>,
+    },
+    /// An OpenID Connect token that is exchanged for temporary keys (`AssumeRoleWithWebIdentity`).
+    WebIdentity {
+        /// The ARN of the role.
+        role: String,
+        /// The file with the token, which is read for each exchange.
+        token_file: PathBuf,
+        /// The address of the token service.
+        endpoint: String,
     },
 }
 
@@ -106,58 +113,10 @@ impl BucketSettings {
             error
         }
     }
-
-    /// A client of the service. It always gets its credentials here: without any, the library would ask the metadata
-    /// service of the machine for some.
-    pub(super) fn connect(&self) -> std::result::Result<Arc<dyn ObjectStore>, StoreError> {
-        let retry = RetryConfig {
-            backoff: BackoffConfig::default(),
-            max_retries: RETRIES_MAX,
-            retry_timeout: RETRIED_MAX,
-        };
-        let endpoint = self.endpoint.trim_end_matches('/');
-        let options =
-            ClientOptions::new().with_timeout(REQUEST_MAX).with_allow_http(endpoint.starts_with("http://"));
-        match &self.service {
-            Service::S3 { region, access_key_id, secret_access_key } => {
-                let client = AmazonS3Builder::new()
-                    .with_endpoint(endpoint)
-                    .with_bucket_name(&self.bucket)
-                    .with_region(region)
-                    .with_access_key_id(access_key_id)
-                    .with_secret_access_key(secret_access_key)
-                    .with_client_options(options)
-                    .with_retry(retry);
-                Ok(Arc::new(client.build().map_err(failed)?))
-            }
-            Service::Azure { account, login } => {
-                let client = MicrosoftAzureBuilder::new()
-                    .with_endpoint(endpoint.to_owned())
-                    .with_account(account)
-                    .with_container_name(&self.bucket)
-                    .with_credentials(Arc::new(StaticCredentialProvider::new(login.credential()?)))
-                    .with_client_options(options)
-                    .with_retry(retry);
-                Ok(Arc::new(client.build().map_err(failed)?))
-            }
-            Service::Google { key } => {
-                let client = GoogleCloudStorageBuilder::new()
-                    .with_base_url(endpoint)
-                    .with_bucket_name(&self.bucket)
-                    .with_service_account_key(key)
-                    .with_client_options(options)
-                    .with_retry(retry);
-                let client = client.build().map_err(|error| {
-                    StoreError::Io(format!("the key file of the service account cannot be used: {error}"))
-                })?;
-                Ok(Arc::new(client))
-            }
-        }
-    }
 }
 
 impl AzureLogin {
-    fn credential(&self) -> std::result::Result<AzureCredential, StoreError> {
+    pub(super) fn credential(&self) -> Result<AzureCredential, StoreError> {
         let invalid = |text: &str| Err(StoreError::Io(text.to_owned()));
         match self {
             Self::Key(key) => match AzureAccessKey::try_new(key) {
@@ -167,8 +126,7 @@ impl AzureLogin {
             Self::Sas(token) => {
                 // People copy the whole signed URL, too.
                 let query = token.rsplit_once('?').map_or(token.as_str(), |(_, query)| query);
-                let pairs: Result<Vec<_>> = split_sas(query);
-                match pairs {
+                match split_sas(query) {
                     Ok(pairs) if pairs.iter().any(|(name, _)| name == "sig") => {
                         Ok(AzureCredential::SASToken(pairs))
                     }
@@ -182,6 +140,7 @@ impl AzureLogin {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bucket::client::Connector;
 
     fn azure(login: AzureLogin) -> BucketSettings {
         BucketSettings {
@@ -190,6 +149,7 @@ mod tests {
             bucket: "images".into(),
             prefix: String::new(),
             leaving: false,
+            ca: None,
         }
     }
 
@@ -205,7 +165,7 @@ mod tests {
             (AzureLogin::Sas("sv=2024-11-04&ss=b".into()), Some("signature")),
             (AzureLogin::Sas("c2VjcmV0".into()), Some("signature")),
         ] {
-            let connected = azure(login).connect().map(drop).map_err(|error| error.to_string());
+            let connected = Connector::new(&azure(login)).map(drop).map_err(|error| error.to_string());
             match refusal {
                 None => assert_eq!(connected, Ok(())),
                 Some(word) => assert!(connected.unwrap_err().contains(word)),

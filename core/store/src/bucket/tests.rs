@@ -8,6 +8,19 @@ use super::*;
 use crate::FilesystemStore;
 use crate::conformance::{cases, check_blob, content, push, read, settings};
 
+impl BucketStore {
+    /// A store that does not claim its prefix.
+    fn over(
+        runtime: Runtime,
+        disk: Arc<dyn BlobStore>,
+        bucket: Arc<dyn ObjectStore>,
+        prefix: &str,
+        leaving: bool,
+    ) -> Arc<Self> {
+        Arc::new(Self::new(runtime, disk, bucket, prefix, leaving, None))
+    }
+}
+
 struct Scene {
     _directory: TempDir,
     bucket: Arc<InMemory>,
@@ -152,4 +165,57 @@ async fn a_bucket_that_two_sections_describe_is_refused() {
     let refused = over(&scene.bucket, "node").inside.try_out().await.unwrap_err();
     assert!(refused.to_string().contains("same place"));
     assert!(scene.bucket.list(None).try_collect::<Vec<_>>().await.unwrap().is_empty());
+}
+
+/// Starts the node with this id on the bucket of a scene.
+async fn claiming(scene: &Scene, node: &str, leaving: bool) -> Result<BucketStore, StoreError> {
+    let runtime = Runtime::real();
+    let owner = Some(Owner::new(&runtime, node, leaving));
+    let store = BucketStore::new(runtime, scene.disk.clone(), scene.bucket.clone(), "node", leaving, owner);
+    store.inside.claim().await.map(|()| store)
+}
+
+#[tokio::test]
+async fn a_prefix_belongs_to_one_node_until_its_blobs_have_left() {
+    let (scene, bytes) = (scene().await, content(7, 1000));
+    let digest = Digest::sha256(&bytes);
+    push(&*scene.store, &bytes, &digest).await.unwrap();
+    check_blob(&claiming(&scene, "one", false).await.unwrap(), &digest, &bytes).await;
+    let leaving = claiming(&scene, "one", true).await.unwrap();
+    for leaving in [false, true] {
+        assert!(claiming(&scene, "two", leaving).await.unwrap_err().to_string().contains("`prefix`"));
+    }
+    assert_eq!(leaving.settle(&digest).await, Ok(Some(1000)));
+    claiming(&scene, "two", false).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_node_stops_writing_and_deleting_when_its_copy_starts() {
+    let (scene, bytes) = (scene().await, content(8, 1000));
+    let digest = Digest::sha256(&bytes);
+    let original = claiming(&scene, "one", false).await.unwrap();
+    let copy = claiming(&scene, "one", false).await.unwrap();
+    push(&copy, &bytes, &digest).await.unwrap();
+    assert!(original.store(&Digest::sha256(b"x"), "x".into()).await.is_err());
+    assert!(original.delete(std::slice::from_ref(&digest)).await.is_err());
+    check_blob(&copy, &digest, &bytes).await;
+}
+
+#[tokio::test]
+async fn read_ahead_follows_the_announced_range_and_the_budget() {
+    let (scene, bytes) = (scene().await, content(9, 9 << 20));
+    let (digest, inside) = (Digest::sha256(&bytes), &scene.store.inside);
+    inside.put(&inside.blob(&digest), bytes.clone()).await.unwrap();
+    for (announced, spans) in [(None, 0), (Some(0..1 << 20), 1), (Some(0..9 << 20), 3)] {
+        let blob = scene.store.open(&digest).await.unwrap().unwrap();
+        if let Some(range) = announced {
+            blob.will_read(range);
+        }
+        assert_eq!(blob.read(0, 10).await.unwrap(), bytes[..10]);
+        assert_eq!(SPANS_MAX - inside.read_ahead.available_permits(), spans);
+        assert!(read(&blob, 0, 9 << 20, 100_000).await.unwrap() == bytes);
+    }
+    let _all = inside.read_ahead.try_acquire_many(SPANS_MAX as u32).expect("closed readers hold nothing");
+    let blob = scene.store.open(&digest).await.unwrap().unwrap();
+    assert!(read(&blob, 0, 9 << 20, 100_000).await.unwrap() == bytes);
 }

@@ -167,6 +167,7 @@ impl Part {
 impl BlobPart {
     /// Bytes `offset..end` of `blob`.
     pub(crate) fn new(registry: Registry, blob: Blob, offset: u64, end: u64) -> Self {
+        blob.will_read(offset..end);
         Self {
             blob: ServedBlob::new(registry, blob),
             offset,

@@ -1,0 +1,152 @@
+//! The client of an object storage service: time limits, retries and credentials.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
+use object_store::azure::{AzureCredential, MicrosoftAzureBuilder};
+use object_store::client::{HttpClient, HttpConnector};
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::{BackoffConfig, ClientOptions, CredentialProvider, ObjectStore, RetryConfig};
+
+use super::failed;
+use super::settings::{BucketSettings, S3Login, Service};
+use crate::error::StoreError;
+
+/// How long the service may be silent, including the time to send a request: a part of 120 MB, the largest, at 1 MB/s.
+const SILENCE_MAX: Duration = Duration::from_secs(120);
+
+/// How long one attempt to connect may take.
+const CONNECT_MAX: Duration = Duration::from_secs(5);
+
+/// The longest pause between retries, and so the longest delay after an outage has ended.
+const BACKOFF_MAX: Duration = Duration::from_secs(3);
+
+/// Creates the clients of a bucket, and holds the credentials that they use.
+pub(super) struct Connector {
+    settings: BucketSettings,
+    http: Http,
+    amazon: Arc<Renewable<AwsCredential>>,
+    azure: Arc<Renewable<AzureCredential>>,
+}
+
+impl Connector {
+    pub(super) fn new(settings: &BucketSettings) -> Result<Self, StoreError> {
+        let options = dockless_http::ClientOptions { ca: settings.ca.as_deref(), ..Default::default() };
+        let builder = dockless_http::client(options).map_err(|error| StoreError::Io(error.to_string()))?;
+        // Parallel reads need connections of their own.
+        let client = builder.http1_only().connect_timeout(CONNECT_MAX).read_timeout(SILENCE_MAX).build();
+        let connector = Self {
+            settings: settings.clone(),
+            http: Http(HttpClient::new(client.map_err(|error| StoreError::Io(error.to_string()))?)),
+            amazon: Arc::new(Renewable(Mutex::default())),
+            azure: Arc::new(Renewable(Mutex::default())),
+        };
+        connector.renew(&settings.service)?;
+        Ok(connector)
+    }
+
+    /// Uses the key of `service` from the next request on.
+    pub(super) fn renew(&self, service: &Service) -> Result<(), StoreError> {
+        match service.clone() {
+            Service::S3 { login: S3Login::Key { id, secret, session_token }, .. } => {
+                self.amazon.set(AwsCredential { key_id: id, secret_key: secret, token: session_token });
+            }
+            Service::Azure { login, .. } => self.azure.set(login.credential()?),
+            Service::S3 { .. } | Service::Google { .. } => {}
+        }
+        Ok(())
+    }
+
+    /// A client that retries for `retry_timeout`. It always gets its credentials here: without any, the library would ask
+    /// the metadata service of the machine for some.
+    pub(super) fn connect(&self, retry_timeout: Duration) -> Result<Arc<dyn ObjectStore>, StoreError> {
+        let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
+        // So many that the time is the limit.
+        let max_retries = retry_timeout.div_duration_f64(backoff.init_backoff) as usize;
+        let retry = RetryConfig { backoff, max_retries, retry_timeout };
+        let BucketSettings { service, endpoint, bucket, .. } = &self.settings;
+        let endpoint = endpoint.trim_end_matches('/');
+        match service {
+            Service::S3 { region, login } => {
+                let client = AmazonS3Builder::new()
+                    .with_endpoint(endpoint)
+                    .with_bucket_name(bucket)
+                    .with_region(region)
+                    // Not every service has it, and objects are deleted one by one anyway.
+                    .with_disable_bulk_delete(true)
+                    .with_http_connector(self.http.clone())
+                    .with_retry(retry);
+                let client = match login {
+                    S3Login::Key { .. } => client.with_credentials(self.amazon.clone()),
+                    S3Login::WebIdentity { role, token_file, endpoint } => client
+                        .with_config(AmazonS3ConfigKey::RoleArn, role)
+                        .with_config(AmazonS3ConfigKey::RoleSessionName, "dockless")
+                        .with_config(AmazonS3ConfigKey::WebIdentityTokenFile, token_file.to_string_lossy())
+                        .with_config(AmazonS3ConfigKey::StsEndpoint, endpoint),
+                };
+                Ok(Arc::new(client.build().map_err(failed)?))
+            }
+            Service::Azure { account, .. } => {
+                let client = MicrosoftAzureBuilder::new()
+                    .with_endpoint(endpoint.to_owned())
+                    .with_account(account)
+                    .with_container_name(bucket)
+                    .with_credentials(self.azure.clone())
+                    .with_http_connector(self.http.clone())
+                    .with_retry(retry);
+                Ok(Arc::new(client.build().map_err(failed)?))
+            }
+            Service::Google { key } => {
+                let client = GoogleCloudStorageBuilder::new()
+                    .with_base_url(endpoint)
+                    .with_bucket_name(bucket)
+                    .with_service_account_key(key)
+                    .with_http_connector(self.http.clone())
+                    .with_retry(retry);
+                let client = client.build().map_err(|error| {
+                    StoreError::Io(format!("the key file of the service account cannot be used: {error}"))
+                })?;
+                Ok(Arc::new(client))
+            }
+        }
+    }
+}
+
+/// Gives the library an HTTP client with the node's proxies and certificate authorities.
+#[derive(Clone, Debug)]
+struct Http(HttpClient);
+
+impl HttpConnector for Http {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(self.0.clone())
+    }
+}
+
+/// A credential that can be replaced while it is in use.
+struct Renewable<T>(Mutex<Option<Arc<T>>>);
+
+impl<T> Renewable<T> {
+    fn set(&self, credential: T) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(credential));
+    }
+}
+
+impl<T> fmt::Debug for Renewable<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Renewable").finish_non_exhaustive()
+    }
+}
+
+#[async_trait]
+impl<T: Send + Sync> CredentialProvider for Renewable<T> {
+    type Credential = T;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<T>> {
+        let credential = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        credential
+            .ok_or_else(|| object_store::Error::Generic { store: "bucket", source: "no key is set".into() })
+    }
+}

@@ -1,0 +1,168 @@
+//! Read-ahead for a blob in a bucket, where each request costs a round trip and each connection has a limited rate.
+//!
+//! A sequential reader has a window of parallel requests, which doubles whenever it has to wait. Other reads fetch only
+//! the piece that they need.
+
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::Shared;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+
+use super::object::{Object, Pieces};
+use crate::blob::{Blob, BlobRead};
+use crate::chain::{PIECE_BYTES_MAX, piece_bytes};
+use crate::error::StoreError;
+
+/// The length of one request: a multiple of every piece length.
+pub(super) const SPAN_BYTES: u64 = PIECE_BYTES_MAX;
+
+/// The spans that all readers together hold: 256 MiB. Beyond that, a reader gets one piece at a time.
+pub(super) const SPANS_MAX: usize = 64;
+
+/// The part of [`SPANS_MAX`] that only the smallest windows may use, so that a few readers cannot take all.
+const SPANS_RESERVED: usize = 32;
+
+/// The smallest and the largest window in spans. Amazon's own client uses 10 connections.
+const WINDOW_MIN: usize = 2;
+const WINDOW_MAX: usize = 16;
+
+/// The unfinished spans that are kept after a jump, because clones of a [`Blob`] read at different offsets.
+const KEPT_AFTER_JUMP: usize = 3;
+
+type Fetch = Shared<oneshot::Receiver<Result<Pieces, StoreError>>>;
+
+/// A range that is fetched with one request. Dropping it cancels the request.
+struct Span {
+    range: Range<u64>,
+    fetch: Fetch,
+    /// Whether its last byte was read.
+    is_consumed: bool,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+#[derive(Default)]
+struct State {
+    spans: Vec<Span>,
+    window: usize,
+    /// What [`Blob::will_read`] announced.
+    announced: Option<Range<u64>>,
+    /// The bytes that were last read without a gap.
+    streak: Range<u64>,
+}
+
+/// One reader of a blob.
+pub(super) struct Reader {
+    object: Arc<Object>,
+    state: Mutex<State>,
+}
+
+impl Reader {
+    pub(super) fn open(object: Arc<Object>) -> Blob {
+        let state = Mutex::new(State { window: WINDOW_MIN, ..State::default() });
+        Blob::new(object.size, Arc::new(Self { object, state }))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn start(&self, range: Range<u64>, permit: Option<OwnedSemaphorePermit>) -> Span {
+        let (mut sender, receiver) = oneshot::channel();
+        let fetching = self.object.clone().fetch(range.clone());
+        self.object.inside.runtime.spawn("read from the bucket", async move {
+            tokio::select! {
+                fetched = fetching => drop(sender.send(fetched)),
+                () = sender.closed() => {}
+            }
+        });
+        Span { range, fetch: receiver.shared(), is_consumed: false, _permit: permit }
+    }
+
+    /// Fills the window from `offset` on. Returns the first byte and the request of the span with that offset.
+    fn request(&self, offset: u64) -> (u64, Fetch) {
+        let (size, piece) = (self.object.size, piece_bytes(self.object.size));
+        let budget = &self.object.inside.read_ahead;
+        let find = |spans: &[Span], at: u64| spans.iter().position(|span| span.range.contains(&at));
+        let mut state = self.state();
+        let State { spans, window, announced, streak } = &mut *state;
+        spans.retain(|span| !span.is_consumed || span.range.contains(&offset));
+        if find(spans, offset).is_none() {
+            spans.drain(..spans.len().saturating_sub(KEPT_AFTER_JUMP));
+        }
+        let end = match announced {
+            Some(range) if range.contains(&offset) => range.end,
+            // Unannounced, read ahead in proportion to what was read.
+            _ if streak.end == offset && offset - streak.start > piece => {
+                offset + 8 * (offset - streak.start)
+            }
+            _ => 0,
+        };
+        let (first, end) = (offset - offset % piece, end.min(size).next_multiple_of(piece).min(size));
+        let mut at = first;
+        for position in 0..*window {
+            if let Some(index) = find(spans, at) {
+                at = spans[index].range.end;
+                continue;
+            }
+            if at >= end || (position >= WINDOW_MIN && budget.available_permits() <= SPANS_RESERVED) {
+                break;
+            }
+            let Ok(permit) = budget.clone().try_acquire_owned() else { break };
+            let range = at..(at + SPAN_BYTES).min(if announced.is_some() { end } else { size });
+            at = range.end;
+            spans.push(self.start(range, Some(permit)));
+        }
+        let index = find(spans, offset).unwrap_or_else(|| {
+            spans.push(self.start(first..size.min(first + piece), None));
+            spans.len() - 1
+        });
+        (spans[index].range.start, spans[index].fetch.clone())
+    }
+
+    /// Takes bytes from the span that begins at `first`; `None` if their piece is damaged.
+    fn take(&self, first: u64, pieces: &Pieces, offset: u64, max: usize) -> Option<Bytes> {
+        let length = piece_bytes(self.object.size);
+        let piece = pieces[((offset - first) / length) as usize].as_ref()?;
+        let from = (offset % length) as usize;
+        let bytes = piece.slice(from..piece.len().min(from + max));
+        let end = offset + bytes.len() as u64;
+        let mut state = self.state();
+        state.streak = if state.streak.end == offset { state.streak.start..end } else { offset..end };
+        state.spans.iter_mut().for_each(|span| span.is_consumed |= span.range.end == end);
+        Some(bytes)
+    }
+}
+
+#[async_trait]
+impl BlobRead for Reader {
+    fn will_read(&self, range: Range<u64>) {
+        self.state().announced = Some(range);
+    }
+
+    fn try_read(&self, offset: u64, max: usize) -> Option<Result<Bytes, StoreError>> {
+        let (first, fetch) = self.request(offset);
+        self.take(first, &fetch.now_or_never()?.ok()?.ok()?, offset, max).map(Ok)
+    }
+
+    async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
+        if let Some(read) = self.try_read(offset, max) {
+            return read;
+        }
+        {
+            let mut state = self.state();
+            state.window = WINDOW_MAX.min(2 * state.window);
+        }
+        let (first, fetch) = self.request(offset);
+        let fetched = fetch.await.unwrap_or_else(|_| Err(StoreError::Io("the node is stopping".into())));
+        // A failure is not kept, so that the next read asks again.
+        let pieces = fetched.inspect_err(|_| self.state().spans.clear())?;
+        match self.take(first, &pieces, offset, max) {
+            Some(bytes) => Ok(bytes),
+            None => Err(self.object.damaged().await),
+        }
+    }
+}
