@@ -266,3 +266,30 @@ async fn a_cluster_member_without_a_majority_serves_its_objects_and_denies_none(
         .await;
     assert!(has(&client, "a").await);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_copies_an_object_that_only_others_hold() {
+    let nodes = swarm_of(3, 43).await;
+    for bucket in ["/one", "/two"] {
+        let _ = nodes[0].1.put(bucket).send().await.expect(200);
+    }
+    for (source, target) in [("/one/a0", "/two/a"), ("/one/b0", "/one/b")] {
+        let _ = nodes[0].1.put(source).body(data(source)).send().await.expect(200);
+        for (_, client) in &nodes[1..] {
+            let _ = client.put(target).header("x-amz-copy-source", source).send().await.expect(200);
+            assert!(nodes[0].1.get(target).send().await.expect(200).body == data(source));
+        }
+    }
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "writes the configuration of a real process")]
+fn access_keys_without_users_stop_the_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = directory.path().join("dockless.toml");
+    let listen = || format!("listen = ['127.0.0.1:{}']", free_port());
+    let keys = "keys = [{ id = 'a', secret = 'b', user = 'c' }]";
+    std::fs::write(&config, format!("{}\n[s3]\n{}\n{keys}", listen(), listen())).unwrap();
+    let started = on(&directory.path().join("data"), &["serve", "--config", config.to_str().unwrap()]);
+    started.assert_stderr("`s3.keys` would protect nothing");
+}

@@ -16,8 +16,11 @@ use super::settings::Settings;
 pub(crate) struct S3 {
     /// The addresses to listen on, as in `listen`; the usual port is 5003. If empty, there is no object storage.
     pub(crate) listen: Vec<String>,
-    /// Access keys, beside those of `dockless token add`. A node without access control accepts every access key whose secret
-    /// is the same text.
+    /// The host names of the service, such as `s3.example.org`. `BUCKET.NAME` then addresses a bucket, as `BUCKET.localhost`
+    /// always does.
+    pub(crate) domains: Vec<String>,
+    /// Access keys of users, beside those of `dockless token add`. A node without access control cannot have any: it accepts
+    /// every access key whose secret is the same text.
     pub(crate) keys: Vec<S3Key>,
 }
 
@@ -41,6 +44,19 @@ impl S3 {
     /// Refuses what cannot be meant.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         let contradiction = |text: String| Err(ConfigError::Contradiction(text));
+        let is_label = |label: &str| {
+            !label.is_empty()
+                && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+        };
+        let is_name = |name: &str| {
+            name.trim_end_matches('.').split('.').all(is_label)
+                && !name.rsplit('.').next().is_some_and(|last| last.parse::<u8>().is_ok())
+        };
+        if let Some(domain) = self.domains.iter().find(|domain| !is_name(domain)) {
+            return contradiction(format!(
+                "`s3.domains` has `{domain}`; write a host name without scheme, port and `*`, such as `s3.example.org`"
+            ));
+        }
         for (index, key) in self.keys.iter().enumerate() {
             if key.secret.is_some() == key.secret_file.is_some() {
                 return contradiction(format!(
@@ -80,6 +96,15 @@ impl Settings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_domain_is_a_bare_host_name() {
+        let check = |domain: &str| S3 { domains: vec![domain.to_owned()], ..S3::default() }.check().is_ok();
+        assert!(check("S3.example.org.") && check("storage"));
+        for wrong in ["", "*.example.org", "https://example.org", "example.org:5003", "10.0.0.1", "a b"] {
+            assert!(!check(wrong), "{wrong}");
+        }
+    }
 
     #[test]
     fn a_key_needs_one_secret_and_an_id_of_its_own() {

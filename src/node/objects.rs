@@ -9,11 +9,11 @@ use dockless_cluster::Cluster;
 use dockless_registry::access::Caller;
 use dockless_registry::{Access, Registry};
 use dockless_runtime::Runtime;
-use dockless_s3::{Answer, Data, DeletedKeys, Expired, Parts, S3Service};
+use dockless_s3::{Answer, ChangedKeys, Data, Expired, Parts, S3Service};
 use http::{Request, Response};
 
 use super::bind::{self, Bound};
-use crate::config::Settings;
+use crate::config::{ConfigError, Settings};
 use crate::failure::Failure;
 
 /// The time from the start to the first run of lifecycle rules. A cluster has a leader by then.
@@ -37,7 +37,7 @@ pub(super) async fn bind(runtime: &Runtime, settings: &Settings) -> Result<Vec<B
 /// What answers the requests. It also applies the lifecycle rules of buckets; in a cluster, the leader does.
 ///
 /// # Errors
-/// An access key cannot be read.
+/// An access key cannot be read, or would protect nothing.
 pub(super) fn open(
     runtime: &Runtime,
     settings: &Settings,
@@ -46,7 +46,15 @@ pub(super) fn open(
     cluster: Arc<Cluster>,
 ) -> Result<Arc<dyn ObjectApi>, Failure> {
     let keys = settings.access_keys(&*runtime.disk)?;
-    let parts = Parts { registry: registry.clone(), access: access.clone(), runtime: runtime.clone(), keys };
+    if !keys.is_empty() && !settings.s3.listen.is_empty() && !access.required() {
+        // Checking them on this port would not help: the registry serves the same buckets as repositories.
+        let text = "`s3.keys` would protect nothing: this node has no users, so everybody may read and delete \
+                    its buckets; add users with `access.htpasswd` or `access.accounts`, or remove `s3.keys`";
+        return Err(ConfigError::Contradiction(text.to_owned()).into());
+    }
+    let domains = settings.s3.domains.clone();
+    let parts =
+        Parts { registry: registry.clone(), access: access.clone(), runtime: runtime.clone(), keys, domains };
     let objects = Arc::new(Objects(S3Service::new(parts)));
     if !settings.s3.listen.is_empty() && !settings.read_only {
         let (runtime, objects) = (runtime.clone(), objects.clone());
@@ -83,7 +91,7 @@ impl Objects {
 impl ObjectApi for Objects {
     async fn answer(&self, request: Request<ObjectBody>) -> ObjectAnswer {
         let Answer { mut response, subject } = self.0.answer(request).await;
-        if let Some(DeletedKeys(keys)) = response.extensions_mut().remove() {
+        if let Some(ChangedKeys(keys)) = response.extensions_mut().remove() {
             response.extensions_mut().insert(AuditDetails::of_keys(keys));
         }
         ObjectAnswer { response: response.map(data), subject }

@@ -135,6 +135,27 @@ fn rclone_finds_no_difference() {
 }
 
 #[test]
+fn s3cmd_works_without_a_region() {
+    let (sandbox, objects) = (Sandbox::new(), Objects::start());
+    let host = format!("127.0.0.1:{}", objects.port);
+    let config = format!(
+        "[default]\naccess_key = {KEY}\nsecret_key = {KEY}\nhost_base = {host}\nhost_bucket = {host}\n"
+    );
+    sandbox.write("s3cfg", &config);
+    let s3cmd =
+        |words: &str| objects.tool(&sandbox, "s3cmd").words("--config s3cfg --no-ssl").words(words).ok();
+    fs::write(sandbox.path("large"), data(16 << 20, 5)).unwrap();
+    s3cmd("mb s3://photos");
+    s3cmd("put large s3://photos/a");
+    s3cmd("mv s3://photos/a s3://photos/b");
+    s3cmd("get s3://photos/b back");
+    same(&sandbox, &sandbox.path("large"), &sandbox.path("back"));
+    contains_all(&s3cmd("ls"), &["s3://photos"]);
+    s3cmd("info s3://photos s3://photos/b");
+    s3cmd("--signature-v2 rb --recursive --force s3://photos");
+}
+
+#[test]
 fn boto3_writes_reads_and_restores() {
     let (sandbox, objects) = (Sandbox::new(), Objects::start());
     let python = tools().join("python/bin/python").display().to_string();

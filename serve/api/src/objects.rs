@@ -74,6 +74,8 @@ pub(crate) async fn answer(
         record.subject = subject;
     }
     let mut response = with_body(registry, response);
+    // The bucket may be in the host name, which is not logged.
+    record.repository = response.extensions_mut().remove();
     reply::set(response.headers_mut(), REQUEST_ID, &record.request_id);
     response
 }

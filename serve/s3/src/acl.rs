@@ -11,6 +11,9 @@ use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 use crate::bucket::owner;
 use crate::store::{ObjectStore, caller};
 
+/// The canned lists that give nobody else a right.
+pub(crate) const PRIVATE: [&str; 3] = ["private", "bucket-owner-read", "bucket-owner-full-control"];
+
 fn grants(caller: &Caller) -> Vec<Grant> {
     let owner = owner(caller);
     let grantee = Grantee {
@@ -27,8 +30,13 @@ fn grants(caller: &Caller) -> Vec<Grant> {
 /// Accepts only a list that gives nobody else a right.
 fn check(canned: Option<&str>, policy: Option<&AccessControlPolicy>, caller: &Caller) -> S3Result<()> {
     let is_private = match (canned, policy.and_then(|policy| policy.grants.as_ref())) {
-        (Some(canned), _) => matches!(canned, "private" | "bucket-owner-read" | "bucket-owner-full-control"),
-        (None, Some(given)) => *given == grants(caller),
+        (Some(canned), _) => PRIVATE.contains(&canned),
+        (None, Some(given)) => {
+            // Clients such as s3cmd return a list without the display names.
+            let grantee = |grant: &Grant| grant.grantee.as_ref().and_then(|grantee| grantee.id.clone());
+            let essence = |grant: &Grant| (grantee(grant), grant.permission.clone());
+            given.iter().map(essence).eq(grants(caller).iter().map(essence))
+        }
         (None, None) => false,
     };
     if is_private {

@@ -8,6 +8,7 @@ use s3s::dto::{
 use s3s::{S3Request, S3Response, S3Result};
 
 use crate::checksum::checksum_fields;
+use crate::condition::Conditions;
 use crate::store::{ObjectStore, caller};
 
 impl ObjectStore {
@@ -19,6 +20,7 @@ impl ObjectStore {
         let input = request.input;
         let place = self.place(&caller, &input.bucket, Action::Pull).await?;
         let record = self.object(&place, &input.key, input.version_id.as_deref()).await?.record;
+        Conditions::parse(&request.headers, "")?.check(&record.summary)?;
         // Some clients send one header with all names.
         let wanted = input.object_attributes.iter().flat_map(|wanted| wanted.as_str().split(','));
         let wanted: Vec<&str> = wanted.map(str::trim).collect();

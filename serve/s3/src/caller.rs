@@ -1,11 +1,10 @@
 //! Who sent a request: access keys and what they may do.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use dockless_registry::access::SecretSource;
 use dockless_registry::{Access, Caller, Credentials, Refusal};
-use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Result, s3_error};
 
@@ -26,17 +25,6 @@ impl std::fmt::Debug for AccessKey {
     }
 }
 
-/// Receives the name of the user, for the log of requests. It is one of the extensions of a request.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Subject(Arc<OnceLock<String>>);
-
-impl Subject {
-    /// The user; `None` before the signature was checked.
-    pub(crate) fn get(&self) -> Option<String> {
-        self.0.get().cloned()
-    }
-}
-
 /// Finds the secrets and the users of access keys.
 #[derive(Clone)]
 pub(crate) struct Keys {
@@ -51,7 +39,7 @@ impl Keys {
     }
 
     /// The caller with this access key; without one, anybody.
-    async fn caller(&self, id: Option<&str>) -> S3Result<Caller> {
+    pub(crate) async fn caller(&self, id: Option<&str>) -> S3Result<Caller> {
         let unknown = || s3_error!(InvalidAccessKeyId, "there is no such access key");
         if !self.access.required() {
             return Ok(Caller::anonymous());
@@ -82,19 +70,5 @@ impl S3Auth for Keys {
         secret
             .map(SecretKey::from)
             .ok_or_else(|| s3_error!(InvalidAccessKeyId, "there is no such access key"))
-    }
-}
-
-#[async_trait]
-impl S3Access for Keys {
-    async fn check(&self, context: &mut S3AccessContext<'_>) -> S3Result<()> {
-        let id = context.credentials().map(|credentials| credentials.access_key.clone());
-        let caller = self.caller(id.as_deref()).await?;
-        if let Some(subject) = context.extensions_mut().get::<Subject>() {
-            // Set once, because each request has its own.
-            let _ = subject.0.set(caller.subject().to_owned());
-        }
-        context.extensions_mut().insert(caller);
-        Ok(())
     }
 }

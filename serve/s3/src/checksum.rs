@@ -7,10 +7,15 @@ use http::HeaderMap;
 use s3s::checksum::ChecksumHasher;
 use s3s::crypto::{Checksum as _, Crc32, Crc32c, Crc64Nvme, Sha1, Sha256};
 use s3s::dto::{Checksum, ChecksumAlgorithm, ChecksumType};
-use s3s::{S3Result, TrailingHeaders, s3_error};
+use s3s::{S3Result, s3_error};
+
+use crate::payload::Trailers;
+
+/// The implemented algorithms.
+pub(crate) const ALGORITHMS: [&str; 5] = ["crc32", "crc32c", "crc64nvme", "sha1", "sha256"];
 
 /// Headers and trailers with checksums begin so.
-const HEADER: &str = "x-amz-checksum-";
+pub(crate) const HEADER: &str = "x-amz-checksum-";
 
 /// The header that announces trailers.
 const TRAILER: &str = "x-amz-trailer";
@@ -88,11 +93,14 @@ pub(crate) fn of_parts(algorithm: &str, full: bool, parts: &[(&str, u64)]) -> Op
 }
 
 /// The checksums that a request states, and those that follow its body.
+#[derive(Default)]
 pub(crate) struct Stated {
     checksums: Checksums,
     /// The algorithms to compute.
     algorithms: Vec<String>,
-    trailers: Option<TrailingHeaders>,
+    /// The algorithms whose checksums must follow the body.
+    announced: Vec<String>,
+    trailers: Option<Trailers>,
 }
 
 impl Stated {
@@ -106,14 +114,16 @@ impl Stated {
         checksums: Checksums,
         algorithm: Option<&ChecksumAlgorithm>,
         headers: &HeaderMap,
-        trailers: Option<TrailingHeaders>,
+        trailers: Option<Trailers>,
     ) -> Self {
         let mut algorithms: Vec<String> = checksums.keys().cloned().collect();
         algorithms.extend(algorithm.map(|algorithm| algorithm.as_str().to_ascii_lowercase()));
         let announced = headers.get_all(TRAILER).iter().filter_map(|value| value.to_str().ok());
-        let announced = announced.flat_map(|value| value.split(',')).map(str::trim);
-        algorithms.extend(announced.filter_map(|name| name.strip_prefix(HEADER)).map(str::to_owned));
-        Self { checksums, algorithms, trailers }
+        let announced = announced.flat_map(|value| value.split(',')).map(str::to_ascii_lowercase);
+        let announced: Vec<String> =
+            announced.filter_map(|name| name.trim().strip_prefix(HEADER).map(str::to_owned)).collect();
+        algorithms.extend(announced.iter().cloned());
+        Self { checksums, algorithms, announced, trailers }
     }
 
     /// Computes what is stated.
@@ -124,12 +134,13 @@ impl Stated {
     /// Compares the computed checksums with the stated ones, after the body was read.
     pub(crate) fn check(mut self, computed: &Checksum) -> S3Result<Checksums> {
         let computed = checksum_fields!(read computed);
-        if let Some(trailers) = self.trailers.as_ref().and_then(TrailingHeaders::take) {
-            for (name, value) in &trailers {
-                if let (Some(algorithm), Ok(value)) = (name.as_str().strip_prefix(HEADER), value.to_str()) {
-                    self.checksums.insert(algorithm.to_owned(), value.to_owned());
-                }
-            }
+        self.checksums
+            .extend(self.trailers.and_then(|trailers| trailers.0.get().cloned()).unwrap_or_default());
+        if let Some(missing) = self.announced.iter().find(|name| !self.checksums.contains_key(*name)) {
+            return Err(s3_error!(
+                IncompleteBody,
+                "the announced checksum ({missing}) does not follow the data"
+            ));
         }
         for (algorithm, stated) in &self.checksums {
             if computed.get(algorithm).is_some_and(|computed| computed != stated) {

@@ -2,28 +2,62 @@
 
 use dockless_meta::TagCondition;
 use dockless_oci::Digest;
+use http::HeaderMap;
 use s3s::dto::{ETag, ETagCondition, Timestamp, TimestampFormat};
-use s3s::{S3Result, s3_error};
+use s3s::{S3Error, S3Result, s3_error};
 
+use crate::name::OBJECT;
 use crate::record::Summary;
+use crate::request::header;
+use crate::store::{Found, ObjectStore, Place};
 
-/// The conditions of a request that reads.
-#[derive(Default)]
-pub(crate) struct ReadConditions {
+/// The conditions of a request.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Conditions {
     pub(crate) if_match: Option<ETagCondition>,
     pub(crate) if_none_match: Option<ETagCondition>,
     pub(crate) if_modified_since: Option<Timestamp>,
     pub(crate) if_unmodified_since: Option<Timestamp>,
 }
 
-impl ReadConditions {
+impl Conditions {
+    /// Reads the headers `if-match` and so on, whose names begin with `prefix`.
+    pub(crate) fn parse(headers: &HeaderMap, prefix: &str) -> S3Result<Self> {
+        let text = |name: &str| headers.get(format!("{prefix}{name}")).filter(|value| !value.is_empty());
+        let etag = |name: &str| {
+            let parsed = text(name).map(|value| ETagCondition::parse_http_header(value.as_bytes()));
+            parsed.transpose().map_err(|_| s3_error!(InvalidArgument, "{prefix}{name} is not an entity tag"))
+        };
+        let date = |name: &str| {
+            let parsed = text(name)
+                .map(|value| Timestamp::parse(TimestampFormat::HttpDate, value.to_str().unwrap_or_default()));
+            parsed.transpose().map_err(|_| s3_error!(InvalidArgument, "{prefix}{name} is not an HTTP date"))
+        };
+        Ok(Self {
+            if_match: etag("if-match")?,
+            if_none_match: etag("if-none-match")?,
+            if_modified_since: date("if-modified-since")?,
+            if_unmodified_since: date("if-unmodified-since")?,
+        })
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        matches!(
+            self,
+            Self { if_match: None, if_none_match: None, if_modified_since: None, if_unmodified_since: None }
+        )
+    }
+
+    /// Checks them for a request that changes something, to which "not modified" is no answer.
+    pub(crate) fn require(&self, object: &Summary) -> S3Result<()> {
+        self.check(object).map_err(|_| failed())
+    }
+
     /// Checks them in the order of RFC 9110, section 13.2.2.
     pub(crate) fn check(&self, object: &Summary) -> S3Result<()> {
-        let failed =
-            || s3_error!(PreconditionFailed, "the object does not meet the condition of the request");
         let unchanged = || {
             let mut error = s3_error!(NotModified);
-            let mut headers = http::HeaderMap::new();
+            let mut headers = HeaderMap::new();
             if let Ok(etag) = ETag::Strong(object.etag.clone()).to_http_header() {
                 headers.insert(http::header::ETAG, etag);
             }
@@ -43,8 +77,44 @@ impl ReadConditions {
     }
 }
 
+impl ObjectStore {
+    /// Checks the conditions of a write. The ledger checks the result again, atomically with the write.
+    pub(crate) async fn write_condition(
+        &self,
+        place: &Place,
+        key: &str,
+        headers: &HeaderMap,
+    ) -> S3Result<Option<TagCondition>> {
+        let conditions = Conditions::parse(headers, "")?;
+        if conditions.is_empty() {
+            return Ok(None);
+        }
+        let current = self.find(place, OBJECT, key, "").await?;
+        let current = current.as_ref().map(Found::summary);
+        let by_etag = of_write(conditions.if_match.as_ref(), conditions.if_none_match.as_ref(), current)?;
+        let Some((digest, object)) = current else { return Ok(Some(TagCondition::Absent)) };
+        if !object.marker {
+            conditions.require(object)?;
+        }
+        Ok(by_etag.or_else(|| Some(TagCondition::MatchOneOf(vec![digest.clone()]))))
+    }
+}
+
+pub(crate) fn failed() -> S3Error {
+    s3_error!(PreconditionFailed, "the object does not meet the condition of the request")
+}
+
+/// Whether `Range` counts: with `If-Range`, only while the object is the one of which the client has a part.
+pub(crate) fn range_applies(headers: &HeaderMap, object: &Summary) -> bool {
+    header(headers, "if-range").is_none_or(|known| match Timestamp::parse(TimestampFormat::HttpDate, known) {
+        Ok(date) => seconds_of(&date) == seconds(object),
+        Err(_) => known.trim_matches('"') == object.etag,
+    })
+}
+
+/// `s3s` takes the list `"a", "b"` for one tag with quotes inside.
 fn matches(condition: &ETagCondition, etag: &str) -> bool {
-    condition.as_etag().is_none_or(|wanted| wanted.value() == etag)
+    condition.as_etag().is_none_or(|wanted| wanted.value().split('"').any(|wanted| wanted == etag))
 }
 
 /// When an object was written, in the resolution of HTTP.
@@ -60,12 +130,11 @@ pub(crate) fn seconds_of(time: &Timestamp) -> u64 {
 }
 
 /// The condition of a request that writes, as the ledger checks it. `current` is the object with that name.
-pub(crate) fn of_write(
+fn of_write(
     if_match: Option<&ETagCondition>,
     if_none_match: Option<&ETagCondition>,
     current: Option<(&Digest, &Summary)>,
 ) -> S3Result<Option<TagCondition>> {
-    let failed = || s3_error!(PreconditionFailed, "the object does not meet the condition of the request");
     match (if_match, if_none_match) {
         (None, None) => Ok(None),
         (Some(condition), None) => match current {
@@ -102,18 +171,18 @@ mod tests {
 
     #[test]
     fn reads_are_refused_or_answered_with_not_modified() {
-        let code = |conditions: ReadConditions| {
+        let code = |conditions: Conditions| {
             conditions.check(&object()).map_err(|error| error.code().as_str().to_owned())
         };
-        let none = ReadConditions::default;
+        let none = Conditions::default;
         assert_eq!(code(none()), Ok(()));
-        assert_eq!(code(ReadConditions { if_match: etag("abc"), ..none() }), Ok(()));
+        assert_eq!(code(Conditions { if_match: etag("abc"), ..none() }), Ok(()));
         let failed = Err("PreconditionFailed".to_owned());
-        assert_eq!(code(ReadConditions { if_match: etag("x"), ..none() }), failed);
-        assert_eq!(code(ReadConditions { if_unmodified_since: Some(timestamp(9_000)), ..none() }), failed);
+        assert_eq!(code(Conditions { if_match: etag("x"), ..none() }), failed);
+        assert_eq!(code(Conditions { if_unmodified_since: Some(timestamp(9_000)), ..none() }), failed);
         let unchanged = Err("NotModified".to_owned());
-        assert_eq!(code(ReadConditions { if_none_match: etag("abc"), ..none() }), unchanged);
-        let since = |time_ms| ReadConditions { if_modified_since: Some(timestamp(time_ms)), ..none() };
+        assert_eq!(code(Conditions { if_none_match: etag("abc"), ..none() }), unchanged);
+        let since = |time_ms| Conditions { if_modified_since: Some(timestamp(time_ms)), ..none() };
         assert_eq!(code(since(10_000)), unchanged);
         assert_eq!(code(since(9_000)), Ok(()));
     }

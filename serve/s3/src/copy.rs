@@ -1,29 +1,68 @@
 //! Copies of objects. The data stays where it is; the copy refers to the same blobs.
 
 use dockless_registry::{Action, Caller};
+use futures_util::TryStreamExt as _;
+use http::HeaderMap;
 use s3s::dto::{
     CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopySource, DeleteObjectTaggingInput,
     DeleteObjectTaggingOutput, GetObjectTaggingInput, GetObjectTaggingOutput, MetadataDirective,
     PutObjectTaggingInput, PutObjectTaggingOutput, Tag, TaggingDirective,
 };
-use s3s::{S3Request, S3Response, S3Result, s3_error};
+use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 
-use crate::condition::ReadConditions;
-use crate::error::of_registry;
+use crate::checksum::{Checksums, Stated, checksum_fields};
+use crate::condition::Conditions;
+use crate::error::{of_body, of_registry};
 use crate::name;
-use crate::record::{Head, Record, Summary};
+use crate::record::{Head, Piece, Record, Summary};
 use crate::store::{Found, ObjectStore, Place, caller};
-use crate::upload::{check_tags, head, refuse_encryption};
+use crate::upload::{Body, check_tags, head};
+
+/// A source that cannot be read is not the client's fault, and a retry may succeed.
+pub(crate) fn unread_source(mut error: S3Error) -> S3Error {
+    if *error.code() == S3ErrorCode::IncompleteBody {
+        error.set_code(S3ErrorCode::ServiceUnavailable);
+    }
+    error
+}
 
 impl ObjectStore {
-    /// The object that a copy is made of.
-    pub(crate) async fn copy_source(&self, caller: &Caller, source: &CopySource) -> S3Result<(Place, Found)> {
+    /// The object that a copy is made of, if it meets the conditions in `headers`.
+    pub(crate) async fn copy_source(
+        &self,
+        caller: &Caller,
+        source: &CopySource,
+        headers: &HeaderMap,
+    ) -> S3Result<(Place, Found)> {
         let CopySource::Bucket { bucket, key, version_id } = source else {
             return Err(s3_error!(NotImplemented, "an object is copied from BUCKET/NAME"));
         };
         let place = self.place(caller, bucket, Action::Pull).await?;
         let found = self.object(&place, key, version_id.as_deref()).await?;
+        Conditions::parse(headers, "x-amz-copy-source-")?.require(&found.record.summary)?;
         Ok((place, found))
+    }
+
+    /// Makes a blob of one bucket available in another. One that only other nodes have is read from them.
+    async fn share(&self, from: &Place, to: &Place, piece: &Piece) -> S3Result<()> {
+        let mounted = self.registry.mount(&to.caller, &to.repository, &piece.digest, Some(&from.repository));
+        if mounted.await.map_err(of_registry)? {
+            return Ok(());
+        }
+        let summary = Summary { size: piece.size, ..Summary::default() };
+        let record = Record { summary, pieces: vec![piece.clone()], ..Record::default() };
+        let (_, data) = self.read(from, &record, None)?;
+        let body = Body { stream: Some(data), length: None, md5: None, stated: Stated::default() };
+        self.receive(to, body).await.map(drop).map_err(unread_source)
+    }
+
+    async fn compute_checksum(&self, place: &Place, record: &Record, algorithm: &str) -> S3Result<Checksums> {
+        let stated = Stated::default().with(algorithm);
+        let (mut hasher, (_, mut data)) = (stated.hasher(), self.read(place, record, None)?);
+        while let Some(bytes) = data.try_next().await.map_err(|error| unread_source(of_body(&error)))? {
+            hasher.update(&bytes);
+        }
+        stated.check(&hasher.finalize())
     }
 
     pub(crate) async fn copy(
@@ -34,30 +73,20 @@ impl ObjectStore {
         let input = request.input;
         let place = self.place(&caller, &input.bucket, Action::Push).await?;
         name::check_key(&input.key)?;
-        refuse_encryption(input.sse_customer_algorithm.is_some() || input.server_side_encryption.is_some())?;
-        let (from, source) = self.copy_source(&caller, &input.copy_source).await?;
-        let conditions = ReadConditions {
-            if_match: input.copy_source_if_match.clone(),
-            if_none_match: input.copy_source_if_none_match.clone(),
-            if_modified_since: input.copy_source_if_modified_since.clone(),
-            if_unmodified_since: input.copy_source_if_unmodified_since.clone(),
-        };
-        if conditions.check(&source.record.summary).is_err() {
-            return Err(s3_error!(
-                PreconditionFailed,
-                "the source does not meet the condition of the request"
-            ));
-        }
-        let directive = |wanted: Option<&str>| wanted == Some("REPLACE");
+        let (from, source) = self.copy_source(&caller, &input.copy_source, &request.headers).await?;
+        let only_if = self.write_condition(&place, &input.key, &request.headers).await?;
+        let directive =
+            |wanted: Option<&str>| wanted.is_some_and(|wanted| wanted.eq_ignore_ascii_case("REPLACE"));
         let new_metadata = directive(input.metadata_directive.as_ref().map(MetadataDirective::as_str));
         let new_tags = directive(input.tagging_directive.as_ref().map(TaggingDirective::as_str));
         let onto_itself = from.repository == place.repository && source.record.name == input.key;
-        if onto_itself && !new_metadata && !new_tags {
+        let restores = matches!(input.copy_source, CopySource::Bucket { version_id: Some(_), .. });
+        if onto_itself && !restores && !new_metadata && !new_tags && input.checksum_algorithm.is_none() {
             let message = "an object can be copied onto itself only with other metadata";
             return Err(s3_error!(InvalidRequest, "{message}"));
         }
-        let given: Head = head!(self, input);
-        let old = source.record.head;
+        let given: Head = head!(self, input, request.extensions);
+        let old = source.record.head.clone();
         let mut head = Head { id: given.id, upload: String::new(), ..old };
         if new_metadata {
             (head.headers, head.metadata) = (given.headers, given.metadata);
@@ -65,27 +94,27 @@ impl ObjectStore {
         if new_tags {
             head.tags = given.tags;
         }
+        if let Some(algorithm) = input.checksum_algorithm.map(|name| name.as_str().to_ascii_lowercase())
+            && !head.checksums.contains_key(&algorithm)
+        {
+            head.checksums = self.compute_checksum(&from, &source.record, &algorithm).await?;
+            head.checksum_type.clear();
+        }
         if from.repository != place.repository {
             for piece in &source.record.pieces {
-                let mounted =
-                    self.registry.mount(&caller, &place.repository, &piece.digest, Some(&from.repository));
-                if !mounted.await.map_err(of_registry)? {
-                    return Err(s3_error!(
-                        ServiceUnavailable,
-                        "the data of the source is not on this node yet"
-                    ));
-                }
+                Box::pin(self.share(&from, &place, piece)).await?;
             }
         }
         let Summary { size, etag, .. } = source.record.summary.clone();
         let summary = Summary { size, etag, time_ms: self.now_ms(), ..Summary::default() };
         let record = Record { name: input.key, summary, head, pieces: source.record.pieces };
-        let record = self.write_object(&place, record, None).await?;
-        let result = CopyObjectResult {
+        let record = self.write_object(&place, record, only_if).await?;
+        let mut result = CopyObjectResult {
             e_tag: Some(record.summary.etag()),
             last_modified: Some(record.summary.modified()),
             ..CopyObjectResult::default()
         };
+        checksum_fields!(write result, &record.head.checksums);
         Ok(S3Response::new(CopyObjectOutput {
             copy_object_result: Some(result),
             version_id: record.summary.version_id(place.versioning),

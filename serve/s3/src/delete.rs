@@ -4,49 +4,42 @@ use dockless_registry::{Action, Caller};
 use futures_util::{StreamExt as _, stream};
 use s3s::dto::{
     DeleteObjectInput, DeleteObjectOutput, DeleteObjectsInput, DeleteObjectsOutput, DeletedObject,
-    Error as FailedObject, ObjectIdentifier,
+    ETagCondition, Error as FailedObject, ObjectIdentifier,
 };
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
-use crate::condition::seconds_of;
+use crate::condition::{Conditions, failed, seconds_of};
 use crate::listing::ITEMS_MAX;
 use crate::record::Summary;
+use crate::service::ChangedKeys;
 use crate::store::{ObjectStore, caller};
 use crate::version::Deleted;
 
 /// Objects that are deleted at the same time, so that they share syncs of the journal.
 pub(crate) const AT_ONCE: usize = 64;
 
-/// The entity tag that stands for every one.
-const ANY: &str = "*";
-
 /// What an object must be for it to be deleted. One that is gone already fulfils everything.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DeleteIf {
-    etag: Option<String>,
+    conditions: Conditions,
     /// When it was written, in seconds since 1970.
     seconds: Option<u64>,
     size: Option<i64>,
 }
 
 impl DeleteIf {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.conditions.is_empty() && self.seconds.is_none() && self.size.is_none()
+    }
+
     pub(crate) fn check(&self, object: &Summary) -> S3Result<()> {
-        let is_any = self.etag.as_deref() == Some(ANY);
+        let is_any = self.conditions.if_match.as_ref().is_some_and(ETagCondition::is_any);
         let same = (!object.marker || is_any)
             && self.seconds.is_none_or(|seconds| seconds == object.time_ms / 1000)
-            && self.size.is_none_or(|size| i64::try_from(object.size) == Ok(size))
-            && (is_any || self.etag.as_ref().is_none_or(|etag| *etag == object.etag));
-        let has_none = self.etag.is_none() && self.seconds.is_none() && self.size.is_none();
-        if same || has_none {
-            return Ok(());
-        }
-        Err(s3_error!(PreconditionFailed, "the object does not meet the condition of the request"))
+            && self.size.is_none_or(|size| i64::try_from(object.size) == Ok(size));
+        if same || self.is_empty() { self.conditions.require(object) } else { Err(failed()) }
     }
 }
-
-/// The keys that a request for several objects has deleted, for the audit log. It is an extension of the response.
-#[derive(Clone, Debug)]
-pub struct DeletedKeys(pub Vec<String>);
 
 impl ObjectStore {
     pub(crate) async fn delete(
@@ -57,9 +50,7 @@ impl ObjectStore {
         let input = request.input;
         let place = self.place(&caller, &input.bucket, Action::Delete).await?;
         let only_if = DeleteIf {
-            etag: input.if_match.map(|condition| {
-                condition.as_etag().map_or_else(|| ANY.to_owned(), |etag| etag.value().to_owned())
-            }),
+            conditions: Conditions::parse(&request.headers, "")?,
             seconds: input.if_match_last_modified_time.as_ref().map(seconds_of),
             size: input.if_match_size,
         };
@@ -88,8 +79,12 @@ impl ObjectStore {
         let deleting = objects.into_iter().map(|object| {
             let place = &place;
             async move {
+                let if_match = object.e_tag.clone().map(|etag| match etag.value() {
+                    "*" => ETagCondition::Any,
+                    _ => ETagCondition::ETag(etag),
+                });
                 let only_if = DeleteIf {
-                    etag: object.e_tag.as_ref().map(|etag| etag.value().to_owned()),
+                    conditions: Conditions { if_match, ..Conditions::default() },
                     seconds: object.last_modified_time.as_ref().map(seconds_of),
                     size: object.size,
                 };
@@ -125,7 +120,7 @@ impl ObjectStore {
             ..DeleteObjectsOutput::default()
         };
         let mut response = S3Response::new(output);
-        response.extensions.insert(DeletedKeys(keys));
+        response.extensions.insert(ChangedKeys(keys));
         Ok(response)
     }
 }

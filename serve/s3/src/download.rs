@@ -6,18 +6,21 @@ use bytes::Bytes;
 use dockless_registry::{Action, Blob, BlobBody, Error, Registry, RequestContext};
 use dockless_store::READ_BYTES_MAX;
 use futures_util::stream;
-use http::{HeaderName, StatusCode};
+use http::{HeaderName, HeaderValue, StatusCode};
 use http_body_util::StreamBody;
 use s3s::dto::{
     GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, PartNumber, Range, StreamingBlob,
+    Timestamp,
 };
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 use crate::checksum::checksum_fields;
-use crate::condition::ReadConditions;
+use crate::condition::{Conditions, range_applies};
 use crate::error::of_registry;
 use crate::record::{Piece, Record};
+use crate::request::to_header;
 use crate::store::{ObjectStore, Place, caller};
+use crate::upload::http_date;
 
 /// The header with the number of tags, which `s3s` has no field for in the response to `HEAD`.
 const TAG_COUNT: HeaderName = HeaderName::from_static("x-amz-tagging-count");
@@ -42,7 +45,7 @@ struct Span {
 
 /// Sets the fields that the responses to `GET` and `HEAD` share.
 macro_rules! describe {
-    ($output:expr, $record:expr, $wanted:expr) => {{
+    ($output:expr, $input:expr, $record:expr, $wanted:expr) => {{
         let (record, wanted): (&Record, &Wanted) = ($record, $wanted);
         $output.accept_ranges = Some("bytes".to_owned());
         $output.content_length = i64::try_from(wanted.end - wanted.first).ok();
@@ -51,15 +54,15 @@ macro_rules! describe {
         $output.last_modified = Some(record.summary.modified());
         $output.metadata = record.metadata();
         $output.parts_count = wanted.parts;
-        $output.content_type =
-            record.header("content-type").or_else(|| Some("binary/octet-stream".to_owned()));
-        $output.cache_control = record.header("cache-control");
-        $output.content_disposition = record.header("content-disposition");
-        $output.content_encoding = record.header("content-encoding");
-        $output.content_language = record.header("content-language");
-        $output.expires = record
-            .header("expires")
-            .and_then(|date| s3s::dto::Timestamp::parse(s3s::dto::TimestampFormat::HttpDate, &date).ok());
+        let content_type = $input.response_content_type.or_else(|| record.header("content-type"));
+        $output.content_type = content_type.or_else(|| Some("binary/octet-stream".to_owned()));
+        $output.cache_control = $input.response_cache_control.or_else(|| record.header("cache-control"));
+        $output.content_disposition =
+            $input.response_content_disposition.or_else(|| record.header("content-disposition"));
+        $output.content_encoding =
+            $input.response_content_encoding.or_else(|| record.header("content-encoding"));
+        $output.content_language =
+            $input.response_content_language.or_else(|| record.header("content-language"));
     }};
 }
 
@@ -129,17 +132,12 @@ impl ObjectStore {
         let input = request.input;
         let place = self.place(&caller, &input.bucket, Action::Pull).await?;
         let record = self.object(&place, &input.key, input.version_id.as_deref()).await?.record;
-        let conditions = ReadConditions {
-            if_match: input.if_match,
-            if_none_match: input.if_none_match,
-            if_modified_since: input.if_modified_since,
-            if_unmodified_since: input.if_unmodified_since,
-        };
-        conditions.check(&record.summary)?;
-        let wanted = Wanted::new(&record, input.range.as_ref(), input.part_number)?;
+        Conditions::parse(&request.headers, "")?.check(&record.summary)?;
+        let range = input.range.filter(|_| range_applies(&request.headers, &record.summary));
+        let wanted = Wanted::new(&record, range.as_ref(), input.part_number)?;
         let spans = wanted.spans(&record.pieces);
         let mut output = GetObjectOutput::default();
-        describe!(output, &record, &wanted);
+        describe!(output, input, &record, &wanted);
         output.version_id = record.summary.version_id(place.versioning);
         output.expiration = self.expiration(&place, &input.bucket, &record).await;
         output.tag_count = i32::try_from(record.head.tags.len()).ok().filter(|count| *count > 0);
@@ -149,6 +147,7 @@ impl ObjectStore {
         }
         let mut response = S3Response::new(output);
         response.status = wanted.status();
+        response.headers.extend(expires(&record, input.response_expires.as_ref()));
         if spans.len() <= OPENED_AT_ONCE {
             let mut ranges = Vec::with_capacity(spans.len());
             for Span { piece, first, end } in spans {
@@ -170,16 +169,11 @@ impl ObjectStore {
         let input = request.input;
         let place = self.place(&caller, &input.bucket, Action::Pull).await?;
         let record = self.object(&place, &input.key, input.version_id.as_deref()).await?.record;
-        let conditions = ReadConditions {
-            if_match: input.if_match,
-            if_none_match: input.if_none_match,
-            if_modified_since: input.if_modified_since,
-            if_unmodified_since: input.if_unmodified_since,
-        };
-        conditions.check(&record.summary)?;
-        let wanted = Wanted::new(&record, input.range.as_ref(), input.part_number)?;
+        Conditions::parse(&request.headers, "")?.check(&record.summary)?;
+        let range = input.range.filter(|_| range_applies(&request.headers, &record.summary));
+        let wanted = Wanted::new(&record, range.as_ref(), input.part_number)?;
         let mut output = HeadObjectOutput::default();
-        describe!(output, &record, &wanted);
+        describe!(output, input, &record, &wanted);
         output.version_id = record.summary.version_id(place.versioning);
         output.expiration = self.expiration(&place, &input.bucket, &record).await;
         if !wanted.partial && input.checksum_mode.is_some() {
@@ -188,6 +182,7 @@ impl ObjectStore {
         }
         let mut response = S3Response::new(output);
         response.status = wanted.status();
+        response.headers.extend(expires(&record, input.response_expires.as_ref()));
         let tags = record.head.tags.len();
         if tags > 0 {
             response.headers.insert(TAG_COUNT, tags.into());
@@ -208,6 +203,11 @@ impl ObjectStore {
     }
 }
 
+/// The header `Expires`, which need not be a date.
+fn expires(record: &Record, asked: Option<&Timestamp>) -> Option<(HeaderName, HeaderValue)> {
+    to_header("expires", &asked.map(http_date).or_else(|| record.header("expires"))?).ok()
+}
+
 /// Opens a blob of an object, on this node or on another one.
 async fn open(registry: &Registry, context: &RequestContext, piece: &Piece) -> Result<Blob, Error> {
     let content = registry.blob(context, &piece.digest).await?;
@@ -225,7 +225,9 @@ fn read(registry: Registry, context: RequestContext, spans: VecDeque<Span>) -> S
             Some(current) => current,
             None => {
                 let Some(Span { piece, first, end }) = spans.pop_front() else { return Ok(None) };
-                (open(&registry, &context, &piece).await?, first, end)
+                let blob = open(&registry, &context, &piece).await?;
+                blob.will_read(first..end);
+                (blob, first, end)
             }
         };
         let most = usize::try_from(end - at).unwrap_or(READ_BYTES_MAX).min(READ_BYTES_MAX);

@@ -1,8 +1,8 @@
 //! Errors of the registry as those of the protocol.
 
 use dockless_registry::Error;
-use http::StatusCode;
-use s3s::{S3Error, S3ErrorCode, StdError, s3_error};
+use http::{Response, StatusCode};
+use s3s::{Body, HttpError, S3Error, S3ErrorCode, StdError, s3_error};
 
 /// An error of the registry as a client of object storage understands it.
 pub(crate) fn of_registry(error: Error) -> S3Error {
@@ -36,21 +36,37 @@ pub(crate) fn of_ledger(error: dockless_meta::LedgerError) -> S3Error {
     of_registry(error.into())
 }
 
-/// Why the body of a request could not be read. The stream's own types are private to `s3s`, but not their texts.
+/// An error while data was read.
 pub(crate) fn of_body(error: &StdError) -> S3Error {
-    let text = error.to_string();
-    let is = |what: &str| text.contains(what);
-    if is("SignatureMismatch") {
-        s3_error!(SignatureDoesNotMatch, "the signature of a chunk is wrong")
-    } else if is("Sha256Mismatch") {
-        let code = S3ErrorCode::Custom("XAmzContentSHA256Mismatch".into());
-        let mut error =
-            S3Error::with_message(code, "the body does not have the hash in x-amz-content-sha256");
-        error.set_status_code(StatusCode::BAD_REQUEST);
-        error
-    } else if is("Incomplete") || is("LengthMismatch") {
-        s3_error!(IncompleteBody, "the body does not have the length that the request states")
-    } else {
-        s3_error!(IncompleteBody, "the body could not be read to its end")
+    s3_error!(IncompleteBody, "the data could not be read to its end: {error}")
+}
+
+/// The response to a request that was refused.
+pub(crate) struct Rejection(Box<Response<Body>>);
+
+impl Rejection {
+    pub(crate) fn into_response(self) -> Response<Body> {
+        *self.0
+    }
+}
+
+impl From<Response<Body>> for Rejection {
+    fn from(response: Response<Body>) -> Self {
+        Self(Box::new(response))
+    }
+}
+
+impl From<S3Error> for Rejection {
+    fn from(error: S3Error) -> Self {
+        error.to_http_response().map_or_else(|error| HttpError::new(Box::new(error)).into(), Self::from)
+    }
+}
+
+impl From<HttpError> for Rejection {
+    fn from(error: HttpError) -> Self {
+        tracing::error!(error = %StdError::from(error), "a response for object storage cannot be written");
+        let mut response = Response::new(Body::empty());
+        *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+        response.into()
     }
 }

@@ -15,14 +15,15 @@ use s3s::dto::{
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 use crate::bucket::{Encoding, limit, owner};
-use crate::checksum::{Checksums, Stated, checksum_fields, default_type, of_parts};
+use crate::checksum::{Stated, checksum_fields, default_type, of_parts};
 use crate::condition;
+use crate::copy::unread_source;
 use crate::delete::AT_ONCE;
 use crate::listing::ITEMS_MAX;
 use crate::name::{self, OBJECT, PART, UPLOAD, part_version};
 use crate::record::{Head, Piece, Record, Summary};
 use crate::store::{Found, ID_BYTES, ObjectStore, Place, caller};
-use crate::upload::{Body, Received, head, refuse_encryption};
+use crate::upload::{Body, Received, head};
 
 /// The highest number of a part, as at Amazon.
 const PARTS_MAX: i32 = 10_000;
@@ -39,8 +40,7 @@ impl ObjectStore {
         let input = request.input;
         let place = self.place(&caller, &input.bucket, Action::Push).await?;
         name::check_key(&input.key)?;
-        refuse_encryption(input.sse_customer_algorithm.is_some() || input.server_side_encryption.is_some())?;
-        let mut head: Head = head!(self, input);
+        let mut head: Head = head!(self, input, request.extensions);
         if let Some(algorithm) = &input.checksum_algorithm {
             head.checksum_algorithm = algorithm.as_str().to_ascii_lowercase();
             let asked = input.checksum_type.as_ref().map(|asked| asked.as_str().to_owned());
@@ -66,13 +66,12 @@ impl ObjectStore {
         request: S3Request<UploadPartInput>,
     ) -> S3Result<S3Response<UploadPartOutput>> {
         let caller: Caller = caller(&request)?;
-        let S3Request { mut input, headers, trailing_headers, .. } = request;
+        let S3Request { mut input, headers, mut extensions, .. } = request;
         let place = self.place(&caller, &input.bucket, Action::Push).await?;
-        refuse_encryption(input.sse_customer_algorithm.is_some())?;
         check_number(input.part_number)?;
         let upload = self.multipart(&place, &input.key, &input.upload_id).await?;
         let stated = checksum_fields!(read input);
-        let stated = Stated::new(stated, input.checksum_algorithm.as_ref(), &headers, trailing_headers)
+        let stated = Stated::new(stated, input.checksum_algorithm.as_ref(), &headers, extensions.remove())
             .with(&upload.record.head.checksum_algorithm);
         let body = Body {
             stream: input.body.take(),
@@ -96,7 +95,7 @@ impl ObjectStore {
         let place = self.place(&caller, &input.bucket, Action::Push).await?;
         check_number(input.part_number)?;
         let upload = self.multipart(&place, &input.key, &input.upload_id).await?;
-        let (from, source) = self.copy_source(&caller, &input.copy_source).await?;
+        let (from, source) = self.copy_source(&caller, &input.copy_source, &headers).await?;
         let range = input.copy_source_range.as_deref().map(Range::parse).transpose();
         let range = range.map_err(|_| {
             s3_error!(InvalidArgument, "x-amz-copy-source-range is not of the form bytes=FIRST-LAST")
@@ -106,10 +105,10 @@ impl ObjectStore {
             return Err(s3_error!(InvalidRange, "the source has only {size} bytes"));
         }
         let (length, stream) = self.read(&from, &source.record, range.as_ref())?;
-        let stated = Stated::new(Checksums::new(), None, &headers, None);
-        let stated = stated.with(&upload.record.head.checksum_algorithm);
+        let stated = Stated::default().with(&upload.record.head.checksum_algorithm);
         let length = i64::try_from(length).ok();
-        let received = self.receive(&place, Body { stream: Some(stream), length, md5: None, stated }).await?;
+        let received = self.receive(&place, Body { stream: Some(stream), length, md5: None, stated }).await;
+        let received = received.map_err(unread_source)?;
         let part = self.write_part(&place, &input.upload_id, input.part_number, received).await?;
         let result = CopyPartResult {
             e_tag: Some(part.summary.etag()),
@@ -156,7 +155,6 @@ impl ObjectStore {
         let caller: Caller = caller(&request)?;
         let input = request.input;
         let place = self.place(&caller, &input.bucket, Action::Push).await?;
-        let current = self.find(&place, OBJECT, &input.key, "").await?;
         let answer = |record: &Record| {
             let summary = &record.summary;
             let mut output = CompleteMultipartUploadOutput {
@@ -175,15 +173,12 @@ impl ObjectStore {
             Ok(upload) => upload,
             Err(unknown) => {
                 // The client may not have received the answer to its first request.
+                let current = self.find(&place, OBJECT, &input.key, "").await?;
                 let same = current.filter(|current| current.record.head.upload == input.upload_id);
                 return same.map(|current| answer(&current.record)).ok_or(unknown);
             }
         };
-        let only_if = condition::of_write(
-            input.if_match.as_ref(),
-            input.if_none_match.as_ref(),
-            current.as_ref().map(|found| found.summary()),
-        )?;
+        let only_if = self.write_condition(&place, &input.key, &request.headers).await?;
         let stated = checksum_fields!(read input);
         let named = input.multipart_upload.and_then(|upload| upload.parts).unwrap_or_default();
         let parts = self.named_parts(&place, &input.upload_id, &named).await?;
@@ -193,7 +188,10 @@ impl ObjectStore {
             pieces.extend(part.pieces.iter().cloned());
         }
         let etag = format!("{}-{}", dockless_oci::hex::encode(&md5.finalize()), parts.len());
-        let size = pieces.iter().map(|piece| piece.size).sum();
+        let size: u64 = pieces.iter().map(|piece| piece.size).sum();
+        if input.mpu_object_size.is_some_and(|stated| u64::try_from(stated) != Ok(size)) {
+            return Err(s3_error!(InvalidRequest, "the parts have {size} bytes, not x-amz-mp-object-size"));
+        }
         let mut head = Head { id: self.new_id(), upload: input.upload_id.clone(), ..upload.record.head };
         let algorithm = &head.checksum_algorithm;
         let checksums = parts.iter().map(|part| {
@@ -270,6 +268,10 @@ impl ObjectStore {
         let input = request.input;
         let place = self.place(&caller, &input.bucket, Action::Push).await?;
         let upload = self.multipart(&place, &input.key, &input.upload_id).await?;
+        let began = upload.record.summary.time_ms / 1000;
+        if input.if_match_initiated_time.is_some_and(|time| condition::seconds_of(&time) != began) {
+            return Err(condition::failed());
+        }
         self.remove(&place, &upload.digest).await?;
         self.remove_parts(&place, &input.upload_id).await?;
         Ok(S3Response::with_status(AbortMultipartUploadOutput::default(), http::StatusCode::NO_CONTENT))

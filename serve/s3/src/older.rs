@@ -12,7 +12,7 @@ use s3s::dto::{StreamingBlob, TimestampFormat};
 use s3s::{Body as S3Body, S3Error, S3Result, s3_error};
 use serde_json::{Value, json};
 
-use crate::checksum::{Checksums, Stated};
+use crate::checksum::Stated;
 use crate::delete::{AT_ONCE, DeleteIf};
 use crate::listing::{ITEMS_MAX, Item, Query};
 use crate::name::{self, FRAGMENT, part_version};
@@ -136,7 +136,7 @@ impl ObjectStore {
         self.ensure_bucket(caller, BUCKET).await?;
         let place = self.place(caller, BUCKET, Action::Push).await?;
         let length = i64::try_from(fragment.end - fragment.first).ok();
-        let stated = Stated::new(Checksums::new(), None, &HeaderMap::new(), None);
+        let stated = Stated::default();
         let stream = Some(StreamingBlob::from(S3Body::http_body_unsync(body)));
         let received = self.receive(&place, Body { stream, length, md5: None, stated }).await;
         let received = received.map_err(|error| {

@@ -10,6 +10,7 @@ use s3s::{S3Error, S3ErrorCode};
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, SystemTime};
 
+use crate::cors::CorsRule;
 use crate::lifecycle::Rule;
 
 /// The media type of the manifests.
@@ -101,6 +102,9 @@ pub(crate) struct Head {
     /// The lifecycle rules of a bucket.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) lifecycle: Vec<Rule>,
+    /// The CORS rules of a bucket.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) cors: Vec<CorsRule>,
 }
 
 /// A blob with data.

@@ -1,6 +1,4 @@
-//! The service: which operations of the protocol exist, and its limits.
-
-use std::sync::Arc;
+//! The service: which operations of the protocol exist.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -9,23 +7,17 @@ use dockless_store::Blob;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use http::header::CONTENT_LENGTH;
-use http::{Request, Response, StatusCode};
+use http::{Request, Response};
 use http_body_util::combinators::UnsyncBoxBody;
-use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::dto;
-use s3s::service::S3ServiceBuilder;
 use s3s::{Body, S3, S3ErrorCode, S3Request, S3Response, S3Result, StdError};
 
-use crate::caller::{Keys, Subject};
+use crate::caller::Keys;
 use crate::download::BlobRanges;
 use crate::expire::Expired;
+use crate::gate::Gate;
+use crate::host::Hosts;
 use crate::store::{Locks, ObjectStore, Parts};
-
-/// The largest XML in a request: the list of 10,000 parts with their checksums has about 2 MiB.
-const XML_BYTES_MAX: usize = 4 << 20;
-
-/// The largest upload by an HTML form, which `s3s` collects in memory.
-const FORM_BYTES_MAX: u64 = 8 << 20;
 
 /// The body of a request.
 pub type RequestBody = UnsyncBoxBody<Bytes, StdError>;
@@ -40,9 +32,13 @@ pub enum Data {
     Stream(u64, BoxStream<'static, Result<Bytes, StdError>>),
 }
 
+/// The changed keys of a request that names them in its body, for the audit log. It is an extension of the response.
+#[derive(Clone, Debug)]
+pub struct ChangedKeys(pub Vec<String>);
+
 /// A response and who asked.
 pub struct Answer {
-    /// The response.
+    /// The response. The name of the bucket's repository is one of its extensions, for the audit log.
     pub response: Response<Data>,
     /// The user, for the log; `None` if the request was not authenticated.
     pub subject: Option<String>,
@@ -50,7 +46,7 @@ pub struct Answer {
 
 /// Answers requests for object storage. Knows nothing of sockets.
 pub struct S3Service {
-    service: s3s::service::S3Service,
+    gate: Gate,
     store: ObjectStore,
 }
 
@@ -64,17 +60,10 @@ impl S3Service {
     /// Makes the service.
     #[must_use]
     pub fn new(parts: Parts) -> Self {
-        let Parts { registry, access, runtime, keys } = parts;
+        let Parts { registry, access, runtime, keys, domains } = parts;
         let keys = Keys { access, configured: keys.into(), runtime: runtime.clone() };
-        let mut config = S3Config::default();
-        config.xml_max_body_size = XML_BYTES_MAX;
-        config.post_object_max_file_size = FORM_BYTES_MAX;
         let store = ObjectStore { registry, runtime, locks: Locks::default() };
-        let mut builder = S3ServiceBuilder::new(store.clone());
-        builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
-        builder.set_auth(keys.clone());
-        builder.set_access(keys);
-        Self { service: builder.build(), store }
+        Self { gate: Gate::new(store.clone(), keys, Hosts::new(&domains)), store }
     }
 
     /// Answers a call of the older object service; `path` is what follows `/oss/`. The caller was authenticated before.
@@ -96,29 +85,18 @@ impl S3Service {
     }
 
     /// Answers one request.
-    pub async fn answer(&self, mut request: Request<RequestBody>) -> Answer {
-        let subject = Subject::default();
-        request.extensions_mut().insert(subject.clone());
-        let response = match self.service.call(request.map(Body::http_body_unsync)).await {
-            Ok(response) => response.map(Some),
-            Err(error) => {
-                tracing::error!(error = %StdError::from(error), "a response for object storage cannot be written");
-                let mut response = Response::new(None);
-                *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
-                response
-            }
-        };
-        Answer { response: with_data(response), subject: subject.get() }
+    pub async fn answer(&self, request: Request<RequestBody>) -> Answer {
+        let (response, subject) = self.gate.answer(request).await;
+        Answer { response: with_data(response), subject }
     }
 }
 
 /// Finds where the body of a response is: in blobs, in memory, or in a stream.
-fn with_data(response: Response<Option<Body>>) -> Response<Data> {
+fn with_data(response: Response<Body>) -> Response<Data> {
     let (mut parts, body) = response.into_parts();
-    let data = match (parts.extensions.remove::<BlobRanges>(), body) {
-        (Some(BlobRanges(ranges)), _) => Data::Blobs(ranges),
-        (None, None) => Data::Memory(Bytes::new()),
-        (None, Some(body)) => match body.bytes() {
+    let data = match parts.extensions.remove::<BlobRanges>() {
+        Some(BlobRanges(ranges)) => Data::Blobs(ranges),
+        None => match body.bytes() {
             Some(bytes) => Data::Memory(bytes),
             None => {
                 let stated =
@@ -346,7 +324,21 @@ impl S3 for ObjectStore {
         &self,
         request: S3Request<dto::GetBucketCorsInput>,
     ) -> S3Result<S3Response<dto::GetBucketCorsOutput>> {
-        Err(self.without(&request, &request.input.bucket, S3ErrorCode::NoSuchCORSConfiguration).await)
+        self.cors(&request).await
+    }
+
+    async fn put_bucket_cors(
+        &self,
+        request: S3Request<dto::PutBucketCorsInput>,
+    ) -> S3Result<S3Response<dto::PutBucketCorsOutput>> {
+        self.set_cors(request).await
+    }
+
+    async fn delete_bucket_cors(
+        &self,
+        request: S3Request<dto::DeleteBucketCorsInput>,
+    ) -> S3Result<S3Response<dto::DeleteBucketCorsOutput>> {
+        self.delete_cors(&request).await
     }
 
     async fn get_bucket_policy(

@@ -34,6 +34,8 @@ pub struct Parts {
     pub runtime: Runtime,
     /// The access keys of the configuration.
     pub keys: Vec<AccessKey>,
+    /// The host names of the service. `BUCKET.DOMAIN` addresses a bucket.
+    pub domains: Vec<String>,
 }
 
 /// Implements the operations of the protocol, one file for each group of them.
@@ -158,7 +160,7 @@ impl ObjectStore {
     }
 
     /// The record of a tag, from this node or from another one.
-    async fn read_record(&self, context: &RequestContext, tag: &Tag) -> S3Result<Option<Found>> {
+    pub(crate) async fn read_record(&self, context: &RequestContext, tag: &Tag) -> S3Result<Option<Found>> {
         let reference = Reference::Tag(tag.clone());
         let mut before = None;
         loop {

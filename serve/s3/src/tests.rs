@@ -1,11 +1,14 @@
 //! Requests to the service over a registry in memory. Signatures are tested with real clients (`tests/clients/`).
 
+mod protocol;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use base64::Engine as _;
 use bytes::Bytes;
+use dockless_common::browser::Initiator;
 use dockless_meta::MemoryLedger;
 use dockless_oci::RepositoryName;
 use dockless_registry::{Access, Caller, Registry};
@@ -44,6 +47,8 @@ struct Node {
     service: S3Service,
     clock: Arc<Later>,
     registry: Registry,
+    /// Who causes the requests.
+    initiator: Initiator,
 }
 
 struct Answer {
@@ -105,6 +110,10 @@ impl Answer {
 
 impl Node {
     fn new(access: Access) -> Self {
+        Self::with_domains(access, Vec::new())
+    }
+
+    fn with_domains(access: Access, domains: Vec<String>) -> Self {
         let runtime = Runtime::real();
         let registry = Registry::new(dockless_registry::Parts {
             ledger: MemoryLedger::new(),
@@ -118,8 +127,8 @@ impl Node {
         let access = Arc::new(access);
         let clock = Arc::new(Later(RealClock::new(), AtomicU64::new(0)));
         let runtime = Runtime { clock: clock.clone(), ..runtime };
-        let parts = Parts { registry: registry.clone(), access, runtime, keys: Vec::new() };
-        Self { service: S3Service::new(parts), clock, registry }
+        let parts = Parts { registry: registry.clone(), access, runtime, keys: Vec::new(), domains };
+        Self { service: S3Service::new(parts), clock, registry, initiator: Initiator::Direct }
     }
 
     /// Applies the lifecycle rules after some more days.
@@ -143,7 +152,10 @@ impl Node {
         body: impl Into<Bytes>,
     ) -> Answer {
         let body: Bytes = body.into();
-        let mut request = Request::builder().method(method).uri(path).header("host", "localhost");
+        let mut request = Request::builder().method(method).uri(path).extension(self.initiator.clone());
+        if !headers.iter().any(|(name, _)| *name == "host") {
+            request = request.header("host", "localhost");
+        }
         if !headers.iter().any(|(name, _)| *name == "content-length") {
             request = request.header("content-length", body.len());
         }

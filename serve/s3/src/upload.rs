@@ -13,9 +13,8 @@ use s3s::dto::{PutObjectInput, PutObjectOutput, StreamingBlob, TimestampFormat};
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 use crate::checksum::{Checksums, Stated, checksum_fields};
-use crate::condition;
 use crate::error::{of_body, of_registry};
-use crate::name::{self, OBJECT};
+use crate::name;
 use crate::record::{Head, Piece, Record, Summary};
 use crate::store::{ObjectStore, Place, caller};
 
@@ -30,22 +29,10 @@ const TAGS_MAX: usize = 10;
 
 /// Reads the headers of a new object from the fields that several requests share.
 macro_rules! head {
-    ($store:expr, $input:expr) => {{
-        let expires = $input.expires.as_ref().map($crate::upload::http_date);
-        let headers = [
-            ("content-type", $input.content_type.clone()),
-            ("cache-control", $input.cache_control.clone()),
-            ("content-disposition", $input.content_disposition.clone()),
-            (
-                "content-encoding",
-                $input.content_encoding.as_deref().and_then($crate::upload::stored_encoding),
-            ),
-            ("content-language", $input.content_language.clone()),
-            ("expires", expires),
-        ];
-        let headers = headers.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+    ($store:expr, $input:expr, $extensions:expr) => {{
+        let headers = $extensions.get::<$crate::request::StoredHeaders>().cloned().unwrap_or_default();
         let metadata = $input.metadata.clone().unwrap_or_default().into_iter().collect();
-        $crate::upload::new_head($store.new_id(), headers.collect(), metadata, $input.tagging.as_deref())?
+        $crate::upload::new_head($store.new_id(), headers.0, metadata, $input.tagging.as_deref())?
     }};
 }
 pub(crate) use head;
@@ -103,19 +90,13 @@ impl ObjectStore {
         request: S3Request<PutObjectInput>,
     ) -> S3Result<S3Response<PutObjectOutput>> {
         let caller: Caller = caller(&request)?;
-        let S3Request { mut input, headers, trailing_headers, .. } = request;
+        let S3Request { mut input, headers, mut extensions, .. } = request;
         let place = self.place(&caller, &input.bucket, Action::Push).await?;
         name::check_key(&input.key)?;
-        refuse_encryption(input.sse_customer_algorithm.is_some() || input.server_side_encryption.is_some())?;
-        let head = head!(self, input);
-        let current = match (&input.if_match, &input.if_none_match) {
-            (None, None) => None,
-            _ => self.find(&place, OBJECT, &input.key, "").await?,
-        };
-        let current = current.as_ref().map(|found| found.summary());
-        let only_if = condition::of_write(input.if_match.as_ref(), input.if_none_match.as_ref(), current)?;
+        let head = head!(self, input, extensions);
+        let only_if = self.write_condition(&place, &input.key, &headers).await?;
         let stated = checksum_fields!(read input);
-        let stated = Stated::new(stated, input.checksum_algorithm.as_ref(), &headers, trailing_headers);
+        let stated = Stated::new(stated, input.checksum_algorithm.as_ref(), &headers, extensions.remove());
         let body = Body {
             stream: input.body.take(),
             length: input.content_length,
@@ -238,24 +219,6 @@ fn decode_md5(text: &str) -> S3Result<[u8; 16]> {
 fn decode_base64(text: &str) -> Option<Vec<u8>> {
     use base64::Engine as _;
     base64::engine::general_purpose::STANDARD.decode(text).ok()
-}
-
-/// `Content-Encoding` without what concerns only the request.
-pub(crate) fn stored_encoding(encoding: &str) -> Option<String> {
-    let own = |part: &&str| !part.is_empty() && !part.eq_ignore_ascii_case("aws-chunked");
-    let parts: Vec<&str> = encoding.split(',').map(str::trim).filter(own).collect();
-    (!parts.is_empty()).then(|| parts.join(", "))
-}
-
-/// Nothing is stored as if it were encrypted.
-pub(crate) fn refuse_encryption(wanted: bool) -> S3Result<()> {
-    if wanted {
-        return Err(s3_error!(
-            NotImplemented,
-            "this node does not encrypt objects: leave out the encryption"
-        ));
-    }
-    Ok(())
 }
 
 pub(crate) fn http_date(time: &s3s::dto::Timestamp) -> String {

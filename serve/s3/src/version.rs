@@ -283,7 +283,11 @@ impl ObjectStore {
             }
             return Ok(Deleted::default());
         }
-        let marker = self.write_version(place, self.marker(key), None).await?;
+        // Another node of a cluster may replace the object after the check.
+        let checked = latest
+            .filter(|_| !only_if.is_empty())
+            .map(|latest| TagCondition::MatchOneOf(vec![latest.digest]));
+        let marker = self.write_version(place, self.marker(key), checked).await?;
         Ok(Deleted { marker: true, version: marker.summary.version_id(place.versioning) })
     }
 
@@ -344,6 +348,9 @@ impl ObjectStore {
         let caller = caller(&request)?;
         let input = request.input;
         let place = self.place(&caller, &input.bucket, Action::Delete).await?;
+        if input.versioning_configuration.mfa_delete.as_ref().is_some_and(|mfa| mfa.as_str() != "Disabled") {
+            return Err(s3_error!(NotImplemented, "MFA delete is not implemented"));
+        }
         let status = input.versioning_configuration.status.as_ref().map(BucketVersioningStatus::as_str);
         let status = status.filter(|status| Versioning::parse(status) != Versioning::Never);
         let Some(status) = status else {
@@ -383,7 +390,8 @@ impl ObjectStore {
         if let (Some(key), Some(version)) = (key_marker, version_marker)
             && let Some(latest) = self.latest(&place, key).await?
         {
-            self.add_versions(&place, &latest, Some(version), &mut list).await?;
+            let after = self.position(&place, &latest, version).await?;
+            self.add_versions(&place, &latest, after.as_deref(), &mut list).await?;
         }
         let mut after = key_marker.map(str::to_owned);
         while !list.is_truncated && limit > 0 {
@@ -452,7 +460,19 @@ impl ObjectStore {
         }))
     }
 
-    /// Adds the versions of an object after the one with the id `after`.
+    /// The position of a marker among the versions of an object. The marked version may have been deleted.
+    async fn position(&self, place: &Place, latest: &ObjectEntry, marker: &str) -> S3Result<Option<String>> {
+        if marker != NULL {
+            return Ok(Some(marker.to_owned()));
+        }
+        let summary = Summary::parse(&latest.summary)?;
+        if summary.version.is_empty() {
+            return Ok(Some(summary.version_tag()));
+        }
+        Ok(self.null_version(place, &latest.name).await?.map(|entry| entry.version))
+    }
+
+    /// Adds the versions of an object after a position.
     async fn add_versions(
         &self,
         place: &Place,
@@ -460,19 +480,16 @@ impl ObjectStore {
         after: Option<&str>,
         list: &mut VersionList,
     ) -> S3Result<()> {
-        let mut skipping = after.is_some();
-        let mut add = |entry: &ObjectEntry, list: &mut VersionList| {
+        let add = |entry: &ObjectEntry, list: &mut VersionList| {
             let summary = Summary::parse(&entry.summary)?;
             let id = summary.version_id(Versioning::Enabled).unwrap_or_default();
-            if skipping {
-                skipping = after != Some(id.as_str());
-            } else {
+            if after.is_none_or(|after| summary.version_tag().as_str() > after) {
                 let (key, is_latest) = (entry.name.clone(), entry.digest == latest.digest);
                 list.add(Listed { key, id, is_latest, summary });
             }
             Ok::<_, S3Error>(())
         };
-        let (mut from, mut is_first) = (Vec::new(), true);
+        let (mut from, mut is_first) = (after.unwrap_or_default().as_bytes().to_vec(), true);
         loop {
             let versions = self.versions(place, &latest.name, &from, PAGE).await?;
             if is_first && versions.first().is_none_or(|newest| newest.digest != latest.digest) {
@@ -522,7 +539,9 @@ impl VersionList {
 
     fn add(&mut self, version: Listed) {
         if self.has_room() {
-            self.last = Some((version.key.clone(), Some(version.id.clone())));
+            // Once it is deleted, the id `null` no longer says where an older version was.
+            let marker = if version.is_latest { version.id.clone() } else { version.summary.version_tag() };
+            self.last = Some((version.key.clone(), Some(marker)));
             self.versions.push(version);
         }
     }

@@ -4,6 +4,7 @@ import io
 import sys
 import urllib.request
 
+import urllib3
 from boto3 import client
 from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
@@ -88,3 +89,34 @@ url = s3.generate_presigned_url("put_object", Params={"Bucket": "things", "Key":
 urllib.request.urlopen(urllib.request.Request(url, b"by address", {"content-type": "text/plain"}, method="PUT")).close()
 url = s3.generate_presigned_url("get_object", Params={"Bucket": "things", "Key": "signed"})
 assert urllib.request.urlopen(url).read() == b"by address"
+
+# Both versions of signatures: nothing can be added to an address or a form, and forms take large files.
+http = urllib3.PoolManager(retries=False)
+for version in "s3", "s3v4":
+    signer = client("s3", endpoint_url=endpoint, config=Config(signature_version=version, s3={"addressing_style": "path"}))
+    url = signer.generate_presigned_url("put_object", Params={"Bucket": "things", "Key": "signed"})
+    assert http.request("PUT", url, headers={"x-amz-copy-source": "/things/large"}).status == 403
+    assert http.request("PUT", url + "&x-amz-copy-source=/things/large").status == 403
+    # The key of a node without users is no secret, so it does not admit other web sites.
+    answer = http.request("PUT", url, headers={"Origin": "https://other.test"})
+    assert (answer.status, answer.headers["X-Content-Type-Options"]) == (403, "nosniff")
+    assert "sandbox" in answer.headers["Content-Security-Policy"]
+    assert signer.get_object(Bucket="things", Key="signed")["Body"].read() == b"by address"
+
+    form = signer.generate_presigned_post("things", version + "/${filename}")
+    for change, data, status in ({}, large, 204), ({"key": "other"}, b"", 403), ({"policy": "e30="}, b"", 403):
+        assert http.request("POST", form["url"], fields={**form["fields"], **change, "file": ("ü", data)}).status == status
+    assert body(version + "/ü") == large
+
+    # Metadata in the query, where other libraries put it for version 4 as well.
+    def to_query(request, **_):
+        request.url += "?x-amz-meta-colour=" + request.headers["x-amz-meta-colour"]
+        del request.headers["x-amz-meta-colour"]
+
+    if version == "s3v4":
+        signer.meta.events.register("before-sign.s3.PutObject", to_query)
+    url = signer.generate_presigned_url("put_object", Params={"Bucket": "things", "Key": "m", "Metadata": {"colour": version}})
+    assert http.request("PUT", url, body=b"x").status == 200
+    assert s3.head_object(Bucket="things", Key="m")["Metadata"] == {"colour": version}
+
+s3.put_object(Bucket="things", Key="named", Body=b"", ContentDisposition='attachment; filename="Grüße"')

@@ -30,6 +30,7 @@ const PACKAGES: [(&str, &str); 32] = [
     ("/usr/bin/aws", "awscli"),
     ("/usr/bin/rclone", "rclone"),
     ("/usr/bin/restic", "restic"),
+    ("/usr/bin/s3cmd", "s3cmd"),
     ("/usr/bin/s3fs", "s3fs"),
     ("/usr/share/doc/python3-venv", "python3-venv"),
     ("/usr/bin/chromium", "chromium"),

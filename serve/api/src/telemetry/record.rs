@@ -40,7 +40,7 @@ pub(crate) struct RequestRecord {
     pub(crate) body: Option<Arc<OnceLock<Bytes>>>,
     /// Is told if the request ends without a response.
     pub(crate) audit: Option<AuditLog>,
-    /// The repository in the path of a request below `/v2`.
+    /// The repository in the path of a request below `/v2`, or that of a bucket.
     pub(crate) repository: Option<RepositoryName>,
     pub(crate) status: Option<StatusCode>,
     pub(crate) received: u64,
