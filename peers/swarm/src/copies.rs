@@ -189,7 +189,8 @@ impl Running {
                 members.values().map(|one| (one.node, one.session_ms, one.connected, one.protocol)).collect();
             if sessions != known {
                 known = sessions;
-                lock(&self.copies.tracker).schedule_all(now);
+                // Members often arrive together, and the first of them would get copies that they need not keep.
+                lock(&self.copies.tracker).schedule_all(now + CHECK_EVERY);
             }
             // A repository can become shared without a change of its content.
             let lists = now > listed_at + RETRY_MAX;

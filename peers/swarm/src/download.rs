@@ -24,6 +24,9 @@ use crate::swarm::Running;
 /// The time limit for a member to respond, both when it is asked for a blob and when it should send it.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
+/// How long only the member that offers a repository is asked for its blobs. It may be busy with many offers.
+const SENDER_ALONE_FOR: Duration = Duration::from_secs(2);
+
 /// The maximum pause before another member continues the download.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
@@ -276,7 +279,14 @@ async fn find(
     let is_exchanged =
         running.stated(repository, digest).is_some_and(|(_, size)| size >= EXCHANGED_BYTES_MIN);
     let (mut absent, mut failed) = (members.is_empty(), None);
+    let senders = running.copies.senders(repository);
     for equals in members.chunk_by(|one, other| weight(one) == weight(other)) {
+        // A member that offers the repository almost always has the blob, which spares the others a request.
+        if let Some(sender) = equals.iter().find(|member| senders.contains(&member.node))
+            && let Ok(Ok(Some(found))) = timeout(&*running.runtime.clock, SENDER_ALONE_FOR, ask(sender)).await
+        {
+            return Ok(Some(found));
+        }
         if is_exchanged
             && let Some(likeliest) = running.likeliest(repository, equals)
             && let Ok(Ok(Some(found))) =
