@@ -190,3 +190,21 @@ async fn images_and_objects_are_replicated_among_forty_members() {
         other.client().get("/v2/app1/manifests/v1").send().await.expect(503);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leaving_hands_over_tags_from_before_the_swarm_had_users() {
+    let users = tempfile::NamedTempFile::new().unwrap();
+    std::io::Write::write_all(&mut users.as_file(), USERS.as_bytes()).unwrap();
+    let arguments = ["--htpasswd", users.path().to_str().unwrap()];
+    let settings = [("DOCKLESS_SWARM_PRIVATE", "members")];
+    let (a, image) = (member(58, None, &[], &[]), ImageBuilder::new(1).build());
+    a.client().push_image("app", Some("v1"), &image).await;
+    let environment = environment(58, a.port, None, &settings);
+    let options = Options { arguments: arguments.map(str::to_owned).to_vec(), environment, port: None };
+    let a = Member { process: Process::start_in(a.process.kill(), &options), port: a.port };
+    let b = member(58, Some(a.port), &settings, &arguments);
+    b.wait_for("the image is copied", |_| b.stores(&image)).await;
+    a.run(&["swarm", "leave"]).expect(0);
+    drop(a);
+    pull(&b.client().with_login("you", "secret"), "app", "v1", &image).await;
+}

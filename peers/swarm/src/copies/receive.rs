@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dockless_meta::NodeId;
-use dockless_oci::{Digest, RepositoryName};
+use dockless_meta::{NameChange, NodeId};
+use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::{Error, Manifest, RequestContext};
 use dockless_runtime::{BoxFuture, timeout};
 use futures_util::stream::{self, StreamExt as _};
@@ -17,7 +17,7 @@ use super::{COPIED_WITHIN, Copies};
 use crate::lock;
 use crate::requests::Response;
 use crate::swarm::Running;
-use crate::wire::{Offer, OfferedManifest, Receipt};
+use crate::wire::{Change, Offer, OfferedManifest, Receipt};
 
 /// How long a response waits for the copy, and how long a result waits for the next request.
 const WAIT: Duration = Duration::from_secs(5);
@@ -130,7 +130,7 @@ impl Running {
             changes.iter().filter_map(|change| change.target.clone()).collect();
         digests.extend(manifests.iter().map(|manifest| manifest.digest.clone()));
         self.note_clock(sender, now_ms);
-        let changes = self.accepted(repository, changes);
+        let changes = self.accepted_in_offer(repository, changes)?;
         if self.registry.is_mirrored(repository) {
             // A mirror ignores and evicts what was pushed under the names of its upstream registry.
             let mut mirrors = self.mirrors_of(repository);
@@ -168,6 +168,24 @@ impl Running {
             receipt.manifests.extend(view.manifest_head(repository, &digest)?.map(|_| digest));
         }
         Ok(receipt)
+    }
+
+    /// Like [`Running::accepted`], plus the tags of open nodes that the trusted sender holds, such as those from before
+    /// it had users. Without them the replica would expire. They never replace a change that this node trusts.
+    fn accepted_in_offer(
+        &self,
+        repository: &RepositoryName,
+        changes: Vec<Change>,
+    ) -> Result<Vec<NameChange>, CopyError> {
+        let (view, mut accepted) = (self.registry.snapshot()?, Vec::new());
+        for change in changes.into_iter().filter_map(Change::verified) {
+            let is_unprotected = matches!(change.name, Reference::Tag(_))
+                && view.change(repository, &change.name)?.is_none_or(|known| !self.sharing.accepts(&known));
+            if change.repository == *repository && (self.sharing.accepts(&change) || is_unprotected) {
+                accepted.push(change);
+            }
+        }
+        Ok(accepted)
     }
 
     /// Copies a manifest from the sender unless it is intact here. Returns its blobs.
