@@ -208,3 +208,17 @@ async fn leaving_hands_over_tags_from_before_the_swarm_had_users() {
     drop(a);
     pull(&b.client().with_login("you", "secret"), "app", "v1", &image).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_push_by_digest_renews_the_replicas() {
+    let [a, b] = swarm_of(59, &[TWO_COPIES, ACKNOWLEDGE, ("DOCKLESS_GC_GRACE", "3s")]).await;
+    let image = ImageBuilder::new(1).build();
+    a.client().push_image("app", Some("v1"), &image).await;
+    a.client().delete("/v2/app/manifests/v1").send().await.expect(202);
+    a.client().push_image("app", None, &image).await;
+    a.run(&["swarm", "leave"]).expect(0);
+    drop(a);
+    RealClock::new().sleep(Duration::from_secs(4)).await;
+    b.run(&["gc"]).expect(0);
+    pull(&b.client(), "app", image.manifest.digest.as_str(), &image).await;
+}

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dockless_meta::View;
-use dockless_oci::{Digest, RepositoryName};
+use dockless_oci::manifest::ReferenceKind;
+use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::Error;
 use serde::{Deserialize, Serialize};
 
@@ -49,6 +50,26 @@ impl Running {
         });
         let offered = OfferedManifest { digest: digest.clone(), media_type: head.media_type, expires_in_ms };
         Ok((expires_in_ms != Some(0)).then_some(offered))
+    }
+
+    /// Whether an offered manifest was pushed again, so that the copy here would expire before it.
+    pub(super) fn needs_renewal(
+        &self,
+        repository: &RepositoryName,
+        offered: &OfferedManifest,
+    ) -> Result<bool, Error> {
+        let (view, digest) = (self.registry.snapshot()?, &offered.digest);
+        let Some(unused) = view.unused_since(ReferenceKind::Manifest, repository, digest)? else {
+            return Ok(false);
+        };
+        let change = view.change(repository, &Reference::Digest(digest.clone()))?;
+        if change.is_none_or(|change| change.stamp.time_ms <= unused.since_ms) {
+            return Ok(false);
+        }
+        // Without this comparison, members with slow clocks would renew each other's copies again and again.
+        let left = |one: &OfferedManifest| one.expires_in_ms.map_or(Duration::MAX, Duration::from_millis);
+        let own = self.offer_of(&view, repository, digest)?.as_ref().map_or(Duration::ZERO, left);
+        Ok(own.saturating_add(NEGLIGIBLE) < left(offered))
     }
 
     /// Records the remaining lifetime of a manifest that was just copied.

@@ -188,17 +188,18 @@ impl Running {
         Ok(accepted)
     }
 
-    /// Copies a manifest from the sender unless it is intact here. Returns its blobs.
+    /// Copies a manifest from the sender unless it is intact here and needs no renewal. Returns its blobs.
     async fn store_manifest(
         &self,
         sender: NodeId,
         repository: &RepositoryName,
         offered: OfferedManifest,
     ) -> Result<BTreeSet<Digest>, CopyError> {
+        let needs_renewal = self.needs_renewal(repository, &offered)?;
         let OfferedManifest { digest, media_type, expires_in_ms } = offered;
         let is_intact = |bytes: &[u8]| Digest::of(digest.algorithm(), bytes) == digest;
         let held = self.registry.snapshot()?.manifest(repository, &digest)?;
-        if !held.is_some_and(|held| is_intact(&held.bytes)) {
+        if needs_renewal || !held.is_some_and(|held| is_intact(&held.bytes)) {
             let path = format!("/peer/v1/manifest?repository={repository}&digest={digest}");
             let response = self.client.get(&sender, &path, ANSWER_MAX).await?;
             let (_, bytes) = response.filter(|(_, bytes)| is_intact(bytes)).ok_or(Error::ManifestUnknown)?;
