@@ -143,3 +143,29 @@ fn containerd() {
         row.split_whitespace().nth(2).unwrap().to_owned()
     });
 }
+
+#[test]
+fn clients_push_to_a_node_that_reaches_no_member() {
+    let (mut swarm, sandbox) = (Swarm::of(2), Sandbox::new());
+    swarm.lose_others();
+    let (node, engine) = (&swarm[0], Containerd::start(&sandbox));
+    let ctr = |words: &str| engine.ctr(&sandbox).words(words);
+    let refusal = ctr("images pull --plain-http").arg(node.image("ctr:1")).fails();
+    assert!(refusal.contains("503 Service Unavailable"), "{refusal}");
+    let mut layout = Layout::new(sandbox.path("layout"));
+    layout.runnable("1", Flavour::Oci, 0);
+    sandbox.tool("tar").words("-C layout -cf layout.tar .").ok();
+    ctr("images import --base-name").arg(node.image("ctr")).arg("layout.tar").ok();
+    ctr("images push --plain-http").arg(node.image("ctr:1")).ok();
+    sandbox.tool("crane").words("push --insecure layout").arg(node.image("crane:1")).ok();
+    sandbox.tool("oras").words("push --plain-http").arg(node.image("oras:1")).arg("auth.json").ok();
+    let skopeo = sandbox.tool("skopeo").words("copy --dest-tls-verify=false").arg(layout.name("1"));
+    skopeo.arg(format!("docker://{}", node.image("skopeo:1"))).ok();
+    let helm = |words: &str| sandbox.tool("helm").words(words);
+    helm("create chart").ok();
+    helm("package chart --version 1.0.0").ok();
+    helm("push --plain-http chart-1.0.0.tgz").arg(format!("oci://{}", node.host())).ok();
+    for (name, tag) in [("ctr", "1"), ("crane", "1"), ("oras", "1"), ("skopeo", "1"), ("chart", "1.0.0")] {
+        node.get(&format!("/v2/{name}/manifests/{tag}")).expect(200);
+    }
+}

@@ -48,6 +48,12 @@ impl Swarm {
         }
         swarm
     }
+
+    /// Kills all nodes but the first.
+    pub(super) fn lose_others(&mut self) {
+        self.0.truncate(1);
+        until("the others are missed", || connected(&self.0[0]) == 0);
+    }
 }
 
 impl Deref for Swarm {

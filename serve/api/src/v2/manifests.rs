@@ -38,7 +38,15 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
                 Ok((registry.manifest_head(&context, wanted).await?, freshness))
             })
         };
-        let (head, freshness) = meant::read(call, repository, Some(wanted), read).await?;
+        let (head, freshness) = match meant::read(call, repository, Some(wanted), read).await {
+            Err(error)
+                if error.status == StatusCode::SERVICE_UNAVAILABLE
+                    && precedes_push(call, repository, wanted) =>
+            {
+                return Err(Error::ManifestUnknown.into());
+            }
+            found => found?,
+        };
         if let Some(response) = conditions::not_modified(call, &head.digest) {
             return Ok(with_headers(call, response, &reference, &head.digest));
         }
@@ -60,6 +68,19 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
     let mut response = reply::content(StatusCode::OK, &manifest.media_type, manifest.bytes);
     response.body_mut().track(delivery);
     Ok(warned(with_headers(call, response, &reference, &manifest.digest), freshness))
+}
+
+/// Whether a `HEAD` is a client's check before it pushes the manifest. These clients give up on 503, so no push would
+/// succeed while members of a swarm are away.
+fn precedes_push(call: &Call<'_>, repository: &RepositoryName, reference: &Reference) -> bool {
+    let agent = call.header(header::USER_AGENT).unwrap_or_default();
+    // containerd and BuildKit name the one type that they are about to push; for a pull they name all types.
+    let types = call.header(header::ACCEPT).and_then(|accept| accept.strip_suffix(", */*"));
+    let is_check = types.is_some_and(|types| !types.contains(','))
+        // crane, ko and kaniko pull with GET.
+        || agent.contains("go-containerregistry")
+        || (matches!(reference, Reference::Digest(_)) && (agent.starts_with("oras") || agent.starts_with("Helm/")));
+    is_check && call.caller.may(repository, Action::Push) && !call.registry.is_mirrored(repository)
 }
 
 /// Adds a warning if nobody could be asked for a newer version of a tag (RFC 7234, section 5.5).
