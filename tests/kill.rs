@@ -9,10 +9,9 @@ use dockless_oci::Digest;
 use dockless_runtime::simulation::Random;
 use dockless_testkit::process::Options;
 use dockless_testkit::push::with_parameter;
-use dockless_testkit::{Client, Content, ImageBuilder, Process};
+use dockless_testkit::{Client, Content, ImageBuilder, Process, tier};
 use futures_util::future::join_all;
 
-const ROUNDS: u64 = 100;
 const CLIENTS: u64 = 6;
 
 /// The content that one client pushed in one round.
@@ -220,11 +219,12 @@ async fn round(
 }
 
 #[tokio::test]
-async fn nothing_acknowledged_is_lost_in_a_hundred_kills() {
+async fn nothing_acknowledged_is_lost_in_many_kills() {
+    let rounds = tier::count(20, 100);
     let mut directory = None;
     let mut all = Vec::new();
     let mut in_doubt = 0;
-    for number in 0..ROUNDS {
+    for number in 0..rounds {
         let (left, mut known) = round(number, directory.take()).await;
         let node = Process::start_in(left, &Options::default());
         let client = node.client();
@@ -237,7 +237,7 @@ async fn nothing_acknowledged_is_lost_in_a_hundred_kills() {
         // The uploads that were just finished are acknowledged, too.
         directory = Some(node.kill());
     }
-    assert!(in_doubt > ROUNDS, "only {in_doubt} requests were interrupted by a kill");
+    assert!(in_doubt > rounds, "only {in_doubt} requests were interrupted by a kill");
     let node = Process::start_in(directory.unwrap(), &Options::default());
     let client = node.client();
     for known in all {

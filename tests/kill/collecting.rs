@@ -132,7 +132,9 @@ fn stored(data: &Path) -> BTreeSet<String> {
 
 #[expect(clippy::disallowed_methods, reason = "a parameter of the test, not of the product")]
 fn kills() -> u64 {
-    std::env::var("DOCKLESS_KILLS").map_or(KILLS, |text| text.parse().expect("DOCKLESS_KILLS is a number"))
+    std::env::var("DOCKLESS_KILLS").map_or(dockless_testkit::tier::count(KILLS / 3, KILLS), |text| {
+        text.parse().expect("DOCKLESS_KILLS is a number")
+    })
 }
 
 #[tokio::test]
