@@ -66,3 +66,25 @@ async fn one_lost_member_of_three_leaves_unknown_names_absent() {
     a.run(&["swarm", "forget", &id[..10]]).expect(0);
     b.wait_for("the other member forgets it too", |status| !status.to_string().contains(&id)).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_multipart_upload_completes_while_the_other_member_is_away() {
+    let port = free_port();
+    let node = member(63, None, &[("DOCKLESS_S3_LISTEN", &format!("127.0.0.1:{port}"))], &[]);
+    let objects = Client::new(([127, 0, 0, 1], port).into());
+    objects.put("/bucket").send().await.expect(200);
+    let other = member(63, Some(node.port), &[], &[]);
+    node.knows(1).await;
+    drop(other);
+    node.knows(0).await;
+    let begun = objects.post("/bucket/key?uploads").send().await.expect(200);
+    let text = String::from_utf8_lossy(&begun.body);
+    let id = text.split_once("<UploadId>").unwrap().1.split_once('<').unwrap().0;
+    let path = format!("/bucket/key?uploadId={id}");
+    let part = objects.put(&format!("{path}&partNumber=1")).body("data".to_owned()).send().await.expect(200);
+    let part =
+        format!("<Part><PartNumber>1</PartNumber><ETag>{}</ETag></Part>", part.header("etag").unwrap());
+    let list = format!("<CompleteMultipartUpload>{part}</CompleteMultipartUpload>");
+    objects.post(&path).body(list).send().await.expect(200);
+    assert_eq!(objects.get("/bucket/key").send().await.expect(200).body, "data");
+}

@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::program::Program;
 
 /// What the tests start, by the file that shows it is there, and the package that brings it.
-const PACKAGES: [(&str, &str); 32] = [
+const PACKAGES: [(&str, &str); 33] = [
     ("/usr/bin/docker", "docker.io"),
     ("/usr/sbin/dockerd", "docker.io"),
     ("/usr/bin/podman", "podman"),
