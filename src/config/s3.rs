@@ -50,7 +50,7 @@ impl S3 {
         };
         let is_name = |name: &str| {
             name.trim_end_matches('.').split('.').all(is_label)
-                && !name.rsplit('.').next().is_some_and(|last| last.parse::<u8>().is_ok())
+                && name.rsplit('.').next().is_none_or(|last| last.parse::<u8>().is_err())
         };
         if let Some(domain) = self.domains.iter().find(|domain| !is_name(domain)) {
             return contradiction(format!(

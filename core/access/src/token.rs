@@ -212,7 +212,10 @@ mod tests {
         let key = "AyM1SysPpbyDfgZld3umj1qzKObwVMkoqQ-EstJQLr_T-1qS0gZH75aKtMN3Yj0iPS4hcgUuTwjAzZr1Z9CAow";
         let signed = "eyJ0eXAiOiJKV1QiLA0KICJhbGciOiJIUzI1NiJ9.eyJpc3MiOiJqb2UiLA0KICJleHAiOjEzMDA4MTkzODAsDQo\
                       gImh0dHA6Ly9leGFtcGxlLmNvbS9pc19yb290Ijp0cnVlfQ";
-        let signer = Signer { mac: Hmac::new_from_slice(&URL_SAFE_NO_PAD.decode(key).unwrap()).unwrap() };
+        let signer = Signer {
+            mac: Hmac::new_from_slice(&URL_SAFE_NO_PAD.decode(key).unwrap()).unwrap(),
+            cluster: RwLock::default(),
+        };
         let signature = URL_SAFE_NO_PAD.encode(signer.signature(signed.as_bytes()));
         assert_eq!(signature, "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk");
         // A valid signature, but not in our format.
