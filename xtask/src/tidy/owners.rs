@@ -18,8 +18,8 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
     (
         &["hyper", "hyper-util"],
         &[
-            "base/http",
             "serve/api",
+            "base/http",
             "serve/proxy",
             "peers/engines",
             "peers/swarm",

@@ -52,7 +52,8 @@ impl Registry {
         };
         let size = self.blob.len();
         let head = format!(
-            "HTTP/1.1 {status} x\r\ncontent-length: {}\r\nconnection: close\r\ncontent-range: bytes {start}-{}/{size}\r\n\r\n",
+            "HTTP/1.1 {status} x\r\ncontent-length: {}\r\nconnection: close\r\n\
+             docker-distribution-api-version: registry/2.0\r\ncontent-range: bytes {start}-{}/{size}\r\n\r\n",
             body.len(),
             size - 1
         );
