@@ -165,7 +165,7 @@ async function sites(port) {
 
   // DNS rebinding: the page has been loaded, and now its name leads to the node.
   const rebound = `http://rebound.test:${new URL(address).port}`;
-  await page.route(`${rebound}/page`, (route) => route.fulfill({ body: "another site" }));
+  await page.route(`${rebound}/page`, (route) => route.continue({ url: `http://127.0.0.1:${port}/` }));
   await page.goto(`${rebound}/page`);
   const headers = { "x-forwarded-host": "localhost", "x-forwarded-proto": "https" };
   equal(await send("/api/v1/prune", prune), 403);

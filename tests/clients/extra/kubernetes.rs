@@ -18,7 +18,8 @@ const TOKEN: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789a
 const ATTEMPTS_MAX: usize = 60;
 
 fn template(sandbox: &Sandbox, settings: &[&str]) -> Tool {
-    let helm = sandbox.tool("helm").words("template registry").arg(CHART);
+    // Built from source, helm assumes a Kubernetes that is older than the chart allows.
+    let helm = sandbox.tool("helm").words("template --kube-version 1.31.0 registry").arg(CHART);
     settings.iter().fold(helm, |helm, setting| helm.arg("--set").arg(setting))
 }
 
