@@ -133,7 +133,10 @@ impl Swarm {
                 "dockless swarm join {}\n",
                 answer["token"].as_str().unwrap_or_default()
             )),
-            Action::Leave(_) => output::text("left the swarm; the images of this node stay here\n"),
+            Action::Leave(_) => output::text(&format!(
+                "left the swarm; the images of this node stay here\n{}",
+                unshared(&answer)
+            )),
             Action::Join(_) | Action::Status(_) => output::text(&status(&answer)),
             Action::Forget(forget) => output::text(&format!("forgot {}\n", forget.member)),
             Action::Top(_) => Ok(()),
@@ -182,7 +185,16 @@ fn status(answer: &Value) -> String {
     if let Some(count @ 1..) = answer["copies_away"].as_u64() {
         text.push_str(&format!("\n{count} repositories rely on copies on members that are away\n"));
     }
-    text
+    text + &unshared(answer)
+}
+
+/// A warning about repositories that are never replicated; empty if there are none.
+fn unshared(answer: &Value) -> String {
+    let Some(count @ 1..) = answer["unshared"].as_u64() else { return String::new() };
+    format!(
+        "\n{count} repositories are not replicated, because they are private (`swarm.private`) or not in \
+         `swarm.share`: keep this node's disk or a backup\n"
+    )
 }
 
 /// A table of members.

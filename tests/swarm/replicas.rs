@@ -222,3 +222,15 @@ async fn a_new_push_by_digest_renews_the_replicas() {
     b.run(&["gc"]).expect(0);
     pull(&b.client(), "app", image.manifest.digest.as_str(), &image).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_and_leave_warn_of_unshared_repositories() {
+    let a = member(49, None, &[("DOCKLESS_SWARM_SHARE", "public/**")], &[]);
+    for repository in ["public/app", "own/app"] {
+        a.client().push_image(repository, Some("v1"), &ImageBuilder::new(1).build()).await;
+    }
+    for command in ["status", "leave"] {
+        let output = a.run(&["swarm", command]).expect(0).stdout;
+        assert!(output.contains("1 repositories are not replicated"), "{output}");
+    }
+}

@@ -61,13 +61,25 @@ impl Running {
 
     /// The shared repositories of which this node has a manifest.
     pub(crate) fn shared_here(&self) -> Result<Vec<RepositoryName>, Error> {
+        self.repositories_here(|repository| self.sharing.is_shared(repository))
+    }
+
+    /// The pushed repositories that the settings keep on this node alone.
+    pub(crate) fn unshared_here(&self) -> Result<Vec<RepositoryName>, Error> {
+        self.repositories_here(|name| !self.sharing.is_shared(name) && !self.registry.is_mirrored(name))
+    }
+
+    fn repositories_here(
+        &self,
+        is_wanted: impl Fn(&RepositoryName) -> bool,
+    ) -> Result<Vec<RepositoryName>, Error> {
         let view = self.registry.snapshot()?;
-        let (mut shared, mut after) = (Vec::new(), None);
+        let (mut found, mut after) = (Vec::new(), None);
         loop {
             let page = view.repositories(after.as_deref(), PAGE)?;
-            let Some(last) = page.last() else { return Ok(shared) };
+            let Some(last) = page.last() else { return Ok(found) };
             after = Some(last.to_string());
-            shared.extend(page.into_iter().filter(|repository| self.sharing.is_shared(repository)));
+            found.extend(page.into_iter().filter(&is_wanted));
         }
     }
 

@@ -71,8 +71,9 @@ impl Swarm {
             }
             "leave" if writing => {
                 let Leave { force } = serde_json::from_slice(&request.body).unwrap_or_default();
+                let unshared = self.running().ok_or(SwarmError::Alone)?.unshared_here()?.len();
                 self.leave(force).await?;
-                json!({ "left": true })
+                json!({ "left": true, "unshared": unshared })
             }
             "forget" if writing => {
                 let Ok(Forget { member }) = serde_json::from_slice(&request.body) else { return Ok(None) };
@@ -133,6 +134,7 @@ impl Swarm {
             "members": members,
             "copies": wanted,
             "too_few_copies": too_few.len(),
+            "unshared": running.unshared_here()?.len(),
             "copies_away": away.len(),
             "repositories": listed
                 .map(|one| json!({ "name": one.repository.as_str(), "copies": one.copies, "problem": one.problem }))

@@ -308,7 +308,7 @@ pub(super) static OPERATIONS: &[Operation] = &[
     Operation {
         method: Method::POST,
         path: "/users",
-        summary: "Add a user",
+        summary: "Add a user, as an administrator",
         right: Right::Login,
         query: &[],
         body: Some("NewUser"),
@@ -362,7 +362,7 @@ pub(super) static OPERATIONS: &[Operation] = &[
     Operation {
         method: Method::POST,
         path: "/organisations",
-        summary: "Add an organisation",
+        summary: "Add an organisation, as an administrator",
         right: Right::Login,
         query: &[],
         body: Some("NewOrganisation"),
