@@ -38,6 +38,9 @@ const REACHED_WITHIN: Duration = Duration::from_secs(3);
 /// connection.
 const DIRECT_WITHIN: Duration = Duration::from_secs(1);
 
+/// Smaller reads and writes do not count as use of a route. Heartbeats would keep a needless relay for ever.
+const TRANSFER_BYTES_MIN: usize = 512;
+
 /// How long HTTP then keeps using the existing connection.
 const INDIRECT_FOR: Duration = Duration::from_secs(300);
 
@@ -159,8 +162,11 @@ impl Shared {
     pub(crate) fn watch(&self, clock: &Arc<dyn Clock>, node: &NodeId, stream: libp2p::Stream) -> PeerStream {
         let route = self.routes().entry(*node).or_default().clone();
         let clock = clock.clone();
-        let note = move |_: &[u8]| route.used_ms.store(millis(clock.monotonic()), Ordering::Relaxed);
-        note(&[]);
+        let note = move |bytes: &[u8]| {
+            if bytes.len() >= TRANSFER_BYTES_MIN {
+                route.used_ms.store(millis(clock.monotonic()), Ordering::Relaxed);
+            }
+        };
         Box::new(InspectReader::new(InspectWriter::new(stream.compat(), note.clone()), note))
     }
 
