@@ -15,7 +15,7 @@ use dockless_registry::{Access, Registry, Source};
 use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{Lru, MetricRegistry, Runtime, Shutdown, ShutdownTrigger, shutdown, timeout};
 use futures_util::future::join_all;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use crate::absence::Evidence;
 use crate::client::{MemberClient, post};
@@ -142,6 +142,7 @@ pub(crate) struct Running {
     pub(crate) clocks: Clocks,
     pub(crate) evidence: Evidence,
     pub(crate) expiries: Mutex<Expiries>,
+    pub(crate) expiries_changed: Notify,
     pub(crate) token: Token,
     pub(crate) discovery: Discovery,
     pub(crate) client: MemberClient,
@@ -428,6 +429,7 @@ impl Swarm {
             clocks: Clocks::default(),
             evidence: Evidence::default(),
             expiries: Mutex::new(self.state.load("expiries").await),
+            expiries_changed: Notify::new(),
             token,
             client: MemberClient::new(self.runtime.clone(), discovery.clone()),
             discovery,
@@ -635,7 +637,10 @@ async fn remember(running: Arc<Running>, state: State) {
             tracing::debug!(%error, "old records of deletions were not removed");
         }
         // A change or the time limit both start the next round.
-        let _ = timeout(&*running.runtime.clock, REMEMBER_EVERY, changes.changed()).await;
+        tokio::select! {
+            _ = timeout(&*running.runtime.clock, REMEMBER_EVERY, changes.changed()) => {}
+            () = running.expiries_changed.notified() => {}
+        }
         running.runtime.clock.sleep(SETTLED_WITHIN).await;
     }
 }
