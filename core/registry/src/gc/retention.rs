@@ -271,7 +271,10 @@ fn evaluate(
     };
     let reason = |one: &DatedTag| -> Result<Option<&'static str>, Error> {
         let DatedTag { tag, digest, since_ms, subject } = one;
-        Ok(Some(match (*since_ms, subject) {
+        // A member of a swarm that missed a deletion keeps the old time when the same image is pushed again.
+        let changed_ms =
+            view.change(repository, &Reference::Tag(tag.clone()))?.map_or(0, |change| change.stamp.time_ms);
+        Ok(Some(match (since_ms.map(|at_ms| at_ms.max(changed_ms)), subject) {
             // Rules for images would delete the data of users.
             _ if is_object_tag(tag) => "an object of a bucket",
             _ if inner.settings.is_immutable(repository, tag) => "immutable",

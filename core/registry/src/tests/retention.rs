@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use dockless_meta::{Member, NameChange, NodeId, Stamp};
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::disk::write_file_durable;
 use dockless_runtime::simulation::Simulation;
@@ -164,4 +165,27 @@ fn compaction_keeps_the_uses_of_held_images() {
     assert_eq!(machine.run(machine.registry.uses(&name("a"))).unwrap().manifests.len(), 1);
     machine.collect(Wait::Full);
     assert_eq!(machine.tags("a"), ["used"]);
+}
+
+#[test]
+fn a_tag_pushed_again_on_another_member_is_recent() {
+    let machine = Machine::memory(rule(Keep { newest: 1, ..Keep::default() }));
+    machine
+        .run(machine.registry.set_member(Some(Member { node: NodeId([2; 32]), accounts: false })))
+        .unwrap();
+    for tag in ["again", "old", "new"] {
+        machine.put("a", tag, &image_of(tag)).unwrap();
+        machine.simulation.run_for(Duration::from_secs(1));
+    }
+    let change = NameChange {
+        repository: name("a"),
+        name: Reference::Tag(tag("again")),
+        target: Some(Digest::sha256(&image_of("again"))),
+        stamp: Stamp { time_ms: machine.simulation.runtime().clock.unix_ms(), node: NodeId([1; 32]) },
+        accounts: false,
+        signature: None,
+    };
+    machine.run(machine.registry.merge_changes(vec![change])).unwrap();
+    machine.collect(Wait::Full);
+    assert_eq!(machine.tags("a"), ["again", "new"]);
 }
