@@ -21,6 +21,8 @@ const COST_MIN: u32 = 4;
 /// The length of a bcrypt hash.
 const HASH_BYTES: usize = 60;
 
+const BCRYPT_PREFIXES: [&str; 3] = ["$2a$", "$2b$", "$2y$"];
+
 /// The cost of checking an unknown user if the file is empty. `htpasswd -B` uses 5, current bcrypt tools 10 to 12.
 const COST_USUAL: u32 = 10;
 
@@ -157,6 +159,10 @@ fn split_line(line: usize, text: &str) -> Result<(&str, String), HtpasswdError> 
     if user.chars().any(char::is_control) {
         return Err(error("a user name has no control character"));
     }
+    // Other errors repeat the user name, and must not show a hash.
+    if BCRYPT_PREFIXES.iter().any(|prefix| user.contains(prefix)) {
+        return Err(error("the user name contains a hash: write USER:HASH"));
+    }
     if user == ANONYMOUS || user == AUTHENTICATED {
         return Err(error("the names 'anonymous' and '*' have a meaning in access rules: choose another"));
     }
@@ -166,7 +172,7 @@ fn split_line(line: usize, text: &str) -> Result<(&str, String), HtpasswdError> 
 
 /// Checks the format of a hash and returns its cost.
 fn check_hash(line: usize, user: &str, hash: &str) -> Result<u32, HtpasswdError> {
-    let known = ["$2a$", "$2b$", "$2y$"].iter().any(|prefix| hash.starts_with(prefix));
+    let known = BCRYPT_PREFIXES.iter().any(|prefix| hash.starts_with(prefix));
     if !known {
         return Err(HtpasswdError::HashKind { line, user: user.to_owned(), kind: hash_kind(hash) });
     }
