@@ -16,7 +16,7 @@ const NAME_BYTES_MAX: usize = 100;
 /// The bytes between content of `size` and the next header.
 #[must_use]
 pub fn padding(size: u64) -> u64 {
-    size.next_multiple_of(BLOCK_BYTES as u64) - size
+    size.wrapping_neg() % BLOCK_BYTES as u64
 }
 
 /// Appends the header of an entry below `prefix`, with an extended one if needed.
