@@ -3,7 +3,7 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    for (_, target) in dockless_proto::ndn::fuzz::TARGETS {
+    for (_, target) in dockless_ndn::protocol::fuzz::TARGETS {
         target(bytes);
     }
 });

@@ -131,7 +131,10 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
         },
         swarm: Some(joined),
         keys: Some(directory.keys()),
-        telemetry: Telemetry { audit: audit.clone(), continue_trace: Some(dockless_traces::continue_trace) },
+        telemetry: Telemetry {
+            audit: audit.clone(),
+            continue_trace: Some(dockless_telemetry::continue_trace),
+        },
     };
     let (stop, served) = serve(parts, listeners)?;
     listening.announce(&data, start.json);

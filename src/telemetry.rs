@@ -1,7 +1,7 @@
 //! Logging to standard error, as text or JSON, with a level that can change while the node runs. Traces go elsewhere.
 
 use dockless_runtime::TRACES;
-use dockless_traces::Tracer;
+use dockless_telemetry::Tracer;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dockless_discovery::Secret;
 use dockless_oci::media_type::OCI_MANIFEST;
 use dockless_runtime::clock::real::RealClock;
 use dockless_runtime::{Clock as _, Runtime};
@@ -18,6 +17,7 @@ use dockless_store::blob_path;
 use dockless_swarm::Token;
 use dockless_testkit::process::{Options, free_port};
 use dockless_testkit::{Client, Image, ImageBuilder, Process};
+use dockless_transport::Secret;
 use futures_util::future::join_all;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -448,7 +448,7 @@ async fn forged_and_outdated_changes_of_tags_are_ignored() {
     let writer = honest.status()["id"].as_str().unwrap().to_owned();
     let evil = ImageBuilder::new(2).build();
     let evil_digest = evil.manifest.digest.to_string();
-    let key = dockless_discovery::NodeKey::from_seed([200; 32]);
+    let key = dockless_transport::NodeKey::from_seed([200; 32]);
     let now_ms = RealClock::new().unix_ms();
     let change = move |node: &str, time_ms: u64| {
         let text = format!("dockless change 1\napp\nv1\n{evil_digest}\n{time_ms}\n{node}\naccounts\n");
@@ -456,7 +456,7 @@ async fn forged_and_outdated_changes_of_tags_are_ignored() {
         serde_json::json!({ "repository": "app", "name": "v1", "target": evil_digest, "time_ms": time_ms,
                             "node": node, "accounts": true, "signature": signature })
     };
-    let attacker_id = dockless_discovery::NodeKey::from_seed([200; 32]).id().to_string();
+    let attacker_id = dockless_transport::NodeKey::from_seed([200; 32]).id().to_string();
     let changes = [
         // Changes in the name of another node, from the far future, and from long ago.
         change(&writer, now_ms + 1_000),

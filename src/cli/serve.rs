@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use dockless_engines::EngineAddress;
-use dockless_traces::Tracer;
+use dockless_telemetry::Tracer;
 use dockless_upstream::UpstreamAddress;
 use toml::{Table, Value};
 

@@ -137,7 +137,7 @@ impl Settings {
                         .to_owned(),
                 ));
             }
-            return Ok(Some(Token { secret: dockless_discovery::Secret(secret), addresses }));
+            return Ok(Some(Token { secret: dockless_transport::Secret(secret), addresses }));
         }
         let token: Token = text.parse().map_err(|error: TokenError| refused(error.to_string()))?;
         Ok(Some(if addresses.is_empty() { token } else { Token { addresses, ..token } }))

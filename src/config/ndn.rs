@@ -1,7 +1,7 @@
 //! Named Data Networking, as the configuration describes it.
 
 use dockless_ndn::FaceAddress;
-use dockless_proto::ndn::Name;
+use dockless_ndn::protocol::Name;
 use dockless_registry::access::Pattern;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -99,13 +99,13 @@ impl Settings {
     pub(crate) fn identity_provider(
         &self,
         disk: &dyn Disk,
-    ) -> Result<Option<dockless_openid::Settings>, ConfigError> {
+    ) -> Result<Option<dockless_registry::access::openid::Settings>, ConfigError> {
         let OpenId { issuer, client_id, client_secret, client_secret_file, name_claim, label, ca, .. } =
             &self.openid;
         let Some(issuer) = issuer.clone() else { return Ok(None) };
         let read = |path: &Path| read_text(disk, path).map(String::into_bytes);
         let client_secret = renewable(disk, client_secret.as_ref(), client_secret_file.as_deref())?;
-        Ok(Some(dockless_openid::Settings {
+        Ok(Some(dockless_registry::access::openid::Settings {
             issuer,
             client_id: client_id.clone(),
             client_secret,

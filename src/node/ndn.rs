@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use dockless_ndn::protocol::{Name, Signer};
 use dockless_ndn::{
     DIRECTORY_DEFAULT, LIMITS_DEFAULT, MTU_DEFAULT, NdnSource, NdnSourceSettings, Node, NodeParts, Producer,
     ProducerSettings, RouterSettings, Uplink, UplinkSettings, listen, pair,
 };
-use dockless_proto::ndn::{Name, Signer};
 use dockless_registry::access::Access;
 use dockless_registry::{Principal, Registry, Source};
 use dockless_runtime::{Runtime, ShutdownTrigger, shutdown};

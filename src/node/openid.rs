@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use dockless_openid::OpenIdProvider;
 use dockless_registry::access::Access;
+use dockless_registry::access::openid::OpenIdProvider;
 use dockless_runtime::Runtime;
 
 use crate::config::Settings;

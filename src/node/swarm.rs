@@ -40,7 +40,7 @@ pub(super) fn open(
         Swarm::new(runtime.clone(), settings.swarm(), directory.swarm(), access.clone(), streams, metrics);
     runtime.spawn("members", async move {
         while let Some(stream) = incoming.recv().await {
-            let dockless_discovery::IncomingStream { node, address, stream } = stream;
+            let dockless_transport::IncomingStream { node, address, stream } = stream;
             if accepted.send(MemberStream { node, address, stream: Box::new(stream) }).await.is_err() {
                 return;
             }

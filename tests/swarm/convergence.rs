@@ -1,6 +1,6 @@
 //! Names, keys and secrets converge after deletions, restores, clones, wrong clocks and rotations.
 
-use dockless_discovery::NodeKey;
+use dockless_transport::NodeKey;
 use serde_json::json;
 
 use super::*;

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use dockless_discovery::{Discovery, IncomingStream, LookupCounters, NodeKey, Secret, Settings};
 use dockless_pieces::{BLOCK_BYTES_MAX, HEADER_BYTES, Message, PieceSet, Status, message_length};
 use dockless_runtime::Runtime;
 use dockless_store::{piece_bytes, piece_length};
 use dockless_testkit::process::free_port;
+use dockless_transport::{Discovery, IncomingStream, LookupCounters, NodeKey, Secret, Settings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// The response for a method and a path; `None` to never respond.

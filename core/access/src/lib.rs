@@ -13,7 +13,7 @@ mod issuer;
 mod key;
 mod login;
 mod logouts;
-mod openid;
+pub mod openid;
 mod passwords;
 mod pattern;
 mod policy;

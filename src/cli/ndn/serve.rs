@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
+use dockless_ndn::protocol::blob::{SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX};
+use dockless_ndn::protocol::signature::SigningKey;
+use dockless_ndn::protocol::{Name, Signer};
 use dockless_ndn::{
     FaceAddress, MTU_DEFAULT, Node, Producer, ProducerSettings, RegistryParts, Uplink, UplinkSettings, pair,
 };
 use dockless_oci::Digest;
-use dockless_proto::ndn::blob::{SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX};
-use dockless_proto::ndn::signature::SigningKey;
-use dockless_proto::ndn::{Name, Signer};
 use dockless_runtime::{Runtime, Shutdown};
 use dockless_upstream::PublicBlobs;
 use rustls::pki_types::PrivatePkcs8KeyDer;

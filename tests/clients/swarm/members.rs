@@ -3,9 +3,9 @@
 use std::ops::Deref;
 use std::time::Duration;
 
-use dockless_discovery::Secret;
 use dockless_swarm::Token;
 use dockless_testkit::process::{Options, free_port};
+use dockless_transport::Secret;
 use serde_json::Value;
 
 use crate::inside::Node;

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use dockless_discovery::Secret;
 use dockless_swarm::Token;
 use dockless_testkit::process::binary;
+use dockless_transport::Secret;
 use serde_json::Value;
 
 use crate::inside::ethernet::{Ethernet, inside};

@@ -50,7 +50,7 @@ impl<'a> Runner<'a> {
         let selection: &[&str] = match suite {
             Suite::Workspace => &["--workspace", "--tests"],
             Suite::Clients => &["--workspace", "--test=clients"],
-            Suite::Discovery => &["--package=dockless-discovery", "--lib", "--release"],
+            Suite::Discovery => &["--package=dockless-transport", "--lib", "--release"],
         };
         // Some client tests share files of the machine. Only nextest can keep just those apart.
         let threads = if suite == Suite::Clients && !self.has_nextest {

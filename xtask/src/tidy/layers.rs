@@ -8,21 +8,26 @@ const LOAD: &str = "testkit/load";
 /// Replays fuzz corpora in the tests of all layers.
 const CORPUS: &str = "testkit/corpus";
 
+/// Dependencies within a layer, as pairs of folders. All others point to a lower layer. `*` stands for the rest of the
+/// layer.
+const WITHIN_LAYER: &[(&str, &str)] = &[
+    ("base/telemetry", "base/http"),
+    ("base/telemetry", "base/runtime"),
+    ("core/registry", "*"),
+    ("sources/engines", "sources/layers"),
+    ("sources/ndn", "sources/upstream"),
+    ("net/swarm", "net/pieces"),
+    ("*", "net/transport"),
+    ("*", "serve/common"),
+];
+
 /// Crates with the same allowed dependencies, from bottom to top.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Layer {
-    /// `base/http`, `base/oci` and `base/runtime`: depend on no other crate of the project.
     Base,
-    /// `base/proto`: protocols without I/O, based on `base/oci`.
-    Protocol,
-    /// `core/*` except the registry: independent of each other.
     Core,
-    /// `core/registry`: may use all of core.
-    Registry,
-    /// `peers/*`.
-    Peers,
-    /// `serve/*`.
-    Serve,
+    /// `sources`, `net`, `serve` and `workers` stand side by side on `core`, and do not depend on each other.
+    Feature(&'static str),
     /// The binary, `testkit` and `tests`: may use everything.
     Product,
     /// `testkit/corpus`: depends on nothing, and only tests use it.
@@ -33,39 +38,32 @@ enum Layer {
 
 fn layer(folder: &str) -> Option<Layer> {
     Some(match folder.split_once('/') {
-        Some(("base", "http" | "oci" | "runtime")) => Layer::Base,
-        Some(("base", "proto")) => Layer::Protocol,
-        Some(("core", "registry")) => Layer::Registry,
-        Some(("core", name)) if !name.contains('/') => Layer::Core,
-        Some(("peers", name)) if !name.contains('/') => Layer::Peers,
-        Some(("serve", name)) if !name.contains('/') => Layer::Serve,
         None if matches!(folder, "" | "testkit" | "tests") => Layer::Product,
         None if folder == "xtask" => Layer::DevTool,
         _ if folder == CORPUS => Layer::TestTool,
         _ if folder == LOAD => Layer::Product,
-        _ => return None,
+        Some((_, name)) if name.contains('/') => return None,
+        Some(("base", _)) => Layer::Base,
+        Some(("core", _)) => Layer::Core,
+        Some((top, _)) => {
+            Layer::Feature(["sources", "net", "serve", "workers"].into_iter().find(|name| *name == top)?)
+        }
+        None => return None,
     })
 }
 
 /// Whether a crate may depend on another.
 fn allowed(from: (Layer, &str), to: (Layer, &str), dev: bool) -> bool {
+    let fits = |pattern: &str, folder: &str| pattern == "*" || pattern == folder;
     match (from.0, to.0) {
         (Layer::TestTool, _) => false,
         (_, Layer::TestTool) => dev,
-        (Layer::Base | Layer::DevTool, _) | (_, Layer::DevTool) => false,
-        (Layer::Protocol, _) => to.1 == "base/oci",
+        (Layer::DevTool, _) | (_, Layer::DevTool) => false,
         (Layer::Product, Layer::Product) => to.1 == "testkit" && (dev || from.1 == "tests"),
-        (Layer::Product, _) => true,
-        (_, Layer::Product) => false,
-        (_, Layer::Base | Layer::Protocol) => true,
-        (Layer::Registry, Layer::Core) => true,
-        (Layer::Peers, Layer::Core | Layer::Registry) => true,
-        (Layer::Peers, Layer::Peers) => {
-            matches!(to.1, "peers/discovery" | "peers/layers" | "peers/pieces" | "peers/upstream")
+        (Layer::Product, _) | (Layer::Core, Layer::Base) | (Layer::Feature(_), Layer::Base | Layer::Core) => {
+            true
         }
-        (Layer::Serve, Layer::Core | Layer::Registry) => true,
-        (Layer::Serve, Layer::Serve) => to.1 == "serve/common",
-        _ => false,
+        _ => from.0 == to.0 && WITHIN_LAYER.iter().any(|(user, used)| fits(user, from.1) && fits(used, to.1)),
     }
 }
 
@@ -76,7 +74,7 @@ pub(crate) fn check(crates: &[Crate]) -> Vec<Finding> {
         let Some(from_layer) = layer(&from.folder) else {
             findings.push(Finding::refuse(
                 from.manifest(),
-                "unknown layer: put the crate into base, core, peers or serve",
+                "unknown layer: put the crate into base, core, sources, net, serve or workers",
             ));
             continue;
         };

@@ -105,16 +105,16 @@ fn crates_in_core_are_independent() {
 }
 
 #[test]
-fn serve_and_peers_are_independent() {
-    let map = format!("{MAP}**peers/swarm** is\n");
+fn serve_and_net_are_independent() {
+    let map = format!("{MAP}**net/swarm** is\n");
     let swarm = |uses: &str| {
         let changed = [
             ("ARCHITECTURE.md", map.clone()),
             (
-                "peers/swarm/Cargo.toml",
+                "net/swarm/Cargo.toml",
                 manifest("dockless-swarm", if uses == "swarm" { &["dockless-api"] } else { &[] }),
             ),
-            ("peers/swarm/src/lib.rs", "//! Peers.\n".to_owned()),
+            ("net/swarm/src/lib.rs", "//! Peers.\n".to_owned()),
             (
                 "serve/api/Cargo.toml",
                 manifest("dockless-api", if uses == "api" { &["dockless-swarm"] } else { &[] }),

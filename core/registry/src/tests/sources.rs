@@ -1,4 +1,4 @@
-//! A registry with sources: what it serves and copies from them. Together with the tests of `peers/engines`, these
+//! A registry with sources: what it serves and copies from them. Together with the tests of `sources/engines`, these
 //! tests check the guarantees of `docs/semantics/sources.md`.
 
 mod fixture;

@@ -1,0 +1,93 @@
+//! What a user is called, and how far the provider vouches for that.
+
+use crate::NameProof;
+
+use crate::openid::claims::Claims;
+
+/// The name in `claim`, or else in the address or the full name. `domains` are those that the operator admits, if any.
+pub(crate) fn name_of(claims: &Claims, claim: &str, domains: &[String]) -> (String, NameProof) {
+    let (chosen, email) = (claims.text(claim), claims.text("email"));
+    let text = chosen.or(email).or(claims.text("name")).unwrap_or_default();
+    let is_admitted = |address: &str| {
+        address
+            .rsplit_once('@')
+            .is_some_and(|(_, domain)| domains.iter().any(|one| one.eq_ignore_ascii_case(domain)))
+    };
+    let is_email = email.is_some_and(|email| email.eq_ignore_ascii_case(text));
+    let verified = claims.email_verified().filter(|_| is_email);
+    // Entra ID has user names in the form of addresses, and no `email_verified`.
+    let is_user_name = chosen.is_some() && claim != "email";
+    let has_admitted_email = claims.email_verified() == Some(true) && email.is_some_and(is_admitted);
+    let proof = if is_admitted(text) && verified.unwrap_or(is_user_name) {
+        NameProof::Verified
+    } else if !domains.is_empty() && !has_admitted_email {
+        NameProof::ForeignDomain
+    } else if is_user_name && !text.contains('@') {
+        NameProof::Verified
+    } else if chosen.is_some() && verified == Some(true) {
+        NameProof::AnyDomain
+    } else {
+        NameProof::Unverified
+    };
+    (text.rsplit_once('@').map_or(text, |(person, _)| person).to_ascii_lowercase(), proof)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::NameProof::{AnyDomain, ForeignDomain, Unverified, Verified};
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn claims(mut others: Value) -> Claims {
+        for (name, value) in
+            [("iss", json!("i")), ("sub", json!("7")), ("aud", json!("a")), ("exp", json!(1))]
+        {
+            others[name] = value;
+        }
+        serde_json::from_value(others).unwrap()
+    }
+
+    #[test]
+    fn only_user_names_and_verified_addresses_prove_a_name() {
+        // The proof without domains, and with the domain `a.test`.
+        for (claim, sent, expected) in [
+            ("user", json!({ "user": "Dana" }), [Verified, ForeignDomain]),
+            (
+                "user",
+                json!({ "user": "dana", "email": "d@a.test", "email_verified": true }),
+                [Verified, Verified],
+            ),
+            ("user", json!({ "user": "dana@A.test" }), [Unverified, Verified]),
+            (
+                "user",
+                json!({ "user": "dana@b.test", "email": "x@a.test", "email_verified": true }),
+                [Unverified, Unverified],
+            ),
+            (
+                "user",
+                json!({ "user": "dana@a.test", "email": "dana@a.test", "email_verified": false }),
+                [Unverified, ForeignDomain],
+            ),
+            ("user", json!({ "email": "dana@a.test", "email_verified": "true" }), [Unverified, Verified]),
+            ("user", json!({ "name": "dana@a.test" }), [Unverified, ForeignDomain]),
+            ("email", json!({ "email": "dana@a.test" }), [Unverified, ForeignDomain]),
+            ("email", json!({ "email": "dana" }), [Unverified, ForeignDomain]),
+            ("email", json!({ "email": "dana@b.test", "email_verified": true }), [AnyDomain, ForeignDomain]),
+        ] {
+            let found = [Vec::new(), vec!["a.test".to_owned()]]
+                .map(|domains| name_of(&claims(sent.clone()), claim, &domains));
+            assert_eq!(found, expected.map(|proof| ("dana".to_owned(), proof)), "{sent}");
+        }
+    }
+
+    #[test]
+    fn userinfo_verifies_only_its_own_address() {
+        for (described, expected) in [("dana@a.test", AnyDomain), ("eve@a.test", Unverified)] {
+            let mut claims = claims(json!({ "email": "dana@a.test" }));
+            let user = json!({ "sub": "7", "email": described, "email_verified": true });
+            claims.complete(serde_json::from_value(user).unwrap()).unwrap();
+            assert_eq!(name_of(&claims, "email", &[]), ("dana".to_owned(), expected));
+        }
+    }
+}

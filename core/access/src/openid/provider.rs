@@ -1,0 +1,298 @@
+//! A provider: where its endpoints are, and the two steps of a login.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::{BegunLogin, Identity, IdentityProvider, NameProof, ProvenUser, SecretSource};
+use async_trait::async_trait;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use dockless_http::ClientOptions;
+use dockless_runtime::Runtime;
+use dockless_runtime::entropy::hex_id;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::Url;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::OnceCell;
+
+use crate::openid::claims::{Claims, Expected, UserInfo};
+use crate::openid::name::name_of;
+
+/// How long a user waits for the provider.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+/// The largest answer of a provider: tokens with many groups have some 10 KiB.
+const ANSWER_BYTES_MAX: usize = 256 << 10;
+
+/// The length of each random value: 128 bits. The verifier of PKCE has 43 characters at least (RFC 7636, section 4.1).
+const RANDOM_BYTES: usize = 16;
+const VERIFIER_BYTES: usize = 32;
+
+/// How the message for an error response of the provider begins. Its error code follows.
+const REFUSES: &str = "the provider refuses";
+
+/// Where users log in, and as whom the node asks there.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The address of the provider, without `/.well-known/...`.
+    pub issuer: String,
+    /// The id under which the provider knows this registry.
+    pub client_id: String,
+    /// The secret that the provider gave for it; `None` for a public client.
+    pub client_secret: Option<SecretSource>,
+    /// The claim with the user name.
+    pub name_claim: String,
+    /// The domains of addresses that are admitted at a first login; all if empty.
+    pub domains: Vec<String>,
+    /// What people call the provider.
+    pub label: String,
+    /// Additional trusted certificates, PEM.
+    pub ca: Option<Vec<u8>>,
+}
+
+/// Why a provider cannot be used with these settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SettingsError(pub String);
+
+impl std::fmt::Display for SettingsError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for SettingsError {}
+
+/// A provider of OpenID Connect.
+pub struct OpenIdProvider {
+    runtime: Runtime,
+    settings: Settings,
+    http: reqwest::Client,
+    /// Read at the first login: the node starts without the provider.
+    endpoints: OnceCell<Endpoints>,
+    /// Whether the provider has refused the way of sending the secret that is otherwise tried first.
+    method_refused: AtomicBool,
+}
+
+/// From the provider's description (OpenID Connect Discovery 1.0, section 3).
+#[derive(Debug, Deserialize)]
+struct Endpoints {
+    issuer: String,
+    authorization_endpoint: String,
+    token_endpoint: String,
+    userinfo_endpoint: Option<String>,
+    token_endpoint_auth_methods_supported: Option<Vec<String>>,
+}
+
+#[derive(Deserialize)]
+struct Tokens {
+    id_token: String,
+    access_token: Option<String>,
+}
+
+impl OpenIdProvider {
+    /// Creates the client of a provider. It is not asked before the first login.
+    ///
+    /// # Errors
+    /// [`SettingsError`] if the address is none, or if it is not encrypted and not on this machine.
+    pub fn new(runtime: Runtime, settings: Settings) -> Result<Self, SettingsError> {
+        check_encrypted(&settings.issuer).map_err(SettingsError)?;
+        let http = dockless_http::client(ClientOptions { ca: settings.ca.as_deref(), ..Default::default() })
+            .map_err(|error| SettingsError(error.to_string()))?
+            .timeout(ANSWER_MAX)
+            .build()
+            .map_err(|error| SettingsError(error.to_string()))?;
+        Ok(Self {
+            runtime,
+            settings,
+            http,
+            endpoints: OnceCell::new(),
+            method_refused: AtomicBool::new(false),
+        })
+    }
+
+    async fn endpoints(&self) -> Result<&Endpoints, String> {
+        self.endpoints
+            .get_or_try_init(|| async {
+                let issuer = self.settings.issuer.trim_end_matches('/');
+                let request = self.http.get(format!("{issuer}/.well-known/openid-configuration"));
+                let endpoints: Endpoints = answer(request).await?;
+                if endpoints.issuer.trim_end_matches('/') != issuer {
+                    let other = &endpoints.issuer;
+                    return Err(format!("{issuer} calls itself {other}: set `openid.issuer` to that"));
+                }
+                check_encrypted(&endpoints.token_endpoint)?;
+                Ok(endpoints)
+            })
+            .await
+    }
+
+    /// Exchanges a code for tokens. The description lists the ways of sending the secret that the provider supports, but not
+    /// the one that is registered for this client, so the other one is tried after a refusal.
+    async fn exchange(&self, endpoints: &Endpoints, form: &[(&str, &str)]) -> Result<Tokens, String> {
+        let request = |more: &[(&str, &str)]| {
+            let pairs =
+                form.iter().chain(more).map(|(name, value)| format!("{name}={}", form_encoded(value)));
+            let request = self.http.post(&endpoints.token_endpoint).body(pairs.collect::<Vec<_>>().join("&"));
+            request.header("content-type", "application/x-www-form-urlencoded")
+        };
+        let id = self.settings.client_id.as_str();
+        let Some(secret) = &self.settings.client_secret else {
+            return answer(request(&[("client_id", id)])).await;
+        };
+        let secret = secret.current(&self.runtime).await;
+        let send = |in_body: bool| {
+            answer::<Tokens>(if in_body {
+                request(&[("client_id", id), ("client_secret", &secret)])
+            } else {
+                // RFC 6749, section 2.3.1.
+                request(&[]).basic_auth(form_encoded(id), Some(form_encoded(&secret)))
+            })
+        };
+        let mut methods = endpoints.token_endpoint_auth_methods_supported.iter().flatten();
+        let refused = self.method_refused.load(Ordering::Relaxed);
+        let in_body = methods.any(|method| method == "client_secret_post") != refused;
+        match send(in_body).await {
+            // A wrong code says nothing about the client.
+            Err(first) if first.starts_with(REFUSES) && !first.ends_with("invalid_grant") => {
+                // Also if the first attempt has used up the code: the next login then succeeds.
+                self.method_refused.store(!refused, Ordering::Relaxed);
+                send(!in_body).await.map_err(|_| first)
+            }
+            done => done,
+        }
+    }
+
+    /// Asks the userinfo endpoint. Many providers tell names only there (OpenID Connect Core, sections 5.3 and 5.4).
+    async fn user_info(&self, endpoints: &Endpoints, tokens: &Tokens) -> Result<Option<UserInfo>, String> {
+        let (Some(address), Some(token)) = (&endpoints.userinfo_endpoint, &tokens.access_token) else {
+            return Ok(None);
+        };
+        check_encrypted(address)?;
+        answer(self.http.get(address).bearer_auth(token)).await.map(Some)
+    }
+}
+
+fn form_encoded(text: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
+}
+
+/// Refuses an address over which others could read secrets or answer in the provider's place.
+fn check_encrypted(address: &str) -> Result<(), String> {
+    let url = Url::parse(address)
+        .map_err(|_| format!("{address} is no address such as https://login.example.org"))?;
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let is_local = host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
+    if url.scheme() == "https" || (url.scheme() == "http" && is_local) {
+        return Ok(());
+    }
+    Err(format!("{address} is not encrypted: a provider needs https://"))
+}
+
+/// Sends a request and reads the answer, which is JSON.
+async fn answer<T: DeserializeOwned>(request: reqwest::RequestBuilder) -> Result<T, String> {
+    let unreachable =
+        |error: reqwest::Error| format!("the provider does not answer: {}", error.without_url());
+    let mut response = request.send().await.map_err(unreachable)?;
+    let status = response.status();
+    let mut body = Vec::new();
+    while let Some(part) = response.chunk().await.map_err(unreachable)? {
+        if body.len() + part.len() > ANSWER_BYTES_MAX {
+            return Err("the answer of the provider is too long".to_owned());
+        }
+        body.extend_from_slice(&part);
+    }
+    if !status.is_success() {
+        #[derive(Deserialize)]
+        struct Refusal {
+            error: String,
+        }
+        let refusal = serde_json::from_slice(&body).map(|refusal: Refusal| refusal.error);
+        return Err(format!("{REFUSES}: {}", refusal.unwrap_or_else(|_| status.to_string())));
+    }
+    serde_json::from_slice(&body).map_err(|error| format!("the provider's answer makes no sense: {error}"))
+}
+
+/// The random values of one login, as the browser keeps them.
+struct Proof<'a> {
+    state: &'a str,
+    nonce: &'a str,
+    verifier: &'a str,
+}
+
+impl<'a> Proof<'a> {
+    fn read(text: &'a str) -> Option<Self> {
+        let (state, rest) = text.split_once('.')?;
+        let (nonce, verifier) = rest.split_once('.')?;
+        Some(Self { state, nonce, verifier })
+    }
+}
+
+#[async_trait]
+impl IdentityProvider for OpenIdProvider {
+    fn label(&self) -> &str {
+        &self.settings.label
+    }
+
+    async fn begin(&self, callback: &str) -> Result<BegunLogin, String> {
+        let endpoints = self.endpoints().await?;
+        let random = |bytes| hex_id(&*self.runtime.entropy, bytes);
+        let (state, nonce, verifier) = (random(RANDOM_BYTES), random(RANDOM_BYTES), random(VERIFIER_BYTES));
+        let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(verifier.as_bytes()));
+        let url = Url::parse_with_params(
+            &endpoints.authorization_endpoint,
+            [
+                ("response_type", "code"),
+                ("scope", "openid profile email"),
+                ("client_id", &self.settings.client_id),
+                ("redirect_uri", callback),
+                ("state", &state),
+                ("nonce", &nonce),
+                ("code_challenge", &challenge),
+                ("code_challenge_method", "S256"),
+            ],
+        );
+        let url = url.map_err(|_| "the provider has no address for logins".to_owned())?;
+        Ok(BegunLogin { url: url.into(), proof: format!("{state}.{nonce}.{verifier}") })
+    }
+
+    async fn finish(
+        &self,
+        callback: &str,
+        proof: &str,
+        state: &str,
+        code: &str,
+    ) -> Result<ProvenUser, String> {
+        let proof = Proof::read(proof).filter(|proof| proof.state == state && !state.is_empty());
+        let proof = proof.ok_or("the login began in another browser, or too long ago: begin again")?;
+        let endpoints = self.endpoints().await?;
+        let Settings { client_id, name_claim, domains, .. } = &self.settings;
+        let form = [
+            ("grant_type", "authorization_code"),
+            ("code", code),
+            ("redirect_uri", callback),
+            ("code_verifier", proof.verifier),
+        ];
+        let tokens = self.exchange(endpoints, &form).await?;
+        let now_s = self.runtime.clock.unix_ms() / 1000;
+        let expected = Expected { issuer: &endpoints.issuer, client_id, nonce: proof.nonce, now_s };
+        let mut claims = Claims::read(&tokens.id_token, &expected)?;
+        let has_name = claims.text(name_claim).is_some();
+        if !has_name || name_of(&claims, name_claim, domains).1 != NameProof::Verified {
+            match self.user_info(endpoints, &tokens).await {
+                Ok(Some(user)) => claims.complete(user)?,
+                // A new account would keep a substitute name for good.
+                Err(why) if !has_name => return Err(why),
+                Ok(None) | Err(_) => {}
+            }
+        }
+        let (name, proof) = name_of(&claims, name_claim, domains);
+        Ok(ProvenUser {
+            identity: Identity { issuer: endpoints.issuer.clone(), subject: claims.sub },
+            name,
+            proof,
+        })
+    }
+}

@@ -1,0 +1,688 @@
+//! A node's way into a cluster, and its state there.
+
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::time::Duration;
+
+use dockless_meta::{Ledger as _, LedgerError, LocalLedger, OpenError, Replica, View};
+use dockless_registry::Registry;
+use dockless_runtime::Runtime;
+use dockless_runtime::disk::remove_tree;
+use dockless_store::BlobStore;
+use dockless_transport::{SECRET_BYTES, Secret, SecureChannel, StartError};
+use serde::Serialize;
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpSocket};
+
+use crate::entry::{Members, Node, Position, Progress, to_json};
+use crate::identity::Identity;
+use crate::keyring::{Keyring, OnLoginKey};
+use crate::ledger::RaftLedger;
+use crate::member::{Content, Member, Parts};
+use crate::message::{Answer, Request};
+use crate::node_ledger::NodeLedger;
+use crate::peers::Peers;
+use crate::profile::{Profile, Versions};
+use crate::roster::Exclusion;
+use crate::server;
+use crate::settings::Settings;
+use crate::token::{Token, TokenError};
+
+/// The name of the protocol between the nodes (ALPN).
+pub(crate) const PROTOCOL: &[u8] = b"dockless-cluster/1";
+
+/// Connections that the kernel queues until they are accepted.
+const BACKLOG: u32 = 1_024;
+
+/// How long the first member may take to become the leader.
+const FOUNDED_WITHIN: Duration = Duration::from_secs(10);
+
+/// How long a node may take to join before the command says that it goes on.
+const JOINED_WITHIN: Duration = Duration::from_secs(50);
+
+/// How long another node may take to answer.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+/// How long a member may take to dial this node and to say so.
+const PROBE_MAX: Duration = Duration::from_secs(10);
+
+/// How long this node may take to learn of a committed removal.
+const REMOVAL_SEEN_WITHIN: Duration = Duration::from_secs(5);
+
+/// How long a node that starts waits for a member.
+const REACHABLE_WITHIN: Duration = Duration::from_secs(60);
+
+/// How often a node that is no member yet asks again, and looks whether it is one.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// Why a node is in no cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterError {
+    /// It is in one already.
+    #[error("this node is in a cluster already")]
+    Member,
+    /// It is in none.
+    #[error(
+        "this node is in no cluster: `dockless cluster create` begins one, `dockless cluster join TOKEN` joins one"
+    )]
+    Alone,
+    /// It is in a swarm.
+    #[error("this node is in a swarm: `dockless swarm leave` first")]
+    Swarm,
+    /// It has images, which would be lost.
+    #[error(
+        "this node has images, and only an empty node can join: start it with an empty data directory, or begin the \
+         cluster here with `dockless cluster create` and let the others join"
+    )]
+    NotEmpty,
+    /// The token is invalid.
+    #[error(transparent)]
+    Token(#[from] TokenError),
+    /// No member answers.
+    #[error(
+        "no node of the cluster answers ({0}): check that one runs, that this machine reaches it, and that the token is the current one"
+    )]
+    Unreachable(String),
+    /// It cannot listen for the others.
+    #[error(
+        "cannot listen for the other nodes on {address}: {error}; `cluster.listen` names another address"
+    )]
+    Listen {
+        /// The address.
+        address: SocketAddr,
+        /// The error of the system.
+        error: io::Error,
+    },
+    /// Several founders have images.
+    #[error(
+        "several of `cluster.founders` have images, and only one can bring its own: start the others with empty data \
+         directories"
+    )]
+    SeveralWithImages,
+    /// The configuration names founders, and this node is none of them.
+    #[error("none of the addresses in `cluster.founders` leads to this node")]
+    NoFounder,
+    /// No node has this name, or several have.
+    #[error("`{0}` names no node, or several: `dockless cluster status` shows their names and ids")]
+    NoSuchNode(String),
+    /// A node cannot be removed now.
+    #[error("the node was not removed: {0}")]
+    NotRemoved(String),
+    /// The cluster would not take this node.
+    #[error("this node cannot join: {0}")]
+    Refused(String),
+    /// The secret cannot be replaced now.
+    #[error("the secret was not replaced: {0}")]
+    NotRotated(String),
+    /// This node cannot become the only member.
+    #[error("the cluster was not recovered: {0}")]
+    NotRecovered(String),
+    /// The others did not make it a member yet.
+    #[error(
+        "the cluster has not taken this node in yet ({0}); it goes on trying, see `dockless cluster status`"
+    )]
+    Waiting(String),
+    /// The ledger of the node alone cannot be opened.
+    #[error("cannot open the ledger: {0}")]
+    Open(#[from] OpenError),
+    /// The ledger failed.
+    #[error("{0}")]
+    Ledger(#[from] LedgerError),
+    /// The certificates cannot be made.
+    #[error(transparent)]
+    Certificate(#[from] StartError),
+    /// The files of the cluster cannot be used.
+    #[error("the files of the cluster: {0}")]
+    Files(#[from] io::Error),
+}
+
+/// How a node begins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Begin {
+    /// As the first member, with what it has.
+    Founder,
+    /// Empty.
+    Joiner,
+}
+
+/// A node's part in a cluster. It exists in every node, but does nothing until the node is in a cluster.
+pub struct Cluster {
+    pub(crate) runtime: Runtime,
+    pub(crate) settings: Settings,
+    tables: dockless_meta::Settings,
+    /// The directories of the ledger and of the raft.
+    ledger_directory: PathBuf,
+    directory: PathBuf,
+    ledger: OnceLock<Arc<NodeLedger>>,
+    content: Arc<OnceLock<Content>>,
+    member: RwLock<Option<Arc<Member>>>,
+    on_login_key: OnLoginKey,
+    /// Held while the node joins, leaves or recovers a cluster.
+    pub(crate) changing: tokio::sync::Mutex<()>,
+}
+
+impl std::fmt::Debug for Cluster {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Cluster").field("settings", &self.settings).finish_non_exhaustive()
+    }
+}
+
+/// How a cluster is, as one node sees it.
+#[derive(Debug, Default, Serialize)]
+pub struct Status {
+    /// Whether this node is in a cluster.
+    pub joined: bool,
+    /// Whether the cluster takes changes.
+    pub writable: bool,
+    /// Its nodes.
+    pub members: Vec<MemberStatus>,
+    /// What the operator should correct, as sentences.
+    pub problems: Vec<String>,
+}
+
+/// How one node of the cluster is.
+#[derive(Debug, Default, Serialize)]
+pub struct MemberStatus {
+    /// Its id.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// Whether it is the node that was asked.
+    pub own: bool,
+    /// Whether it answers.
+    pub connected: bool,
+    /// `leader`, `follower`, or `joining` until it has the state of the cluster.
+    pub role: &'static str,
+    /// The number of the last change that it has.
+    pub applied: Option<u64>,
+    /// Blobs that it still has to copy.
+    pub missing_blobs: Option<u64>,
+    /// Whether it keeps up with a leader.
+    pub following: bool,
+    /// Its release, if it answers and announces one.
+    pub release: Option<String>,
+    /// Where it listens.
+    pub addresses: Vec<String>,
+}
+
+impl Cluster {
+    /// Opens the ledger of a node: that of its cluster if it is in one, else its own. `directory` is that of the raft. The
+    /// caller makes sure that no other process uses the directories.
+    ///
+    /// # Errors
+    /// [`ClusterError`]. It is no error if no other node answers.
+    pub async fn open(
+        runtime: Runtime,
+        settings: Settings,
+        (ledger_directory, tables): (PathBuf, dockless_meta::Settings),
+        directory: PathBuf,
+    ) -> Result<Arc<Self>, ClusterError> {
+        let cluster = Arc::new(Self {
+            runtime: runtime.clone(),
+            settings,
+            tables,
+            ledger_directory,
+            directory,
+            ledger: OnceLock::new(),
+            content: Arc::default(),
+            member: RwLock::default(),
+            on_login_key: Arc::default(),
+            changing: tokio::sync::Mutex::default(),
+        });
+        let (within, place) = (runtime.clone(), cluster.directory.clone());
+        let identity = move || Identity::read(&within, &place);
+        let ledger =
+            match runtime.blocking("read the cluster", identity).await.map_err(io::Error::other)?? {
+                None => NodeLedger::alone(runtime.clone(), cluster.open_alone().await?),
+                Some(identity) => {
+                    NodeLedger::in_cluster(runtime.clone(), RaftLedger(cluster.resume(&identity).await?))
+                }
+            };
+        let _ = cluster.ledger.set(ledger);
+        if let Some(member) = cluster.member() {
+            if cluster.may_go_alone(&member) {
+                cluster.go_on_alone().await?;
+            } else if let Some(token) = &cluster.settings.token
+                && !member.keyring.accepts(&token.secret)
+                // Otherwise the difference is reported as a problem.
+                && cluster.adopt_secret(&member, token).await.is_ok()
+            {
+                member.catch_up().await;
+            }
+        }
+        Ok(cluster)
+    }
+
+    /// Starts a member from its files.
+    pub(crate) async fn resume(self: &Arc<Self>, identity: &Identity) -> Result<Arc<Member>, ClusterError> {
+        let (runtime, place, tables) =
+            (self.runtime.clone(), self.ledger_directory.clone(), self.tables.clone());
+        let open = move || Replica::open(runtime, place, tables);
+        let replica = self.runtime.blocking("open the tables", open).await.map_err(io::Error::other)??;
+        let member = self.start(identity, Arc::new(replica), bind(&self.settings.listen)?).await?;
+        member.catch_up().await;
+        Ok(member)
+    }
+
+    /// Calls `tell` with the key for login tokens that all members share, now and whenever it changes; with `None` when the
+    /// node leaves its cluster. A second call has no effect.
+    pub fn on_login_key(&self, tell: impl Fn(Option<[u8; 32]>) + Send + Sync + 'static) {
+        let _ = self.on_login_key.set(Box::new(tell));
+        if let Some(member) = self.member() {
+            member.keyring.publish_login_key();
+        }
+    }
+
+    async fn open_alone(&self) -> Result<Arc<LocalLedger>, OpenError> {
+        LocalLedger::open(self.runtime.clone(), self.ledger_directory.clone(), self.tables.clone()).await
+    }
+
+    /// The ledger of the node, whether it is in a cluster or not.
+    #[must_use]
+    pub fn ledger(&self) -> Arc<NodeLedger> {
+        self.ledger.get().expect("it is set before anybody has the cluster").clone()
+    }
+
+    /// Sets the content of this node, from which the others copy. Until then it gives them none.
+    pub fn attach(self: &Arc<Self>, registry: Registry, blobs: Arc<dyn BlobStore>) {
+        registry.set_membership(Arc::<Self>::downgrade(self));
+        // A second call has no effect.
+        let _ = self.content.set(Content { registry, blobs });
+    }
+
+    /// Whether this node is in a cluster.
+    #[must_use]
+    pub fn is_joined(&self) -> bool {
+        self.member().is_some()
+    }
+
+    /// Whether this node does what one node does for all: the leader of a cluster, or a node alone.
+    #[must_use]
+    pub fn delivers(&self) -> bool {
+        self.member().is_none_or(|member| member.leads())
+    }
+
+    pub(crate) fn member(&self) -> Option<Arc<Member>> {
+        self.member.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The token for other nodes to join.
+    ///
+    /// # Errors
+    /// [`ClusterError::Alone`].
+    pub fn token(&self) -> Result<Token, ClusterError> {
+        let member = self.member().ok_or(ClusterError::Alone)?;
+        Ok(Token { addresses: member.node.addresses.clone(), ..member.keyring.identity().token })
+    }
+
+    /// Begins a cluster with this node, which keeps its data, as the first member. Called again, it returns the same token.
+    ///
+    /// # Errors
+    /// [`ClusterError`]; the node then goes on alone.
+    pub async fn create(self: &Arc<Self>) -> Result<Token, ClusterError> {
+        let mut secret = [0; SECRET_BYTES];
+        self.runtime.entropy.fill(&mut secret);
+        self.begin(Secret(secret)).await
+    }
+
+    /// As [`Cluster::create`], with a secret that other nodes know already.
+    pub(crate) async fn begin(self: &Arc<Self>, secret: Secret) -> Result<Token, ClusterError> {
+        let _alone = self.changing.lock().await;
+        if self.is_joined() {
+            return self.token();
+        }
+        let token = Token { secret, addresses: self.settings.advertise.clone() };
+        self.enter(&Identity::new(&self.runtime, token), Begin::Founder).await?;
+        self.token()
+    }
+
+    /// Joins the cluster of a token. Only an empty node can. A member that has lost touch with its cluster takes the addresses
+    /// and the secret from the token.
+    ///
+    /// # Errors
+    /// [`ClusterError`]; the node then goes on alone, except after [`ClusterError::Waiting`].
+    pub async fn join(self: &Arc<Self>, token: Token) -> Result<(), ClusterError> {
+        let _alone = self.changing.lock().await;
+        if let Some(member) = self.member() {
+            if let Some(exclusion) = member.exclusion() {
+                return Err(ClusterError::Refused(exclusion.to_string()));
+            }
+            if !member.keyring.accepts(&token.secret) {
+                self.adopt_secret(&member, &token).await?;
+            }
+            *member.seeds.lock().unwrap_or_else(PoisonError::into_inner) = token.addresses;
+            member.catch_up().await;
+            return Ok(());
+        }
+        let identity = Identity::new(&self.runtime, token);
+        self.reach(&identity).await?;
+        self.enter(&identity, Begin::Joiner).await?;
+        let member = self.member().ok_or(ClusterError::Alone)?;
+        let is_settled = |members: Members| members.voters.len() == 1 && members.is_voter(member.id);
+        let has_joined = || member.check().is_ok() && member.applied_members().is_some_and(is_settled);
+        if !member.wait_until(JOINED_WITHIN, has_joined).await {
+            return Err(ClusterError::Waiting("it takes longer than 50 seconds".to_owned()));
+        }
+        member.survey().await;
+        Ok(())
+    }
+
+    /// Removes a node, by its name or the beginning of its id. It keeps its images, and goes on alone unless its
+    /// configuration names the cluster. Unless `force` is set, most of the others must have all images.
+    ///
+    /// # Errors
+    /// [`ClusterError`].
+    pub async fn remove(self: &Arc<Self>, node: &str, force: bool) -> Result<(), ClusterError> {
+        let member = self.member().ok_or(ClusterError::Alone)?;
+        let nodes = member.members().nodes;
+        let is_named = |(id, known): &(&u64, &Node)| {
+            known.name == node || id.to_string().starts_with(node) && node.len() >= 4
+        };
+        let named: Vec<u64> = nodes.iter().filter(is_named).map(|(id, _)| *id).collect();
+        let [id] = named[..] else { return Err(ClusterError::NoSuchNode(node.to_owned())) };
+        let is_removed = || match id == member.id {
+            true => member.exclusion() == Some(Exclusion::Removed),
+            false => !member.has_member(id),
+        };
+        let leader = member.leader();
+        let mut answer = member.remove(id, force).await;
+        // A leader that is removed hands over first, and may stop before it has answered.
+        if answer.is_err()
+            && (member.leader() != leader || leader.is_none_or(|leader| leader.node_id == id))
+            && !member.wait_until(ANSWER_MAX, is_removed).await
+        {
+            answer = member.remove(id, force).await;
+        }
+        if !is_removed() {
+            answer.map_err(ClusterError::NotRemoved)?;
+            member.wait_until(REMOVAL_SEEN_WITHIN, is_removed).await;
+        }
+        self.go_on_alone().await
+    }
+
+    /// Whether the cluster has committed the removal of this node, and its configuration lets it be a registry of its own.
+    fn may_go_alone(&self, member: &Member) -> bool {
+        member.exclusion() == Some(Exclusion::Removed) && self.settings.token.is_none()
+    }
+
+    /// Lets a node that was removed go on with what it has. No effect on any other node.
+    async fn go_on_alone(self: &Arc<Self>) -> Result<(), ClusterError> {
+        let _alone = self.changing.lock().await;
+        let Some(member) = self.member().filter(|member| self.may_go_alone(member)) else { return Ok(()) };
+        member.roster.save().await?;
+        let ledger = self.ledger();
+        let switch = ledger.switch().await;
+        switch.pause(member.replica.view());
+        self.leave_member(&member).await;
+        let (runtime, directory) = (self.runtime.clone(), self.directory.clone());
+        let tables = self.ledger_directory.clone();
+        let forget = move || {
+            // They end where the node joined the cluster. The tables have all of it.
+            remove_tree(&*runtime.disk, &tables.join("journal"))?;
+            remove_tree(&*runtime.disk, &tables.join("snapshots"))?;
+            runtime.disk.sync_dir(&tables)?;
+            Identity::forget(&runtime, &directory)?;
+            remove_tree(&*runtime.disk, &directory)
+        };
+        self.runtime.blocking("forget a cluster", forget).await.map_err(io::Error::other)??;
+        switch.leave(self.open_alone().await?);
+        tracing::info!("this node is in no cluster any more and goes on alone with its images");
+        Ok(())
+    }
+
+    /// Joins as [`Cluster::join`] does, and waits for a minute at most until a member answers.
+    ///
+    /// # Errors
+    /// As [`Cluster::join`].
+    pub async fn join_once_reachable(self: &Arc<Self>, token: Token) -> Result<(), ClusterError> {
+        let until = self.runtime.clock.monotonic() + REACHABLE_WITHIN;
+        loop {
+            match self.join(token.clone()).await {
+                Err(ClusterError::Unreachable(_) | ClusterError::Refused(_))
+                    if self.runtime.clock.monotonic() < until => {}
+                // It goes on trying.
+                Err(ClusterError::Waiting(_)) => return Ok(()),
+                joined => return joined,
+            }
+            self.runtime.clock.sleep(ASK_EVERY).await;
+        }
+    }
+
+    /// Connections under an identity that is not that of a running member.
+    pub(crate) fn peers_for(&self, identity: &Identity) -> Result<Arc<Peers>, ClusterError> {
+        let channel = SecureChannel::new(&identity.token.secret, &identity.key(), PROTOCOL)?;
+        Ok(Peers::new(self.runtime.clone(), self.node(identity).key, Arc::new(channel)))
+    }
+
+    /// Makes sure that this node and a member reach each other before anything is changed here.
+    async fn reach(&self, identity: &Identity) -> Result<(), ClusterError> {
+        let (peers, inviting) = (self.peers_for(identity)?, Node::at(identity.token.addresses.clone()));
+        let look = Request::Look { from: identity.id, announcement: None };
+        let seen = match peers.ask(&inviting, &look, &[], ANSWER_MAX).await {
+            Ok(Answer::Seen(seen)) => seen,
+            Ok(_) => return Err(ClusterError::Unreachable("the node of the token is no member".to_owned())),
+            Err(error) => return Err(ClusterError::Unreachable(error.to_string())),
+        };
+        refuse(&self.ledger().view()?, Begin::Joiner)?;
+        let probe = Request::Probe { node: self.node(identity), versions: Versions::OWN };
+        if seen.versions().messages < probe.version() {
+            return Ok(());
+        }
+        let channel = SecureChannel::new(&identity.token.secret, &identity.key(), PROTOCOL)?;
+        let probing = Box::pin(peers.order(&inviting, &probe, PROBE_MAX));
+        self.while_greeting(&channel, probing).await?.map_err(ClusterError::Refused)
+    }
+
+    /// Lets the raft take over from the ledger of the node alone. After an error that one goes on.
+    async fn enter(self: &Arc<Self>, identity: &Identity, begin: Begin) -> Result<(), ClusterError> {
+        let listeners = bind(&self.settings.listen)?;
+        let ledger = self.ledger();
+        let switch = ledger.switch().await;
+        let alone = switch.take()?.ok_or(ClusterError::Member)?;
+        let refused = alone.view().map_err(ClusterError::from).and_then(|view| refuse(&view, begin));
+        if let Err(error) = refused {
+            switch.leave(alone);
+            return Err(error);
+        }
+        match self.take_over(&alone, identity, begin, listeners).await {
+            Ok(member) => {
+                switch.join(RaftLedger(member));
+                Ok(())
+            }
+            Err(error) => {
+                let (disk, directory) = (self.runtime.disk.clone(), self.directory.clone());
+                let forget = move || remove_tree(&*disk, &directory);
+                self.runtime.blocking("forget a cluster", forget).await.map_err(io::Error::other)??;
+                switch.leave(self.open_alone().await?);
+                Err(error)
+            }
+        }
+    }
+
+    async fn take_over(
+        self: &Arc<Self>,
+        alone: &LocalLedger,
+        identity: &Identity,
+        begin: Begin,
+        listeners: Vec<TcpListener>,
+    ) -> Result<Arc<Member>, ClusterError> {
+        let tables = alone.hand_over().await?;
+        let (runtime, place) = (self.runtime.clone(), self.ledger_directory.clone());
+        let replica = Arc::new(Replica::take_over(runtime.clone(), place, self.tables.clone(), tables)?);
+        let (replica_here, node) = (replica.clone(), self.node(identity));
+        let (directory, kept) = (self.directory.clone(), identity.clone());
+        let prepare = move || -> Result<(), ClusterError> {
+            match begin {
+                Begin::Joiner => replica_here.clear()?,
+                Begin::Founder => {
+                    let index = replica_here.view().index();
+                    // As if this node had led from the beginning.
+                    let position = Position { term: 1, leader: kept.id, index };
+                    let members = Members::only(kept.id, node);
+                    let (applied, members_since) = (Some(position), Some(position));
+                    let progress = Progress { applied, members_since, members };
+                    replica_here.apply(&[], index, &to_json(&progress))?;
+                    replica_here.checkpoint()?;
+                }
+            }
+            // What an attempt that failed has left.
+            remove_tree(&*runtime.disk, &directory)?;
+            Ok(kept.write(&runtime, &directory)?)
+        };
+        self.runtime.blocking("begin a cluster", prepare).await.map_err(io::Error::other)??;
+        let member = self.start(identity, replica, listeners).await?;
+        if begin == Begin::Founder && !member.wait_until(FOUNDED_WITHIN, || member.check().is_ok()).await {
+            self.leave_member(&member).await;
+            return Err(ClusterError::Files(io::Error::other("the first node did not become the leader")));
+        }
+        Ok(member)
+    }
+
+    async fn leave_member(&self, member: &Member) {
+        *self.member.write().unwrap_or_else(PoisonError::into_inner) = None;
+        if let Some(tell) = self.on_login_key.get() {
+            tell(None);
+        }
+        if let Err(error) = member.stop().await {
+            tracing::warn!(%error, "the raft did not end cleanly");
+        }
+    }
+
+    pub(crate) fn node(&self, identity: &Identity) -> Node {
+        Node {
+            key: identity.key().id().to_string(),
+            name: self.settings.name.clone(),
+            addresses: self.settings.advertise.clone(),
+        }
+    }
+
+    async fn start(
+        self: &Arc<Self>,
+        identity: &Identity,
+        replica: Arc<Replica>,
+        listeners: Vec<TcpListener>,
+    ) -> Result<Arc<Member>, ClusterError> {
+        let (secret, seeds) =
+            self.settings.token.clone().map(|token| (token.secret, token.addresses)).unzip();
+        let (runtime, directory) = (self.runtime.clone(), self.directory.clone());
+        let keyring = Keyring::new(runtime, directory, identity.clone(), secret, self.on_login_key.clone())?;
+        let parts = Parts {
+            runtime: self.runtime.clone(),
+            id: identity.id,
+            node: self.node(identity),
+            peers: Peers::new(self.runtime.clone(), self.node(identity).key, keyring.clone()),
+            keyring,
+            profile: Profile::new(self.settings.policy.clone()),
+            seeds: seeds.unwrap_or_default(),
+            replica,
+            directory: self.directory.clone(),
+            content: self.content.clone(),
+            acknowledge: self.settings.acknowledge,
+        };
+        let member = Member::start(parts).await?;
+        for listener in listeners {
+            self.runtime.spawn("cluster listener", server::run(member.clone(), listener));
+        }
+        member.keyring.publish_login_key();
+        self.runtime.spawn("cluster membership", member.clone().keep_membership());
+        *self.member.write().unwrap_or_else(PoisonError::into_inner) = Some(member.clone());
+        let (cluster, removed) = (self.clone(), member.clone());
+        self.runtime.spawn("cluster removal", async move {
+            let mut roster = removed.roster.current.subscribe();
+            tokio::select! {
+                () = removed.stopping.requested() => return,
+                _ = roster.wait_for(|roster| roster.exclusion.is_some()) => {}
+            }
+            // A node that starts has no ledger yet.
+            while cluster.ledger.get().is_none() {
+                cluster.runtime.clock.sleep(LOOK_EVERY).await;
+            }
+            if let Err(error) = cluster.go_on_alone().await {
+                tracing::error!(%error, "this node was removed from its cluster, and cannot go on alone");
+            }
+        });
+        Ok(member)
+    }
+
+    /// How the cluster is. Asks all nodes.
+    pub async fn status(&self) -> Status {
+        let Some(member) = self.member() else { return Status::default() };
+        let problems = member.problems();
+        if member.exclusion() == Some(Exclusion::Removed) {
+            return Status { problems, ..Status::default() };
+        }
+        let (members, applied) = (member.members(), member.applied());
+        let leader = member.leader().map(|leader| leader.node_id);
+        let running = member.look_at_all(&members).await;
+        let describe = |(id, node): (&u64, &Node)| {
+            let seen = running.get(id);
+            let role = match members.is_voter(*id) {
+                false => "joining",
+                true if leader == Some(*id) && seen.is_some() => "leader",
+                true => "follower",
+            };
+            MemberStatus {
+                id: id.to_string(),
+                name: node.name.clone(),
+                own: *id == member.id,
+                connected: seen.is_some(),
+                role,
+                applied: seen.map(|seen| seen.applied),
+                // A node cannot count the blobs of entries that it lacks.
+                missing_blobs: seen.map(|seen| seen.missing.max(u64::from(seen.applied < applied))),
+                following: seen.is_some_and(|seen| seen.writable),
+                release: seen.and_then(|seen| Some(seen.announcement.as_ref()?.profile.release.clone())),
+                addresses: node.addresses.clone(),
+            }
+        };
+        let members = members.nodes.iter().map(describe).collect();
+        Status { joined: true, writable: member.check().is_ok(), members, problems }
+    }
+}
+
+/// Why a node cannot begin so.
+fn refuse(view: &View, begin: Begin) -> Result<(), ClusterError> {
+    if view.member()?.is_some() {
+        return Err(ClusterError::Swarm);
+    }
+    if begin == Begin::Joiner && !is_empty(view)? {
+        return Err(ClusterError::NotEmpty);
+    }
+    Ok(())
+}
+
+/// Whether a node has no images.
+pub(crate) fn is_empty(view: &View) -> Result<bool, LedgerError> {
+    Ok(view.repositories(None, 1)?.is_empty() && view.blobs(None, 1)?.is_empty())
+}
+
+/// Listens for the other nodes.
+pub(crate) fn bind(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>, ClusterError> {
+    let listen = |address: SocketAddr| -> io::Result<TcpListener> {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        // A node can start again while connections of the last process time out.
+        socket.set_reuseaddr(true)?;
+        if address.is_ipv6() {
+            SockRef::from(&socket).set_only_v6(true)?;
+        }
+        socket.bind(address)?;
+        socket.listen(BACKLOG)
+    };
+    let has_v4 = addresses.iter().any(SocketAddr::is_ipv4);
+    let mut listeners = Vec::new();
+    for address in addresses {
+        match listen(*address) {
+            Ok(listener) => listeners.push(listener),
+            // A machine without IPv6.
+            Err(error)
+                if has_v4
+                    && error.kind() != ErrorKind::AddrInUse
+                    && address.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) => {}
+            Err(error) => return Err(ClusterError::Listen { address: *address, error }),
+        }
+    }
+    Ok(listeners)
+}

@@ -1,0 +1,210 @@
+//! Founders: the first nodes of a cluster, which the configuration names. They begin it by themselves once all of them
+//! answer, so that no node begins a second cluster while it cannot see the others.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_meta::{Ledger as _, NodeId};
+use dockless_runtime::{Clock, timeout};
+use dockless_transport::SecureChannel;
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::cluster::{Cluster, ClusterError, PROTOCOL, bind, is_empty};
+use crate::identity::Identity;
+use crate::message::{self, Answer, Request};
+use crate::token::Token;
+
+/// How long another founder may take to answer.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+/// How often the founders are asked, and how often the log says who is missing.
+const ASK_EVERY: Duration = Duration::from_millis(500);
+const SAY_EVERY: Duration = Duration::from_secs(30);
+
+/// What a founder says of itself before it is in a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Greeting {
+    /// Whether it is in the cluster.
+    pub(crate) joined: bool,
+    /// Whether it has images, which it would lose by joining.
+    pub(crate) has_images: bool,
+}
+
+/// What is to be done after all founders were asked.
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    /// Begin the cluster on this node.
+    Begin,
+    /// Join the founder with this number.
+    Join(usize),
+    /// Ask again.
+    Wait,
+    /// Several founders have images.
+    Conflict,
+    /// This node is none of the founders.
+    Stranger,
+}
+
+/// Decides from the answers of the founders, in the order of the configuration. `own` is the number of this node.
+fn decide(answers: &[Option<Greeting>], own: Option<usize>) -> Step {
+    if let Some(member) = answers.iter().position(|answer| answer.is_some_and(|greeting| greeting.joined)) {
+        return Step::Join(member);
+    }
+    let Some(answers) = answers.iter().copied().collect::<Option<Vec<_>>>() else { return Step::Wait };
+    let Some(own) = own else { return Step::Stranger };
+    let mut with_images = answers.iter().enumerate().filter(|(_, greeting)| greeting.has_images);
+    let first = with_images.next().map_or(0, |(number, _)| number);
+    match with_images.next() {
+        Some(_) => Step::Conflict,
+        None if first == own => Step::Begin,
+        None => Step::Wait,
+    }
+}
+
+impl Cluster {
+    /// Begins the cluster of `token` together with the other nodes whose addresses are in it, or joins it if it exists.
+    /// Waits until all of them answer.
+    ///
+    /// # Errors
+    /// [`ClusterError`].
+    pub async fn found(self: &Arc<Self>, token: Token) -> Result<(), ClusterError> {
+        let identity = Identity::new(&self.runtime, token.clone());
+        let channel = SecureChannel::new(&identity.token.secret, &identity.key(), PROTOCOL)?;
+        let own_key = identity.key().id();
+        let clock = self.runtime.clock.clone();
+        let mut say_at = clock.monotonic() + SAY_EVERY;
+        while !self.is_joined() {
+            let asked = self.while_greeting(&channel, self.ask_founders(&channel, own_key, &token)).await?;
+            match asked {
+                Ok(Step::Begin) => return self.begin(token.secret).await.map(drop),
+                Ok(Step::Join(member)) => {
+                    let addresses = vec![token.addresses[member].clone()];
+                    match self.join(Token { secret: token.secret.clone(), addresses }).await {
+                        // It goes on trying.
+                        Err(ClusterError::Waiting(_)) => return Ok(()),
+                        Err(ClusterError::Unreachable(why) | ClusterError::Refused(why)) => {
+                            tracing::info!(why, "the cluster did not take this node in yet");
+                            clock.sleep(ASK_EVERY).await;
+                        }
+                        joined => return joined,
+                    }
+                }
+                Ok(Step::Conflict) => return Err(ClusterError::SeveralWithImages),
+                Ok(Step::Stranger) => return Err(ClusterError::NoFounder),
+                Ok(Step::Wait) => {}
+                Err(missing) => {
+                    if clock.monotonic() > say_at {
+                        say_at = clock.monotonic() + SAY_EVERY;
+                        tracing::info!(?missing, "waiting for the other founders of the cluster");
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Does `work` while this node, which is no member yet, answers on the cluster's port.
+    pub(crate) async fn while_greeting<T>(
+        &self,
+        channel: &SecureChannel,
+        work: impl Future<Output = T>,
+    ) -> Result<T, ClusterError> {
+        let (clock, listeners) = (&*self.runtime.clock, bind(&self.settings.listen)?);
+        let greeting = Greeting { joined: false, has_images: !is_empty(&self.ledger().view()?)? };
+        let answering: Vec<_> =
+            listeners.iter().map(|listener| greet(clock, channel, listener, greeting).boxed()).collect();
+        tokio::select! {
+            done = work => Ok(done),
+            _ = join_all(answering) => Err(ClusterError::Files(io::Error::other("no address to listen on"))),
+        }
+    }
+
+    /// Asks the founders until something can be done, or for a while; then the error names those that do not answer.
+    async fn ask_founders(
+        &self,
+        channel: &SecureChannel,
+        own_key: NodeId,
+        token: &Token,
+    ) -> Result<Step, Vec<String>> {
+        let clock = &*self.runtime.clock;
+        let until = clock.monotonic() + SAY_EVERY;
+        loop {
+            let ask =
+                async |address: &String| timeout(clock, ANSWER_MAX, ask(channel, address)).await.ok()?.ok();
+            let answers: Vec<_> = token.addresses.iter().map(|address| ask(address).boxed()).collect();
+            let answers = join_all(answers).await;
+            let own = answers.iter().position(|answer| answer.is_some_and(|(key, _)| key == own_key));
+            let greetings: Vec<_> =
+                answers.iter().map(|answer| answer.map(|(_, greeting)| greeting)).collect();
+            match decide(&greetings, own) {
+                Step::Wait => {}
+                step => return Ok(step),
+            }
+            if clock.monotonic() > until {
+                let silent = token.addresses.iter().zip(&answers).filter(|(_, answer)| answer.is_none());
+                return Err(silent.map(|(address, _)| address.clone()).collect());
+            }
+            clock.sleep(ASK_EVERY).await;
+        }
+    }
+}
+
+async fn ask(channel: &SecureChannel, address: &str) -> io::Result<(NodeId, Greeting)> {
+    let socket = TcpStream::connect(address).await?;
+    let (key, mut stream) = channel.connect(socket).await?;
+    message::send(&mut stream, &Request::Greet, &[]).await?;
+    match message::receive(&mut stream).await?.0 {
+        Answer::Greeting(greeting) => Ok((key, greeting)),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "an answer to another question")),
+    }
+}
+
+/// Answers the other founders, one after another: there are a few.
+async fn greet(clock: &dyn Clock, channel: &SecureChannel, listener: &TcpListener, greeting: Greeting) {
+    loop {
+        let Ok((socket, _)) = listener.accept().await else {
+            clock.sleep(ASK_EVERY).await;
+            continue;
+        };
+        let answered = async {
+            let (_, mut stream) = channel.accept(socket).await?;
+            let (request, _) = message::receive::<Request>(&mut stream).await?;
+            let answer = match request {
+                Request::Greet => Answer::Greeting(greeting),
+                _ => Answer::Refused { why: "this node waits for the other founders".to_owned() },
+            };
+            message::send(&mut stream, &answer, &[]).await
+        };
+        if let Ok(Err(error)) = timeout(clock, ANSWER_MAX, answered).await {
+            tracing::debug!(%error, "a founder was not answered");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_founder_begins_once_all_answer_and_none_is_in_a_cluster() {
+        let empty = Some(Greeting { joined: false, has_images: false });
+        let full = Some(Greeting { joined: false, has_images: true });
+        let member = Some(Greeting { joined: true, has_images: true });
+        for (answers, own, expected) in [
+            ([empty, empty, empty], Some(0), Step::Begin),
+            ([empty, empty, empty], Some(1), Step::Wait),
+            ([empty, empty, None], Some(0), Step::Wait),
+            ([empty, empty, full], Some(0), Step::Wait),
+            ([empty, empty, full], Some(2), Step::Begin),
+            ([full, empty, full], Some(1), Step::Conflict),
+            ([empty, member, None], Some(0), Step::Join(1)),
+            ([empty, empty, empty], None, Step::Stranger),
+            ([empty, None, empty], None, Step::Wait),
+        ] {
+            assert_eq!(decide(&answers, own), expected, "{answers:?} {own:?}");
+        }
+    }
+}

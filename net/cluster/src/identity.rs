@@ -1,0 +1,119 @@
+//! What a node keeps of its cluster besides the log: its id, its key, and the token.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use dockless_oci::hex;
+use dockless_runtime::disk::{create_dir_durable, read_file, remove_durable, write_file_durable};
+use dockless_runtime::{Disk, Runtime};
+use dockless_transport::{NodeKey, SECRET_BYTES, Secret};
+use serde::{Deserialize, Serialize};
+
+use crate::token::Token;
+
+const FILE: &str = "member.json";
+
+/// Enough for some hundred addresses.
+const FILE_BYTES_MAX: usize = 64 << 10;
+
+/// Whether the node that keeps its raft in `directory` is in a cluster. Blocks.
+#[must_use]
+pub fn is_member(disk: &dyn Disk, directory: &Path) -> bool {
+    disk.stat(&directory.join(FILE)).is_ok()
+}
+
+/// Who a node is in its cluster.
+#[derive(Clone)]
+pub(crate) struct Identity {
+    /// Its id in the raft. A node that begins with an empty log takes another one: the old id has voted already.
+    pub(crate) id: u64,
+    seed: [u8; 32],
+    pub(crate) token: Token,
+    /// Secrets of unfinished rotations, newest first.
+    pub(crate) staged: Vec<Secret>,
+}
+
+/// The file.
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    version: u32,
+    id: u64,
+    key: String,
+    token: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    staged: Vec<[u8; SECRET_BYTES]>,
+}
+
+const VERSION: u32 = 1;
+
+impl Identity {
+    /// A new member of the cluster of `token`.
+    pub(crate) fn new(runtime: &Runtime, token: Token) -> Self {
+        let (mut id, mut seed) = ([0; 8], [0; 32]);
+        runtime.entropy.fill(&mut id);
+        runtime.entropy.fill(&mut seed);
+        // JSON readers of other languages lose digits above 2^53.
+        let id = (u64::from_le_bytes(id) >> 11).max(1);
+        Self { id, seed, token, staged: Vec::new() }
+    }
+
+    /// The secrets that the node accepts, the current one first.
+    pub(crate) fn secrets(&self) -> impl Iterator<Item = &Secret> {
+        std::iter::once(&self.token.secret).chain(&self.staged)
+    }
+
+    /// Makes this the only secret.
+    pub(crate) fn set_secret(&mut self, secret: Secret) {
+        self.token.secret = secret;
+        self.staged.clear();
+    }
+
+    pub(crate) fn renew_key(&mut self, runtime: &Runtime) {
+        runtime.entropy.fill(&mut self.seed);
+    }
+
+    /// The key of its certificate.
+    pub(crate) const fn key(&self) -> NodeKey {
+        NodeKey::from_seed(self.seed)
+    }
+
+    /// Reads it; `None` if the node is in no cluster. Blocks.
+    pub(crate) fn read(runtime: &Runtime, directory: &Path) -> io::Result<Option<Self>> {
+        let path = directory.join(FILE);
+        let bytes = match read_file(&*runtime.disk, &path, FILE_BYTES_MAX) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read?,
+        };
+        let bad = || {
+            let what = format!("{} is damaged, or a later release wrote it", path.display());
+            io::Error::new(ErrorKind::InvalidData, what)
+        };
+        Self::parse(&bytes).map(Some).ok_or_else(bad)
+    }
+
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
+        let stored =
+            serde_json::from_slice::<Stored>(bytes).ok().filter(|stored| stored.version == VERSION)?;
+        let seed = hex::decode(&stored.key)?.try_into().ok()?;
+        let staged = stored.staged.into_iter().map(Secret).collect();
+        Some(Self { id: stored.id, seed, token: stored.token.parse().ok()?, staged })
+    }
+
+    /// Removes it, durably. From then on the node is in no cluster. Blocks.
+    pub(crate) fn forget(runtime: &Runtime, directory: &Path) -> io::Result<()> {
+        remove_durable(&*runtime.disk, &directory.join(FILE))
+    }
+
+    /// Writes it, durably. From then on the node is in the cluster. Blocks.
+    pub(crate) fn write(&self, runtime: &Runtime, directory: &Path) -> io::Result<()> {
+        create_dir_durable(&*runtime.disk, directory)?;
+        let stored = Stored {
+            version: VERSION,
+            id: self.id,
+            key: hex::encode(&self.seed),
+            token: self.token.to_string(),
+            staged: self.staged.iter().map(|secret| secret.0).collect(),
+        };
+        write_file_durable(&*runtime.disk, &directory.join(FILE), &serde_json::to_vec(&stored)?, true)
+    }
+}

@@ -1,0 +1,130 @@
+//! The secrets with which a member accepts and opens connections: one, and further ones during a rotation.
+
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use async_trait::async_trait;
+use dockless_runtime::Runtime;
+use dockless_transport::{PeerStream, Secret, SecureChannel};
+use tokio::net::TcpStream;
+use tokio::sync::{Mutex, watch};
+
+use crate::cluster::PROTOCOL;
+use crate::identity::Identity;
+use crate::peers::Dial;
+
+/// Told the key for login tokens whenever it changes; `None` outside a cluster.
+pub(crate) type OnLoginKey = Arc<OnceLock<Box<dyn Fn(Option<[u8; 32]>) + Send + Sync>>>;
+
+/// An identity with a channel for each of its secrets.
+struct Keys {
+    identity: Identity,
+    channels: Vec<SecureChannel>,
+}
+
+impl Keys {
+    fn new(identity: Identity) -> io::Result<Arc<Self>> {
+        let channels = identity.secrets().map(|secret| SecureChannel::new(secret, &identity.key(), PROTOCOL));
+        let channels = channels.collect::<Result<_, _>>().map_err(io::Error::other)?;
+        Ok(Arc::new(Self { identity, channels }))
+    }
+}
+
+/// The identity of a running member.
+pub(crate) struct Keyring {
+    runtime: Runtime,
+    directory: PathBuf,
+    keys: watch::Sender<Arc<Keys>>,
+    /// The secret in the configuration.
+    configured: Option<Secret>,
+    on_login_key: OnLoginKey,
+    changing: Mutex<()>,
+}
+
+impl Keyring {
+    pub(crate) fn new(
+        runtime: Runtime,
+        directory: PathBuf,
+        identity: Identity,
+        configured: Option<Secret>,
+        on_login_key: OnLoginKey,
+    ) -> io::Result<Arc<Self>> {
+        let keys = watch::Sender::new(Keys::new(identity)?);
+        Ok(Arc::new(Self { runtime, directory, keys, configured, on_login_key, changing: Mutex::default() }))
+    }
+
+    fn keys(&self) -> Arc<Keys> {
+        self.keys.borrow().clone()
+    }
+
+    pub(crate) fn identity(&self) -> Identity {
+        self.keys().identity.clone()
+    }
+
+    pub(crate) fn accepts(&self, secret: &Secret) -> bool {
+        self.keys().identity.secrets().any(|own| own == secret)
+    }
+
+    /// Completes the handshake of another node; returns its key and the secret that it used.
+    pub(crate) async fn accept(&self, socket: TcpStream) -> io::Result<(String, Secret, PeerStream)> {
+        let keys = self.keys();
+        let (number, key, stream) = SecureChannel::accept_any(&keys.channels, socket).await?;
+        let secret = keys.identity.secrets().nth(number).expect("each channel has a secret");
+        Ok((key.to_string(), secret.clone(), stream))
+    }
+
+    /// Changes the identity, on the disk first.
+    pub(crate) async fn change(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
+        let _alone = self.changing.lock().await;
+        let mut identity = self.identity();
+        change(&mut identity);
+        let keys = Keys::new(identity.clone())?;
+        let (runtime, directory) = (self.runtime.clone(), self.directory.clone());
+        let write = move || identity.write(&runtime, &directory);
+        self.runtime.blocking("write the identity", write).await.map_err(io::Error::other)??;
+        self.keys.send_replace(keys);
+        self.publish_login_key();
+        Ok(())
+    }
+
+    /// The key follows from the secret, so all members have it, and a rotation takes it from those who left.
+    pub(crate) fn publish_login_key(&self) {
+        if let Some(tell) = self.on_login_key.get() {
+            tell(Some(self.keys().identity.token.secret.derive("cluster login tokens")));
+        }
+    }
+
+    /// What the operator should correct, as sentences.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let (identity, mut problems) = (self.identity(), Vec::new());
+        if self.configured.as_ref().is_some_and(|configured| *configured != identity.token.secret) {
+            problems.push(
+                "the secret in `cluster.token` is not the one in use: only `dockless cluster rotate` replaces a secret; \
+                 configure the token that it or `dockless cluster token` prints"
+                    .to_owned(),
+            );
+        }
+        if !identity.staged.is_empty() {
+            problems.push(
+                "a rotation has not finished, so the old token still works: run `dockless cluster rotate` again"
+                    .to_owned(),
+            );
+        }
+        problems
+    }
+}
+
+#[async_trait]
+impl Dial for Keyring {
+    async fn dial(&self, address: &str) -> io::Result<(String, PeerStream)> {
+        let mut failure = io::Error::from(ErrorKind::NotFound);
+        for channel in &self.keys().channels {
+            match channel.dial(address).await {
+                Ok(connected) => return Ok(connected),
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
+}

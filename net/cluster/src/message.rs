@@ -1,0 +1,294 @@
+//! Messages between the nodes of a cluster.
+//!
+//! ```text
+//! length u32 | length of the header u32 | header, JSON | parts: length u32 | bytes
+//! ```
+//! Integers are little-endian. Releases ignore fields of the header that they do not know. A new kind of request gets a
+//! new [`Request::version`], and is sent only to members that have announced it.
+
+use std::io;
+
+use bytes::Bytes;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::gc::uses::Uses;
+use dockless_transport::SECRET_BYTES;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+
+use crate::entry::{Ballot, Node, Position, Progress, from_json, to_json};
+use crate::founding::Greeting;
+use crate::profile::{Announcement, Versions};
+use crate::roster::Exclusion;
+use crate::rotation::Phase;
+use crate::uploads::{HeldUpload, UploadProblem};
+
+/// The longest message: entries for some MiB and one of the longest commands.
+const MESSAGE_BYTES_MAX: usize = 32 << 20;
+
+/// A request of one node to another.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Request {
+    /// Raft: append the entries in the parts.
+    Append { vote: Ballot, previous: Option<Position>, committed: Option<Position> },
+    /// Raft: vote for a node, or say whether this one would.
+    Vote { vote: Ballot, last: Option<Position>, transfer: bool, only_asked: bool },
+    /// Raft: take over the state of the leader. The snapshot follows, `bytes` long.
+    Install { vote: Ballot, progress: Progress, bytes: u64 },
+    /// Raft: become the leader.
+    Lead { vote: Ballot, node: u64, last: Option<Position> },
+    /// Put the command in the parts into the log, if the leader is still the one of this term. The same ticket gets there
+    /// once.
+    Propose { term: u64, leader: u64, ticket: u64 },
+    /// Make a node a member. One that `returns` was a member when it stopped, and is refused if it was removed meanwhile.
+    Join {
+        id: u64,
+        node: Node,
+        #[serde(default)]
+        returns: bool,
+    },
+    /// Remove a node from the cluster; with `force` also while the others lack blobs.
+    Remove { id: u64, force: bool },
+    /// The cluster has committed the removal of the receiver.
+    Leave,
+    /// Return whether the receiver is in the cluster yet.
+    Greet,
+    /// Return the status of the receiver, and whether the sender is a member.
+    Look {
+        from: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        announcement: Option<Box<Announcement>>,
+    },
+    /// Say whether a node could join, which includes dialling it.
+    Probe { node: Node, versions: Versions },
+    /// Answer once the disk holds every blob of the entries up to `applied`.
+    HoldAll { applied: u64 },
+    /// Take a step in replacing the secret.
+    Rotate { phase: Phase, secret: [u8; SECRET_BYTES] },
+    /// Answer once the entries up to `applied` are applied.
+    Follow { applied: u64 },
+    /// Copy these blobs of a repository, once the entries up to `applied` are applied; answered when they are on the disk.
+    Hold { repository: String, digests: Vec<Digest>, applied: u64 },
+    /// Return when the images of a repository were last used.
+    Uses { repository: RepositoryName },
+    /// Send a blob from `offset` on. It follows the answer.
+    Read { digest: Digest, offset: u64 },
+    /// Return the status of an upload, if the receiver has it.
+    FindUpload { id: String },
+    /// Append to an upload from `at` on. The bytes follow the answer.
+    WriteUpload { id: String, at: Option<u64> },
+    /// Send the bytes of an upload. They follow the answer.
+    ReadUpload { id: String },
+    /// Delete an upload.
+    CancelUpload { id: String },
+}
+
+impl Request {
+    /// The first version of the messages that has this request.
+    pub(crate) const fn version(&self) -> u8 {
+        match self {
+            Self::Append { .. }
+            | Self::Vote { .. }
+            | Self::Install { .. }
+            | Self::Lead { .. }
+            | Self::Propose { .. }
+            | Self::Join { .. }
+            | Self::Remove { .. }
+            | Self::Leave
+            | Self::Greet
+            | Self::Look { .. }
+            | Self::Follow { .. }
+            | Self::Hold { .. }
+            | Self::Read { .. }
+            | Self::FindUpload { .. }
+            | Self::WriteUpload { .. }
+            | Self::ReadUpload { .. }
+            | Self::CancelUpload { .. } => 1,
+            Self::Probe { .. } | Self::HoldAll { .. } | Self::Rotate { .. } | Self::Uses { .. } => 2,
+        }
+    }
+}
+
+/// The answer.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Answer {
+    Appended(Appended),
+    Voted {
+        vote: Ballot,
+        granted: bool,
+        last: Option<Position>,
+    },
+    Installed {
+        vote: Ballot,
+    },
+    Proposed(Proposed),
+    Seen(Seen),
+    /// The size of the blob; `None` if it is not here.
+    Blob {
+        size: Option<u64>,
+    },
+    Greeting(Greeting),
+    /// An upload; `None` if it is not here.
+    Upload(Option<HeldUpload>),
+    /// The upload cannot be continued.
+    UploadFailed(UploadProblem),
+    Uses(Uses),
+    /// The request is done.
+    Done,
+    /// The request failed, for this reason.
+    Refused {
+        why: String,
+    },
+}
+
+/// The answer to entries.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Appended {
+    All,
+    UpTo(Option<Position>),
+    Conflict,
+    HigherVote(Ballot),
+}
+
+/// The outcome of a proposal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Proposed {
+    /// It is in the log.
+    Taken,
+    /// It is not, and will not be.
+    Refused,
+    /// Nobody knows. Once an entry of a later term is applied, it is in the log or never will be.
+    Unknown,
+}
+
+/// The status of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Seen {
+    /// The leader that a majority follows, as far as the node knows.
+    pub(crate) leader: Option<u64>,
+    /// Whether the node is that leader, and a majority answered it a moment ago.
+    pub(crate) leads: bool,
+    /// The number of the last entry that it applied.
+    pub(crate) applied: u64,
+    /// Blobs that it still has to copy.
+    pub(crate) missing: u64,
+    /// Whether it accepts changes.
+    pub(crate) writable: bool,
+    /// False only if the node is sure that the sender of the request is no member.
+    pub(crate) knows_you: bool,
+    /// Why the sender of the request must take no part.
+    #[serde(default)]
+    pub(crate) excludes_you: Option<Exclusion>,
+    /// Whether the node itself takes no part.
+    #[serde(default)]
+    pub(crate) excluded: bool,
+    /// The end of its log.
+    #[serde(default)]
+    pub(crate) last: Option<Position>,
+    /// Absent in the answers of earlier releases.
+    #[serde(default)]
+    pub(crate) announcement: Option<Box<Announcement>>,
+}
+
+impl Seen {
+    /// What the node understands.
+    pub(crate) fn versions(&self) -> Versions {
+        self.announcement.as_ref().map_or(Versions::BASELINE, |announcement| announcement.profile.versions)
+    }
+}
+
+/// Sends a message.
+pub(crate) async fn send(
+    stream: &mut (impl AsyncWrite + Unpin + ?Sized),
+    header: &impl Serialize,
+    parts: &[Bytes],
+) -> io::Result<()> {
+    let header = to_json(header);
+    let length = 4 + header.len() + parts.iter().map(|part| 4 + part.len()).sum::<usize>();
+    if length > MESSAGE_BYTES_MAX {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the message is too long"));
+    }
+    let mut bytes = Vec::with_capacity(4 + length);
+    put_length(&mut bytes, length);
+    put_length(&mut bytes, header.len());
+    bytes.extend(header);
+    for part in parts {
+        put_length(&mut bytes, part.len());
+        bytes.extend_from_slice(part);
+    }
+    stream.write_all(&bytes).await?;
+    stream.flush().await
+}
+
+/// Receives a message. `UnexpectedEof` if the other end has closed the connection.
+pub(crate) async fn receive<T: DeserializeOwned>(
+    stream: &mut (impl AsyncRead + Unpin + ?Sized),
+) -> io::Result<(T, Vec<Bytes>)> {
+    let length = stream.read_u32_le().await? as usize;
+    if length > MESSAGE_BYTES_MAX {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the message is too long"));
+    }
+    let mut bytes = vec![0; length];
+    stream.read_exact(&mut bytes).await?;
+    let mut bytes = Bytes::from(bytes);
+    let header = take_part(&mut bytes)?;
+    let mut parts = Vec::new();
+    while !bytes.is_empty() {
+        parts.push(take_part(&mut bytes)?);
+    }
+    Ok((from_json(&header, "message")?, parts))
+}
+
+fn put_length(bytes: &mut Vec<u8>, length: usize) {
+    // Bounded by the longest message.
+    bytes.extend_from_slice(&u32::try_from(length).unwrap_or(u32::MAX).to_le_bytes());
+}
+
+fn take_part(bytes: &mut Bytes) -> io::Result<Bytes> {
+    let bad = || io::Error::new(io::ErrorKind::InvalidData, "a part of the message is longer than the whole");
+    let length = u32::from_le_bytes(*bytes.first_chunk().ok_or_else(bad)?) as usize;
+    if length > bytes.len() - 4 {
+        return Err(bad());
+    }
+    let part = bytes.slice(4..4 + length);
+    *bytes = bytes.slice(4 + length..);
+    Ok(part)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_message_arrives_as_it_was_sent() {
+        let (mut a, mut b) = tokio::io::duplex(64);
+        let request = Request::Hold {
+            repository: "a/b".to_owned(),
+            digests: vec![Digest::sha256(b"x")],
+            applied: u64::MAX,
+        };
+        let parts = [Bytes::new(), Bytes::from(vec![7; 1000])];
+        let (sent, received) = tokio::join!(send(&mut a, &request, &parts), receive::<Request>(&mut b));
+        sent.unwrap();
+        assert_eq!(received.unwrap(), (request, parts.to_vec()));
+        drop(a);
+        assert_eq!(receive::<Request>(&mut b).await.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+    }
+
+    #[tokio::test]
+    async fn nonsense_is_refused_before_it_costs_memory() {
+        for bytes in [
+            &[255, 255, 255, 255][..],
+            &[4, 0, 0, 0, 9, 0, 0, 0],
+            &[2, 0, 0, 0, 1, 2],
+            &[6, 0, 0, 0, 2, 0, 0, 0, b'{', b'}'],
+        ] {
+            let error = receive::<Request>(&mut &*bytes).await.unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{bytes:?}");
+        }
+    }
+}

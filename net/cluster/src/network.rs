@@ -1,0 +1,253 @@
+//! Messages of the raft to the other nodes, on connections of their own.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_meta::{Replica, snapshot};
+use dockless_runtime::disk::remove_durable;
+use dockless_runtime::{OpenMode, Runtime, timeout};
+use dockless_transport::PeerStream;
+use openraft::alias::SnapshotOf;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::RPCOption;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use tokio::io::AsyncWriteExt as _;
+
+use crate::entry::{Node, Progress, Types, Vote, encode_entry};
+use crate::machine::State;
+use crate::message::{self, Answer, Appended, Request};
+use crate::peers::{Peers, exchange};
+use crate::rollback::ElectionFloor;
+
+/// How long a node may take to store entries.
+const APPEND_MAX: Duration = Duration::from_secs(10);
+
+/// How long it may take to answer anything else.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// How long it may take to install a snapshot after the last byte of it: minutes for some million tags.
+const INSTALL_MAX: Duration = Duration::from_secs(600);
+
+/// How long a connection may take no more bytes of a snapshot.
+const STALL_MAX: Duration = Duration::from_secs(20);
+
+/// Bytes of a snapshot that are read at once.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// Makes a [`Link`] to each node.
+#[derive(Clone)]
+pub(crate) struct Network {
+    pub(crate) runtime: Runtime,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) election_floor: Arc<ElectionFloor>,
+    /// Where snapshots are written before they are sent.
+    pub(crate) outgoing: PathBuf,
+}
+
+/// The raft's way to one node.
+pub(crate) struct Link {
+    network: Network,
+    node: Node,
+    /// Taken while a request is under way, so that a request that was given up takes the connection with it.
+    stream: Mutex<Option<PeerStream>>,
+}
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Link;
+
+    async fn new_client(&mut self, _: u64, node: &Node) -> Link {
+        Link { network: self.clone(), node: node.clone(), stream: Mutex::default() }
+    }
+}
+
+fn unreachable(error: impl Into<io::Error>) -> Unreachable<Types> {
+    Unreachable::new(&AnyError::new(&error.into()))
+}
+
+fn nonsense() -> Unreachable<Types> {
+    unreachable(io::Error::new(io::ErrorKind::InvalidData, "the node gave an answer to another question"))
+}
+
+impl Link {
+    async fn ask(
+        &mut self,
+        request: &Request,
+        parts: &[Bytes],
+        limit: Duration,
+    ) -> Result<Answer, Unreachable<Types>> {
+        let clock = self.network.runtime.clock.clone();
+        let asked = async {
+            let kept = self.stream.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+            let mut stream = match kept {
+                Some(stream) => stream,
+                None => self.network.peers.connect(&self.node).await?,
+            };
+            let answer = exchange(&mut stream, request, parts).await?;
+            *self.stream.get_mut().unwrap_or_else(PoisonError::into_inner) = Some(stream);
+            match answer {
+                Answer::Refused { why } => Err(io::Error::other(why)),
+                answer => Ok(answer),
+            }
+        };
+        let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {limit:?}"));
+        timeout(&*clock, limit, asked).await.map_err(late).and_then(|answer| answer).map_err(unreachable)
+    }
+
+    async fn ask_for_vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        only_asked: bool,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.network
+            .election_floor
+            .check(request.last_log_id)
+            .map_err(|why| unreachable(io::Error::other(why)))?;
+        let request = Request::Vote {
+            vote: request.vote.into(),
+            last: request.last_log_id.map(Into::into),
+            transfer: request.leadership_transfer,
+            only_asked,
+        };
+        let Answer::Voted { vote, granted, last } = self.ask(&request, &[], ANSWER_MAX).await? else {
+            return Err(nonsense().into());
+        };
+        Ok(VoteResponse { vote: vote.into(), vote_granted: granted, last_log_id: last.map(Into::into) })
+    }
+
+    /// Writes the state as a file and sends that.
+    async fn send_state(&self, vote: Vote, snapshot: SnapshotOf<Types, State>) -> io::Result<Vote> {
+        let Network { runtime, replica, outgoing, .. } = &self.network;
+        let progress = Progress::new(snapshot.meta.last_log_id, &snapshot.meta.last_membership);
+        let State::View(view) = snapshot.snapshot else {
+            return Err(io::Error::other("only the state of this node is sent"));
+        };
+        // Two nodes may get the same state at the same time.
+        let mut unique = [0; 8];
+        runtime.entropy.fill(&mut unique);
+        let directory = outgoing.join(u64::from_le_bytes(unique).to_string());
+        let (disk, replica, place) = (runtime.disk.clone(), replica.clone(), directory.clone());
+        let write = move || -> io::Result<_> {
+            let index = replica.write_snapshot(&view, &place).map_err(io::Error::other)?;
+            let path = snapshot::path_of(&place, index);
+            let file = disk.open(&path, OpenMode::Read)?;
+            // It stays readable until it is closed.
+            remove_durable(&*disk, &path)?;
+            disk.remove(&place)?;
+            Ok((file.stat()?.size, file))
+        };
+        let (bytes, file) = runtime.blocking("raft-send", write).await.map_err(io::Error::other)??;
+        let clock = &*runtime.clock;
+        let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the node takes no more of the snapshot");
+        let mut stream = self.network.peers.connect(&self.node).await?;
+        message::send(&mut stream, &Request::Install { vote: vote.into(), progress, bytes }, &[]).await?;
+        let mut sent = 0;
+        while sent < bytes {
+            let file = file.clone();
+            let read = move || -> io::Result<Vec<u8>> {
+                let mut piece = vec![0; PIECE_BYTES];
+                let length = file.read_at(&mut piece, sent)?;
+                piece.truncate(length);
+                Ok(piece)
+            };
+            let piece = runtime.blocking("raft-send", read).await.map_err(io::Error::other)??;
+            if piece.is_empty() {
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the snapshot was cut off"));
+            }
+            timeout(clock, STALL_MAX, stream.write_all(&piece)).await.map_err(stalled)??;
+            sent += piece.len() as u64;
+        }
+        timeout(clock, STALL_MAX, stream.flush()).await.map_err(stalled)??;
+        let answer = timeout(clock, INSTALL_MAX, message::receive(&mut stream)).await.map_err(stalled)??;
+        match answer.0 {
+            Answer::Installed { vote } => Ok(vote.into()),
+            Answer::Refused { why } => Err(io::Error::other(why)),
+            _ => Err(io::Error::other("the node gave an answer to another question")),
+        }
+    }
+}
+
+impl RaftNetworkV2<Types> for Link {
+    type SnapshotData = State;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        let entries: Vec<Bytes> = request.entries.iter().map(|entry| encode_entry(entry).into()).collect();
+        let limit = if entries.is_empty() { ANSWER_MAX } else { APPEND_MAX };
+        let request = Request::Append {
+            vote: request.vote.into(),
+            previous: request.prev_log_id.map(Into::into),
+            committed: request.leader_commit.map(Into::into),
+        };
+        let Answer::Appended(appended) = self.ask(&request, &entries, limit).await? else {
+            return Err(nonsense().into());
+        };
+        Ok(match appended {
+            Appended::All => AppendEntriesResponse::Success,
+            Appended::UpTo(last) => AppendEntriesResponse::PartialSuccess(last.map(Into::into)),
+            Appended::Conflict => AppendEntriesResponse::Conflict,
+            Appended::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.ask_for_vote(request, false).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.ask_for_vote(request, true).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: SnapshotOf<Types, State>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        tokio::select! {
+            closed = cancel => Err(closed.into()),
+            sent = self.send_state(vote, snapshot) => match sent {
+                Ok(vote) => Ok(SnapshotResponse::new(vote)),
+                Err(error) => {
+                    tracing::warn!(node = self.node.name, %error, "a node did not get the state of the cluster yet");
+                    Err(unreachable(error).into())
+                }
+            },
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        _: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        let request = Request::Lead {
+            vote: (*request.from_leader()).into(),
+            node: *request.to_node_id(),
+            last: request.last_log_id().copied().map(Into::into),
+        };
+        match self.ask(&request, &[], ANSWER_MAX).await? {
+            Answer::Done => Ok(Ok(())),
+            _ => Err(nonsense().into()),
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Connections to the other nodes of the cluster.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use dockless_runtime::{Runtime, timeout};
+use dockless_transport::{PeerStream, SecureChannel};
+use futures_util::FutureExt as _;
+use futures_util::future::select_ok;
+use tokio::net::TcpStream;
+
+use crate::entry::Node;
+use crate::message::{self, Answer, Request};
+
+/// How long a node may take to accept a connection.
+const CONNECT_MAX: Duration = Duration::from_secs(2);
+
+/// The most connections to a node that are kept for the next request. A handshake costs more than many requests.
+const IDLE_MAX: usize = 64;
+
+/// Opens connections to other nodes.
+#[async_trait]
+pub(crate) trait Dial: Send + Sync {
+    /// A connection to an address, and the key of the node that answers.
+    async fn dial(&self, address: &str) -> io::Result<(String, PeerStream)>;
+}
+
+#[async_trait]
+impl Dial for SecureChannel {
+    async fn dial(&self, address: &str) -> io::Result<(String, PeerStream)> {
+        let socket = TcpStream::connect(address).await?;
+        socket.set_nodelay(true)?;
+        let (found, stream) = self.connect(socket).await?;
+        Ok((found.to_string(), stream))
+    }
+}
+
+/// Keeps connections for later requests.
+pub(crate) struct Peers {
+    runtime: Runtime,
+    dial: Arc<dyn Dial>,
+    own_key: String,
+    /// The addresses that members last announced, by key. The raft learns them only with a quorum, and its links not at all.
+    announced: Mutex<HashMap<String, Vec<String>>>,
+    idle: Mutex<HashMap<String, Vec<PeerStream>>>,
+}
+
+impl Peers {
+    pub(crate) fn new(runtime: Runtime, own_key: String, dial: Arc<dyn Dial>) -> Arc<Self> {
+        Arc::new(Self { runtime, dial, own_key, announced: Mutex::default(), idle: Mutex::default() })
+    }
+
+    pub(crate) fn announced(&self, node: &Node) -> Option<Vec<String>> {
+        self.announced.lock().unwrap_or_else(PoisonError::into_inner).get(&node.key).cloned()
+    }
+
+    pub(crate) fn set_announced(&self, node: &Node, addresses: &[String]) {
+        self.announced
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(node.key.clone(), addresses.to_vec());
+    }
+
+    /// A new connection to a node, by the first of its addresses that answers with its key.
+    pub(crate) async fn connect(&self, node: &Node) -> io::Result<PeerStream> {
+        let key = Some(node.key.as_str()).filter(|key| !key.is_empty());
+        let mut addresses = self.announced(node).unwrap_or_default();
+        addresses.retain(|address| !node.addresses.contains(address));
+        let attempts =
+            addresses.iter().chain(&node.addresses).map(|address| self.connect_to(address, key).boxed());
+        let attempts: Vec<_> = attempts.collect();
+        if attempts.is_empty() {
+            return Err(io::Error::new(io::ErrorKind::NotFound, "the node has no address"));
+        }
+        let connected = timeout(&*self.runtime.clock, CONNECT_MAX, select_ok(attempts)).await;
+        let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {CONNECT_MAX:?}"));
+        Ok(connected.map_err(late)??.0)
+    }
+
+    async fn connect_to(&self, address: &str, key: Option<&str>) -> io::Result<PeerStream> {
+        let (found, stream) = self.dial.dial(address).await?;
+        // An address such as that of a container bridge exists on every machine, and leads back here.
+        if found == self.own_key || key.is_some_and(|key| found != key) {
+            return Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                format!("another node answers at {address}"),
+            ));
+        }
+        Ok(stream)
+    }
+
+    /// Sends a request and receives the answer within `limit`. The node may get it twice.
+    pub(crate) async fn ask(
+        &self,
+        node: &Node,
+        request: &Request,
+        parts: &[Bytes],
+        limit: Duration,
+    ) -> io::Result<Answer> {
+        let asked = async {
+            if let Some(mut stream) = self.take_idle(node) {
+                // The node may have closed it since, for example because it was started again.
+                match exchange(&mut stream, request, parts).await {
+                    Ok(answer) => return Ok::<_, io::Error>((answer, stream)),
+                    Err(_) => self.forget(node),
+                }
+            }
+            let mut stream = self.connect(node).await?;
+            Ok((exchange(&mut stream, request, parts).await?, stream))
+        };
+        let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {limit:?}"));
+        let (answer, stream) = timeout(&*self.runtime.clock, limit, asked).await.map_err(late)??;
+        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let of_node = idle.entry(node.key.clone()).or_default();
+        // Without a key, the next request may be for another node.
+        if !node.key.is_empty() && of_node.len() < IDLE_MAX {
+            of_node.push(stream);
+        }
+        Ok(answer)
+    }
+
+    /// As [`Peers::ask`], for a request that is either done or refused.
+    pub(crate) async fn order(&self, node: &Node, request: &Request, limit: Duration) -> Result<(), String> {
+        match self.ask(node, request, &[], limit).await {
+            Ok(Answer::Done) => Ok(()),
+            Ok(Answer::Refused { why }) => Err(why),
+            Ok(_) => Err("another node sent an unexpected answer".to_owned()),
+            Err(error) => Err(format!("{} does not answer: {error}", node.addresses.join(", "))),
+        }
+    }
+
+    fn take_idle(&self, node: &Node) -> Option<PeerStream> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner).get_mut(&node.key)?.pop()
+    }
+
+    /// Closes the connections that are kept for a node.
+    pub(crate) fn forget(&self, node: &Node) {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner).remove(&node.key);
+    }
+}
+
+pub(crate) async fn exchange(
+    stream: &mut PeerStream,
+    request: &Request,
+    parts: &[Bytes],
+) -> io::Result<Answer> {
+    message::send(stream, request, parts).await?;
+    Ok(message::receive(stream).await?.0)
+}

@@ -1,0 +1,122 @@
+//! Replaces the secret of a cluster in two phases: every member stages the new secret, then every member drops the old one.
+//! Wherever a rotation is interrupted, any two members have a secret in common.
+
+use std::time::Duration;
+
+use dockless_transport::{SECRET_BYTES, Secret};
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Cluster, ClusterError};
+use crate::member::Member;
+use crate::message::{Answer, Request};
+use crate::token::Token;
+
+/// Secrets of interrupted rotations that a member keeps. Each costs a handshake when it dials.
+const STAGED_MAX: usize = 16;
+
+/// How long a member may take to store a secret.
+const STORE_MAX: Duration = Duration::from_secs(10);
+
+/// What the receiver of [`Request::Rotate`] does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Phase {
+    /// Lead all members through the other phases.
+    Coordinate,
+    /// Accept the secret too.
+    Stage,
+    /// Accept only this secret.
+    Commit,
+}
+
+impl Cluster {
+    /// Replaces the secret on all members, which must all answer, and returns the new token.
+    ///
+    /// # Errors
+    /// [`ClusterError::Alone`], [`ClusterError::NotRotated`].
+    pub async fn rotate(&self) -> Result<Token, ClusterError> {
+        let member = self.member().ok_or(ClusterError::Alone)?;
+        let mut secret = [0; SECRET_BYTES];
+        self.runtime.entropy.fill(&mut secret);
+        member.rotate(Phase::Coordinate, Secret(secret)).await.map_err(ClusterError::NotRotated)?;
+        self.token()
+    }
+
+    /// Lets a member that has missed a rotation take the secret of `token`. A known member must be following the cluster
+    /// under that secret, so that an outdated token never brings an old secret back.
+    pub(crate) async fn adopt_secret(&self, member: &Member, token: &Token) -> Result<(), ClusterError> {
+        if member.check().is_ok() {
+            return Err(ClusterError::Member);
+        }
+        let mut identity = member.keyring.identity();
+        identity.set_secret(token.secret.clone());
+        let peers = self.peers_for(&identity)?;
+        let look = Request::Look { from: member.id, announcement: None };
+        for mut node in member.others().into_values() {
+            node.addresses.extend(token.addresses.iter().cloned());
+            if matches!(peers.ask(&node, &look, &[], STORE_MAX).await, Ok(Answer::Seen(seen)) if seen.writable)
+            {
+                return Ok(member.keyring.change(|own| own.set_secret(token.secret.clone())).await?);
+            }
+        }
+        Err(ClusterError::Member)
+    }
+}
+
+impl Member {
+    /// Carries out one phase. Each may be repeated.
+    pub(crate) async fn rotate(&self, phase: Phase, secret: Secret) -> Result<(), String> {
+        match phase {
+            Phase::Coordinate => self.coordinate_rotation(&secret).await,
+            Phase::Stage | Phase::Commit => self.store_secret(phase, secret).await,
+        }
+    }
+
+    async fn store_secret(&self, phase: Phase, secret: Secret) -> Result<(), String> {
+        let is_staged = self.keyring.accepts(&secret);
+        if phase == Phase::Commit && !is_staged {
+            return Err("another rotation has replaced this one".to_owned());
+        }
+        let stored = self.keyring.change(|identity| {
+            if phase == Phase::Commit {
+                identity.set_secret(secret);
+            } else if !is_staged {
+                identity.staged.insert(0, secret);
+                identity.staged.truncate(STAGED_MAX);
+            }
+        });
+        stored.await.map_err(|error| error.to_string())
+    }
+
+    async fn coordinate_rotation(&self, secret: &Secret) -> Result<(), String> {
+        let request = |phase| Request::Rotate { phase, secret: secret.0 };
+        self.check().map_err(|error| error.to_string())?;
+        // The leader admits nobody meanwhile, and runs one rotation at a time.
+        let changing = self.changing_members.lock().await;
+        let others = self.others();
+        for (id, node) in &others {
+            let away = || format!("{} does not answer: start it, or remove it", node.label(*id));
+            if self.look_at(node).await.ok_or_else(away)?.versions().messages
+                < request(Phase::Stage).version()
+            {
+                return Err(format!(
+                    "{} runs an earlier release: upgrade all members first",
+                    node.label(*id)
+                ));
+            }
+        }
+        if !self.leads() {
+            drop(changing);
+            return self.ask_leader(&request(Phase::Coordinate)).await;
+        }
+        for phase in [Phase::Stage, Phase::Commit] {
+            self.store_secret(phase, secret.clone()).await?;
+            for (id, node) in &others {
+                let stored = self.peers.order(node, &request(phase), STORE_MAX).await;
+                stored.map_err(|why| format!("{}: {why}; run the command again", node.label(*id)))?;
+            }
+        }
+        tracing::info!("the secret of the cluster was replaced");
+        Ok(())
+    }
+}

@@ -1,0 +1,309 @@
+//! Answers the other nodes of the cluster.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_meta::snapshot;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::disk::{create_dir_durable, remove_durable, write_all_at};
+use dockless_runtime::{OpenMode, timeout};
+use dockless_store::READ_BYTES_MAX;
+use dockless_transport::{PeerStream, Secret, SecureChannel};
+use openraft::alias::SnapshotMetaOf;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
+use openraft::{Snapshot, SnapshotMeta};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+
+use crate::entry::{LeaderId, LogId, Progress, Proposal, Types, Vote, decode_entry};
+use crate::founding::Greeting;
+use crate::machine::State;
+use crate::member::Member;
+use crate::message::{self, Answer, Appended, Request};
+use crate::roster::Exclusion;
+use crate::visible::SHOWN_WITHIN;
+
+/// Connections of other nodes at the same time: those of the raft, and some hundred transfers.
+const CONNECTIONS_MAX: usize = 1_024;
+
+/// How long a node may take no bytes, or send none in the middle of a message.
+const STALL_MAX: Duration = Duration::from_secs(20);
+
+/// How long this node may take to apply what another one has applied already.
+pub(crate) const APPLIED_WITHIN: Duration = Duration::from_secs(10);
+
+/// Bytes of a snapshot that are written at once.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// Accepts connections until the node leaves the cluster or stops.
+pub(crate) async fn run(member: Arc<Member>, listener: TcpListener) {
+    let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        let Ok(permit) = connections.clone().acquire_owned().await else { return };
+        let accepted = tokio::select! {
+            () = member.stopping.requested() => return,
+            accepted = listener.accept() => accepted,
+        };
+        let socket = match accepted {
+            Ok((socket, _)) => socket,
+            Err(error) => {
+                // Such as too many open files: others may be closed in a moment.
+                tracing::warn!(%error, "a connection of another node was not accepted");
+                member.pause(Duration::from_millis(100)).await;
+                continue;
+            }
+        };
+        let member = member.clone();
+        member.runtime.clone().spawn("cluster connection", async move {
+            let _permit = permit;
+            let stopping = member.stopping.clone();
+            let served = serve(&member, socket);
+            tokio::select! {
+                () = stopping.requested() => {}
+                served = served => match served {
+                    Ok(()) => {}
+                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
+                    Err(error) => tracing::debug!(%error, "the connection of another node ended"),
+                },
+            }
+        });
+    }
+}
+
+async fn serve(member: &Member, socket: TcpStream) -> io::Result<()> {
+    socket.set_nodelay(true)?;
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the handshake took too long");
+    let accepted =
+        timeout(&*member.runtime.clock, SecureChannel::HANDSHAKE_MAX, member.keyring.accept(socket));
+    let (key, secret, stream) = accepted.await.map_err(late)??;
+    answer_all(member, &key, &secret, stream).await
+}
+
+/// Answers the node with `key` until it closes the connection, or the secret of its handshake is replaced.
+pub(crate) async fn answer_all(
+    member: &Member,
+    key: &str,
+    secret: &Secret,
+    mut stream: PeerStream,
+) -> io::Result<()> {
+    loop {
+        let (request, parts) = message::receive(&mut stream).await?;
+        if !member.keyring.accepts(secret) {
+            return Ok(());
+        }
+        match request {
+            Request::Read { digest, offset } => member.send_blob(&mut stream, &digest, offset).await?,
+            Request::ReadUpload { id } => member.send_upload(&mut stream, &id).await?,
+            Request::WriteUpload { id, at } => member.receive_upload(&mut stream, &id, at).await?,
+            request => {
+                let answer = match member.answer(key, &mut stream, request, parts).await {
+                    Ok(answer) => answer,
+                    Err(why) => Answer::Refused { why },
+                };
+                message::send(&mut stream, &answer, &[]).await?;
+            }
+        }
+    }
+}
+
+fn text(error: impl std::fmt::Display) -> String {
+    error.to_string()
+}
+
+impl Member {
+    async fn answer(
+        &self,
+        key: &str,
+        stream: &mut PeerStream,
+        request: Request,
+        parts: Vec<Bytes>,
+    ) -> Result<Answer, String> {
+        if let Some(exclusion) = self.exclusion()
+            && !matches!(request, Request::Look { .. })
+        {
+            return Err(format!("the node that was asked says: {exclusion}"));
+        }
+        Ok(match request {
+            Request::Append { vote, previous, committed } => {
+                let entries = parts.iter().map(decode_entry).collect::<Result<Vec<_>, _>>().map_err(text)?;
+                self.check_entries(previous.map(Into::into), &entries)?;
+                let request = AppendEntriesRequest {
+                    vote: vote.into(),
+                    prev_log_id: previous.map(Into::into),
+                    leader_commit: committed.map(Into::into),
+                    entries,
+                };
+                Answer::Appended(match self.raft.append_entries(request).await.map_err(text)? {
+                    AppendEntriesResponse::Success => Appended::All,
+                    AppendEntriesResponse::PartialSuccess(last) => Appended::UpTo(last.map(Into::into)),
+                    AppendEntriesResponse::Conflict => Appended::Conflict,
+                    AppendEntriesResponse::HigherVote(vote) => Appended::HigherVote(vote.into()),
+                })
+            }
+            Request::Vote { vote, last, transfer, only_asked } => {
+                self.election_floor.check(last.map(Into::into))?;
+                let request = VoteRequest {
+                    vote: vote.into(),
+                    last_log_id: last.map(Into::into),
+                    leadership_transfer: transfer,
+                };
+                let asked = match only_asked {
+                    true => self.raft.pre_vote(request).await,
+                    false => self.raft.vote(request).await,
+                };
+                let answer = asked.map_err(text)?;
+                Answer::Voted {
+                    vote: answer.vote.into(),
+                    granted: answer.vote_granted,
+                    last: answer.last_log_id.map(Into::into),
+                }
+            }
+            Request::Install { vote, progress, bytes } => {
+                let installed = self.install(stream, vote.into(), &progress, bytes).await;
+                Answer::Installed { vote: installed.map_err(text)?.into() }
+            }
+            Request::Lead { vote, node, last } => {
+                let request = TransferLeaderRequest::new(vote.into(), node, last.map(Into::into));
+                self.raft.handle_transfer_leader(request).await.map_err(text)?.map_err(text)?;
+                Answer::Done
+            }
+            Request::Propose { term, leader, ticket } => {
+                let record = parts.into_iter().next().ok_or("the proposal has no command")?;
+                let leader = LeaderId { term, node_id: leader };
+                Answer::Proposed(self.propose(leader, Proposal { ticket, record }).await)
+            }
+            Request::Join { id, node, returns } => {
+                self.admit(id, node, returns).await?;
+                Answer::Done
+            }
+            Request::Remove { id, force } => {
+                self.remove(id, force).await?;
+                Answer::Done
+            }
+            Request::Leave => {
+                self.exclude(Exclusion::Removed);
+                self.roster.save().await.map_err(text)?;
+                Answer::Done
+            }
+            Request::Look { from, announcement } => {
+                Answer::Seen(self.answer_look(key, from, announcement).await)
+            }
+            Request::Probe { node, versions } => {
+                self.check_joiner(versions)?;
+                self.peers.connect(&node).await.map_err(|_| node.unreachable())?;
+                Answer::Done
+            }
+            Request::HoldAll { applied } => {
+                self.reach(applied, APPLIED_WITHIN).await?;
+                self.hold_all().await?;
+                Answer::Done
+            }
+            Request::Rotate { phase, secret } => {
+                if !self.others().values().any(|node| node.key == key) {
+                    return Err("only a member can replace the secret".to_owned());
+                }
+                self.rotate(phase, Secret(secret)).await?;
+                Answer::Done
+            }
+            Request::Follow { applied } => {
+                self.reach(applied, SHOWN_WITHIN).await?;
+                Answer::Done
+            }
+            Request::Hold { repository, digests, applied } => {
+                let repository = RepositoryName::parse(&repository).map_err(text)?;
+                self.reach(applied, APPLIED_WITHIN).await?;
+                self.hold(&repository, &digests).await?;
+                Answer::Done
+            }
+            Request::Greet => Answer::Greeting(Greeting { joined: true, has_images: true }),
+            Request::FindUpload { id } => Answer::Upload(self.held_upload(&id).await),
+            Request::Uses { repository } => Answer::Uses(self.uses(&repository).await?),
+            Request::CancelUpload { id } => match self.cancel_held_upload(&id).await {
+                Ok(()) => Answer::Done,
+                Err(error) => Answer::UploadFailed(error.into()),
+            },
+            Request::Read { .. } | Request::ReadUpload { .. } | Request::WriteUpload { .. } => {
+                return Err("bytes are no answer".to_owned());
+            }
+        })
+    }
+
+    /// Waits until this node has applied the entries up to `index`.
+    pub(crate) async fn reach(&self, index: u64, limit: Duration) -> Result<(), String> {
+        let mut applied = self.replica.applied();
+        let reached = applied.wait_for(|applied| *applied >= index);
+        let reached = timeout(&*self.runtime.clock, limit, reached).await;
+        reached.map_err(|_| "this node is behind")?.map_err(text)?;
+        Ok(())
+    }
+
+    /// Receives the state of the leader and takes it over.
+    async fn install(
+        &self,
+        stream: &mut PeerStream,
+        vote: Vote,
+        progress: &Progress,
+        bytes: u64,
+    ) -> io::Result<Vote> {
+        let _alone = self.installing.lock().await;
+        let index = progress.applied.map_or(0, |position| position.index);
+        let (disk, path) = (self.runtime.disk.clone(), snapshot::path_of(&self.snapshots, index));
+        let (directory, place) = (self.snapshots.clone(), path.clone());
+        let make = move || {
+            create_dir_durable(&*disk, &directory)?;
+            remove_durable(&*disk, &place)?;
+            disk.open(&place, OpenMode::CreateNewPrivate)
+        };
+        let file = self.runtime.blocking("raft-install", make).await.map_err(io::Error::other)??;
+        let mut received = 0;
+        while received < bytes {
+            let length = usize::try_from(bytes - received).unwrap_or(usize::MAX).min(PIECE_BYTES);
+            let mut piece = vec![0; length];
+            let read = timeout(&*self.runtime.clock, STALL_MAX, stream.read_exact(&mut piece)).await;
+            read.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the snapshot stood still"))??;
+            let (file, offset) = (file.clone(), received);
+            let write = move || write_all_at(&*file, &piece, offset);
+            self.runtime.blocking("raft-install", write).await.map_err(io::Error::other)??;
+            received += length as u64;
+        }
+        drop(file);
+        tracing::info!(bytes, "got the state of the cluster from its leader");
+        let meta: SnapshotMetaOf<Types> = SnapshotMeta {
+            last_log_id: progress.applied.map(LogId::from),
+            last_membership: progress.membership()?,
+        };
+        let snapshot = Snapshot { meta, snapshot: State::File(index) };
+        let answer = self.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
+        let disk = self.runtime.disk.clone();
+        self.runtime
+            .blocking("raft-install", move || remove_durable(&*disk, &path))
+            .await
+            .map_err(io::Error::other)??;
+        Ok(answer.vote)
+    }
+
+    /// Sends a blob, verified as it is for clients. A connection that ends early tells that it is damaged.
+    async fn send_blob(&self, stream: &mut PeerStream, digest: &Digest, mut offset: u64) -> io::Result<()> {
+        let Some(content) = self.content.get() else {
+            return message::send(stream, &Answer::Refused { why: "the node is starting".to_owned() }, &[])
+                .await;
+        };
+        let blob = content.blobs.open(digest).await.map_err(io::Error::other)?;
+        let size = blob.as_ref().map(|blob| blob.size);
+        message::send(stream, &Answer::Blob { size }, &[]).await?;
+        let Some(blob) = blob else { return Ok(()) };
+        let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the node takes no more of the blob");
+        while offset < blob.size {
+            let piece = blob.read(offset, READ_BYTES_MAX).await.map_err(io::Error::other)?;
+            if piece.is_empty() {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            timeout(&*self.runtime.clock, STALL_MAX, stream.write_all(&piece)).await.map_err(stalled)??;
+            offset += piece.len() as u64;
+        }
+        stream.flush().await
+    }
+}

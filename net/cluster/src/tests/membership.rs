@@ -1,0 +1,153 @@
+//! Joins, removals, rotations and releases, at the points that a test of whole processes cannot reach.
+
+use bytes::Bytes;
+use dockless_transport::Secret;
+use openraft::EntryPayload;
+
+use super::*;
+use crate::entry::{self, Entry, Position, Proposal, Vote, encode_entry};
+use crate::member::Member;
+use crate::message::{Proposed, Request};
+use crate::profile::Versions;
+use crate::roster::Exclusion;
+use crate::rotation::Phase;
+
+fn member(node: &Node) -> Arc<Member> {
+    node.cluster.member().unwrap()
+}
+
+async fn leader_first() -> [Node; 3] {
+    let mut nodes = three().await;
+    until("there is no leader", || nodes.iter().any(leads)).await;
+    nodes.sort_by_cached_key(|node| !leads(node));
+    nodes
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_gives_no_vote_to_a_node_that_it_cannot_reach() {
+    let first = Node::start().await;
+    first.cluster.create().await.unwrap();
+    let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let node = entry::Node {
+        key: "ab".to_owned(),
+        ..entry::Node::at(vec![silent.local_addr().unwrap().to_string()])
+    };
+    assert!(member(&first).admit(7, node, false).await.unwrap_err().contains("cannot reach"));
+    assert_eq!(member(&first).members().nodes.len(), 1);
+    first.set("after", "one").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_stays_when_one_that_is_behind_does_not_know_it() {
+    let [first, second, behind] = leader_first().await;
+    behind.cluster.ledger().stop().await.unwrap();
+    let new = Node::start().await;
+    new.cluster.join(first.cluster.token().unwrap()).await.unwrap();
+    for node in [&new, &first, &second] {
+        node.cluster.ledger().stop().await.unwrap();
+    }
+    let (new, behind) = tokio::join!(new.restart(), behind.restart());
+    assert!(!member(&behind).has_member(member(&new).id));
+    // As if it had just lost its leader, so that it answers with confidence.
+    member(&behind).note_agreement();
+    member(&new).survey().await;
+    assert_eq!(member(&new).exclusion(), None);
+    assert!(new.submit(sample::put("r", "alone", &["v"])).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_that_would_leave_no_quorum_is_refused_even_with_force() {
+    let [first, second, third] = leader_first().await;
+    third.cluster.ledger().stop().await.unwrap();
+    let refused = first.cluster.remove(&member(&second).id.to_string(), true).await;
+    assert!(refused.unwrap_err().to_string().contains("no majority"));
+    first.set("after", "two").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_record_is_used_only_when_all_members_understand_it() {
+    let [first, second, third] = leader_first().await;
+    let (leader, follower, older) = (member(&first), member(&second), member(&third));
+    let record = Bytes::from(vec![Versions::OWN.records + 1, 0]);
+    let (term, proposal) = (leader.leader().unwrap(), Proposal { ticket: 1, record });
+    assert_eq!(leader.propose(term, proposal.clone()).await, Proposed::Refused);
+
+    // A follower keeps it out of its log, and its raft goes on.
+    let previous = Position::from(follower.log.last().unwrap());
+    let next = Position { index: previous.index + 1, ..previous };
+    let entry = encode_entry(&Entry { log_id: next.into(), payload: EntryPayload::Normal(proposal) });
+    let vote = Vote { leader_id: term, committed: true }.into();
+    let append = Request::Append { vote, previous: Some(previous), committed: Some(next) };
+    leader.peers.ask(&follower.node, &append, &[entry.into()], LIMIT).await.unwrap();
+    assert!(follower.problems().iter().any(|problem| problem.contains("upgrade this node")));
+    second.set("after", "two").await;
+
+    // What a member announced stays in force while it is away.
+    third.cluster.ledger().stop().await.unwrap();
+    leader.survey().await;
+    let mut profile = older.profile.clone();
+    profile.versions.records = 3;
+    assert!(leader.check_joiner(profile.versions).is_err());
+    leader.note_profile(older.id, Some(profile));
+    leader.survey().await;
+    let of_version_4 = || Command::ChangeAccounts { changes: Vec::new() };
+    assert!(first.submit(of_version_4()).await.unwrap_err().to_string().contains("upgrade all members"));
+    first.set("meanwhile", "three").await;
+    drop(older);
+    let _upgraded = third.restart().await;
+    leader.survey().await;
+    first.submit(of_version_4()).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_rotation_keeps_the_members_connected_and_is_reported() {
+    let [first, second, third] = leader_first().await;
+    for node in [&first, &second, &third] {
+        member(node).rotate(Phase::Stage, Secret([9; 32])).await.unwrap();
+    }
+    member(&first).rotate(Phase::Commit, Secret([9; 32])).await.unwrap();
+    let third = third.restart().await;
+    third.set("meanwhile", "two").await;
+    first.has("meanwhile", "two").await;
+    assert!(third.cluster.status().await.problems[0].contains("rotation has not finished"));
+    let token = third.cluster.rotate().await.unwrap();
+    for node in [&first, &second, &third] {
+        assert!(member(node).keyring.identity().secrets().eq([&token.secret]));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_supports_no_log_that_lacks_applied_entries() {
+    let [first, second, _third] = leader_first().await;
+    first.set("acknowledged", "two").await;
+    second.has("acknowledged", "two").await;
+    let follower = member(&second);
+    follower.survey().await;
+    let last = Position::from(follower.log.last().unwrap());
+    let earlier = Position { index: last.index - 1, ..last };
+    assert!(follower.election_floor.check(Some(last.into())).is_ok());
+    assert!(follower.election_floor.check(Some(earlier.into())).is_err());
+    // A later leader has written another entry in the place of an applied one.
+    assert!(follower.check_entries(Some(Position { term: last.term + 1, ..earlier }.into()), &[]).is_err());
+    assert_eq!(follower.exclusion(), Some(Exclusion::Diverged));
+    assert!(second.cluster.ledger().check().is_err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_reaches_the_leader_but_applies_nothing_is_not_ready() {
+    let [first, _second, third] = leader_first().await;
+    let (leader, follower) = (member(&first), member(&third));
+    // Blocks the state machine, as a disk that hangs does.
+    let (release, held) = tokio::sync::oneshot::channel::<()>();
+    let block = follower.raft.with_state_machine(|_| Box::pin(async move { drop(held.await) }));
+    let observe = async {
+        for round in 0..3 {
+            first.set("moving", &round.to_string()).await;
+        }
+        until("the follower is still ready", || follower.is_left_behind()).await;
+        assert!(leader.check().is_ok() && third.cluster.ledger().check().is_err());
+        drop(release);
+    };
+    let _ = tokio::join!(block, observe);
+    until("the follower does not recover", || follower.check().is_ok()).await;
+}

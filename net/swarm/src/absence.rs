@@ -1,0 +1,202 @@
+//! Decides whether content that was not found is absent (404), or may be on unreachable members (503).
+//!
+//! Not every unreachable member can be a reason for 503: clients ask for a manifest before they push it, and in a large
+//! swarm some member is always away.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_oci::manifest::ReferenceKind;
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_registry::Error;
+use dockless_runtime::Lru;
+use dockless_transport::Member;
+
+use crate::holders::{ASK_ALL_MAX, key_of};
+use crate::names::QueryPurpose;
+use crate::swarm::Running;
+
+/// How long the outcome of a query or lookup counts for the request that caused it.
+const REUSED_FOR: Duration = Duration::from_secs(1);
+
+/// The number of remembered queries, lookups and announcements.
+const REMEMBERED_MAX: usize = 10_000;
+
+/// How long a node needs from its first connection until it has met the other members.
+const JOINED_WITHIN_MS: u64 = 10_000;
+
+/// How long lost members cast doubt on names that nobody knows. After that, pushes of new names must work again.
+const DOUBTED_FOR_MS: u64 = 24 * 3_600_000;
+
+/// Members that fail together are noticed within this time, which is that of a ping and its timeout.
+const NOTICED_WITHIN: Duration = Duration::from_secs(35);
+
+/// Which members a query about names has reached.
+#[derive(Clone, Default)]
+pub(crate) struct Coverage {
+    pub(crate) answered: usize,
+    /// Members that were asked in vain.
+    pub(crate) silent: BTreeSet<NodeId>,
+    /// Whether another member reported that the holders may be away.
+    pub(crate) holders_away: bool,
+    /// The largest number of connections that a member reported.
+    pub(crate) swarm_size: usize,
+}
+
+/// Recent observations that speak against the absence of content.
+pub(crate) struct Evidence {
+    queries: Lru<(RepositoryName, Option<Reference>), (Duration, Coverage)>,
+    failed_lookups: Lru<Digest, Duration>,
+    /// The member that last announced a change of a name.
+    announced: Lru<(RepositoryName, Reference), NodeId>,
+}
+
+impl Default for Evidence {
+    fn default() -> Self {
+        Self {
+            queries: Lru::new(REMEMBERED_MAX),
+            failed_lookups: Lru::new(REMEMBERED_MAX),
+            announced: Lru::new(REMEMBERED_MAX),
+        }
+    }
+}
+
+impl Running {
+    pub(crate) fn note_coverage(
+        &self,
+        repository: &RepositoryName,
+        names: Option<&[Reference]>,
+        coverage: &Coverage,
+    ) {
+        let key = (repository.clone(), names.and_then(<[_]>::first).cloned());
+        self.evidence.queries.insert(key, (self.runtime.clock.monotonic(), coverage.clone()));
+    }
+
+    /// A member failed to say whether it has a digest.
+    pub(crate) fn lookup_failed(&self, digest: &Digest) {
+        self.evidence.failed_lookups.insert(digest.clone(), self.runtime.clock.monotonic());
+    }
+
+    /// A member is about to change a name.
+    pub(crate) fn note_writer(&self, node: NodeId, repository: &RepositoryName, name: &Reference) {
+        self.evidence.announced.insert((repository.clone(), name.clone()), node);
+    }
+
+    /// See [`dockless_registry::Names::confirm_absent`].
+    pub(crate) async fn confirm_absent(
+        &self,
+        repository: &RepositoryName,
+        name: Option<&Reference>,
+    ) -> Result<(), Error> {
+        if self.is_only_member() {
+            return Ok(());
+        }
+        let digest = match name {
+            Some(Reference::Tag(tag)) => self.registry.snapshot()?.tag(repository, tag)?,
+            Some(Reference::Digest(digest)) => Some(digest.clone()),
+            None => None,
+        };
+        let name = digest.clone().map(Reference::Digest).or_else(|| name.cloned());
+        let now = self.runtime.clock.monotonic();
+        let coverage = match self.evidence.queries.get(&(repository.clone(), name.clone())) {
+            Some((at, coverage)) if now < at + REUSED_FOR => coverage,
+            _ => {
+                self.ask_members(repository, name.as_ref().map(std::slice::from_ref), QueryPurpose::Read)
+                    .await
+                    .coverage
+            }
+        };
+        let view = self.registry.snapshot()?;
+        let change = name.as_ref().map(|name| view.change(repository, name)).transpose()?.flatten();
+        if change.is_some_and(|change| change.target.is_none()) {
+            return Ok(());
+        }
+        // A node without connections lists what it has, as it serves the tags that it has.
+        let lists_own_copy = name.is_none() && view.usage(repository)?.manifests > 0;
+        let members = self.discovery.members();
+        if !lists_own_copy && (coverage.answered == 0 || self.is_joining(&members, &coverage)) {
+            return Err(Error::Unavailable(
+                "it is not here, and this node has not reached the other members of its swarm: try again, or see \
+                 `dockless swarm status`".to_owned(),
+            ));
+        }
+        let mut is_doubtful = coverage.holders_away
+            || self.holders_may_be_away(&members, repository, name.as_ref(), &coverage.silent);
+        if let Some(digest) = &digest
+            && self.must_exist(repository, digest)?
+        {
+            is_doubtful |= members.iter().any(|member| !member.connected)
+                || !coverage.silent.is_empty()
+                || self.evidence.failed_lookups.get(digest).is_some_and(|at| now < at + REUSED_FOR);
+        }
+        if is_doubtful {
+            return Err(Error::Unavailable(
+                "the members of the swarm that may have it are unreachable: try again when they are back, or remove \
+                 those that are gone for good with `dockless swarm forget`".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether a tag points to a digest, or an image has it as a layer. An index may lack platforms.
+    fn must_exist(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+        let view = self.registry.snapshot()?;
+        if !view.tags_of(repository, digest, 1)?.is_empty() {
+            return Ok(true);
+        }
+        let Some(parent) = view.referenced_by(repository, digest)? else { return Ok(false) };
+        let references = view.facts(repository, &parent)?.unwrap_or_default().references;
+        Ok(references
+            .iter()
+            .any(|one| one.digest == *digest && one.kind == ReferenceKind::Blob && !one.foreign))
+    }
+
+    /// Whether this node has just connected, and asked fewer members than others know.
+    fn is_joining(&self, members: &[Member], coverage: &Coverage) -> bool {
+        let sessions = members.iter().filter(|member| member.connected).map(|member| member.session_ms);
+        members.len() <= ASK_ALL_MAX
+            && coverage.answered + coverage.silent.len() < coverage.swarm_size
+            && sessions
+                .min()
+                .is_none_or(|first_ms| self.runtime.clock.unix_ms() < first_ms + JOINED_WITHIN_MS)
+    }
+
+    /// Whether all copies of something in a repository may be on members that are disconnected or `silent`: its writer
+    /// was lost before it made copies, or the keepers were lost together, before others could replace them.
+    pub(crate) fn holders_may_be_away(
+        &self,
+        members: &[Member],
+        repository: &RepositoryName,
+        name: Option<&Reference>,
+        silent: &BTreeSet<NodeId>,
+    ) -> bool {
+        let settings = &self.sharing.settings;
+        let now_ms = self.runtime.clock.unix_ms();
+        let together_ms = settings.absent_after.max(NOTICED_WITHIN).as_millis() as u64;
+        let seen_ms = |member: &Member| if member.connected { now_ms } else { member.seen_ms };
+        let lost = members.iter().filter(|member| !member.connected || silent.contains(&member.node));
+        let lost: Vec<&Member> = lost.filter(|member| now_ms < seen_ms(member) + DOUBTED_FOR_MS).collect();
+        let writer = name.and_then(|name| self.evidence.announced.get(&(repository.clone(), name.clone())));
+        if lost.iter().any(|member| Some(member.node) == writer && now_ms < seen_ms(member) + together_ms) {
+            return true;
+        }
+        if lost.len() < settings.copies {
+            return false;
+        }
+        let nodes = members.iter().map(|member| member.node).chain([self.discovery.id()]);
+        let ranked = self.discovery.closest_of(&key_of(repository), nodes, usize::MAX);
+        lost.iter().any(|first| {
+            let at_ms = seen_ms(first);
+            let group = lost.iter().filter(|member| (at_ms..=at_ms + together_ms).contains(&seen_ms(member)));
+            let group: Vec<NodeId> = group.map(|member| member.node).collect();
+            let was_there = |node: &&NodeId| {
+                let member = members.iter().find(|member| member.node == **node);
+                member.is_none_or(|member| (member.met_ms..=seen_ms(member)).contains(&at_ms))
+            };
+            // One keeper is the writer, which may be any member.
+            let mut keepers = ranked.iter().filter(was_there).take(settings.copies - 1);
+            group.len() >= settings.copies && keepers.all(|node| group.contains(node))
+        })
+    }
+}

@@ -1,0 +1,201 @@
+//! HTTP requests to other members, with reused connections.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_meta::NodeId;
+use dockless_runtime::{Runtime, timeout};
+use dockless_transport::{Discovery, PeerStream};
+use http::{Method, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The maximum number of idle connections to a member: as many as a pull uses at the same time.
+const IDLE_MAX: usize = 8;
+
+/// The maximum size of an answer that is read at once: a page of changes, or the largest manifest.
+const ANSWER_BYTES_MAX: usize = 8 << 20;
+
+/// Why a request to a member failed.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum PeerError {
+    /// The member cannot be reached, or the connection was lost.
+    #[error("{0}")]
+    Unreachable(String),
+    /// It took too long.
+    #[error("no answer within {0:?}")]
+    TooLate(Duration),
+    /// The answer is invalid.
+    #[error("{0}")]
+    Refused(StatusCode),
+}
+
+/// Connections without a request, by member.
+type Idle = HashMap<NodeId, Vec<SendRequest<Full<Bytes>>>>;
+
+/// Sends requests to members.
+#[derive(Clone)]
+pub(crate) struct MemberClient {
+    runtime: Runtime,
+    discovery: Discovery,
+    idle: Arc<Mutex<Idle>>,
+}
+
+impl MemberClient {
+    pub(crate) fn new(runtime: Runtime, discovery: Discovery) -> Self {
+        Self { runtime, discovery, idle: Arc::default() }
+    }
+
+    /// Sends a request. The headers of the answer must arrive within `limit`.
+    pub(crate) async fn send(
+        &self,
+        node: &NodeId,
+        request: Request<Full<Bytes>>,
+        limit: Duration,
+    ) -> Result<Response<Incoming>, PeerError> {
+        let sent = timeout(&*self.runtime.clock, limit, self.send_on_any(node, request));
+        sent.await.unwrap_or(Err(PeerError::TooLate(limit)))
+    }
+
+    async fn send_on_any(
+        &self,
+        node: &NodeId,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>, PeerError> {
+        // The member may have closed an idle connection: then a new one is used.
+        while let Some(mut sender) = self.take_idle(node) {
+            if sender.is_closed() || sender.ready().await.is_err() {
+                continue;
+            }
+            if let Ok(response) = sender.send_request(request.clone()).await {
+                self.keep(*node, sender);
+                return Ok(response);
+            }
+        }
+        let stream = self.discovery.connect(node).await;
+        let stream = stream.map_err(|error| PeerError::Unreachable(error.to_string()))?;
+        let mut sender = self.handshake(stream).await?;
+        let response = sender.send_request(request).await.map_err(broken)?;
+        self.keep(*node, sender);
+        Ok(response)
+    }
+
+    async fn handshake(&self, stream: PeerStream) -> Result<SendRequest<Full<Bytes>>, PeerError> {
+        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+        self.runtime.spawn("requests to a member", async move {
+            // An error of the connection also ends the request, which reports it.
+            let _ = connection.await;
+        });
+        Ok(sender)
+    }
+
+    /// Like [`MemberClient::ask`], over a given connection, which is not reused.
+    pub(crate) async fn ask_over(
+        &self,
+        stream: PeerStream,
+        request: Request<Full<Bytes>>,
+        limit: Duration,
+    ) -> Result<Option<(Response<()>, Bytes)>, PeerError> {
+        let whole = async {
+            let mut sender = self.handshake(stream).await?;
+            read(sender.send_request(request).await.map_err(broken)?).await
+        };
+        timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::TooLate(limit)))
+    }
+
+    fn take_idle(&self, node: &NodeId) -> Option<SendRequest<Full<Bytes>>> {
+        self.idle().get_mut(node)?.pop()
+    }
+
+    /// Keeps a connection after its answer was read completely.
+    fn keep(&self, node: NodeId, mut sender: SendRequest<Full<Bytes>>) {
+        let idle = self.idle.clone();
+        self.runtime.spawn("connection to keep", async move {
+            if sender.ready().await.is_err() {
+                return;
+            }
+            let mut idle = idle.lock().unwrap_or_else(PoisonError::into_inner);
+            let of_node = idle.entry(node).or_default();
+            if of_node.len() < IDLE_MAX {
+                of_node.push(sender);
+            }
+        });
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Idle> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The headers and the whole body of an answer to `GET`; `None` if the member does not have the content.
+    pub(crate) async fn get(
+        &self,
+        node: &NodeId,
+        path: &str,
+        limit: Duration,
+    ) -> Result<Option<(Response<()>, Bytes)>, PeerError> {
+        self.ask(node, request(Method::GET, path, Bytes::new()), limit).await
+    }
+
+    /// Like [`MemberClient::get`], for any request.
+    pub(crate) async fn ask(
+        &self,
+        node: &NodeId,
+        request: Request<Full<Bytes>>,
+        limit: Duration,
+    ) -> Result<Option<(Response<()>, Bytes)>, PeerError> {
+        let whole = async {
+            let response = self.send_on_any(node, request).await?;
+            read(response).await
+        };
+        timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::TooLate(limit)))
+    }
+
+    /// Requests JSON.
+    pub(crate) async fn json<T: DeserializeOwned>(
+        &self,
+        node: &NodeId,
+        path: &str,
+        limit: Duration,
+    ) -> Result<Option<T>, PeerError> {
+        let Some((_, body)) = self.get(node, path, limit).await? else { return Ok(None) };
+        let read = serde_json::from_slice(&body);
+        read.map(Some).map_err(|error| PeerError::Unreachable(format!("invalid response: {error}")))
+    }
+}
+
+fn broken(error: hyper::Error) -> PeerError {
+    PeerError::Unreachable(error.to_string())
+}
+
+/// Reads a whole response; `None` for 404.
+async fn read(response: Response<Incoming>) -> Result<Option<(Response<()>, Bytes)>, PeerError> {
+    match response.status() {
+        status if status.is_success() => {}
+        StatusCode::NOT_FOUND => return Ok(None),
+        status => return Err(PeerError::Refused(status)),
+    }
+    let (parts, body) = response.into_parts();
+    let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+    let body = body.map_err(|error| PeerError::Unreachable(error.to_string()))?;
+    Ok(Some((Response::from_parts(parts, ()), body.to_bytes())))
+}
+
+/// A `POST` request with JSON.
+pub(crate) fn post(path: &str, body: &impl Serialize) -> Request<Full<Bytes>> {
+    request(Method::POST, path, serde_json::to_vec(body).unwrap_or_default().into())
+}
+
+/// A request to a member. Paths only have names, tags and digests, which need no escaping.
+pub(crate) fn request(method: Method, path: &str, body: Bytes) -> Request<Full<Bytes>> {
+    let mut request = Request::new(Full::new(body));
+    *request.method_mut() = method;
+    *request.uri_mut() = path.parse().unwrap_or_default();
+    request.headers_mut().insert(header::HOST, header::HeaderValue::from_static("member"));
+    request
+}

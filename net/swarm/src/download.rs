@@ -1,0 +1,313 @@
+//! Downloads a blob from other members. If one fails, another one continues at the same offset.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_meta::NodeId;
+use dockless_oci::{Algorithm, Digest, RepositoryName};
+use dockless_registry::{ArrivingFile, SourceBlob, SourceError, StreamedBlob};
+use dockless_runtime::timeout;
+use dockless_transport::Member;
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, FuturesUnordered};
+use http::{Method, StatusCode, header};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+
+use crate::client::request;
+use crate::holders::ASKED_ALONE_FOR;
+use crate::pieces::{EXCHANGED_BYTES_MIN, PieceDownload};
+use crate::swarm::Running;
+
+/// The time limit for a member to respond, both when it is asked for a blob and when it should send it.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+/// How long only the member that offers a repository is asked for its blobs. It may be busy with many offers.
+const SENDER_ALONE_FOR: Duration = Duration::from_secs(2);
+
+/// The maximum pause before another member continues the download.
+const STALL_MAX: Duration = Duration::from_secs(5);
+
+/// How long to ask all members again after the last bytes, if none sends the rest: a short fault of the network should
+/// not break a download. The registry waits as long for more bytes.
+const RETRIED_WITHIN: Duration = Duration::from_secs(20);
+
+/// The pause before.
+const RETRIED_AFTER: Duration = Duration::from_millis(500);
+
+/// The maximum number of remembered suspicions.
+const SUSPECTS_MAX: usize = 10_000;
+
+/// Members that sent wrong bytes of a blob. If several members sent parts of it, each is suspected. The next download
+/// uses only one member, which shows who is responsible.
+#[derive(Default)]
+pub(crate) struct Suspects(Mutex<HashMap<(Digest, NodeId), u32>>);
+
+impl Suspects {
+    fn add(&self, digest: &Digest, nodes: &[NodeId]) {
+        let weight = if nodes.len() == 1 { 100 } else { 1 };
+        let mut suspects = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if suspects.len() >= SUSPECTS_MAX {
+            suspects.clear();
+        }
+        for node in nodes {
+            *suspects.entry((digest.clone(), *node)).or_default() += weight;
+        }
+    }
+
+    fn weight(&self, digest: &Digest, node: &NodeId) -> u32 {
+        let suspects = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        suspects.get(&(digest.clone(), *node)).copied().unwrap_or_default()
+    }
+}
+
+/// A download of a blob from other members.
+pub(crate) struct Download {
+    running: Arc<Running>,
+    repository: RepositoryName,
+    digest: Digest,
+    size: u64,
+    offset: u64,
+    sender: Member,
+    /// The exchange of a large blob. `None` if one member sends the blob or its remaining bytes.
+    pieces: Option<Arc<PieceDownload>>,
+    body: Option<Incoming>,
+    /// Members that failed during this download, until all of them have.
+    failed: Vec<NodeId>,
+    /// When the last bytes arrived.
+    received_at: Duration,
+    /// Members that sent bytes of it.
+    senders: Arc<Mutex<Vec<NodeId>>>,
+    /// Whether only one member may send the blob, to find out who sends wrong bytes.
+    alone: bool,
+}
+
+impl Download {
+    /// Finds a member that has the blob.
+    pub(crate) async fn begin(
+        running: Arc<Running>,
+        repository: RepositoryName,
+        digest: Digest,
+    ) -> Result<Option<SourceBlob>, SourceError> {
+        let held = find(&running, &repository, &digest, &[]).await?;
+        let holder = held.as_ref().map(|(member, _)| member);
+        let fetched = running.fetcher_for_all(&repository, &digest, holder).await;
+        let Some((sender, size)) = fetched.or(held) else { return Ok(None) };
+        let from = Running::label(&sender).into();
+        let senders = Arc::new(Mutex::new(Vec::new()));
+        let alone =
+            running.connected().iter().any(|member| running.suspects.weight(&digest, &member.node) > 0);
+        let verdict = {
+            let (running, digest, senders) = (running.clone(), digest.clone(), senders.clone());
+            let found = sender.node;
+            move |genuine: bool| {
+                if !genuine {
+                    let mut senders = senders.lock().unwrap_or_else(PoisonError::into_inner);
+                    if senders.is_empty() {
+                        // The size that it stated was already wrong.
+                        senders.push(found);
+                    }
+                    tracing::warn!(%digest, ?senders, "other members sent wrong bytes");
+                    running.suspects.add(&digest, &senders);
+                }
+            }
+        };
+        let in_pieces = size >= EXCHANGED_BYTES_MIN && !alone && digest.algorithm() == Algorithm::Sha256;
+        let pieces = if in_pieces {
+            let begun = PieceDownload::begin(&running, &repository, &digest, size, &sender).await;
+            begun
+                .inspect_err(|error| tracing::warn!(%digest, %error, "a blob is not received in pieces"))
+                .ok()
+                .map(Arc::new)
+        } else {
+            None
+        };
+        let ahead = pieces.as_ref().map(|pieces| pieces.ahead());
+        let arrived = pieces.as_ref().map(|pieces| pieces.arrived());
+        let file = pieces.clone().map(|pieces| pieces as Arc<dyn ArrivingFile>);
+        let received_at = running.runtime.clock.monotonic();
+        let download = Self {
+            running,
+            repository,
+            digest,
+            size,
+            offset: 0,
+            sender,
+            pieces,
+            body: None,
+            failed: Vec::new(),
+            received_at,
+            senders,
+            alone,
+        };
+        let bytes = stream::try_unfold(download, |mut download| async move {
+            let next = download.next().await?;
+            Ok(next.map(|bytes| (bytes, download)))
+        });
+        Ok(Some(SourceBlob::Streamed(StreamedBlob {
+            size,
+            from,
+            bytes: bytes.boxed(),
+            arrived,
+            ahead,
+            file,
+            verdict: Box::new(verdict),
+        })))
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, SourceError> {
+        while self.offset < self.size {
+            if let Some(pieces) = self.pieces.clone() {
+                if let Some(bytes) = pieces.next(self.offset).await {
+                    self.took(&bytes);
+                    return Ok(Some(bytes));
+                }
+                tracing::info!(digest = %self.digest, offset = self.offset, "one member sends the rest of a blob");
+                pieces.discard();
+                self.pieces = None;
+                self.received_at = self.running.runtime.clock.monotonic();
+            }
+            let why = match self.receive().await {
+                Ok(bytes) => {
+                    self.took(&bytes);
+                    self.running.received(&self.sender, bytes.len() as u64);
+                    return Ok(Some(bytes));
+                }
+                Err(why) => why,
+            };
+            let from = Running::label(&self.sender);
+            tracing::info!(digest = %self.digest, %from, offset = self.offset, %why, "a member stopped sending a blob");
+            self.body = None;
+            self.failed.push(self.sender.node);
+            if self.alone {
+                return Err(SourceError::Unavailable(format!("{from}: {why}")));
+            }
+            // Members that do not answer are asked again, like those that lack it.
+            let next =
+                find(&self.running, &self.repository, &self.digest, &self.failed).await.unwrap_or(None);
+            match next {
+                Some((sender, size)) if size == self.size => self.sender = sender,
+                Some((sender, _)) => self.failed.push(sender.node),
+                None if self.running.runtime.clock.monotonic() < self.received_at + RETRIED_WITHIN => {
+                    self.running.runtime.clock.sleep(RETRIED_AFTER).await;
+                    self.failed.clear();
+                }
+                None => {
+                    return Err(SourceError::Unavailable(format!(
+                        "{from}: {why}, and no other member sends the rest"
+                    )));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn took(&mut self, bytes: &Bytes) {
+        self.offset += bytes.len() as u64;
+        self.received_at = self.running.runtime.clock.monotonic();
+    }
+
+    /// The next bytes from the current member.
+    async fn receive(&mut self) -> Result<Bytes, String> {
+        let clock = self.running.runtime.clock.clone();
+        let body = match &mut self.body {
+            Some(body) => body,
+            None => {
+                let mut request = request(Method::GET, &path(&self.repository, &self.digest), Bytes::new());
+                if self.offset > 0 {
+                    let range = format!("bytes={}-", self.offset);
+                    let range = range.parse().map_err(|_| "no range".to_owned())?;
+                    request.headers_mut().insert(header::RANGE, range);
+                }
+                let sent = self.running.client.send(&self.sender.node, request, ANSWER_MAX).await;
+                let response = sent.map_err(|error| error.to_string())?;
+                let expected = if self.offset > 0 { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
+                if response.status() != expected {
+                    return Err(format!("status {}", response.status()));
+                }
+                self.senders.lock().unwrap_or_else(PoisonError::into_inner).push(self.sender.node);
+                self.body.insert(response.into_body())
+            }
+        };
+        let left = usize::try_from(self.size - self.offset).unwrap_or(usize::MAX);
+        loop {
+            let frame = timeout(&*clock, STALL_MAX, body.frame()).await;
+            let frame = frame.map_err(|_| format!("it sent nothing for {STALL_MAX:?}"))?;
+            let frame = frame.ok_or("the response was incomplete")?.map_err(|error| error.to_string())?;
+            match frame.into_data() {
+                Ok(bytes) if bytes.is_empty() => {}
+                Ok(bytes) if bytes.len() > left => {
+                    return Err("it sent more bytes than the blob has".to_owned());
+                }
+                Ok(bytes) => return Ok(bytes),
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+fn path(repository: &RepositoryName, digest: &Digest) -> String {
+    format!("/peer/v1/blobs/{digest}?repository={repository}")
+}
+
+/// Finds a member that has a blob, and returns it with the stated size. Prefers members that are suspected less, then those
+/// in the zone of this node, and ignores those in `without`.
+async fn find(
+    running: &Arc<Running>,
+    repository: &RepositoryName,
+    digest: &Digest,
+    without: &[NodeId],
+) -> Result<Option<(Member, u64)>, SourceError> {
+    let mut members = running.holders(repository).await;
+    members.retain(|member| !without.contains(&member.node));
+    let weight = |member: &Member| (running.suspects.weight(digest, &member.node), !running.is_near(member));
+    members.sort_by_key(weight);
+    let ask = async |member: &Member| {
+        let request = request(Method::HEAD, &path(repository, digest), Bytes::new());
+        let answer = running.client.send(&member.node, request, ANSWER_MAX).await;
+        let response = answer.map_err(|error| format!("{}: {error}", Running::label(member)))?;
+        if response.status().is_server_error() {
+            return Err(format!("{}: {}", Running::label(member), response.status()));
+        }
+        let length = response.headers().get(header::CONTENT_LENGTH);
+        let size = length.and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok());
+        Ok(size.filter(|_| response.status() == StatusCode::OK).map(|size: u64| (member.clone(), size)))
+    };
+    // Smaller blobs are not exchanged, and come from the member that answers first.
+    let is_exchanged =
+        running.stated(repository, digest).is_some_and(|(_, size)| size >= EXCHANGED_BYTES_MIN);
+    let (mut absent, mut failed) = (members.is_empty(), None);
+    let senders = running.copies.senders(repository);
+    for equals in members.chunk_by(|one, other| weight(one) == weight(other)) {
+        // A member that offers the repository almost always has the blob, which spares the others a request.
+        if let Some(sender) = equals.iter().find(|member| senders.contains(&member.node))
+            && let Ok(Ok(Some(found))) = timeout(&*running.runtime.clock, SENDER_ALONE_FOR, ask(sender)).await
+        {
+            return Ok(Some(found));
+        }
+        if is_exchanged
+            && let Some(likeliest) = running.likeliest(repository, equals)
+            && let Ok(Ok(Some(found))) =
+                timeout(&*running.runtime.clock, ASKED_ALONE_FOR, ask(likeliest)).await
+        {
+            return Ok(Some(found));
+        }
+        let mut asking: FuturesUnordered<_> = equals.iter().map(ask).collect();
+        while let Some(answer) = asking.next().await {
+            match answer {
+                Ok(None) => absent = true,
+                Err(why) => failed = Some(why),
+                Ok(found) => return Ok(found),
+            }
+        }
+    }
+    if failed.is_some() {
+        running.lookup_failed(digest);
+    }
+    match failed {
+        Some(why) if !absent => Err(SourceError::Unavailable(why)),
+        _ => Ok(None),
+    }
+}

@@ -1,0 +1,278 @@
+//! Large blobs that several members fetch at the same time: each passes on the pieces that it has.
+//!
+//! [`shared`] has the state of one blob, [`session`] is a connection with another member about it, [`file`] keeps the
+//! pieces that were received, and [`download`] returns them in order. [`first`] brings the first copy from an upstream
+//! registry. The decisions are those of [`dockless_pieces`].
+
+mod download;
+mod file;
+mod first;
+mod session;
+mod shared;
+
+use std::collections::{HashMap, HashSet};
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_pieces::Slots;
+use dockless_runtime::{Runtime, timeout};
+use dockless_transport::{IncomingStream, PeerStream};
+use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+pub(crate) use self::download::PieceDownload;
+use self::shared::SharedBlob;
+use crate::swarm::Running;
+
+/// Blobs from this size on are exchanged in pieces. Smaller ones arrive before an exchange would help.
+pub(crate) const EXCHANGED_BYTES_MIN: u64 = 4 << 20;
+
+/// The beginning of a connection for an exchange. HTTP requests never begin like this.
+const INTRODUCTION: &[u8; 9] = b"PIECES/1 ";
+
+/// The option of members that understand which pieces they are asked for.
+const ASKS: &str = "asks";
+
+/// The maximum length of the first line: a digest and the name of a repository.
+const LINE_BYTES_MAX: usize = 512;
+
+/// The time limit for the first line and its answer.
+const INTRODUCED_WITHIN: Duration = Duration::from_secs(10);
+
+/// How long the pieces of an interrupted download are kept. Clients try again soon.
+const INTERRUPTED_KEPT: Duration = Duration::from_secs(3600);
+
+/// The time after which the upload rate is computed anew.
+const RATE_WINDOW: Duration = Duration::from_millis(250);
+
+/// The exchanges of a node.
+pub(crate) struct Pieces {
+    runtime: Runtime,
+    directory: PathBuf,
+    blobs: Mutex<HashMap<Digest, Weak<SharedBlob>>>,
+    uploads: Mutex<Uploads>,
+    /// Blobs that this node fetches from an upstream registry for other members.
+    fetched: Mutex<HashSet<Digest>>,
+}
+
+/// The running uploads of all exchanges.
+#[derive(Default)]
+struct Uploads {
+    slots: Slots,
+    sent: u64,
+    since: Duration,
+    /// Bytes per second in the last window.
+    rate: u64,
+}
+
+impl Pieces {
+    /// Received pieces are stored in `directory`.
+    pub(crate) fn new(runtime: Runtime, directory: PathBuf) -> Arc<Self> {
+        Arc::new(Self {
+            runtime,
+            directory,
+            blobs: Mutex::default(),
+            uploads: Mutex::default(),
+            fetched: Mutex::default(),
+        })
+    }
+
+    /// Deletes the files of interrupted downloads that did not go on.
+    pub(crate) async fn clear(&self) {
+        let (disk, directory) = (self.runtime.disk.clone(), self.directory.clone());
+        let now_ns = i128::from(self.runtime.clock.unix_ms()) * 1_000_000;
+        let clear = move || -> io::Result<()> {
+            for file in disk.list(&directory)? {
+                let path = directory.join(file.name);
+                if now_ns - disk.stat(&path)?.changed_ns > INTERRUPTED_KEPT.as_nanos().cast_signed() {
+                    disk.remove(&path)?;
+                }
+            }
+            Ok(())
+        };
+        match self.runtime.blocking("delete old pieces", clear).await {
+            Ok(Err(error)) if error.kind() != ErrorKind::NotFound => {
+                tracing::warn!(%error, "pieces of an earlier run were not deleted");
+            }
+            _ => {}
+        }
+    }
+
+    fn blobs(&self) -> MutexGuard<'_, HashMap<Digest, Weak<SharedBlob>>> {
+        // Every change is a single step, so the map is valid even after a panic.
+        self.blobs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn uploads(&self) -> MutexGuard<'_, Uploads> {
+        self.uploads.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn fetched(&self) -> MutexGuard<'_, HashSet<Digest>> {
+        self.fetched.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether this node fetches a blob for other members.
+    fn is_fetched_here(&self, digest: &Digest) -> bool {
+        self.fetched().contains(digest)
+    }
+
+    /// Returns `false` if this node does so already.
+    fn begin_fetch(&self, digest: &Digest) -> bool {
+        self.fetched().insert(digest.clone())
+    }
+
+    fn end_fetch(&self, digest: &Digest) {
+        self.fetched().remove(digest);
+    }
+
+    /// The running exchange of a blob.
+    fn find(&self, digest: &Digest) -> Option<Arc<SharedBlob>> {
+        self.blobs().get(digest)?.upgrade()
+    }
+
+    /// Adds an exchange, unless there is one of this blob already.
+    fn insert(&self, blob: Arc<SharedBlob>) -> Arc<SharedBlob> {
+        let mut blobs = self.blobs();
+        blobs.retain(|_, blob| blob.strong_count() > 0);
+        match blobs.get(&blob.digest).and_then(Weak::upgrade) {
+            Some(other) => other,
+            None => {
+                blobs.insert(blob.digest.clone(), Arc::downgrade(&blob));
+                blob
+            }
+        }
+    }
+
+    /// Starts more uploads while the uplink has free capacity.
+    fn send_more(&self) {
+        let blobs: Vec<_> = self.blobs().values().filter_map(Weak::upgrade).collect();
+        for blob in blobs {
+            while self.uploads().has_room(self.runtime.clock.monotonic()) && blob.send_next() {
+                self.uploads().slots.began();
+            }
+        }
+    }
+
+    /// The blobs that are exchanged now.
+    pub(crate) fn transfers(&self, name: impl Fn(&NodeId) -> String) -> Vec<Value> {
+        let blobs: Vec<_> = self.blobs().values().filter_map(Weak::upgrade).collect();
+        blobs.iter().map(|blob| blob.progress(&name)).collect()
+    }
+
+    /// Counts bytes that were sent.
+    fn sent(&self, bytes: usize) {
+        self.uploads().sent += bytes as u64;
+    }
+
+    /// An upload has ended.
+    fn upload_ended(&self) {
+        let mut uploads = self.uploads();
+        let rate = uploads.rate(self.runtime.clock.monotonic());
+        uploads.slots.ended(rate);
+    }
+}
+
+impl Uploads {
+    fn has_room(&mut self, now: Duration) -> bool {
+        let rate = self.rate(now);
+        self.slots.has_room(rate)
+    }
+
+    fn rate(&mut self, now: Duration) -> u64 {
+        let passed = now.saturating_sub(self.since);
+        if passed >= RATE_WINDOW {
+            let millis = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX);
+            self.rate = self.sent.saturating_mul(1_000) / millis.max(1);
+            (self.sent, self.since) = (0, now);
+        }
+        self.rate
+    }
+}
+
+impl Running {
+    /// Takes over a connection for an exchange. Returns all others, which are for the HTTP server.
+    pub(crate) async fn accept(self: &Arc<Self>, mut incoming: IncomingStream) -> Option<IncomingStream> {
+        incoming.stream = self.limited(incoming.stream);
+        let mut first = [0; INTRODUCTION.len()];
+        let read = timeout(&*self.runtime.clock, INTRODUCED_WITHIN, incoming.stream.read_exact(&mut first));
+        match read.await {
+            Ok(Ok(_)) if first == *INTRODUCTION => {
+                let running = self.clone();
+                self.runtime.spawn("exchange of pieces", async move {
+                    if let Err(error) = running.introduce(incoming.node, incoming.stream).await {
+                        tracing::debug!(node = ?incoming.node, %error, "a member does not exchange pieces");
+                    }
+                });
+                None
+            }
+            Ok(Ok(_)) => {
+                incoming.stream = Box::new(session::ReplayedStream::new(&first, incoming.stream));
+                Some(incoming)
+            }
+            _ => None,
+        }
+    }
+
+    /// Answers the first line of another member, and exchanges pieces of the blob that it names.
+    async fn introduce(self: &Arc<Self>, node: NodeId, mut stream: PeerStream) -> io::Result<()> {
+        let line = timeout(&*self.runtime.clock, INTRODUCED_WITHIN, session::read_line(&mut stream)).await;
+        let line = line.map_err(|_| io::Error::from(ErrorKind::TimedOut))??;
+        let mut words = line.split(' ');
+        let digest = words.next().and_then(|word| Digest::parse(word).ok());
+        let repository = words.next().and_then(|word| RepositoryName::parse(word).ok());
+        let knows_asks = words.next() == Some(ASKS);
+        let blob = match digest.zip(repository) {
+            Some((digest, repository)) => self.blob_for(&node, &repository, &digest).await,
+            None => None,
+        };
+        let Some(blob) = blob else { return stream.write_all(b"no\n").await };
+        // Members that do not name the option could not read it in the answer.
+        let option = if knows_asks { format!(" {ASKS}") } else { String::new() };
+        stream.write_all(format!("ok {}{option}\n", blob.size).as_bytes()).await?;
+        stream.flush().await?;
+        blob.exchange_with(self, node, node, (stream, knows_asks)).await;
+        Ok(())
+    }
+
+    /// The exchange of a blob that another member may read: a running one, or a new one of a stored blob.
+    async fn blob_for(
+        self: &Arc<Self>,
+        node: &NodeId,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Option<Arc<SharedBlob>> {
+        let member = self.discovery.member(node);
+        let clock = &self.runtime.clock;
+        let until = clock.monotonic() + INTRODUCED_WITHIN / 2;
+        // The upstream registry may take a moment to begin.
+        while self.pieces.is_fetched_here(digest)
+            && self.pieces.find(digest).is_none()
+            && clock.monotonic() < until
+        {
+            clock.sleep(Duration::from_millis(20)).await;
+        }
+        if let Some(blob) = self.pieces.find(digest) {
+            return self.sharing.may_read(member.as_ref(), &blob.repository).then_some(blob);
+        }
+        let shared = self.shared_holder(member.as_ref(), digest).ok()??;
+        if !self.sharing.may_read(member.as_ref(), repository) && shared != *repository {
+            tracing::debug!(%digest, %shared, "a blob is sent from another repository that is shared");
+        }
+        let (blob, list) = self.registry.blob_in_pieces(&shared, digest).await.ok()??;
+        if blob.size < EXCHANGED_BYTES_MIN {
+            return None;
+        }
+        Some(self.pieces.insert(SharedBlob::stored(self.seed(), digest.clone(), shared, blob, list)))
+    }
+
+    /// A seed for the random choices of an exchange.
+    fn seed(&self) -> u64 {
+        let mut seed = [0; 8];
+        self.runtime.entropy.fill(&mut seed);
+        u64::from_be_bytes(seed)
+    }
+}

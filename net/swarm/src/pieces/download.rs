@@ -1,0 +1,294 @@
+//! Receives a blob in pieces and returns its bytes in order.
+
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use dockless_meta::NodeId;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::ArrivingFile;
+use dockless_runtime::timeout;
+use dockless_store::{BlobRead, ChainList, READ_BYTES_MAX, StoreError};
+use dockless_transport::{Member, PeerStream};
+use tokio::io::AsyncWriteExt as _;
+
+use super::file::PieceFile;
+use super::session::read_line;
+use super::shared::SharedBlob;
+use super::{ASKS, INTRODUCED_WITHIN, INTRODUCTION};
+use crate::swarm::Running;
+
+/// The number of members to connect to. More would not make an exchange faster.
+const NEIGHBOURS: usize = 16;
+
+/// After this time without a new piece, one member sends the rest, unless bytes arrive steadily.
+const PROGRESS_WITHIN: Duration = Duration::from_secs(10);
+
+/// After this time without a new piece, all members may send the missing ones, unless bytes arrive steadily.
+const ASKED_WITHIN: Duration = Duration::from_secs(2);
+
+/// Bytes arrive steadily if their rate is at least a tenth of the average rate so far: then the link is slow for such large
+/// pieces. At a lower rate, members withhold pieces.
+const STEADY_PART: u128 = 10;
+
+/// How often to connect again after all connections were lost, and the pause before.
+const ATTEMPTS_MAX: usize = 5;
+const AGAIN_AFTER: Duration = Duration::from_millis(200);
+
+/// The download of a blob that other members may be fetching too.
+pub(crate) struct PieceDownload {
+    running: Arc<Running>,
+    blob: Arc<SharedBlob>,
+    /// The members to connect to.
+    nodes: Vec<NodeId>,
+    /// When it began, and the number of bytes that had arrived by then.
+    began: (Duration, u64),
+    /// Whether the missing pieces did not arrive.
+    has_failed: AtomicBool,
+}
+
+impl PieceDownload {
+    /// Begins to receive a blob of `size` bytes that `holder` has.
+    pub(crate) async fn begin(
+        running: &Arc<Running>,
+        repository: &RepositoryName,
+        digest: &Digest,
+        size: u64,
+        holder: &Member,
+    ) -> io::Result<Self> {
+        // If some pieces do not arrive, the blob is copied, and needs its space twice for a moment.
+        if running.registry.disk().is_some_and(|disk| disk.free < disk.reserve.saturating_add(size * 2)) {
+            return Err(ErrorKind::StorageFull.into());
+        }
+        let directory = running.pieces.directory.clone();
+        let blob = match running.pieces.find(digest) {
+            Some(blob) => blob,
+            None => {
+                let file = PieceFile::open(&running.runtime, directory, digest, size).await?;
+                let blob =
+                    SharedBlob::partial(running.seed(), digest.clone(), repository.clone(), size, file);
+                let blob = running.pieces.insert(blob);
+                let recovering = blob.clone();
+                running.runtime.spawn("pieces of an interrupted download", async move {
+                    if let Err(error) = recovering.recover().await {
+                        tracing::warn!(digest = %recovering.digest, %error, "old pieces were not used");
+                    }
+                });
+                blob
+            }
+        };
+        let mut members = running.holders(repository).await;
+        // Only one connection leads into another zone.
+        members.retain(|member| member.node != holder.node && running.is_near(member));
+        members.truncate(NEIGHBOURS - 1);
+        let nodes: Vec<NodeId> = members.iter().chain([holder]).map(|member| member.node).collect();
+        let began = (running.runtime.clock.monotonic(), blob.arrived_bytes().load(Ordering::Relaxed));
+        let download =
+            Self { running: running.clone(), blob, nodes, began, has_failed: AtomicBool::new(false) };
+        download.connect();
+        Ok(download)
+    }
+
+    /// Opens a connection to every member without one.
+    fn connect(&self) {
+        for node in self.nodes.iter().copied().filter(|node| self.blob.begin_opening(*node)) {
+            let (running, blob) = (self.running.clone(), self.blob.clone());
+            self.running.runtime.spawn("exchange of pieces", async move {
+                let opened = open(&running, &blob, &node).await;
+                match opened {
+                    Ok(stream) => {
+                        let own = running.discovery.id();
+                        let exchange = blob.exchange_with(&running, node, own, stream);
+                        // The exchange begins when it is first polled.
+                        let mut exchange = std::pin::pin!(exchange);
+                        let begun = futures_util::poll!(&mut exchange);
+                        blob.end_opening(&node);
+                        if begun.is_pending() {
+                            exchange.await;
+                        }
+                    }
+                    Err(error) => {
+                        tracing::debug!(digest = %blob.digest, ?node, %error, "a member has no pieces");
+                        blob.end_opening(&node);
+                        blob.notify();
+                    }
+                }
+            });
+        }
+    }
+
+    /// Whether bytes still arrive as before, although no piece was completed. `before` is their number before the time
+    /// `within` passed.
+    fn is_steady(&self, before: u64, within: Duration) -> bool {
+        let (since, first) = self.began;
+        let now = self.blob.arrived_bytes().load(Ordering::Relaxed);
+        let passed = self.running.runtime.clock.monotonic().saturating_sub(since);
+        is_steady((now - before, within), (now - first, passed))
+    }
+
+    /// Reads parts of the blob before their turn.
+    pub(crate) fn ahead(&self) -> Arc<dyn BlobRead> {
+        Arc::new(Ahead { running: self.running.clone(), blob: Arc::downgrade(&self.blob) })
+    }
+
+    /// The number of bytes that arrived so far, in any order.
+    pub(crate) fn arrived(&self) -> Arc<AtomicU64> {
+        self.blob.arrived_bytes().clone()
+    }
+
+    /// The blob is received in another way, so that no later download needs its pieces.
+    pub(crate) fn discard(&self) {
+        self.blob.discard();
+    }
+
+    /// The next bytes from `offset`. `None` if other members do not send them in pieces.
+    pub(crate) async fn next(&self, offset: u64) -> Option<Bytes> {
+        if !self.has(offset).await {
+            return None;
+        }
+        let read = self.blob.read(offset, READ_BYTES_MAX).await;
+        read.inspect_err(|error| tracing::warn!(%error, "received pieces cannot be read")).ok()
+    }
+
+    /// Waits for the piece with this offset. Returns `false` if other members do not send it.
+    async fn has(&self, offset: u64) -> bool {
+        let (mut changes, mut attempts) = (self.blob.changes(), 0);
+        loop {
+            changes.mark_unchanged();
+            if self.blob.has(offset) {
+                return true;
+            }
+            if self.has_failed.load(Ordering::Relaxed) {
+                return false;
+            }
+            let clock = &*self.running.runtime.clock;
+            if self.blob.connections() == 0 && !self.blob.is_opening() {
+                if attempts == ATTEMPTS_MAX {
+                    break;
+                }
+                attempts += 1;
+                // Two members that connect to each other at once close one of the connections, here perhaps before the
+                // other one counts.
+                clock.sleep(AGAIN_AFTER).await;
+                if self.blob.connections() == 0 {
+                    self.connect();
+                }
+                continue;
+            }
+            let before = self.blob.arrived_bytes().load(Ordering::Relaxed);
+            let mut changed = timeout(clock, ASKED_WITHIN, changes.changed()).await;
+            if changed.is_err() {
+                if !self.is_steady(before, ASKED_WITHIN) {
+                    // Before the first bytes, members are busy with others, or have no pieces yet.
+                    if before > self.began.1 {
+                        self.blob.ask_all();
+                    }
+                    // Members that had no pieces before may have some now.
+                    self.connect();
+                }
+                changed = timeout(clock, PROGRESS_WITHIN - ASKED_WITHIN, changes.changed()).await;
+            }
+            match changed {
+                Ok(Ok(())) => {}
+                Err(_) if self.is_steady(before, PROGRESS_WITHIN) => {}
+                _ => break,
+            }
+        }
+        self.has_failed.store(true, Ordering::Relaxed);
+        false
+    }
+}
+
+#[async_trait]
+impl ArrivingFile for PieceDownload {
+    async fn grown(&self, held: u64) -> Option<u64> {
+        self.has(held).await.then(|| self.blob.held())
+    }
+
+    fn whole(&self) -> Option<(PathBuf, ChainList)> {
+        self.blob.whole()
+    }
+
+    fn taken(&self) {
+        self.blob.moved();
+    }
+}
+
+/// Whether `latest` bytes within `within` are a normal part of `all` bytes within `passed`.
+fn is_steady((latest, within): (u64, Duration), (all, passed): (u64, Duration)) -> bool {
+    let expected = u128::from(all) * within.as_millis() / passed.as_millis().max(1);
+    latest > 0 && u128::from(latest) * STEADY_PART >= expected
+}
+
+impl Drop for PieceDownload {
+    /// Ends an unfinished exchange. A finished one goes on until the other members have everything.
+    fn drop(&mut self) {
+        if !self.blob.is_complete() {
+            self.blob.close();
+        }
+    }
+}
+
+/// Reads pieces as soon as they are there, and asks for them first.
+struct Ahead {
+    running: Arc<Running>,
+    blob: Weak<SharedBlob>,
+}
+
+#[async_trait]
+impl BlobRead for Ahead {
+    fn try_read(&self, _: u64, _: usize) -> Option<Result<Bytes, StoreError>> {
+        None
+    }
+
+    async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
+        let ended = || StoreError::Io("the exchange of pieces has ended".to_owned());
+        let blob = self.blob.upgrade().ok_or_else(ended)?;
+        let mut changes = blob.changes();
+        while !blob.has(offset) {
+            blob.want(offset);
+            let changed = timeout(&*self.running.runtime.clock, PROGRESS_WITHIN, changes.changed()).await;
+            if !matches!(changed, Ok(Ok(()))) || blob.connections() == 0 {
+                return Err(ended());
+            }
+        }
+        Ok(blob.read(offset, max).await?)
+    }
+}
+
+/// Connects to a member that has the blob or is fetching it. Also returns whether it understands which pieces it is asked
+/// for.
+async fn open(running: &Running, blob: &SharedBlob, node: &NodeId) -> io::Result<(PeerStream, bool)> {
+    let introduce = async {
+        let mut stream = running.limited(running.discovery.connect(node).await?);
+        stream.write_all(INTRODUCTION).await?;
+        stream.write_all(format!("{} {} {ASKS}\n", blob.digest, blob.repository).as_bytes()).await?;
+        stream.flush().await?;
+        let answer = read_line(&mut stream).await?;
+        let mut words = answer.strip_prefix("ok ").unwrap_or_default().split(' ');
+        let size = words.next().and_then(|size| size.parse::<u64>().ok());
+        if size == Some(blob.size) {
+            Ok((stream, words.next() == Some(ASKS)))
+        } else {
+            Err(io::Error::new(ErrorKind::NotFound, answer))
+        }
+    };
+    timeout(&*running.runtime.clock, INTRODUCED_WITHIN, introduce).await.map_err(|_| ErrorKind::TimedOut)?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_link_differs_from_members_that_hold_back_pieces() {
+        let (within, passed) = (Duration::from_secs(10), Duration::from_secs(100));
+        assert!(is_steady((400_000, within), (4_000_000, passed)), "40 KB/s, as before");
+        assert!(!is_steady((300_000, within), (400_000_000, passed)), "4 MB/s before, and 30 KB/s now");
+        assert!(!is_steady((0, within), (0, passed)));
+    }
+}

@@ -1,0 +1,165 @@
+//! The first copy of a blob, from an upstream registry or from another zone: one member fetches it, and the others get its
+//! pieces meanwhile.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_oci::digest::Sha256State;
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_registry::{Error, RequestContext};
+use dockless_store::READ_BYTES_MAX;
+use dockless_transport::Member;
+use http::Method;
+
+use super::EXCHANGED_BYTES_MIN;
+use super::shared::SharedBlob;
+use crate::client::request;
+use crate::swarm::Running;
+use crate::wire::FetchRequest;
+
+/// How long to wait for the answer of the member that should fetch a blob. It answers once the blob has begun.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+/// How long the upstream registry may take to begin to send a blob.
+const BEGUN_WITHIN: Duration = Duration::from_secs(10);
+
+/// How often that is checked.
+const CHECK_EVERY: Duration = Duration::from_millis(20);
+
+/// How long to wait for a blob at a time.
+const WAITED_MAX: Duration = Duration::from_secs(30);
+
+impl Running {
+    /// Asks the member of this zone whose id is closest to the digest to fetch a blob that only an upstream registry or a
+    /// member of another zone has, so that it is sent once. `holder` is a member that has it. Returns the asked member and the
+    /// size of the blob. `None` if this node should fetch it.
+    pub(crate) async fn fetcher_for_all(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        holder: Option<&Member>,
+    ) -> Option<(Member, u64)> {
+        let is_far = match holder {
+            Some(holder) => !self.is_near(holder),
+            // A blob that another repository has here needs no download.
+            None => self.registry.is_mirrored(repository) && !self.has_blob(digest),
+        };
+        if !is_far || self.pieces.is_fetched_here(digest) {
+            return None;
+        }
+        let near = self.connected().into_iter().filter(|member| self.is_near(member));
+        let near = near.map(|member| member.node).chain([self.discovery.id()]);
+        let closest = *self.discovery.closest_of(digest.as_str().as_bytes(), near, 1).first()?;
+        let member = self.discovery.member(&closest).filter(|_| closest != self.discovery.id())?;
+        let (manifest, size) = self.stated(repository, digest)?;
+        if size < EXCHANGED_BYTES_MIN {
+            return None;
+        }
+        let asked = FetchRequest { repository: repository.clone(), manifest, digest: digest.clone() };
+        let body = Bytes::from(serde_json::to_vec(&asked).ok()?);
+        let answer =
+            self.client.ask(&closest, request(Method::POST, "/peer/v1/fetch", body), ANSWER_MAX).await;
+        answer.ok()?.map(|_| (member, size))
+    }
+
+    /// A manifest that refers to a blob, and the size that it states.
+    pub(crate) fn stated(&self, repository: &RepositoryName, digest: &Digest) -> Option<(Digest, u64)> {
+        let view = self.registry.snapshot().ok()?;
+        let manifest = view.referenced_by(repository, digest).ok()??;
+        let facts = view.facts(repository, &manifest).ok()??;
+        let size = facts.references.iter().find(|reference| reference.digest == *digest)?.size;
+        Some((manifest, size))
+    }
+
+    fn has_blob(&self, digest: &Digest) -> bool {
+        let holders = self.registry.snapshot().and_then(|view| Ok(view.blob_holders(digest, None, 1)?));
+        holders.is_ok_and(|holders| !holders.is_empty())
+    }
+
+    /// Fetches a blob for a member, and returns whether the member can rely on that. It cannot if the upstream registry
+    /// refuses this node, is still spooling, or needed a login: then it must ask the registry itself.
+    pub(crate) async fn fetch_for(self: &Arc<Self>, member: Option<&Member>, asked: FetchRequest) -> bool {
+        let (repository, digest) = (asked.repository.clone(), asked.digest.clone());
+        if !self.registry.is_mirrored(&repository) {
+            return self.fetch(asked);
+        }
+        self.registry.check_visibility(&repository, Some(&asked.manifest)).await;
+        if !self.sharing.may_read(member, &repository) || !self.fetch(asked) {
+            return false;
+        }
+        let clock = &self.runtime.clock;
+        let until = clock.monotonic() + BEGUN_WITHIN;
+        let has_begun = || self.pieces.find(&digest).is_some() || self.has_blob(&digest);
+        while !has_begun() && self.pieces.is_fetched_here(&digest) && clock.monotonic() < until {
+            clock.sleep(CHECK_EVERY).await;
+        }
+        has_begun() && self.sharing.may_read(member, &repository)
+    }
+
+    /// Fetches a blob for other members. Returns `false` if this node neither mirrors the repository nor is in a zone.
+    fn fetch(self: &Arc<Self>, asked: FetchRequest) -> bool {
+        if !self.registry.is_mirrored(&asked.repository) && self.sharing.settings.zone.is_empty() {
+            return false;
+        }
+        if self.pieces.find(&asked.digest).is_none() && self.pieces.begin_fetch(&asked.digest) {
+            let running = self.clone();
+            self.runtime.spawn("blob for other members", async move {
+                let FetchRequest { repository, digest, .. } = &asked;
+                if let Err(error) = running.fetch_and_share(&asked).await {
+                    tracing::info!(%repository, %digest, %error, "a blob was not fetched for other members");
+                }
+                running.pieces.end_fetch(digest);
+            });
+        }
+        true
+    }
+
+    async fn fetch_and_share(self: &Arc<Self>, asked: &FetchRequest) -> Result<(), Error> {
+        let FetchRequest { repository, manifest, digest } = asked;
+        // The manifest has the size of the blob, without which nobody could read it meanwhile.
+        let reference = Reference::Digest(manifest.clone());
+        self.registry.manifest(&RequestContext::by_owner(repository), &reference).await?;
+        let fetch = async {
+            // A transfer that stands still fails by itself.
+            while !self.registry.fetch_blob(repository, digest, WAITED_MAX).await?.done {}
+            Ok(())
+        };
+        let share = async {
+            let clock = &self.runtime.clock;
+            let until = clock.monotonic() + BEGUN_WITHIN;
+            // What comes from another member is offered by its own exchange.
+            while clock.monotonic() < until && self.pieces.find(digest).is_none() {
+                if let Some(blob) = self.registry.arriving_blob(repository, digest) {
+                    let arriving = blob.clone();
+                    let shared = SharedBlob::arriving(self.seed(), digest.clone(), repository.clone(), blob);
+                    self.follow(&self.pieces.insert(shared), &arriving).await;
+                    return;
+                }
+                clock.sleep(CHECK_EVERY).await;
+            }
+        };
+        let (fetched, ()) = futures_util::future::join(fetch, share).await;
+        fetched
+    }
+
+    /// Offers the pieces of a blob as they arrive.
+    async fn follow(&self, shared: &SharedBlob, arriving: &dockless_store::Blob) {
+        let (mut hash, mut offset) = (Sha256State::new(), 0);
+        for piece in 0..shared.pieces() {
+            let end = offset + shared.length_of(piece) as u64;
+            while offset < end {
+                let wanted = usize::try_from(end - offset).unwrap_or(usize::MAX).min(READ_BYTES_MAX);
+                match arriving.read(offset, wanted).await {
+                    Ok(bytes) if !bytes.is_empty() => {
+                        hash.update(&bytes);
+                        offset += bytes.len() as u64;
+                    }
+                    _ => return shared.close(),
+                }
+            }
+            shared.grew(piece, if piece + 1 < shared.pieces() { hash.chaining_value() } else { None });
+            self.pieces.send_more();
+        }
+    }
+}

@@ -1,0 +1,409 @@
+//! A connection on which two members exchange pieces of a blob.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind};
+use std::pin::Pin;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use dockless_meta::NodeId;
+use dockless_pieces::{BLOCK_BYTES_MAX, HEADER_BYTES, Message, message_length};
+use dockless_runtime::timeout;
+use dockless_store::piece_bytes;
+use dockless_transport::PeerStream;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf, ReadHalf, WriteHalf};
+use tokio::sync::mpsc;
+
+use super::LINE_BYTES_MAX;
+use super::shared::{Command, SharedBlob};
+use crate::swarm::Running;
+
+/// How long a member may pause in the middle of a piece.
+const STALL_MAX: Duration = Duration::from_secs(5);
+
+/// How long a member may take to confirm a piece after the last byte was written. Meanwhile, it is on its way.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(60);
+
+/// A member is excluded once it has sent this many more cancelled pieces than wanted ones: it ignores cancellations. Honest
+/// members send some, because a whole piece can be on its way before they learn that another member sends it.
+const UNWANTED_PIECES_MAX: usize = 4;
+
+/// The bytes of a piece that are written at once, with the messages before them. TLS encrypts 64 KiB at a time.
+const SENT_BYTES: usize = BLOCK_BYTES_MAX - HEADER_BYTES;
+
+/// One end of a connection.
+struct Connection {
+    running: Arc<Running>,
+    blob: Arc<SharedBlob>,
+    node: NodeId,
+    commands: mpsc::Sender<Command>,
+    current: Mutex<Current>,
+}
+
+/// The piece that is being written.
+#[derive(Default)]
+struct Current {
+    piece: Option<usize>,
+    /// Whether the other end does not want it.
+    cancelled: bool,
+}
+
+/// Why a connection ended.
+enum End {
+    /// It was closed or lost.
+    Closed(io::Error),
+    /// The other member sent a wrong piece, or too many that were cancelled.
+    Lied,
+}
+
+impl From<io::Error> for End {
+    fn from(error: io::Error) -> Self {
+        Self::Closed(error)
+    }
+}
+
+impl SharedBlob {
+    /// Exchanges pieces with another member until the connection ends. `knows_asks`: whether it understands which pieces it is
+    /// asked for.
+    pub(super) async fn exchange_with(
+        self: &Arc<Self>,
+        running: &Arc<Running>,
+        node: NodeId,
+        initiator: NodeId,
+        (stream, knows_asks): (PeerStream, bool),
+    ) {
+        let Some((commands, received, replaced)) = self.join(node, initiator, knows_asks) else { return };
+        (0..replaced).for_each(|_| running.pieces.upload_ended());
+        let connection = Connection {
+            running: running.clone(),
+            blob: self.clone(),
+            node,
+            commands: commands.clone(),
+            current: Mutex::default(),
+        };
+        let (read, write) = tokio::io::split(stream);
+        let end = tokio::select! {
+            end = connection.receive(read) => end,
+            end = connection.transmit(write, received) => end.map_err(End::Closed),
+        };
+        let lied = matches!(end, Err(End::Lied));
+        if let Err(End::Closed(error)) = &end {
+            tracing::debug!(digest = %self.digest, ?node, %error, "a connection for pieces ended");
+        }
+        if lied {
+            tracing::warn!(digest = %self.digest, ?node, "a member sent wrong pieces, or too many that were cancelled");
+        }
+        for _ in 0..self.leave(node, &commands, lied) {
+            running.pieces.upload_ended();
+        }
+        running.pieces.send_more();
+    }
+}
+
+impl Connection {
+    /// Handles the messages of the other member.
+    async fn receive(&self, mut read: ReadHalf<PeerStream>) -> Result<(), End> {
+        let pieces = self.blob.pieces();
+        let mut arriving: Option<(usize, BytesMut)> = None;
+        let (mut wanted, mut unwanted) = (0, 0);
+        loop {
+            let message = read_message(&mut read, pieces);
+            let limit = match &arriving {
+                Some(_) => STALL_MAX,
+                None if self.blob.awaits(self.node) => CONFIRMED_WITHIN,
+                // Nothing is expected, and the next message may take as long as the whole exchange.
+                None => Duration::MAX,
+            };
+            let message =
+                if limit == Duration::MAX { message.await? } else { self.within(limit, message).await? };
+            match message {
+                Message::Status(status) => {
+                    let finished = status.lacks.is_empty() && status.inbound == 0 && self.blob.is_complete();
+                    if !self.blob.heard(self.node, status) {
+                        return Err(io::Error::from(ErrorKind::InvalidData).into());
+                    }
+                    if finished {
+                        return Ok(());
+                    }
+                    self.running.pieces.send_more();
+                }
+                Message::List { first, states } => self.blob.vote(self.node, first, states),
+                Message::Begin(piece) => {
+                    if let Some((unfinished, _)) = arriving.take() {
+                        self.blob.failed(unfinished);
+                    }
+                    if self.blob.begun(self.node, piece) {
+                        arriving = Some((piece, BytesMut::with_capacity(self.blob.length_of(piece))));
+                    } else {
+                        self.tell(Message::Cancel(piece));
+                    }
+                }
+                Message::Block(block) => {
+                    let Some((piece, bytes)) = &mut arriving else {
+                        // Blocks of a cancelled piece may be on their way.
+                        unwanted += block.len();
+                        if unwanted > wanted + self.blob.length_of(0) * UNWANTED_PIECES_MAX {
+                            return Err(End::Lied);
+                        }
+                        continue;
+                    };
+                    let (piece, length) = (*piece, self.blob.length_of(*piece));
+                    if bytes.len() + block.len() > length {
+                        return Err(End::Lied);
+                    }
+                    bytes.extend_from_slice(&block);
+                    self.blob.arrived_bytes().fetch_add(block.len() as u64, Ordering::Relaxed);
+                    if bytes.len() == length {
+                        let bytes = std::mem::take(bytes).freeze();
+                        arriving = None;
+                        self.tell(Message::Done(piece));
+                        if !self.blob.arrived(piece, bytes).await? {
+                            return Err(End::Lied);
+                        }
+                        wanted += length;
+                        self.running.received_from(&self.node, length as u64);
+                        self.blob.count_received(self.node, length);
+                        self.running.pieces.send_more();
+                    }
+                }
+                Message::Stop => {
+                    if let Some((piece, _)) = arriving.take() {
+                        self.blob.failed(piece);
+                    }
+                }
+                Message::Cancel(piece) => {
+                    self.blob.declined(self.node);
+                    let mut current = self.current();
+                    if current.piece == Some(piece) {
+                        current.cancelled = true;
+                    } else {
+                        // All of it was written already.
+                        drop(current);
+                        self.confirmed(piece);
+                    }
+                }
+                Message::Done(piece) => self.confirmed(piece),
+                Message::Asks(pieces) => {
+                    // Without a status before, they are ignored: then all pieces may be sent.
+                    self.blob.asked(self.node, pieces);
+                    self.running.pieces.send_more();
+                }
+            }
+        }
+    }
+
+    async fn within<T>(&self, limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        timeout(&*self.running.runtime.clock, limit, work).await.map_err(|_| ErrorKind::TimedOut)?
+    }
+
+    fn tell(&self, message: Message) {
+        // A full queue means that the other end does not read; the connection then ends by a timeout.
+        let _ = self.commands.try_send(Command::Tell(message));
+    }
+
+    /// The other member has a piece, or does not want it.
+    fn confirmed(&self, piece: usize) {
+        self.blob.confirmed(self.node, &self.commands, piece);
+        self.running.pieces.send_more();
+    }
+
+    fn current(&self) -> MutexGuard<'_, Current> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends messages and pieces.
+    async fn transmit(
+        &self,
+        mut write: WriteHalf<PeerStream>,
+        mut commands: mpsc::Receiver<Command>,
+    ) -> io::Result<()> {
+        let mut waiting = Waiting::default();
+        loop {
+            if waiting.pieces.is_empty() {
+                let command = commands.recv().await.ok_or(ErrorKind::BrokenPipe)?;
+                waiting.take(command)?;
+            }
+            self.collect(&mut commands, &mut waiting)?;
+            if let Some(piece) = waiting.pieces.pop_front() {
+                *self.current() = Current { piece: Some(piece), cancelled: false };
+                self.send(piece, &mut write, &mut commands, &mut waiting).await?;
+                if self.blob.written(self.node, &self.commands) {
+                    self.running.pieces.upload_ended();
+                }
+                if std::mem::take(&mut *self.current()).cancelled {
+                    self.blob.confirmed(self.node, &self.commands, piece);
+                }
+                self.running.pieces.send_more();
+            }
+            waiting.write(&mut write).await?;
+            write.flush().await?;
+        }
+    }
+
+    /// Adds what there is to send now to what waits.
+    fn collect(&self, commands: &mut mpsc::Receiver<Command>, waiting: &mut Waiting) -> io::Result<()> {
+        while let Ok(command) = commands.try_recv() {
+            waiting.take(command)?;
+        }
+        // The status comes last: it is newer than the other messages, and the other member ignores that a piece is
+        // missing until it was confirmed or cancelled.
+        if std::mem::take(&mut waiting.has_news) {
+            self.blob.news(&self.node, &self.commands).iter().for_each(|message| waiting.add(message));
+        }
+        Ok(())
+    }
+
+    /// Writes a piece. Messages are small and urgent, so they are sent between its blocks.
+    async fn send(
+        &self,
+        piece: usize,
+        write: &mut WriteHalf<PeerStream>,
+        commands: &mut mpsc::Receiver<Command>,
+        waiting: &mut Waiting,
+    ) -> io::Result<()> {
+        waiting.add(&Message::Begin(piece));
+        let (mut offset, length) = (0, self.blob.length_of(piece));
+        let start = piece as u64 * piece_bytes(self.blob.size);
+        let mut read = Bytes::new();
+        while offset < length {
+            if self.current().cancelled {
+                waiting.add(&Message::Stop);
+                return Ok(());
+            }
+            if waiting.bytes.len() > SENT_BYTES / 2 {
+                waiting.write(write).await?;
+            }
+            if read.is_empty() {
+                read = self.blob.read(start + offset as u64, length - offset).await?;
+            }
+            let block = read.split_to(read.len().min(SENT_BYTES - waiting.bytes.len()));
+            waiting.bytes.extend_from_slice(&Message::block_header(block.len()));
+            waiting.bytes.extend_from_slice(&block);
+            // A member that does not read must not keep a slot for uploads.
+            self.within(STALL_MAX, waiting.write(write)).await?;
+            offset += block.len();
+            self.running.pieces.sent(block.len());
+            self.blob.count_sent(self.node, block.len());
+            self.collect(commands, waiting)?;
+        }
+        Ok(())
+    }
+}
+
+/// What a connection has to send next.
+#[derive(Default)]
+struct Waiting {
+    /// Encoded messages. They are written together, because each write costs a packet and a wake-up at the other end.
+    bytes: Vec<u8>,
+    pieces: VecDeque<usize>,
+    /// Whether the other member must learn something: see [`SharedBlob::news`].
+    has_news: bool,
+}
+
+impl Waiting {
+    fn take(&mut self, command: Command) -> io::Result<()> {
+        match command {
+            Command::Tell(message) => self.add(&message),
+            Command::News => self.has_news = true,
+            Command::Send(piece) => self.pieces.push_back(piece),
+            Command::Close => return Err(ErrorKind::ConnectionAborted.into()),
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, message: &Message) {
+        self.bytes.extend_from_slice(&message.encode());
+    }
+
+    async fn write(&mut self, write: &mut WriteHalf<PeerStream>) -> io::Result<()> {
+        write.write_all(&self.bytes).await?;
+        self.bytes.clear();
+        // A list can be large.
+        self.bytes.shrink_to(BLOCK_BYTES_MAX);
+        Ok(())
+    }
+}
+
+async fn read_message(read: &mut ReadHalf<PeerStream>, pieces: usize) -> io::Result<Message> {
+    let mut header = [0; HEADER_BYTES];
+    read.read_exact(&mut header).await?;
+    let length = message_length(header).map_err(io::Error::other)?;
+    let mut rest = Vec::with_capacity(length);
+    if read.take(length as u64).read_to_end(&mut rest).await? < length {
+        return Err(ErrorKind::UnexpectedEof.into());
+    }
+    Message::decode(header[0], Bytes::from(rest), pieces).map_err(io::Error::other)
+}
+
+/// Reads a line of text, byte by byte, so that nothing behind it is consumed.
+pub(super) async fn read_line(stream: &mut PeerStream) -> io::Result<String> {
+    let mut line = Vec::new();
+    loop {
+        match stream.read_u8().await? {
+            b'\n' => return String::from_utf8(line).map_err(|_| ErrorKind::InvalidData.into()),
+            _ if line.len() == LINE_BYTES_MAX => return Err(ErrorKind::InvalidData.into()),
+            byte => line.push(byte),
+        }
+    }
+}
+
+/// A stream whose first bytes were read and are returned again.
+pub(super) struct ReplayedStream {
+    first: Bytes,
+    stream: PeerStream,
+}
+
+impl ReplayedStream {
+    pub(super) fn new(first: &[u8], stream: PeerStream) -> Self {
+        Self { first: Bytes::copy_from_slice(first), stream }
+    }
+}
+
+impl AsyncRead for ReplayedStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.first.is_empty() {
+            return Pin::new(&mut self.stream).poll_read(context, buffer);
+        }
+        let length = self.first.len().min(buffer.remaining());
+        buffer.put_slice(&self.first[..length]);
+        self.first.advance(length);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for ReplayedStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffers: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(context, buffers)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}

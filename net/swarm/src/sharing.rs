@@ -1,0 +1,59 @@
+//! Permissions between members.
+
+use std::sync::Arc;
+
+use dockless_meta::{NameChange, NodeId};
+use dockless_oci::RepositoryName;
+use dockless_registry::{Access, Principal, Registry};
+use dockless_transport::Member;
+
+use crate::settings::{Private, Settings};
+
+/// The rules of this node.
+#[derive(Clone)]
+pub(crate) struct Sharing {
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) registry: Registry,
+}
+
+impl Sharing {
+    /// Whether this node has access control.
+    pub(crate) fn has_accounts(&self) -> bool {
+        self.access.required()
+    }
+
+    /// Whether a member may read a repository of this node. Public repositories are shared with all members, private
+    /// ones only with members that also have access control, and only if the settings permit it.
+    pub(crate) fn may_read(&self, member: Option<&Member>, repository: &RepositoryName) -> bool {
+        let name = repository.as_str();
+        if !self.settings.share.iter().any(|pattern| pattern.matches(name)) {
+            return false;
+        }
+        (self.access.may_pull(&Principal::Anonymous, name) && !self.registry.is_private_upstream(repository))
+            || (self.settings.private == Private::Members && member.is_some_and(|member| member.accounts))
+    }
+
+    /// Whether this node exchanges anything about a repository with other members.
+    pub(crate) fn is_shared(&self, repository: &RepositoryName) -> bool {
+        self.settings.share.iter().any(|pattern| pattern.matches(repository.as_str()))
+            && (self.settings.private == Private::Members
+                || self.access.may_pull(&Principal::Anonymous, repository.as_str()))
+    }
+
+    /// Whether this node accepts a change of a tag. A node with access control only accepts changes of such nodes:
+    /// otherwise, everybody could overwrite its protected tags through an open node.
+    pub(crate) fn accepts(&self, change: &NameChange) -> bool {
+        !self.has_accounts() || change.accounts || self.is_writer(&change.stamp.node)
+    }
+
+    /// Whether content without a known digest may come from a member.
+    pub(crate) fn trusts_names_of(&self, member: &Member) -> bool {
+        !self.has_accounts() || member.accounts || self.is_writer(&member.node)
+    }
+
+    fn is_writer(&self, node: &NodeId) -> bool {
+        let id = node.to_string();
+        self.settings.writers.iter().any(|writer| id.starts_with(writer.as_str()))
+    }
+}

@@ -1,0 +1,646 @@
+//! The swarm membership of a node, and the tasks that run while it is a member.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::time::Duration;
+
+use dockless_meta::{Member as Identity, NodeId};
+use dockless_oci::RepositoryName;
+use dockless_registry::{Access, Registry, Source};
+use dockless_runtime::metric::{Counter, Family};
+use dockless_runtime::{Lru, MetricRegistry, Runtime, Shutdown, ShutdownTrigger, shutdown, timeout};
+use dockless_transport::{
+    Discovery, IncomingStream, LookupCounters, Member, NodeKey, PeerStream, SECRET_BYTES, Secret, StartError,
+};
+use futures_util::future::join_all;
+use tokio::sync::{Notify, mpsc};
+
+use crate::absence::Evidence;
+use crate::client::{MemberClient, post};
+use crate::clocks::Clocks;
+use crate::closing::Closing;
+use crate::copies::Copies;
+use crate::copies::expiries::Expiries;
+use crate::download::Suspects;
+use crate::lock;
+use crate::membership::Membership;
+use crate::names::RecentQueries;
+use crate::pieces::Pieces;
+use crate::positions::Positions;
+use crate::settings::Settings;
+use crate::sharing::Sharing;
+use crate::state::State;
+use crate::token::{Token, TokenError};
+use crate::upload_limit::UploadLimit;
+use crate::wire::Rotation;
+
+/// How long nodes with a replaced secret can still get the new one.
+const FORMER_KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// The time limit for a member to switch to a new secret.
+const ROTATED_WITHIN: Duration = Duration::from_secs(10);
+
+/// How soon after its start, and how often later, a node asks lost members whether the secret was replaced.
+const SUCCESSOR_ASKED_FIRST: Duration = Duration::from_secs(3);
+const SUCCESSOR_ASKED_EVERY: Duration = Duration::from_secs(300);
+
+/// How long the port may stay in use after leaving a swarm: until its last request ends.
+const PORT_FREE_WITHIN: Duration = Duration::from_secs(30);
+
+/// Several members often connect at the same time, and their addresses follow a moment later.
+const SETTLED_WITHIN: Duration = Duration::from_secs(1);
+
+/// How often the list of members is saved.
+const REMEMBER_EVERY: Duration = Duration::from_secs(30);
+
+/// How long deletions are kept: a node that was away for less time learns of them when it returns.
+const DELETIONS_KEPT: Duration = Duration::from_secs(90 * 24 * 3600);
+
+/// The error for clients while the node changes its secret or key.
+pub(crate) const RECONNECTING: &str = "this node is reconnecting to its swarm: try again in a moment";
+
+/// Bytes that were received from other members, by the member's name.
+type Received = Family<[(&'static str, String); 1], Counter>;
+
+/// Why a node cannot join or leave a swarm.
+#[derive(Debug, thiserror::Error)]
+pub enum SwarmError {
+    /// It is in a swarm already.
+    #[error("this node is already in a swarm: `dockless swarm leave` first")]
+    Joined,
+    /// It is not in a swarm.
+    #[error(
+        "this node is in no swarm: create one with `dockless swarm create`, or join one with `dockless swarm join TOKEN`"
+    )]
+    Alone,
+    /// The token is invalid.
+    #[error(transparent)]
+    Token(#[from] TokenError),
+    /// It cannot listen for other nodes, or another error at the start.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// Its files cannot be read or written.
+    #[error("the files of the swarm: {0}")]
+    State(#[from] io::Error),
+    /// The ledger failed.
+    #[error("{0}")]
+    Registry(#[from] dockless_registry::Error),
+    /// No member has this name.
+    #[error("no member is called `{0}`: `dockless swarm status` shows their names and ids")]
+    NoSuchMember(String),
+    /// The member to forget is connected.
+    #[error(
+        "`{0}` is connected: run `dockless swarm leave` there, or shut it out with `dockless swarm rotate --without`"
+    )]
+    Connected(String),
+    /// Several members have this name.
+    #[error("several members match `{0}`: use an id that `dockless swarm status` shows")]
+    Ambiguous(String),
+    /// Other members do not have everything that this node has.
+    #[error("{0}: wait, or leave anyway with --force")]
+    NotHandedOver(String),
+}
+
+/// The swarm membership of a node. It exists in every node, but does nothing until the node joins a swarm.
+pub struct Swarm {
+    pub(crate) runtime: Runtime,
+    pub(crate) settings: Arc<Settings>,
+    access: Arc<Access>,
+    state: State,
+    received: Received,
+    lookups: LookupCounters,
+    /// Receives the connections of other members.
+    connections: mpsc::Sender<IncomingStream>,
+    registry: OnceLock<(Registry, Vec<Arc<dyn Source>>)>,
+    running: RwLock<Option<(Arc<Running>, ShutdownTrigger)>>,
+    /// Held while the membership changes.
+    changing: tokio::sync::Mutex<()>,
+    /// Whether this process has left a swarm, whose port may still be in use for a moment.
+    has_left: AtomicBool,
+    /// Whether the node is in a swarm, even while nothing runs because its secret or key changes.
+    is_member: AtomicBool,
+}
+
+/// Whether a node knows that its swarm has no other members yet.
+#[derive(PartialEq, Eq)]
+enum Role {
+    Founder,
+    Joiner,
+}
+
+/// The state of a node while it is in a swarm.
+pub(crate) struct Running {
+    pub(crate) runtime: Runtime,
+    pub(crate) key: NodeKey,
+    pub(crate) retired_keys: Vec<NodeKey>,
+    /// When the node began to look for members; `None` if it has just created the swarm.
+    pub(crate) joined_at: Option<Duration>,
+    stopping: Shutdown,
+    pub(crate) membership: Membership,
+    pub(crate) clocks: Clocks,
+    pub(crate) evidence: Evidence,
+    pub(crate) expiries: Mutex<Expiries>,
+    pub(crate) expiries_changed: Notify,
+    pub(crate) token: Token,
+    pub(crate) discovery: Discovery,
+    pub(crate) client: MemberClient,
+    pub(crate) sharing: Sharing,
+    pub(crate) registry: Registry,
+    /// Engines of this machine whose images other members may pull.
+    pub(crate) engines: Vec<Arc<dyn Source>>,
+    pub(crate) asked: RecentQueries,
+    /// Changes of names that were merged.
+    pub(crate) merged: Positions,
+    pub(crate) suspects: Suspects,
+    /// The member that had content of a repository last.
+    pub(crate) likeliest: Lru<RepositoryName, NodeId>,
+    pub(crate) copies: Copies,
+    pub(crate) pieces: Arc<Pieces>,
+    pub(crate) upload_limit: Option<Arc<UploadLimit>>,
+    received: Received,
+}
+
+impl Running {
+    /// Runs work until the node leaves the swarm or reconnects; `None` then.
+    pub(crate) async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            () = self.stopping.requested() => None,
+            result = work => Some(result),
+        }
+    }
+
+    /// Starts a task that is cancelled when the node leaves the swarm or reconnects, which frees the port.
+    pub(crate) fn spawn(
+        self: &Arc<Self>,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let (running, task) = (self.clone(), Box::pin(task));
+        self.runtime.spawn(name, async move {
+            running.until_stopped(task).await;
+        });
+    }
+
+    /// Saves the members and the departures.
+    async fn save_members(&self, state: &State) -> io::Result<()> {
+        state.save("departed", &self.membership.departed()).await?;
+        state.keep_members(&self.discovery.members()).await
+    }
+
+    /// A connection that keeps to the limit for uploads.
+    pub(crate) fn limited(&self, stream: PeerStream) -> PeerStream {
+        match &self.upload_limit {
+            Some(limit) => limit.apply(stream),
+            None => stream,
+        }
+    }
+
+    /// Counts bytes that were received from a member.
+    pub(crate) fn received(&self, from: &Member, bytes: u64) {
+        self.received.get_or_create(&[("member", Self::label(from))]).inc_by(bytes);
+    }
+
+    /// Like [`Running::received`], by the id of the member.
+    pub(crate) fn received_from(&self, node: &NodeId, bytes: u64) {
+        self.received(&self.member(node), bytes);
+    }
+}
+
+impl std::fmt::Debug for Swarm {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Swarm").field("settings", &self.settings).finish_non_exhaustive()
+    }
+}
+
+impl Swarm {
+    /// A node that stores its membership in `directory`. Connections of other members are sent to `connections`; the
+    /// receiver answers their HTTP requests.
+    #[must_use]
+    pub fn new(
+        runtime: Runtime,
+        settings: Settings,
+        directory: PathBuf,
+        access: Arc<Access>,
+        connections: mpsc::Sender<IncomingStream>,
+        metrics: &MetricRegistry,
+    ) -> Arc<Self> {
+        let received = Received::default();
+        metrics.register(
+            "swarm_received_bytes",
+            "Bytes of blobs that came from other members",
+            received.clone(),
+        );
+        let lookups = LookupCounters::default();
+        metrics.register(
+            "swarm_lookups",
+            "Lookups in the swarm for members that hold something",
+            lookups.ended.clone(),
+        );
+        metrics.register(
+            "swarm_lookup_requests",
+            "Requests to other members for these lookups",
+            lookups.requests.clone(),
+        );
+        Arc::new(Self {
+            state: State::new(runtime.clone(), directory),
+            runtime,
+            settings: Arc::new(settings),
+            access,
+            received,
+            lookups,
+            connections,
+            registry: OnceLock::new(),
+            running: RwLock::default(),
+            changing: tokio::sync::Mutex::default(),
+            has_left: AtomicBool::new(false),
+            is_member: AtomicBool::new(false),
+        })
+    }
+
+    /// Sets the registry whose content is shared, and the engines whose images are offered. Must be called once before
+    /// the node joins a swarm.
+    pub fn attach(&self, registry: Registry, engines: Vec<Arc<dyn Source>>) {
+        // A second call has no effect.
+        let _ = self.registry.set((registry, engines));
+    }
+
+    /// Joins the swarm of `token`, or the one that the node was in when it was stopped.
+    ///
+    /// # Errors
+    /// [`SwarmError`]. It is not an error if no other member answers.
+    pub async fn start(self: &Arc<Self>, token: Option<Token>) -> Result<(), SwarmError> {
+        self.runtime.spawn("new secret of the swarm", self.clone().look_for_successor());
+        self.runtime.spawn("heartbeats", self.clone().send_heartbeats());
+        let _changing = self.changing.lock().await;
+        let token = match token {
+            // The configuration may still have a secret that was replaced since.
+            Some(token) if self.state.is_replaced(&token).await? => {
+                let current = self.state.token().await?;
+                if current.is_none() {
+                    tracing::warn!("the configured swarm token was replaced, so this node joins no swarm");
+                }
+                current
+            }
+            Some(token) => {
+                if self.state.token().await.ok().flatten().is_some_and(|stored| stored.secret != token.secret)
+                {
+                    self.state.expire_former().await?;
+                }
+                Some(token)
+            }
+            None => self.state.token().await?,
+        };
+        match token {
+            Some(token) => self.run(token, Role::Joiner).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Creates a new swarm with this node as its first member, and returns the token for others.
+    ///
+    /// # Errors
+    /// [`SwarmError`].
+    pub async fn create(&self) -> Result<Token, SwarmError> {
+        let mut secret = [0; SECRET_BYTES];
+        self.runtime.entropy.fill(&mut secret);
+        self.enter(Token::new(Secret(secret), Vec::new()), Role::Founder).await?;
+        self.token()
+    }
+
+    /// Joins a swarm. The node stays in it after a restart.
+    ///
+    /// # Errors
+    /// [`SwarmError`].
+    pub async fn join(&self, token: Token) -> Result<(), SwarmError> {
+        self.enter(token, Role::Joiner).await
+    }
+
+    async fn enter(&self, token: Token, role: Role) -> Result<(), SwarmError> {
+        let _changing = self.changing.lock().await;
+        if let Some(running) = self.running() {
+            // Joining the same swarm again changes nothing.
+            return if running.token.secret == token.secret { Ok(()) } else { Err(SwarmError::Joined) };
+        }
+        self.run(token.clone(), role).await?;
+        self.state.keep_token(&token).await?;
+        Ok(())
+    }
+
+    /// Leaves the swarm. What only this node has is copied to other members first, unless `force` is set. This node
+    /// keeps its images.
+    ///
+    /// # Errors
+    /// [`SwarmError`].
+    pub async fn leave(&self, force: bool) -> Result<(), SwarmError> {
+        let _changing = self.changing.lock().await;
+        let running = self.running().ok_or(SwarmError::Alone)?;
+        let _leaving = if force || running.is_only_member() {
+            None
+        } else {
+            Some(running.hand_over().await.map_err(SwarmError::NotHandedOver)?)
+        };
+        running.hand_over_uses().await;
+        running.announce_departure().await;
+        self.state.forget().await?;
+        self.is_member.store(false, Ordering::SeqCst);
+        self.stop();
+        running.registry.set_member(None).await?;
+        Ok(())
+    }
+
+    /// Removes a member that is gone for good from the lists of all members. Returns its id.
+    ///
+    /// # Errors
+    /// [`SwarmError`], unless the name or id prefix matches exactly one member, which is disconnected.
+    pub async fn forget(&self, name: &str) -> Result<NodeId, SwarmError> {
+        let running = self.running().ok_or(SwarmError::Alone)?;
+        let mut named = running.discovery.members();
+        named.retain(|member| is_named(member, name));
+        let node = match named.as_slice() {
+            [] => return Err(SwarmError::NoSuchMember(name.to_owned())),
+            [member] if member.connected => return Err(SwarmError::Connected(name.to_owned())),
+            [member] => member.node,
+            _ => return Err(SwarmError::Ambiguous(name.to_owned())),
+        };
+        running.registry.note_lost_uses().await?;
+        running.note_departure(node);
+        running.save_members(&self.state).await?;
+        Ok(node)
+    }
+
+    /// If nothing runs, whether that is only because the secret or key of the node changes.
+    pub(crate) fn is_reconnecting(&self) -> bool {
+        self.is_member.load(Ordering::SeqCst)
+    }
+
+    /// The token for other nodes to join, with the addresses of this node.
+    ///
+    /// # Errors
+    /// [`SwarmError::Alone`].
+    pub fn token(&self) -> Result<Token, SwarmError> {
+        let running = self.running().ok_or(SwarmError::Alone)?;
+        let addresses = running.discovery.addresses().iter().map(ToString::to_string).collect();
+        Ok(Token::new(running.token.secret.clone(), addresses))
+    }
+
+    pub(crate) fn running(&self) -> Option<Arc<Running>> {
+        let running = self.running.read().unwrap_or_else(PoisonError::into_inner);
+        running.as_ref().map(|(running, _)| running.clone())
+    }
+
+    async fn run(&self, token: Token, role: Role) -> Result<(), SwarmError> {
+        let (registry, engines) =
+            self.registry.get().cloned().ok_or_else(|| {
+                SwarmError::Start(StartError::Other("the node has no registry yet".to_owned()))
+            })?;
+        let key = self.state.key().await?;
+        let sharing = Sharing {
+            settings: self.settings.clone(),
+            access: self.access.clone(),
+            registry: registry.clone(),
+        };
+        let settings = dockless_transport::Settings {
+            secret: token.secret.clone(),
+            former: self.state.former(self.runtime.clock.unix_ms(), &token).await?,
+            key: key.clone(),
+            listen: self.settings.listen.clone(),
+            advertise: self.settings.advertise.clone(),
+            bootstrap: token.addresses.iter().chain(&self.settings.bootstrap).cloned().collect(),
+            remembered: self.state.members().await,
+            mdns: self.settings.mdns,
+            name: self.settings.name.clone(),
+            accounts: sharing.has_accounts(),
+            zone: self.settings.zone.clone(),
+            upstreams: registry.upstream_names(),
+            lookups: self.lookups.clone(),
+        };
+        let (discovery, mut incoming) = self.take_place(settings).await?;
+        registry.set_member(Some(Identity { node: key.id(), accounts: sharing.has_accounts() })).await?;
+        let (stop, stopping) = shutdown();
+        let running = Arc::new(Running {
+            runtime: self.runtime.clone(),
+            key,
+            retired_keys: self.state.retired_keys().await?,
+            joined_at: (role == Role::Joiner).then(|| self.runtime.clock.monotonic()),
+            stopping: stopping.clone(),
+            membership: Membership::new(self.state.load("departed").await),
+            clocks: Clocks::default(),
+            evidence: Evidence::default(),
+            expiries: Mutex::new(self.state.load("expiries").await),
+            expiries_changed: Notify::new(),
+            token,
+            client: MemberClient::new(self.runtime.clone(), discovery.clone()),
+            discovery,
+            sharing,
+            registry,
+            engines,
+            asked: RecentQueries::default(),
+            merged: Positions::default(),
+            suspects: Suspects::default(),
+            likeliest: Lru::default(),
+            copies: Copies::default(),
+            pieces: Pieces::new(self.runtime.clone(), self.state.pieces()),
+            upload_limit: self
+                .settings
+                .upload_limit
+                .map(|limit| UploadLimit::new(self.runtime.clock.clone(), limit)),
+            received: self.received.clone(),
+        });
+        let (connections, runtime) = (self.connections.clone(), self.runtime.clone());
+        // Weak, because the port is in use until the last handle of the discovery is dropped.
+        let accepting = Arc::downgrade(&running);
+        self.runtime.spawn("connections of members", async move {
+            while let Some(mut stream) = incoming.next().await {
+                let Some(running) = accepting.upgrade() else { return };
+                stream.stream =
+                    Box::new(Closing { stream: stream.stream, stopping: running.stopping.clone() });
+                let connections = connections.clone();
+                runtime.spawn("connection of a member", async move {
+                    if let Some(stream) = running.accept(stream).await {
+                        // The server may have been stopped.
+                        let _ = connections.send(stream).await;
+                    }
+                });
+            }
+        });
+        running.spawn("copies", running.clone().keep_copies());
+        running.spawn("surplus copies", running.clone().keep_dropping_surplus());
+        running.spawn("missed changes", running.clone().keep_names_current());
+        self.runtime.spawn("announcements", running.clone().keep_announcing(stopping));
+        running.spawn("members to remember", remember(running.clone(), self.state.clone()));
+        self.is_member.store(true, Ordering::SeqCst);
+        *self.running.write().unwrap_or_else(PoisonError::into_inner) = Some((running, stop));
+        Ok(())
+    }
+}
+
+impl Swarm {
+    /// Starts the discovery service. The one of a swarm that was just left may still use the port for a moment.
+    async fn take_place(
+        &self,
+        settings: dockless_transport::Settings,
+    ) -> Result<(Discovery, dockless_transport::Incoming), StartError> {
+        let clock = &self.runtime.clock;
+        let until = clock.monotonic() + PORT_FREE_WITHIN;
+        loop {
+            match Discovery::start(&self.runtime, settings.clone()).await {
+                Err(StartError::Listen { error, .. })
+                    if error.kind() == io::ErrorKind::AddrInUse
+                        && self.has_left.load(Ordering::Relaxed)
+                        && clock.monotonic() < until => {}
+                started => return started,
+            }
+            clock.sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    /// Replaces the secret of the swarm. All current members get the new one, except those in `without`: immediately if
+    /// they are connected, or when they return within 30 days.
+    ///
+    /// # Errors
+    /// [`SwarmError`].
+    pub async fn rotate(&self, without: &[String]) -> Result<Token, SwarmError> {
+        let running = self.running().ok_or(SwarmError::Alone)?;
+        let known = running.discovery.members();
+        if let Some(unknown) = without.iter().find(|text| !known.iter().any(|member| is_named(member, text)))
+        {
+            return Err(SwarmError::NoSuchMember(unknown.clone()));
+        }
+        let (excluded, mut kept): (Vec<&Member>, Vec<&Member>) =
+            known.iter().partition(|member| without.iter().any(|text| is_named(member, text)));
+        if !excluded.is_empty() {
+            running.registry.note_lost_uses().await?;
+        }
+        excluded.iter().for_each(|member| running.note_departure(member.node));
+        let mut secret = [0; SECRET_BYTES];
+        self.runtime.entropy.fill(&mut secret);
+        let addresses = running.discovery.addresses().iter().map(ToString::to_string).collect();
+        let rotation = Rotation {
+            token: Token::new(Secret(secret), addresses).to_string(),
+            members: kept
+                .iter()
+                .map(|member| member.node)
+                .chain([running.discovery.id()])
+                .map(|node| node.to_string())
+                .collect(),
+        };
+        kept.retain(|member| member.connected);
+        let telling = kept.iter().map(|member| {
+            running.client.ask(&member.node, post("/peer/v1/rotate", &rotation), ROTATED_WITHIN)
+        });
+        for (member, told) in kept.iter().zip(join_all(telling).await) {
+            if let Err(error) = told {
+                tracing::warn!(member = %Running::label(member), %error, "a member does not have the new secret yet");
+            }
+        }
+        drop(running);
+        self.follow(rotation).await?;
+        self.token()
+    }
+
+    /// Switches to the new secret of the swarm.
+    pub(crate) async fn follow(&self, rotation: Rotation) -> Result<(), SwarmError> {
+        let token: Token = rotation.token.parse()?;
+        let _changing = self.changing.lock().await;
+        let running = self.running().ok_or(SwarmError::Alone)?;
+        if running.token.secret == token.secret || self.state.is_replaced(&token).await? {
+            return Ok(());
+        }
+        let until_ms = self.runtime.clock.unix_ms() + FORMER_KEPT.as_millis() as u64;
+        // A node that crashes between the next steps needs a stored token, even if its own came from the configuration.
+        self.state.keep_token(&running.token).await?;
+        self.state.keep_former(&running.token, rotation.members, until_ms).await?;
+        running.save_members(&self.state).await?;
+        self.state.keep_token(&token).await?;
+        drop(running);
+        self.stop();
+        self.run(token, Role::Joiner).await
+    }
+
+    /// Reconnects with a new key, because another running node has the same one.
+    pub(crate) async fn replace_key(&self) -> Result<(), SwarmError> {
+        let _changing = self.changing.lock().await;
+        let running = self.running().ok_or(SwarmError::Alone)?;
+        running.save_members(&self.state).await?;
+        let (old, new) = (running.key.id(), self.state.replace_key().await?.id());
+        tracing::warn!(
+            ?old,
+            ?new,
+            "another member has the same key, as on a cloned machine: this node has a new id now"
+        );
+        let token = running.token.clone();
+        drop(running);
+        self.stop();
+        self.run(token, Role::Joiner).await
+    }
+
+    /// Stops all tasks. The port is released after the last request.
+    fn stop(&self) {
+        self.has_left.store(true, Ordering::Relaxed);
+        *self.running.write().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    /// Asks members that refuse the secret of this node whether it was replaced. This also happens while others are
+    /// connected, because they may have the old secret too.
+    async fn look_for_successor(self: Arc<Self>) {
+        let mut wait = SUCCESSOR_ASKED_FIRST;
+        loop {
+            self.runtime.clock.sleep(wait).await;
+            wait = (wait * 2).min(SUCCESSOR_ASKED_EVERY);
+            let Some(running) = self.running() else { continue };
+            let successor = running.until_stopped(Box::pin(running.discovery.successor())).await;
+            if let Some(token) = successor.flatten() {
+                tracing::info!("the secret of the swarm was replaced while this node was away");
+                drop(running);
+                if let Err(error) = self.follow(Rotation { token, members: Vec::new() }).await {
+                    tracing::warn!(%error, "the new secret of the swarm cannot be used");
+                }
+            }
+        }
+    }
+}
+
+/// Whether a text is the name of a member or the beginning of its id.
+fn is_named(member: &Member, text: &str) -> bool {
+    !text.is_empty() && (member.node.to_string().starts_with(text) || member.name == text)
+}
+
+/// Saves the list of members while the node is in the swarm, and deletes old records of deletions and old pieces.
+async fn remember(running: Arc<Running>, state: State) {
+    let (mut written, mut written_expiries) = (Vec::new(), lock(&running.expiries).clone());
+    loop {
+        let mut changes = running.discovery.changes();
+        let members = running.discovery.members();
+        // The hour keeps the time at which each was last seen roughly current.
+        let now: Vec<_> = members
+            .into_iter()
+            .map(|one| (one.node, one.addresses, one.session_ms, one.seen_ms / 3_600_000))
+            .collect();
+        if now != written {
+            match running.save_members(&state).await {
+                Ok(()) => written = now,
+                Err(error) => tracing::warn!(%error, "the members of the swarm were not saved"),
+            }
+        }
+        let expiries = lock(&running.expiries).clone();
+        if expiries != written_expiries {
+            match state.save("expiries", &expiries).await {
+                Ok(()) => written_expiries = expiries,
+                Err(error) => tracing::warn!(%error, "the expiry times of copies were not saved"),
+            }
+        }
+        running.pieces.clear().await;
+        let before_ms = running.runtime.clock.unix_ms().saturating_sub(DELETIONS_KEPT.as_millis() as u64);
+        if let Err(error) = running.registry.forget_deletions(before_ms).await {
+            tracing::debug!(%error, "old records of deletions were not removed");
+        }
+        // A change or the time limit both start the next round.
+        tokio::select! {
+            _ = timeout(&*running.runtime.clock, REMEMBER_EVERY, changes.changed()) => {}
+            () = running.expiries_changed.notified() => {}
+        }
+        running.runtime.clock.sleep(SETTLED_WITHIN).await;
+    }
+}

@@ -1,0 +1,149 @@
+//! Exchanges the last uses of images between the members, for retention: `/peer/v1/uses`.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dockless_meta::NodeId;
+use dockless_oci::RepositoryName;
+use dockless_registry::Error;
+use dockless_registry::gc::uses::{UsePeers, Uses};
+use dockless_runtime::timeout;
+use dockless_transport::Member;
+use futures_util::future::{join_all, try_join_all};
+use http::Method;
+
+use crate::client::post;
+use crate::requests::{Request, Response};
+use crate::swarm::{Running, Swarm};
+
+/// How long a member may take to list the uses in a large repository.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+/// How long a leaving node passes on its uses. A silent member must not keep it from leaving.
+const HANDED_OVER_WITHIN: Duration = Duration::from_secs(15);
+
+/// Members that are asked concurrently.
+const AT_ONCE: usize = 32;
+
+/// The maximum number of manifests in an announcement, whose body is limited to 64 KiB.
+const ANNOUNCED_MAX: usize = 400;
+
+/// Repositories that are read at once.
+const PAGE: usize = 1_000;
+
+/// A member that was not seen for 30 days is taken to have served no pulls since.
+const GONE_AFTER_MS: u64 = 30 * 24 * 3_600_000;
+
+fn path(repository: &RepositoryName) -> String {
+    format!("/peer/v1/uses?repository={repository}")
+}
+
+#[async_trait]
+impl UsePeers for Swarm {
+    async fn announce(&self, repository: &RepositoryName, uses: &Uses) {
+        if let Some(running) = self.running() {
+            running.announce_uses(repository, uses).await;
+        }
+    }
+
+    async fn gather(&self, repository: &RepositoryName) -> Result<(), String> {
+        let Some(running) = self.running().filter(|running| running.sharing.is_shared(repository)) else {
+            return Ok(());
+        };
+        // In a large swarm a node does not know all members, but each of them announces its uses to the holders.
+        let mut members = running.discovery.members();
+        members.extend(running.holders(repository).await);
+        members.sort_by_key(|member| (member.connected, member.node));
+        members.dedup_by_key(|member| member.node);
+        for members in members.chunks(AT_ONCE) {
+            let asking: Vec<_> =
+                members.iter().map(|member| running.gather_uses(member, repository)).collect();
+            try_join_all(asking).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Running {
+    /// Answers a request for the uses in a repository, or takes an announcement. `readable` is the repository if the
+    /// member may read it. Otherwise the list is empty, because 404 is the response of an older release.
+    pub(crate) async fn answer_uses(
+        &self,
+        readable: Option<RepositoryName>,
+        request: &Request,
+    ) -> Result<Response, Error> {
+        let Some(repository) = readable else { return Ok(Response::json(&self.no_uses_since(0))) };
+        if request.method != Method::POST {
+            return Ok(Response::json(&self.registry.uses(&repository).await?));
+        }
+        let uses = serde_json::from_slice(&request.body).map_err(|_| Error::NameUnknown)?;
+        self.registry.merge_uses(&repository, uses).await?;
+        Ok(Response::json(&true))
+    }
+
+    /// Passes on all uses that this node knows, before it leaves.
+    pub(crate) async fn hand_over_uses(&self) {
+        let announced = timeout(&*self.runtime.clock, HANDED_OVER_WITHIN, self.announce_all_uses()).await;
+        if !matches!(announced, Ok(Ok(()))) {
+            tracing::warn!("the times of the last pulls were not all passed on to other members");
+        }
+    }
+
+    async fn announce_all_uses(&self) -> Result<(), Error> {
+        let mut after = None;
+        loop {
+            let page = self.registry.snapshot()?.repositories(after.as_deref(), PAGE)?;
+            let Some(last) = page.last() else { return Ok(()) };
+            after = Some(last.to_string());
+            for repository in &page {
+                let uses = self.registry.uses(repository).await?;
+                if !uses.manifests.is_empty() || uses.unknown_until_ms > 0 {
+                    self.announce_uses(repository, &uses).await;
+                }
+            }
+        }
+    }
+
+    async fn announce_uses(&self, repository: &RepositoryName, uses: &Uses) {
+        let mut members = self.holders(repository).await;
+        members.retain(|member| self.sharing.may_read(Some(member), repository));
+        let sending: Vec<_> =
+            members.iter().map(|member| self.send_uses(&member.node, repository, uses)).collect();
+        join_all(sending).await;
+    }
+
+    async fn send_uses(&self, node: &NodeId, repository: &RepositoryName, uses: &Uses) {
+        for first in (0..uses.manifests.len().max(1)).step_by(ANNOUNCED_MAX) {
+            let manifests = uses.manifests[first..].iter().take(ANNOUNCED_MAX).cloned().collect();
+            let request = post(&path(repository), &Uses { manifests, ..*uses });
+            if let Err(error) = self.client.ask(node, request, ANSWER_MAX).await {
+                tracing::debug!(%repository, member = ?node, %error, "uses were not announced");
+                return;
+            }
+        }
+    }
+
+    async fn gather_uses(&self, member: &Member, repository: &RepositoryName) -> Result<(), String> {
+        // The name of a private repository is not sent to a member that cannot serve it. One that was never seen
+        // has not said yet whether it has accounts.
+        if member.seen_ms > 0 && !self.sharing.may_read(Some(member), repository) {
+            return Ok(());
+        }
+        let absent_ms = self.runtime.clock.unix_ms().saturating_sub(member.seen_ms);
+        let uses = if !member.connected && member.seen_ms > 0 && absent_ms > GONE_AFTER_MS {
+            Some(self.no_uses_since(member.seen_ms))
+        } else {
+            self.client.json(&member.node, &path(repository), ANSWER_MAX).await.ok().flatten()
+        };
+        if let Some(uses) = uses
+            && self.registry.merge_uses(repository, uses).await.is_ok()
+        {
+            return Ok(());
+        }
+        Err(format!("the member {}", Self::label(member)))
+    }
+
+    fn no_uses_since(&self, unknown_until_ms: u64) -> Uses {
+        Uses { now_ms: self.runtime.clock.unix_ms(), unknown_until_ms, manifests: Vec::new() }
+    }
+}

@@ -1,0 +1,203 @@
+//! The JSON that members exchange.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dockless_meta::{NameChange, SIGNATURE_BYTES, Stamp};
+use dockless_oci::{Digest, Reference, RepositoryName, hex};
+use serde::{Deserialize, Serialize};
+
+/// The protocol version from which members understand [`Offer`] and [`Heartbeat`].
+pub(crate) const OFFERS_AND_HEARTBEATS: u32 = 2;
+
+/// The response to `GET /peer/v1/changes`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Changes {
+    /// The clock of the responding node, in milliseconds since 1970.
+    pub(crate) now_ms: u64,
+    pub(crate) changes: Vec<Change>,
+    /// The position for `since`, with which a later request gets only what has changed. Earlier releases have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) position: Option<u64>,
+    /// The value of `after` for the next page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) next: Option<String>,
+    /// Members that are changing the repository, and may be the only ones that know the result so far.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) writers: Vec<String>,
+    /// Whether the responding node has lost members that may be the only holders.
+    #[serde(default)]
+    pub(crate) holders_away: bool,
+    /// The number of members to which it is connected.
+    #[serde(default)]
+    pub(crate) connected: usize,
+}
+
+/// A change of a tag or manifest, signed by the node that made it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Change {
+    pub(crate) repository: RepositoryName,
+    pub(crate) name: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) target: Option<Digest>,
+    pub(crate) time_ms: u64,
+    pub(crate) node: String,
+    pub(crate) accounts: bool,
+    pub(crate) signature: String,
+}
+
+impl Change {
+    /// Prepares a change for sending. `sign` is called for changes of this node, which are not signed yet.
+    pub(crate) fn of(change: NameChange, sign: impl FnOnce(&[u8]) -> [u8; SIGNATURE_BYTES]) -> Self {
+        let signature = change.signature.unwrap_or_else(|| sign(&change.signed_bytes()));
+        Self {
+            name: change.name.to_string(),
+            repository: change.repository,
+            target: change.target,
+            time_ms: change.stamp.time_ms,
+            node: change.stamp.node.to_string(),
+            accounts: change.accounts,
+            signature: hex::encode(&signature),
+        }
+    }
+
+    /// The change, if its signature is valid.
+    pub(crate) fn verified(self) -> Option<NameChange> {
+        let signature: [u8; SIGNATURE_BYTES] = hex::decode(&self.signature)?.try_into().ok()?;
+        let name = Reference::parse(&self.name).ok()?;
+        // A manifest can only be deleted, or point to itself.
+        if let (Reference::Digest(digest), Some(target)) = (&name, &self.target)
+            && digest != target
+        {
+            return None;
+        }
+        let change = NameChange {
+            repository: self.repository,
+            name,
+            target: self.target,
+            stamp: Stamp { time_ms: self.time_ms, node: self.node.parse().ok()? },
+            accounts: self.accounts,
+            signature: Some(signature),
+        };
+        dockless_transport::verify(&change.stamp.node, &change.signed_bytes(), &signature).then_some(change)
+    }
+}
+
+/// The response to `GET /peer/v1/repositories` and `GET /peer/v1/manifests`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Names {
+    pub(crate) names: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) next: Option<String>,
+}
+
+/// The body of `POST /peer/v1/replicas`: the receiver merges the changes, then stores the manifests with their blobs. It
+/// responds with a [`Receipt`], or with 202 while it is copying; the sender then repeats the request.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    pub(crate) repository: RepositoryName,
+    /// The clock of the sender, in milliseconds since 1970.
+    pub(crate) now_ms: u64,
+    pub(crate) changes: Vec<Change>,
+    pub(crate) manifests: Vec<OfferedManifest>,
+}
+
+/// A manifest that the sender serves at `GET /peer/v1/manifest`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct OfferedManifest {
+    pub(crate) digest: Digest,
+    pub(crate) media_type: String,
+    /// How much longer it needs replicas; `None` for no limit.
+    pub(crate) expires_in_ms: Option<u64>,
+}
+
+/// The response to an [`Offer`] whose changes are durable.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Receipt {
+    /// The offered manifests and targets of tags that the receiver holds durably.
+    pub(crate) manifests: BTreeSet<Digest>,
+    /// The blobs of the offered manifests that it holds durably.
+    pub(crate) blobs: BTreeSet<Digest>,
+    /// Why something could not be stored.
+    pub(crate) problem: Option<String>,
+}
+
+/// The body of `POST /peer/v1/heartbeat`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Heartbeat {
+    pub(crate) instance: u64,
+    /// The last [`HeartbeatReply::sequence`] that the sender got from the receiver.
+    pub(crate) echo: u64,
+    /// The checksum of the departures that the sender knows.
+    pub(crate) departed: u64,
+}
+
+/// The response to a [`Heartbeat`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct HeartbeatReply {
+    pub(crate) sequence: u64,
+    /// Whether another running node had the key of the sender first.
+    pub(crate) is_clone: bool,
+    /// When members left, by id; empty if the checksums are equal.
+    pub(crate) departed: BTreeMap<String, u64>,
+}
+
+/// The body of `POST /peer/v1/copies` in protocol 1: asks for a copy of this repository from the sender.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct CopyRequest {
+    pub(crate) repository: RepositoryName,
+}
+
+/// The body of `POST /peer/v1/fetch`: fetch a blob from the upstream registry that the repository mirrors.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct FetchRequest {
+    pub(crate) repository: RepositoryName,
+    /// A manifest that references the blob.
+    pub(crate) manifest: Digest,
+    pub(crate) digest: Digest,
+}
+
+/// The body of `POST /peer/v1/rotate`: the secret of the swarm is replaced.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Rotation {
+    /// The new token.
+    pub(crate) token: String,
+    /// The members that may still get it with the old secret.
+    pub(crate) members: Vec<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use dockless_transport::NodeKey;
+
+    use super::*;
+
+    #[test]
+    fn only_changes_signed_by_their_node_are_accepted() {
+        let (writer, other) = (NodeKey::from_seed([1; 32]), NodeKey::from_seed([2; 32]));
+        let change = NameChange {
+            repository: RepositoryName::parse("a/b").unwrap(),
+            name: Reference::parse("v1").unwrap(),
+            target: Some(Digest::sha256(b"x")),
+            stamp: Stamp { time_ms: 5, node: writer.id() },
+            accounts: false,
+            signature: None,
+        };
+        let sent = Change::of(change.clone(), |bytes| writer.sign(bytes));
+        let read: Change = serde_json::from_str(&serde_json::to_string(&sent).unwrap()).unwrap();
+        let verified = read.verified().unwrap();
+        assert_eq!((verified.target.clone(), verified.stamp), (change.target.clone(), change.stamp));
+        assert_eq!(Change::of(change.clone(), |bytes| other.sign(bytes)).verified(), None);
+        for forged in [
+            Change { target: Some(Digest::sha256(b"y")), ..sent.clone() },
+            Change { target: None, ..sent.clone() },
+            Change { time_ms: 6, ..sent.clone() },
+            Change { name: "v2".to_owned(), ..sent.clone() },
+            Change { repository: RepositoryName::parse("a/c").unwrap(), ..sent.clone() },
+            Change { accounts: true, ..sent.clone() },
+            Change { node: other.id().to_string(), ..sent.clone() },
+            Change { signature: String::new(), ..sent.clone() },
+        ] {
+            assert_eq!(forged.clone().verified(), None, "{forged:?}");
+        }
+    }
+}

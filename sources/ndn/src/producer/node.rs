@@ -1,0 +1,96 @@
+//! The blobs of a node, read from its registry.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use crate::protocol::blob::BlobName;
+use async_trait::async_trait;
+use bytes::{Bytes, BytesMut};
+use dockless_oci::digest::Algorithm;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::{BlobBody, BlobContent, Error, Registry, RequestContext};
+use dockless_runtime::{Lru, Runtime};
+
+use super::{BlobParts, Part};
+
+/// Blobs that stay open between two parts. Those of engines are expensive to open.
+const OPEN_MAX: usize = 16;
+
+/// How long they stay open. A deleted blob can be read for so long.
+const OPEN_TIME: Duration = Duration::from_secs(10);
+
+/// Decides which repositories are served.
+pub type IsServed = Box<dyn Fn(&str) -> bool + Send + Sync>;
+
+/// Reads the blobs of a node.
+pub struct NodeParts {
+    runtime: Runtime,
+    registry: Registry,
+    is_served: IsServed,
+    open: Lru<BlobName, (Duration, BlobContent)>,
+}
+
+impl NodeParts {
+    /// Reads the blobs of repositories for which `is_served` is true.
+    #[must_use]
+    pub fn new(runtime: Runtime, registry: Registry, is_served: IsServed) -> Self {
+        Self { runtime, registry, is_served, open: Lru::new(OPEN_MAX) }
+    }
+
+    async fn open(&self, blob: &BlobName) -> Result<Option<BlobContent>, String> {
+        let now = self.runtime.clock.monotonic();
+        if let Some((since, content)) = self.open.get(blob)
+            && now < since + OPEN_TIME
+        {
+            return Ok(Some(content));
+        }
+        let (Ok(repository), Some(digest)) =
+            (RepositoryName::parse(&blob.repository), Digest::from_bytes(Algorithm::Sha256, &blob.sha256))
+        else {
+            return Ok(None);
+        };
+        match self.registry.blob(&RequestContext::anonymous(&repository), &digest).await {
+            Ok(content) => {
+                self.open.insert(blob.clone(), (now, content.clone()));
+                Ok(Some(content))
+            }
+            Err(Error::BlobUnknown | Error::NameUnknown | Error::Denied(_)) => Ok(None),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}
+
+#[async_trait]
+impl BlobParts for NodeParts {
+    fn serves(&self, repository: &str) -> bool {
+        (self.is_served)(repository)
+    }
+
+    async fn part(&self, blob: &BlobName, range: Range<u64>) -> Result<Option<Part>, String> {
+        if !self.serves(&blob.repository) {
+            return Ok(None);
+        }
+        let Some(content) = self.open(blob).await? else { return Ok(None) };
+        let (start, end) = (range.start.min(content.size), range.end.min(content.size));
+        let length = usize::try_from(end - start).map_err(|error| error.to_string())?;
+        let bytes = match &content.body {
+            BlobBody::Cached(bytes) => {
+                let start = usize::try_from(start).map_err(|error| error.to_string())?;
+                bytes.slice(start..start + length)
+            }
+            BlobBody::File(file) => {
+                let mut bytes = BytesMut::with_capacity(length);
+                while bytes.len() < length {
+                    let read = file.read(start + bytes.len() as u64, length - bytes.len()).await;
+                    let read: Bytes = read.map_err(|error| error.to_string())?;
+                    if read.is_empty() {
+                        return Err("a blob ended too early".to_owned());
+                    }
+                    bytes.extend_from_slice(&read);
+                }
+                bytes.freeze()
+            }
+        };
+        Ok(Some(Part { total: content.size, bytes }))
+    }
+}
