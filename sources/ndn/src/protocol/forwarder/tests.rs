@@ -61,7 +61,7 @@ fn faces(out: &Output) -> Vec<FaceId> {
 fn two_consumers_cost_one_request_and_a_third_is_served_from_the_store() {
     let mut net = Net::new();
     assert_eq!(faces(&net.ask(1, "/p/a")), [3]);
-    assert_eq!(faces(&net.ask(2, "/p/a")), []);
+    assert!(faces(&net.ask(2, "/p/a")).is_empty());
     let answers = net.send(3, &data("/p/a", b"x"));
     assert_eq!(faces(&answers), [1, 2]);
     assert_eq!([&answers[0].1.pit_token[..], &answers[1].1.pit_token[..]], [[1; 4], [2; 4]]);
