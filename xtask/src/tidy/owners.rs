@@ -21,7 +21,7 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
     ),
     (&["tokio-tungstenite"], &["sources/ndn"]),
     (&["rcgen"], &["serve/api", "net/transport"]),
-    (&["x509-parser"], &["serve/api", "net/transport", ""]),
+    (&["x509-parser"], &["serve/api", "net/transport", "core/trust", ""]),
     (
         &["hyper", "hyper-util"],
         &[

@@ -1,0 +1,5 @@
+//! Signatures and encryption of images. Everything here is pure: no network, no disk, no clock.
+
+pub mod der;
+pub mod keys;
+pub mod text;
