@@ -112,7 +112,7 @@ impl Model {
             ModelImage::random(&mut self.random, repository)
         });
         let client = self.client(mode);
-        self.log(format!("push {image} to {}", client.address()));
+        self.log(format!("push {image} to {}, with {}", client.address(), image.parts()));
         image.push(&client).await;
         if image.repository == USED {
             let (client, method) = (self.client(mode), *self.random.pick(&["GET", "HEAD"]));

@@ -170,7 +170,7 @@ fn has_file(data: &Path, blob: &Content) -> bool {
 
 #[tokio::test]
 async fn a_cluster_loses_no_image() {
-    for seed in 0..tier::count(1, 6) {
+    for seed in tier::seeds(1, 6) {
         let mut model = Model::new(seed);
         let mut cluster =
             Cluster { machines: (0..3).map(|_| machine(&model)).collect(), actions: Vec::new() };

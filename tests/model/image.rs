@@ -73,6 +73,16 @@ impl ModelImage {
         all
     }
 
+    /// The manifests that belong to the image, for the output of a failing test.
+    pub(super) fn parts(&self) -> String {
+        let short = |images: &[Image]| {
+            images.iter().map(|one| one.manifest.digest.hex()[..8].to_owned()).collect::<Vec<_>>().join(" ")
+        };
+        let [platforms, referrer, signature] =
+            [&self.platforms, self.referrer.as_slice(), self.signature.as_slice()].map(short);
+        format!("platforms [{platforms}], referrer [{referrer}], signature [{signature}]")
+    }
+
     pub(super) fn blobs(&self) -> impl Iterator<Item = &Content> {
         self.platforms.iter().chain(&self.referrer).chain(&self.signature).flat_map(Image::blobs)
     }

@@ -67,7 +67,7 @@ impl Mode for Single {
 
 #[tokio::test]
 async fn a_single_node_loses_no_image() {
-    for seed in 0..tier::count(1, 20) {
+    for seed in tier::seeds(1, 20) {
         let mut model = Model::new(seed);
         let options = Options { arguments: model.arguments(), ..Options::default() };
         let mut single = Single { node: Some(Process::start(&options)), options, backed_up: None };

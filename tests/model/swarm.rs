@@ -153,7 +153,7 @@ impl Mode for Swarm {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_swarm_loses_no_image() {
-    for seed in 0..tier::count(1, 5) {
+    for seed in tier::seeds(1, 5) {
         let (mut model, mut swarm) = (Model::new(seed), Swarm::default());
         (0..MEMBERS).for_each(|_| swarm.join(&model));
         swarm.meet().await;
