@@ -3,6 +3,6 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    dockless_legacy::fuzz::document(bytes);
-    dockless_legacy::fuzz::query(bytes);
+    dockless_legacy::formats::fuzz::document(bytes);
+    dockless_legacy::formats::fuzz::query(bytes);
 });

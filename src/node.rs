@@ -27,7 +27,6 @@ use std::fmt::Display;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use dockless_api::tls::Certificates;
 use dockless_api::{BoundListener, Handler, HandlerParts, ListenerSocket, NodeFacts, ObjectApi, Telemetry};
 use dockless_cluster::{Cluster, ClusterSource, ClusterStore};
 use dockless_registry::access::{Access, OpenError, open_or_create_key};
@@ -38,6 +37,7 @@ use dockless_runtime::metric::Counter;
 use dockless_runtime::{MetricRegistry, Runtime, ShutdownTrigger, shutdown};
 use dockless_store::DataDirectory;
 use dockless_swarm::{Swarm, SwarmSource};
+use dockless_tls::Certificates;
 
 use tokio::sync::oneshot;
 

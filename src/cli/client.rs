@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use dockless_legacy::files::{FileHasher, Item, Meta, Method as Encryption, verify};
+use dockless_legacy::formats::files::{FileHasher, Item, Meta, Method as Encryption, verify};
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::{Disk, DiskFile, OpenMode, write_all_at};
 use futures_util::StreamExt as _;

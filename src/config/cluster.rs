@@ -3,10 +3,10 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use dockless_api::tls::machine_names;
 use dockless_cluster::{Token, TokenError};
 use dockless_oci::hex;
 use dockless_runtime::Disk;
+use dockless_tls::machine_names;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

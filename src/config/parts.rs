@@ -116,7 +116,7 @@ impl Settings {
                 && rule.actions.iter().any(|action| matches!(action, Action::Push | Action::Delete))
         });
         // Invalid ones are reported with the certificate, under their own key.
-        let tls_names = self.tls.names.iter().filter(|name| dockless_api::tls::is_dns_name(name));
+        let tls_names = self.tls.names.iter().filter(|name| dockless_tls::is_dns_name(name));
         dockless_api::Settings {
             allowed_origins: self.http.allowed_origins.clone(),
             allowed_hosts: self.http.allowed_hosts.iter().chain(tls_names).cloned().collect(),

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use dockless_api::tls::repaired_pem;
 use dockless_registry::access::{TokenServer, TokenSigner, VerifyingKey};
 use dockless_runtime::disk::Disk;
+use dockless_tls::repaired_pem;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
 use schemars::JsonSchema;

@@ -4,7 +4,6 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use dockless_api::tls::machine_names;
 use dockless_engines::{Engine, EngineMetrics, EngineSettings};
 use dockless_oci::Digest;
 use dockless_registry::access::Access;
@@ -12,6 +11,7 @@ use dockless_registry::{Registry, SourceKind};
 use dockless_runtime::disk::remove_tree;
 use dockless_runtime::{Disk, MetricRegistry, Runtime};
 use dockless_store::DataDirectory;
+use dockless_tls::machine_names;
 
 use super::bind::Bound;
 use crate::config::Settings;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use dockless_api::tls::Certificates;
 use dockless_runtime::Runtime;
+use dockless_tls::Certificates;
 use serde::Serialize;
 use tokio::net::UnixStream;
 

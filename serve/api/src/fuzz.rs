@@ -2,15 +2,16 @@
 //!
 //! `tests/corpus.rs` replays the committed corpus and mutations of it; a fuzzer can be linked to the same list.
 
+use dockless_admin as admin;
+use dockless_common::auth::credentials;
+use dockless_common::connection::proxy::TrustedProxies;
+use dockless_common::connection::{Connection, Peer, Scheme};
+use dockless_common::query::{PAIRS_MAX, Query};
+use dockless_common::telemetry::target;
 use dockless_registry::Credentials;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 
-use crate::auth::credentials;
-use crate::connection::proxy::TrustedProxies;
-use crate::connection::{Connection, Peer, Scheme};
-use crate::query::{PAIRS_MAX, Query};
-use crate::telemetry::target;
-use crate::{admin, server};
+use crate::server;
 
 /// A function that takes any bytes and panics only when an invariant of ours is broken.
 pub type Target = fn(&[u8]);

@@ -4,7 +4,10 @@ mod browser;
 mod close;
 mod head;
 mod legacy;
+mod member;
+mod objects;
 mod route;
+mod trace;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,31 +15,31 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dockless_admin::NodeFacts;
+use dockless_common::body::BoxError;
+use dockless_common::body::request::RequestBody;
+use dockless_common::body::response::ResponseBody;
 use dockless_common::browser::{Guard, Initiator, NOSNIFF, SANDBOX};
+use dockless_common::connection::Connection;
+use dockless_common::connection::proxy::{RequestOrigin, TrustedProxies};
+use dockless_common::error::ApiError;
+use dockless_common::objects::ObjectApi;
+use dockless_common::reply;
+use dockless_common::settings::{Settings, SettingsError};
+use dockless_common::swarm::SwarmParts;
+use dockless_common::telemetry::metrics::HttpMetrics;
+use dockless_common::telemetry::record::RequestRecord;
+use dockless_common::telemetry::{Telemetry, audit, target};
+use dockless_legacy::Legacy;
 use dockless_registry::Registry;
 use dockless_registry::access::Access;
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{MetricRegistry, Runtime};
+use dockless_tls::Certificates;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, Version, header};
 use http_body::Body;
 use tracing::Instrument as _;
-
-use crate::admin::NodeFacts;
-use crate::body::request::{BoxError, RequestBody};
-use crate::body::response::ResponseBody;
-use crate::connection::Connection;
-use crate::connection::proxy::{RequestOrigin, TrustedProxies};
-use crate::error::ApiError;
-use crate::legacy::Legacy;
-use crate::objects::{self, ObjectApi};
-use crate::reply;
-use crate::settings::{Settings, SettingsError};
-use crate::swarm::SwarmParts;
-use crate::telemetry::metrics::HttpMetrics;
-use crate::telemetry::record::RequestRecord;
-use crate::telemetry::{Telemetry, audit, target, trace};
-use crate::tls::Certificates;
 
 /// The longest request id accepted from a client: twice the length of a UUID.
 const REQUEST_ID_BYTES_MAX: usize = 72;

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use dockless_common::objects::ObjectApi;
 use dockless_meta::NodeId;
 use dockless_runtime::{Shutdown, shutdown, timeout};
 use futures_util::future::{BoxFuture, join_all};
@@ -24,7 +25,6 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::handler::Handler;
-use crate::objects::ObjectApi;
 
 /// Connections to the admin socket. They have a limit of their own, so that the operator reaches a node that is full.
 const ADMIN_CONNECTIONS_MAX: usize = 64;

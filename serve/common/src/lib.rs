@@ -1,3 +1,17 @@
-//! Rules that all HTTP servers of a node share.
+//! What the HTTP interfaces of a node share: requests, bodies, errors, authentication, and the logs.
+//!
+//! Every error that a client sees is made in one file, `error.rs`.
 
+pub mod auth;
+pub mod body;
 pub mod browser;
+pub mod call;
+pub mod connection;
+pub mod error;
+pub mod objects;
+pub mod query;
+pub mod readable;
+pub mod reply;
+pub mod settings;
+pub mod swarm;
+pub mod telemetry;

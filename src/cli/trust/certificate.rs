@@ -1,6 +1,6 @@
 //! Describes a certificate authority, so that a user can decide whether to trust it.
 
-use dockless_api::tls::{certificate_pem, fingerprint};
+use dockless_tls::{certificate_pem, fingerprint};
 use rustls::pki_types::CertificateDer;
 use serde::Serialize;
 use x509_parser::prelude::{FromDer as _, X509Certificate};

@@ -19,6 +19,10 @@ const WITHIN_LAYER: &[(&str, &str)] = &[
     ("net/swarm", "net/pieces"),
     ("*", "net/transport"),
     ("*", "serve/common"),
+    ("serve/admin", "serve/tls"),
+    ("serve/console", "serve/admin"),
+    ("serve/legacy", "serve/v2"),
+    ("serve/api", "*"),
 ];
 
 /// Crates with the same allowed dependencies, from bottom to top.

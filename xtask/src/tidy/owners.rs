@@ -20,8 +20,8 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
         ],
     ),
     (&["tokio-tungstenite"], &["sources/ndn"]),
-    (&["rcgen"], &["serve/api", "net/transport"]),
-    (&["x509-parser"], &["serve/api", "net/transport", "core/trust", ""]),
+    (&["rcgen"], &["serve/tls", "net/transport"]),
+    (&["x509-parser"], &["serve/tls", "net/transport", "core/trust", ""]),
     (
         &["hyper", "hyper-util"],
         &[
@@ -35,7 +35,7 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
             "testkit/load",
         ],
     ),
-    (&["rustls", "tokio-rustls"], &["serve/api", "net/transport", "net/swarm", "base/http", ""]),
+    (&["rustls", "tokio-rustls"], &["serve/api", "serve/tls", "net/transport", "net/swarm", "base/http", ""]),
     (&["clap", "clap_complete", "clap_mangen"], &[""]),
     (&["tracing-subscriber"], &["", "base/telemetry"]),
     (
@@ -57,7 +57,7 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
     (&["libp2p", "libp2p-stream"], &["net/transport"]),
     (&["fuser"], &["serve/mount"]),
     (&["s3s"], &["serve/s3"]),
-    (&["pgp"], &["core/legacy"]),
+    (&["pgp"], &["serve/legacy"]),
 ];
 
 /// Paths in code that only files with these prefixes may use. Tests may use all.

@@ -16,7 +16,7 @@ fn project() -> Vec<(String, String)> {
         ("base/runtime", "dockless-runtime", &["prometheus-client"][..]),
         ("core/meta", "dockless-meta", &["dockless-oci", "dockless-runtime", "redb"][..]),
         ("core/registry", "dockless-registry", &["dockless-meta"][..]),
-        ("serve/api", "dockless-api", &["dockless-registry", "hyper", "rcgen"][..]),
+        ("serve/api", "dockless-api", &["dockless-registry", "hyper"][..]),
     ];
     let mut files = vec![
         ("ARCHITECTURE.md".to_owned(), MAP.to_owned()),

@@ -1,17 +1,17 @@
 //! What web pages may do on the registry's port, and CORS for the allowed origins.
 
+use dockless_common::body::response::ResponseBody;
 use dockless_common::browser::{Arrival, Initiator, is_embedded};
+use dockless_common::connection::proxy::RequestOrigin;
+use dockless_common::connection::{Connection, Peer, Scheme};
+use dockless_common::error::ApiError;
+use dockless_common::query::percent_decode;
+use dockless_common::reply;
 use dockless_oci::ErrorCode;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 
 use super::Handler;
-use crate::body::response::ResponseBody;
-use crate::connection::proxy::RequestOrigin;
-use crate::connection::{Connection, Peer, Scheme};
-use crate::error::ApiError;
-use crate::query::percent_decode;
-use crate::reply;
 
 const METHODS: HeaderValue = HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE");
 

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
+use dockless_common::body::request::RequestBody;
+use dockless_common::body::response::ResponseBody;
+use dockless_common::connection::Connection;
 use dockless_runtime::{Clock, timeout};
 use http::request::Parts;
 use http::{HeaderValue, Response, header};
-
-use crate::body::request::RequestBody;
-use crate::body::response::ResponseBody;
-use crate::connection::Connection;
 
 /// A refused body of at most this size is read to its end, so that the connection can be reused.
 const SMALL_BODY_BYTES: u64 = 64 << 10;

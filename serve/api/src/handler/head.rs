@@ -1,12 +1,11 @@
 //! Checks on the request head, before the request is routed.
 
+use dockless_common::connection::proxy::{RequestOrigin, sane_host};
+use dockless_common::error::ApiError;
+use dockless_common::query::QueryError;
 use dockless_oci::ErrorCode;
 use http::request::Parts;
 use http::{HeaderValue, StatusCode, Version, header};
-
-use crate::connection::proxy::{RequestOrigin, sane_host};
-use crate::error::ApiError;
-use crate::query::QueryError;
 
 /// The longest request target. Holds as many tags of full length as one PUT may set. Many proxies accept only half of
 /// that.

@@ -1,22 +1,22 @@
 //! Authenticates requests of older protocols, and passes them on.
 
+use dockless_common::auth::token;
+use dockless_common::body::request::RequestBody;
+use dockless_common::body::response::ResponseBody;
+use dockless_common::call::Call;
+use dockless_common::connection::proxy::RequestOrigin;
+use dockless_common::error::ApiError;
+use dockless_common::query::Query;
+use dockless_common::telemetry::details::Details;
+use dockless_common::telemetry::record::RequestRecord;
+use dockless_console as console;
+use dockless_legacy as legacy;
 use http::Response;
 use http::request::Parts;
 
 use super::Handler;
+use super::objects;
 use super::route::OLDER_OBJECTS;
-use crate::auth::token;
-use crate::body::request::RequestBody;
-use crate::body::response::ResponseBody;
-use crate::call::Call;
-use crate::connection::proxy::RequestOrigin;
-use crate::console;
-use crate::error::ApiError;
-use crate::legacy;
-use crate::objects;
-use crate::query::Query;
-use crate::telemetry::details::Details;
-use crate::telemetry::record::RequestRecord;
 
 impl Handler {
     /// Answers Docker Registry V1.

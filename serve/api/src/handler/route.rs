@@ -2,31 +2,31 @@
 
 use std::sync::atomic::Ordering;
 
+use dockless_admin as admin;
+use dockless_admin::health;
+use dockless_common::auth::challenge::{self, RequiredScope, TOKEN_PATH};
+use dockless_common::auth::credentials::credentials;
+use dockless_common::auth::token::{self, TokenRequest};
+use dockless_common::body::request::RequestBody;
+use dockless_common::body::response::ResponseBody;
+use dockless_common::call::Call;
+use dockless_common::connection::proxy::{Doubt, RequestOrigin};
+use dockless_common::connection::{Connection, Peer};
+use dockless_common::error::ApiError;
+use dockless_common::query::{Query, percent_decode};
+use dockless_common::reply;
+use dockless_common::telemetry::record::RequestRecord;
+use dockless_console as console;
+use dockless_legacy as legacy;
+use dockless_legacy::search;
 use dockless_oci::ErrorCode;
 use dockless_oci::endpoint::Endpoint;
 use dockless_registry::access::{Caller, Credentials};
+use dockless_v2 as v2;
 use http::request::Parts;
 use http::{HeaderMap, Method, Response, StatusCode, header};
 
 use super::{Handler, head};
-use crate::admin;
-use crate::auth::challenge::{self, RequiredScope, TOKEN_PATH};
-use crate::auth::credentials::credentials;
-use crate::auth::token::{self, TokenRequest};
-use crate::body::request::RequestBody;
-use crate::body::response::ResponseBody;
-use crate::call::Call;
-use crate::connection::proxy::{Doubt, RequestOrigin};
-use crate::connection::{Connection, Peer};
-use crate::console;
-use crate::error::ApiError;
-use crate::health;
-use crate::legacy;
-use crate::query::{Query, percent_decode};
-use crate::reply;
-use crate::search;
-use crate::telemetry::record::RequestRecord;
-use crate::v2;
 
 /// The `Via` header of a node that queries the registry configured under `beside`. Two such nodes would query each
 /// other without end.

@@ -4,13 +4,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dockless_common::connection::Peer;
 use dockless_runtime::Shutdown;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::http::{ListenerPolicy, Server, Socket};
 use super::{BoundListener, ListenerSocket, MemberStream};
-use crate::connection::Peer;
 
 /// Pause after the system refused to accept a connection, for example because of too many open files.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -5,6 +5,10 @@ use std::future::Future;
 use std::io;
 use std::sync::Arc;
 
+use dockless_common::body::sendfile::{Placeholder, SendfileSlot};
+use dockless_common::connection::activity::Activity;
+use dockless_common::connection::{Connection, Peer, Scheme};
+use dockless_common::objects::ObjectApi;
 use dockless_runtime::{Shutdown, timeout};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -18,11 +22,7 @@ use super::sendfile_stream::SendfileStream;
 use super::stream::{Stream, StreamLimits};
 use super::timer::{ClockTimer, SpawnExecutor};
 use super::{Duplex, bare_error};
-use crate::body::sendfile::{Placeholder, SendfileSlot};
-use crate::connection::activity::Activity;
-use crate::connection::{Connection, Peer, Scheme};
 use crate::handler::Handler;
-use crate::objects::ObjectApi;
 
 /// The first byte of every TLS connection: a handshake record (RFC 8446, section 5.1). No HTTP method has it.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -107,7 +107,7 @@ impl Server {
             .max_header_list_size(u32::try_from(BUFFER_BYTES).unwrap_or(u32::MAX))
             .keep_alive_interval(settings.keep_alive_timeout / 4)
             .keep_alive_timeout(settings.header_timeout);
-        Self { builder, http1, limits, placeholder: Placeholder::new(), draining, forced, handler }
+        Self { builder, http1, limits, placeholder: Placeholder::default(), draining, forced, handler }
     }
 
     /// Serves a connection until it ends. Everything after its first byte is boxed, because most connections are idle.

@@ -6,6 +6,8 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
+use dockless_common::body::response::ResponseBody;
+use dockless_common::connection::activity::Activity;
 use dockless_runtime::timeout;
 use hyper::body::Incoming;
 use hyper::service::HttpService;
@@ -15,8 +17,6 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use super::http::Server;
 use super::limit::Limit;
 use super::stream::Stream;
-use crate::body::response::ResponseBody;
-use crate::connection::activity::Activity;
 
 /// An idle connection is parked after this time. That saves 15 KiB and costs one more read when the next request comes.
 /// Clients with more to ask do so within a round trip, 0.3 s around the world.

@@ -1,4 +1,4 @@
-//! A plain TCP connection that sends file ranges in place of their placeholders; see [`crate::body::sendfile`].
+//! A plain TCP connection that sends file ranges in place of their placeholders; see [`dockless_common::body::sendfile`].
 
 use std::io::{self, IoSlice};
 use std::os::fd::AsFd as _;
@@ -7,14 +7,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes};
+use dockless_common::body::blob::ResponseBodyError;
+use dockless_common::body::sendfile::{FileRange, SENDFILE_BYTES_MIN, SendfileSlot};
 use dockless_runtime::BoxFuture;
 use dockless_store::{READ_BYTES_MAX, Sent};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
-
-use crate::body::blob::ResponseBodyError;
-use crate::body::sendfile::{FileRange, SENDFILE_BYTES_MIN, SendfileSlot};
 
 /// Unsent bytes that the kernel may buffer for a fast reader. Listeners set less, so that stalled readers cost little
 /// memory. A fast reader would then be waited for twice per 128 KiB, which costs a third more CPU. More than this gains

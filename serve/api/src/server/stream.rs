@@ -11,10 +11,11 @@ use bytes::Bytes;
 use dockless_runtime::{BoxFuture, Clock};
 
 use self::read::DetectedProtocol;
+
 #[cfg(test)]
 pub(super) use self::read::GONE_AFTER;
 use super::limit::Limit;
-use crate::connection::activity::Activity;
+use dockless_common::connection::activity::Activity;
 
 /// The time limits of a connection.
 #[derive(Clone, Copy, Debug)]

@@ -1,10 +1,10 @@
 //! The owner's API.
 
+use dockless_common::connection::{Connection, Peer, Scheme};
 use dockless_oci::Digest;
 use serde_json::json;
 
 use super::fixture::{Node, manifest};
-use crate::connection::{Connection, Peer, Scheme};
 
 fn node() -> Node {
     let mut node = Node::open();

@@ -1,8 +1,8 @@
 //! AppC: discovery, images as ACI, and pushes in the order of `acpush`.
 
 use bytes::Bytes;
-use dockless_legacy::archive::{BLOCK_BYTES, END_BYTES, Entry, Kind, write_head};
-use dockless_legacy::openpgp::{Keyring, SigningKey, Verifier};
+use dockless_legacy::formats::archive::{BLOCK_BYTES, END_BYTES, Entry, Kind, write_head};
+use dockless_legacy::formats::openpgp::{Keyring, SigningKey, Verifier};
 use dockless_oci::Digest;
 use serde_json::{Value, json};
 

@@ -1,8 +1,9 @@
 //! Requests that web pages cause.
 
+use dockless_common::connection::Peer;
+
 use super::fixture::{Node, manifest};
 use crate::Settings;
-use crate::connection::Peer;
 
 const UI: &str = "https://ui.example.org";
 

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use dockless_common::connection::{Connection, Peer, Scheme};
 use dockless_registry::conformance::{Bring, FaultySource, MemorySource, Offer, SourceFault};
 use dockless_runtime::Clock as _;
 use serde_json::{Value, json};
 
 use super::fixture::{Node, manifest};
 use crate::Settings;
-use crate::connection::{Connection, Peer, Scheme};
 
 /// `alice:secret`
 const ALICE: &str = "Basic YWxpY2U6c2VjcmV0";

@@ -1,6 +1,6 @@
 //! Signed files: `/app/v1` and `/image/v1`.
 
-use dockless_legacy::files::{Method, verify};
+use dockless_legacy::formats::files::{Method, verify};
 use dockless_oci::Digest;
 use serde_json::json;
 
@@ -12,7 +12,7 @@ const BOB: (&str, &str) = ("authorization", "Basic Ym9iOmh1bnRlcjI=");
 const RSA: (&str, &str) = ("dockyard-encrypt-method", "rsa");
 
 /// The signed list of a repository, checked as a client does it.
-fn list(node: &Node, root: &str) -> dockless_legacy::files::Meta {
+fn list(node: &Node, root: &str) -> dockless_legacy::formats::files::Meta {
     let get = |path: &str| node.send(&format!("GET {root}/{path}"), &[ALICE], "").expect(200).body;
     let namespace = root.rsplit_once('/').unwrap().0;
     let key = node.send(&format!("GET {namespace}/pubkey"), &[ALICE], "").expect(200).body;

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dockless_common::connection::{Connection, Peer, Scheme};
 use dockless_meta::MemoryLedger;
 use dockless_oci::Digest;
 use dockless_registry::access::{Access, Action, Pattern, Rule};
@@ -16,7 +17,6 @@ use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use serde_json::Value;
 
-use crate::connection::{Connection, Peer, Scheme};
 use crate::{Handler, HandlerParts, NodeFacts, Settings, Telemetry};
 
 /// The users `alice:secret` and `bob:hunter2`, with bcrypt at its lowest cost.

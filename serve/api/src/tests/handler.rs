@@ -1,8 +1,9 @@
 //! Common to all requests: routes, methods, limits and headers.
 
+use dockless_common::connection::{Connection, Peer, Scheme};
+
 use super::fixture::Node;
 use crate::Settings;
-use crate::connection::{Connection, Peer, Scheme};
 
 #[test]
 fn every_v2_response_has_the_common_headers() {

@@ -6,12 +6,12 @@ use std::task::{Context, Poll, Waker};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use dockless_common::body::response::{BlobPart, ResponseBody};
+use dockless_common::connection::activity::Activity;
 use dockless_store::{Blob, BlobRead, READ_BYTES_FIRST, StoreError};
 use http_body::Body as _;
 
 use super::fixture::Node;
-use crate::body::response::{BlobPart, ResponseBody};
-use crate::connection::activity::Activity;
 
 /// A blob of zeros that is always in memory.
 struct Zeros;

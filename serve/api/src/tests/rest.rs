@@ -2,12 +2,12 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use dockless_common::connection::{Connection, Peer, Scheme};
 use dockless_oci::Digest;
 use dockless_registry::access::Action;
 use serde_json::{Value, json};
 
 use super::fixture::{Answer, Node, OCI_MANIFEST, manifest};
-use crate::connection::{Connection, Peer, Scheme};
 
 /// The `Authorization` of alice and bob.
 const ALICE: &str = "Basic YWxpY2U6c2VjcmV0";

@@ -7,10 +7,10 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dockless_common::connection::activity::WaitsFor;
 use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
 
 use super::Stream;
-use crate::connection::activity::WaitsFor;
 use crate::server::limit::Limit;
 
 /// A client that half-closed its connection may still wait for the response (`nc -N` and some proxies do), or be gone.

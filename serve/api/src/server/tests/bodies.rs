@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use dockless_common::body::response::{BlobPart, ResponseBody};
 use dockless_oci::Digest;
 use dockless_store::{Blob, BlobRead, StoreError};
 use http_body_util::BodyExt as _;
@@ -10,7 +11,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use super::fixture::RunningServer;
 use super::held::{TICK, simulated};
 use crate::Settings;
-use crate::body::response::{BlobPart, ResponseBody};
 
 const UNKNOWN_UPLOAD: &str = "/v2/a/blobs/uploads/00000000000000000000000000000000";
 

@@ -10,6 +10,7 @@ use dockless_runtime::disk::{RealDisk, read_exact_at, write_all_at};
 use dockless_runtime::simulation::ByteCountingDisk;
 use dockless_runtime::{Disk as _, OpenMode, Runtime};
 use dockless_store::{FilesystemStore, READ_BYTES_FIRST};
+use dockless_tls::Certificates;
 use http::Request;
 use http_body_util::{BodyExt as _, Empty};
 use hyper_util::rt::TokioIo;
@@ -22,7 +23,6 @@ use super::protocols::tls_client;
 use crate::Settings;
 use crate::server::http1::PARK_AFTER;
 use crate::server::timer::SpawnExecutor;
-use crate::tls::Certificates;
 
 /// Much larger than the socket buffers of both ends.
 const SIZE: usize = 24 << 20;

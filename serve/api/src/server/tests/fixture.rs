@@ -4,20 +4,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dockless_common::connection::{Connection, Peer, Scheme};
 use dockless_meta::MemoryLedger;
 use dockless_oci::Digest;
 use dockless_registry::access::Access;
 use dockless_registry::{Parts, Registry, Source};
 use dockless_runtime::{MetricRegistry, Runtime, ShutdownTrigger, shutdown};
 use dockless_store::{BlobStore, MemoryStore};
+use dockless_tls::Certificates;
 use http::Request;
 use http_body_util::Full;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
-use crate::connection::{Connection, Peer, Scheme};
-use crate::tls::Certificates;
 use crate::{
     BoundListener, Handler, HandlerParts, ListenerSocket, NodeFacts, Served, Settings, Telemetry, serve,
 };

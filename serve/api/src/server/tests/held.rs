@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use dockless_common::connection::activity::Activity;
+use dockless_common::connection::{Connection, Peer, Scheme};
 use dockless_oci::Digest;
 use dockless_registry::Source;
 use dockless_runtime::simulation::Simulation;
@@ -14,8 +16,6 @@ use dockless_store::MemoryStore;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
 
 use super::fixture::{Client, handler, push};
-use crate::connection::activity::Activity;
-use crate::connection::{Connection, Peer, Scheme};
 use crate::server::http::Server;
 use crate::{Handler, Settings};
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dockless_runtime::Runtime;
+use dockless_tls::Certificates;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
 use super::fixture::{Client, Protocols, RunningServer};
@@ -10,7 +11,6 @@ use super::held::{GET, TICK, simulated};
 use super::protocols::tls_client;
 use crate::Settings;
 use crate::server::http1::PARK_AFTER;
-use crate::tls::Certificates;
 
 #[test]
 fn only_idle_connections_are_parked() {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dockless_runtime::{Runtime, shutdown};
+use dockless_tls::Certificates;
 use http::Request;
 use http_body_util::{BodyExt as _, Empty};
 use hyper_util::rt::TokioIo;
@@ -16,7 +17,6 @@ use tokio_rustls::client::TlsStream;
 
 use super::fixture::{Client, Protocols, RunningServer};
 use crate::server::timer::SpawnExecutor;
-use crate::tls::Certificates;
 use crate::{BoundListener, ListenerSocket, Settings, serve};
 
 async fn with_tls(protocols: Protocols) -> (RunningServer, Arc<Certificates>, tempfile::TempDir) {

@@ -9,6 +9,10 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use bytes::{Buf as _, Bytes};
+use dockless_common::body::blob::ServedBlob;
+use dockless_common::body::sendfile::{
+    FileRange, Placeholder, SENDFILE_BYTES_MAX, SENDFILE_BYTES_MIN, SendfileSlot,
+};
 use dockless_oci::Digest;
 use dockless_store::{Blob, BlobRead, READ_BYTES_FIRST, READ_BYTES_MAX, Sent, StoreError};
 use socket2::SockRef;
@@ -17,8 +21,6 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::fixture::RunningServer;
 use crate::Settings;
-use crate::body::blob::ServedBlob;
-use crate::body::sendfile::{FileRange, Placeholder, SENDFILE_BYTES_MAX, SENDFILE_BYTES_MIN, SendfileSlot};
 use crate::server::sendfile_stream::{SendfileStream, UNSENT_BYTES_FAST};
 
 /// The result of one call to `try_send`.
@@ -83,7 +85,7 @@ impl Wire {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let other = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (socket, _) = listener.accept().await.unwrap();
-        let sendfile = SendfileSlot::new(Placeholder::new());
+        let sendfile = SendfileSlot::new(Placeholder::default());
         let server = RunningServer::plain(Settings::default()).await;
         Self { server, stream: SendfileStream::new(socket, sendfile.clone()), sendfile, other }
     }

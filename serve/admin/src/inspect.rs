@@ -1,0 +1,253 @@
+//! Details of one manifest: type, size, references and referrers.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use bytes::Bytes;
+use dockless_common::call::Call;
+use dockless_common::error::ApiError;
+use dockless_meta::View;
+use dockless_oci::manifest::{ManifestFacts, ParsedManifest, ReferenceFact, ReferenceKind};
+use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
+use dockless_registry::{Error, Manifest, Registry, RequestContext};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::image::{self, ImageConfiguration};
+use super::image_size::image_size;
+
+/// The most entries of each list. `..._total` has the full number, where it is known.
+const ROWS_MAX: usize = 200;
+
+/// A manifest to report on.
+struct Shown<'a> {
+    digest: Digest,
+    media_type: String,
+    bytes: Bytes,
+    facts: ManifestFacts,
+    /// The source that has it, if the node does not.
+    source: Option<&'a str>,
+}
+
+/// What is known of a manifest.
+#[derive(Serialize)]
+pub struct Details {
+    /// The repository that was asked.
+    pub repository: RepositoryName,
+    /// The digest of the content.
+    pub digest: Digest,
+    /// The source that has it, if the node does not.
+    pub source: Option<String>,
+    /// The media type of the manifest.
+    pub media_type: String,
+    /// The kind of artifact, if it is no image.
+    pub artifact_type: Option<String>,
+    /// Of the manifest itself, in bytes.
+    pub size: usize,
+    /// Of the manifest and everything that it references, in bytes.
+    pub image_size: Option<u64>,
+    /// The manifest to which this one refers.
+    pub subject: Option<Digest>,
+    /// The tags that point to it.
+    pub tags: Vec<Tag>,
+    /// Its configuration and layers, or the manifests of an index.
+    pub references: Vec<ReferenceRow>,
+    pub(crate) references_total: usize,
+    /// Signatures, scan results and other attachments.
+    pub referrers: Vec<ReferrerRow>,
+    /// Absent for an index and for other artifacts than images.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image: Option<ImageConfiguration>,
+    /// The annotations of the manifest.
+    pub annotations: Value,
+    /// The whole manifest.
+    pub manifest: Value,
+}
+
+/// A blob or manifest that a manifest references.
+#[derive(Serialize)]
+pub struct ReferenceRow {
+    /// The digest of the content.
+    pub digest: Digest,
+    /// In bytes.
+    pub size: u64,
+    /// Whether it is stored elsewhere by design.
+    pub foreign: bool,
+    /// `blob` or `manifest`.
+    pub kind: &'static str,
+    /// Whether the repository has it.
+    pub held: bool,
+    /// Of a manifest in an index, such as `linux/arm/v7`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub platform: Option<String>,
+    /// Of a manifest.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_size: Option<u64>,
+}
+
+/// A manifest whose subject is the one that is shown.
+#[derive(Serialize)]
+pub struct ReferrerRow {
+    /// The digest of the content.
+    pub digest: Digest,
+    /// In bytes.
+    pub size: u64,
+    /// The media type of the manifest.
+    pub media_type: String,
+    /// The kind of artifact, if it is no image.
+    pub artifact_type: Option<String>,
+    /// The result of a scan, such as `packages: passed`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scan: Option<String>,
+}
+
+/// The annotations of the result of a scan: the name of the scan, and how it ended.
+const SCAN: [&str; 2] = ["vnd.dockless.scan.name", "vnd.dockless.scan.outcome"];
+
+/// `GET repositories/<name>/inspect/<reference>`
+pub async fn details(
+    call: &Call<'_>,
+    repository: &RepositoryName,
+    reference: &Reference,
+) -> Result<Details, ApiError> {
+    let context = call.context(repository);
+    let view = call.registry.snapshot()?;
+    let shown = match from_store(&view, repository, reference)? {
+        Some(shown) => shown,
+        None => from_source(call.registry, &context, reference).await?,
+    };
+    let tags = view.tags_of(repository, &shown.digest, ROWS_MAX).map_err(Error::from)?;
+    let referrers = view.referrers(repository, &shown.digest, None, ROWS_MAX).map_err(Error::from)?;
+    let platforms = platforms(&shown.bytes);
+    let rows = shown.facts.references.iter().take(ROWS_MAX);
+    let references = rows.map(|fact| reference_row(&view, repository, fact, &platforms));
+    let references = references.collect::<Result<_, _>>()?;
+    let image_size = image_size(&view, repository, &shown.digest)?;
+    // Open views keep disk space from being used again, and a configuration may come from afar.
+    drop(view);
+    let image = image::configuration(call.registry, &context, &shown.bytes).await;
+    let manifest: Value = serde_json::from_slice(&shown.bytes).unwrap_or_default();
+    Ok(Details {
+        repository: repository.clone(),
+        digest: shown.digest,
+        source: shown.source.map(str::to_owned),
+        media_type: shown.media_type,
+        artifact_type: shown.facts.artifact_type,
+        size: shown.bytes.len(),
+        image_size,
+        subject: shown.facts.subject,
+        tags,
+        references,
+        references_total: shown.facts.references.len(),
+        referrers: referrers.into_iter().map(referrer_row).collect(),
+        image,
+        annotations: manifest.get("annotations").cloned().unwrap_or(Value::Null),
+        manifest,
+    })
+}
+
+/// Reads a manifest that the node has.
+fn from_store(
+    view: &View,
+    repository: &RepositoryName,
+    reference: &Reference,
+) -> Result<Option<Shown<'static>>, Error> {
+    let digest = match reference {
+        Reference::Digest(digest) => Some(digest.clone()),
+        Reference::Tag(tag) => view.tag(repository, tag)?,
+    };
+    let Some(digest) = digest else { return Ok(None) };
+    let record = view.manifest(repository, &digest)?;
+    Ok(record.map(|record| Shown {
+        digest,
+        media_type: record.media_type,
+        bytes: record.bytes,
+        facts: record.facts,
+        source: None,
+    }))
+}
+
+/// Reads a manifest that a source has.
+async fn from_source<'a>(
+    registry: &'a Registry,
+    context: &RequestContext,
+    reference: &Reference,
+) -> Result<Shown<'a>, Error> {
+    let (manifest, source) = registry.look_up(context, reference).await?;
+    let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
+        .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
+    let Manifest { digest, media_type, bytes } = manifest;
+    Ok(Shown { digest, media_type, bytes, facts: parsed.facts, source: Some(source) })
+}
+
+fn referrer_row(descriptor: Descriptor) -> ReferrerRow {
+    let Descriptor { digest, size, media_type, artifact_type, annotations } = descriptor;
+    let scan = annotations.as_ref().and_then(|annotations| {
+        let [name, outcome] = SCAN.map(|name| annotations.get(name));
+        Some(format!("{}: {}", name?, outcome?))
+    });
+    ReferrerRow { digest, size, media_type, artifact_type, scan }
+}
+
+/// The platform of each manifest in an index, such as `linux/arm/v7`.
+fn platforms(index: &[u8]) -> BTreeMap<Digest, String> {
+    let Ok(index) = serde_json::from_slice::<Index>(index) else { return BTreeMap::new() };
+    let named =
+        index.manifests.into_iter().filter_map(|entry| Some((entry.digest, entry.platform?.to_string())));
+    named.collect()
+}
+
+/// The fields of an index that are read here (image-spec, image-index.md).
+#[derive(Deserialize)]
+struct Index {
+    manifests: Vec<IndexEntry>,
+}
+
+#[derive(Deserialize)]
+struct IndexEntry {
+    digest: Digest,
+    platform: Option<Platform>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Platform {
+    os: String,
+    architecture: String,
+    variant: Option<String>,
+    /// Distinguishes images for different versions of Windows.
+    #[serde(rename = "os.version")]
+    os_version: Option<String>,
+}
+
+impl fmt::Display for Platform {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.os, self.architecture)?;
+        self.variant.iter().try_for_each(|variant| write!(f, "/{variant}"))?;
+        self.os_version.iter().try_for_each(|version| write!(f, " {version}"))
+    }
+}
+
+fn reference_row(
+    view: &View,
+    repository: &RepositoryName,
+    fact: &ReferenceFact,
+    platforms: &BTreeMap<Digest, String>,
+) -> Result<ReferenceRow, ApiError> {
+    let digest = fact.digest.clone();
+    let (kind, held, platform, image_size) = match fact.kind {
+        ReferenceKind::Blob => {
+            ("blob", view.blob(repository, &digest).map_err(Error::from)?.is_some(), None, None)
+        }
+        ReferenceKind::Manifest => (
+            "manifest",
+            has_manifest(view, repository, &digest)?,
+            platforms.get(&digest).cloned(),
+            image_size(view, repository, &digest)?,
+        ),
+    };
+    Ok(ReferenceRow { digest, size: fact.size, foreign: fact.foreign, kind, held, platform, image_size })
+}
+
+fn has_manifest(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<bool, ApiError> {
+    Ok(view.manifest_head(repository, digest).map_err(Error::from)?.is_some())
+}

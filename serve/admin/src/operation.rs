@@ -1,0 +1,567 @@
+//! The operations of the REST API that are served on the ordinary port: who may use them, and how they are described.
+//!
+//! An operation that is not in [`OPERATIONS`] is answered on the admin socket only, so that none is undescribed.
+
+use dockless_common::auth::challenge::RequiredScope;
+use dockless_common::call::Call;
+use dockless_common::error::ApiError;
+use dockless_common::query::Query;
+use dockless_common::swarm::Group;
+use dockless_oci::{ErrorCode, RepositoryName};
+use dockless_registry::access::Action;
+use http::{Method, StatusCode};
+
+use super::{Item, Place, repository};
+
+/// The right that an operation needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Right {
+    /// None.
+    Nothing,
+    /// To list repositories. The answer has those that the caller may see.
+    List,
+    /// This action in the repository of the path, or in the one that the query names.
+    Repository(Action),
+    /// As the body says, which the operation reads.
+    InBody(Action),
+    /// To be logged in. Accounts check the rest.
+    Login,
+    /// To see the state of the node ([`Call::require_state`]).
+    State,
+    /// To manage the node.
+    Administrator,
+}
+
+/// A parameter in the query.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Parameter {
+    pub(super) name: &'static str,
+    pub(super) meaning: &'static str,
+    /// `string`, `integer` or `boolean`.
+    pub(super) kind: &'static str,
+    pub(super) required: bool,
+}
+
+/// One operation.
+#[derive(Debug)]
+pub(super) struct Operation {
+    pub(super) method: Method,
+    /// Below `/api/v1`.
+    pub(super) path: &'static str,
+    pub(super) summary: &'static str,
+    pub(super) right: Right,
+    pub(super) query: &'static [Parameter],
+    /// The schema of the body, in `openapi.rs`.
+    pub(super) body: Option<&'static str>,
+    /// The schema of the answer.
+    pub(super) answer: &'static str,
+}
+
+const fn parameter(name: &'static str, meaning: &'static str) -> Parameter {
+    Parameter { name, meaning, kind: "string", required: false }
+}
+
+const N: Parameter = Parameter {
+    name: "n",
+    meaning: "The maximum number of items on the page; 1,000 if it is missing or larger",
+    kind: "integer",
+    required: false,
+};
+const AFTER: Parameter = parameter("after", "The `next` of the page before");
+const REPOSITORY: Parameter = Parameter { required: true, ..parameter("repository", "The repository") };
+
+/// All operations of the ordinary port.
+pub(super) static OPERATIONS: &[Operation] = &[
+    Operation {
+        method: Method::GET,
+        path: "/openapi.json",
+        summary: "This description",
+        right: Right::Nothing,
+        query: &[],
+        body: None,
+        answer: "Any",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/repositories",
+        summary: "List or search the repositories that the caller may see",
+        right: Right::List,
+        query: &[
+            parameter("q", "Words that the names must have, in any order"),
+            parameter(
+                "sort",
+                "`name`, or `size` for the largest first, without those that only sources have",
+            ),
+            N,
+            AFTER,
+        ],
+        body: None,
+        answer: "Repositories",
+    },
+    Operation {
+        method: Method::DELETE,
+        path: "/repositories",
+        summary: "Delete a repository with all its tags, manifests and blobs. Ask again until `complete` is true",
+        right: Right::Repository(Action::Delete),
+        query: &[Parameter { required: true, ..parameter("name", "The repository") }],
+        body: None,
+        answer: "RemovedRepository",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/repositories/{repository}/tags",
+        summary: "List the tags of a repository",
+        right: Right::Repository(Action::Pull),
+        query: &[N, AFTER],
+        body: None,
+        answer: "Tags",
+    },
+    Operation {
+        method: Method::POST,
+        path: "/repositories/{repository}/tags",
+        summary: "Set a tag to a manifest that the repository, or another one, has",
+        right: Right::Repository(Action::Push),
+        query: &[],
+        body: Some("NewTag"),
+        answer: "SetTag",
+    },
+    Operation {
+        method: Method::DELETE,
+        path: "/repositories/{repository}/tags/{tag}",
+        summary: "Delete a tag. Its manifest stays",
+        right: Right::Repository(Action::Delete),
+        query: &[],
+        body: None,
+        answer: "Removed",
+    },
+    Operation {
+        method: Method::DELETE,
+        path: "/repositories/{repository}/manifests/{digest}",
+        summary: "Delete a manifest and all tags that point to it",
+        right: Right::Repository(Action::Delete),
+        query: &[],
+        body: None,
+        answer: "Removed",
+    },
+    Operation {
+        method: Method::DELETE,
+        path: "/repositories/{repository}/blobs/{digest}",
+        summary: "Delete a blob that no manifest of the repository references",
+        right: Right::Repository(Action::Delete),
+        query: &[],
+        body: None,
+        answer: "Removed",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/repositories/{repository}/inspect/{reference}",
+        summary: "Show a manifest: platforms, layers and the commands that made them, tags and referrers",
+        right: Right::Repository(Action::Pull),
+        query: &[],
+        body: None,
+        answer: "Manifest",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/digests/{digest}",
+        summary: "Show a blob or manifest: its size, the repositories that have it, and the nodes",
+        right: Right::Administrator,
+        query: &[],
+        body: None,
+        answer: "Digest",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/usage",
+        summary: "Show how much a repository holds; without one, the whole node, for those who may see its state",
+        right: Right::Repository(Action::Pull),
+        query: &[parameter("repository", "The repository")],
+        body: None,
+        answer: "Usage",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/gc/plan",
+        summary: "List the manifests of a repository that will be deleted, with the reason",
+        right: Right::Repository(Action::Pull),
+        query: &[REPOSITORY, N, AFTER],
+        body: None,
+        answer: "Plan",
+    },
+    Operation {
+        method: Method::POST,
+        path: "/prune",
+        summary: "Delete old tags of a repository, or list them with `dry_run`",
+        right: Right::InBody(Action::Delete),
+        query: &[],
+        body: Some("Prune"),
+        answer: "Pruned",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/gc",
+        summary: "Show how much space unused content takes, and when it will be freed",
+        right: Right::State,
+        query: &[],
+        body: None,
+        answer: "Any",
+    },
+    Operation {
+        method: Method::POST,
+        path: "/gc",
+        summary: "Remove unused content. Ask again until `complete` is true",
+        right: Right::Administrator,
+        query: &[],
+        body: Some("Collect"),
+        answer: "Any",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/status",
+        summary: "Show the state of the node",
+        right: Right::Administrator,
+        query: &[],
+        body: None,
+        answer: "Any",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/trust",
+        summary: "Show the certificate that clients must trust",
+        right: Right::Administrator,
+        query: &[],
+        body: None,
+        answer: "Any",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/engines",
+        summary: "List the container engines whose images the node serves",
+        right: Right::Administrator,
+        query: &[],
+        body: None,
+        answer: "Any",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/pulls",
+        summary: "List the latest pulls, newest first",
+        right: Right::State,
+        query: &[N],
+        body: None,
+        answer: "Any",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/changes",
+        summary: "List the latest pushes and deletions in the repositories that the caller may see, newest first",
+        right: Right::List,
+        query: &[N, AFTER],
+        body: None,
+        answer: "Changes",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/swarm",
+        summary: "Show the node's part in a swarm",
+        right: Right::State,
+        query: &[],
+        body: None,
+        answer: "Any",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/swarm/transfers",
+        summary: "List the large layers that the node exchanges with other members now",
+        right: Right::State,
+        query: &[],
+        body: None,
+        answer: "Any",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/cluster",
+        summary: "Show the nodes of the cluster, and what they still have to copy",
+        right: Right::State,
+        query: &[],
+        body: None,
+        answer: "Any",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/user",
+        summary: "Show who the caller is",
+        right: Right::Login,
+        query: &[],
+        body: None,
+        answer: "Caller",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/users",
+        summary: "List the users: all for an administrator, else the caller",
+        right: Right::Login,
+        query: &[],
+        body: None,
+        answer: "Users",
+    },
+    Operation {
+        method: Method::POST,
+        path: "/users",
+        summary: "Add a user, as an administrator",
+        right: Right::Login,
+        query: &[],
+        body: Some("NewUser"),
+        answer: "Changed",
+    },
+    Operation {
+        method: Method::POST,
+        path: "/users/{user}",
+        summary: "Change a user: the password, or for administrators also the rights",
+        right: Right::Login,
+        query: &[],
+        body: Some("ChangedUser"),
+        answer: "Changed",
+    },
+    Operation {
+        method: Method::DELETE,
+        path: "/users/{user}",
+        summary: "Remove a user with all tokens. The repositories stay",
+        right: Right::Login,
+        query: &[],
+        body: None,
+        answer: "RemovedAccount",
+    },
+    Operation {
+        method: Method::POST,
+        path: "/users/{user}/identity",
+        summary: "Let a user of the OpenID provider log in as this user",
+        right: Right::Administrator,
+        query: &[],
+        body: Some("NewIdentity"),
+        answer: "Changed",
+    },
+    Operation {
+        method: Method::DELETE,
+        path: "/users/{user}/identity",
+        summary: "Stop the user's logins at the OpenID provider",
+        right: Right::Administrator,
+        query: &[],
+        body: None,
+        answer: "RemovedAccount",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/organisations",
+        summary: "List the organisations of the caller with their members and teams",
+        right: Right::Login,
+        query: &[],
+        body: None,
+        answer: "Organisations",
+    },
+    Operation {
+        method: Method::POST,
+        path: "/organisations",
+        summary: "Add an organisation, as an administrator",
+        right: Right::Login,
+        query: &[],
+        body: Some("NewOrganisation"),
+        answer: "Changed",
+    },
+    Operation {
+        method: Method::DELETE,
+        path: "/organisations/{organisation}",
+        summary: "Remove an organisation with its teams and robots. The repositories stay",
+        right: Right::Login,
+        query: &[],
+        body: None,
+        answer: "RemovedAccount",
+    },
+    Operation {
+        method: Method::POST,
+        path: "/organisations/{organisation}/members/{user}",
+        summary: "Add a member, or change the role",
+        right: Right::Login,
+        query: &[],
+        body: Some("NewMember"),
+        answer: "Changed",
+    },
+    Operation {
+        method: Method::DELETE,
+        path: "/organisations/{organisation}/members/{user}",
+        summary: "Remove a member, also from all teams",
+        right: Right::Login,
+        query: &[],
+        body: None,
+        answer: "RemovedAccount",
+    },
+    Operation {
+        method: Method::POST,
+        path: "/organisations/{organisation}/teams/{team}",
+        summary: "Add or replace a team",
+        right: Right::Login,
+        query: &[],
+        body: Some("Team"),
+        answer: "Changed",
+    },
+    Operation {
+        method: Method::DELETE,
+        path: "/organisations/{organisation}/teams/{team}",
+        summary: "Remove a team",
+        right: Right::Login,
+        query: &[],
+        body: None,
+        answer: "RemovedAccount",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/tokens",
+        summary: "List the tokens of the caller and of the organisations that the caller owns",
+        right: Right::Login,
+        query: &[],
+        body: None,
+        answer: "Tokens",
+    },
+    Operation {
+        method: Method::POST,
+        path: "/tokens",
+        summary: "Make a personal token or a robot. Only this answer has the secret",
+        right: Right::Login,
+        query: &[],
+        body: Some("NewToken"),
+        answer: "MadeToken",
+    },
+    Operation {
+        method: Method::DELETE,
+        path: "/tokens/{token}",
+        summary: "Delete a token. It ends at once",
+        right: Right::Login,
+        query: &[],
+        body: None,
+        answer: "RemovedAccount",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/public",
+        summary: "List the patterns of public repositories that the caller may change",
+        right: Right::Login,
+        query: &[],
+        body: None,
+        answer: "Public",
+    },
+    Operation {
+        method: Method::POST,
+        path: "/public",
+        summary: "Make repositories public, or private again",
+        right: Right::Login,
+        query: &[],
+        body: Some("Visibility"),
+        answer: "Changed",
+    },
+];
+
+impl Place {
+    /// The path in [`OPERATIONS`]; `None` for what only the admin socket answers.
+    fn template(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Description => "/openapi.json",
+            Self::Accounts(place) => place.template(),
+            Self::Repositories => "/repositories",
+            Self::Tags(_) => "/repositories/{repository}/tags",
+            Self::Inspect(..) => "/repositories/{repository}/inspect/{reference}",
+            Self::Item(_, Item::Named(dockless_oci::Reference::Tag(_))) => {
+                "/repositories/{repository}/tags/{tag}"
+            }
+            Self::Item(_, Item::Named(dockless_oci::Reference::Digest(_))) => {
+                "/repositories/{repository}/manifests/{digest}"
+            }
+            Self::Item(_, Item::Blob(_)) => "/repositories/{repository}/blobs/{digest}",
+            Self::Digest(_) => "/digests/{digest}",
+            Self::Usage => "/usage",
+            Self::Plan => "/gc/plan",
+            Self::Prune => "/prune",
+            Self::Gc => "/gc",
+            Self::Status => "/status",
+            Self::Trust => "/trust",
+            Self::Engines => "/engines",
+            Self::Pulls => "/pulls",
+            Self::Changes => "/changes",
+            Self::Nodes(Group::Swarm, path) if path.is_empty() => "/swarm",
+            Self::Nodes(Group::Swarm, path) if path == "transfers" => "/swarm/transfers",
+            Self::Nodes(Group::Cluster, path) if path.is_empty() => "/cluster",
+            // They read or write files of the node, hand out its keys, or take long.
+            Self::Nodes(..) | Self::Backup | Self::Settle | Self::Prefetch(_) => return None,
+        })
+    }
+
+    fn repository(&self) -> Option<&RepositoryName> {
+        match self {
+            Self::Tags(name) | Self::Inspect(name, _) | Self::Item(name, _) => Some(name),
+            _ => None,
+        }
+    }
+}
+
+/// The right that a request needs, and the repository.
+fn needed(
+    place: &Place,
+    method: &Method,
+    query: &Query,
+) -> Result<(Right, Option<RepositoryName>), ApiError> {
+    let template = place.template().ok_or_else(|| {
+        let message = "only `dockless` on the node's own machine can do this";
+        ApiError::new(StatusCode::FORBIDDEN, ErrorCode::Denied, message)
+    })?;
+    let method = if *method == Method::HEAD { &Method::GET } else { method };
+    let mut of_path = OPERATIONS.iter().filter(|operation| operation.path == template);
+    let Some(operation) = of_path.find(|operation| operation.method == *method) else {
+        return Err(ApiError::wrong_method(allow(template)));
+    };
+    let Right::Repository(_) = operation.right else { return Ok((operation.right, None)) };
+    // Only the parameter that the operation reads: permission for another repository must not count.
+    let parameter = if *place == Place::Repositories { "name" } else { "repository" };
+    let named = match place.repository() {
+        Some(name) => Some(name.clone()),
+        None => query.get(parameter).map(repository).transpose()?,
+    };
+    // Without a repository it is about all of them.
+    let of_all = if *method == Method::GET { Right::State } else { Right::Administrator };
+    Ok(if named.is_some() { (operation.right, named) } else { (of_all, None) })
+}
+
+/// The methods of a path, for the `Allow` header.
+fn allow(template: &str) -> &'static str {
+    let has = |method| OPERATIONS.iter().any(|one| one.path == template && one.method == method);
+    match (has(Method::GET), has(Method::POST), has(Method::DELETE)) {
+        (true, true, _) => "GET, HEAD, POST",
+        (true, false, true) => "GET, HEAD, DELETE",
+        (true, false, false) => "GET, HEAD",
+        (false, true, true) => "POST, DELETE",
+        (false, true, false) => "POST",
+        (false, false, _) => "DELETE",
+    }
+}
+
+/// The scopes that a challenge for a request asks for.
+pub fn required_scopes(place: &Place, method: &Method, query: &Query) -> Vec<RequiredScope> {
+    match needed(place, method, query) {
+        Ok((Right::List, _)) => vec![RequiredScope { repository: None, actions: vec![Action::Catalog] }],
+        Ok((Right::Repository(action), Some(name))) => {
+            vec![RequiredScope { repository: Some(name), actions: vec![action] }]
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Checks that the caller of the ordinary port may send this request.
+pub fn authorize(call: &Call<'_>, place: &Place) -> Result<(), ApiError> {
+    match needed(place, call.method, &call.query)? {
+        (Right::Nothing | Right::InBody(_), _) => Ok(()),
+        (Right::List, _) => call.require_list(),
+        (Right::Login, _) if call.access.required() && call.caller.user().is_none() => Err(call.challenge()),
+        (Right::Login, _) => Ok(()),
+        (Right::Repository(action), Some(name)) => call.require(&name, action),
+        (Right::State, _) => call.require_state(),
+        (Right::Repository(_) | Right::Administrator, _) => call.require_administrator(),
+    }
+}

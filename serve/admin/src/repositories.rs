@@ -1,0 +1,228 @@
+//! Lists and changes repositories and tags, and reports disk usage.
+
+use std::collections::BTreeSet;
+
+use dockless_common::body::response::ResponseBody;
+use dockless_common::call::Call;
+use dockless_common::error::ApiError;
+use dockless_common::query::Query;
+use dockless_meta::{Usage, View};
+use dockless_oci::{Digest, ErrorCode, RepositoryName, Tag};
+use dockless_registry::access::Action;
+use dockless_registry::{Error, Registry, SearchTerms};
+use http::Response;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::image_size::image_size;
+use super::{Item, json, page};
+
+/// The largest request body: names and digests.
+const BODY_BYTES_MAX: usize = 64 << 10;
+
+/// One repository.
+#[derive(Serialize)]
+pub struct RepositoryRow<'a> {
+    /// The name of the repository.
+    pub name: &'a str,
+    /// Whether this node has content of it. If not, a source offers it, and the numbers are 0.
+    pub held: bool,
+    /// The number of manifests.
+    pub manifests: u64,
+    /// The number of tags.
+    pub tags: u64,
+    /// The number of blobs.
+    pub blobs: u64,
+    /// The size of its content.
+    pub bytes: u64,
+}
+
+/// One page of repositories.
+#[derive(Serialize)]
+struct List<'a> {
+    repositories: Vec<RepositoryRow<'a>>,
+    /// If the list continues, the `after` of the next page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+/// One page of tags.
+#[derive(Serialize)]
+struct TagList<'a> {
+    repository: &'a RepositoryName,
+    tags: Vec<TagRow>,
+    /// If the list continues, the `after` of the next page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+impl<'a> RepositoryRow<'a> {
+    /// Reads the usage of a repository.
+    pub fn new(name: &'a RepositoryName, view: &View) -> Result<Self, Error> {
+        let held = view.repository_exists(name)?;
+        let Usage { manifests, tags, blobs, bytes } = view.usage(name)?;
+        Ok(Self { name: name.as_str(), held, manifests, tags, blobs, bytes })
+    }
+}
+
+/// One tag in a list. For a tag of a source only the name is set, because the rest may cost an export.
+#[derive(Serialize)]
+pub struct TagRow {
+    /// The name of the tag.
+    pub tag: Tag,
+    /// The manifest that it points to.
+    pub digest: Option<Digest>,
+    /// When the tag was last changed, in milliseconds since 1970. Absent if an older release changed it.
+    pub pushed_ms: Option<u64>,
+    /// The size of the image in bytes.
+    pub size: Option<u64>,
+    /// Whether a source has an image of the same name, which this tag hides.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    hides: bool,
+}
+
+impl TagRow {
+    fn new(view: &View, repository: &RepositoryName, tag: Tag, hides: bool) -> Result<Self, Error> {
+        let Some(digest) = view.tag(repository, &tag)? else {
+            return Ok(Self { tag, digest: None, pushed_ms: None, size: None, hides: false });
+        };
+        let pushed_ms = view.tagged_since(repository, &tag, &digest)?;
+        let size = image_size(view, repository, &digest)?;
+        Ok(Self { tag, digest: Some(digest), pushed_ms, size, hides })
+    }
+}
+
+/// The body of a `POST`. `from` is an existing tag whose manifest the new tag gets, `from_repository` the repository of
+/// that manifest if it is another one.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewTag {
+    tag: Tag,
+    digest: Option<Digest>,
+    from: Option<Tag>,
+    from_repository: Option<RepositoryName>,
+}
+
+/// `GET repositories?q=&sort=&n=&after=`
+pub(super) async fn list(call: &Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let (n, after) = page(&call.query)?;
+    let terms = SearchTerms::new(call.query.get("q").unwrap_or_default());
+    let found = match call.query.get("sort") {
+        None | Some("" | "name") => call.registry.search(&call.caller, &terms, Some(n), after).await?,
+        Some("size") => call.registry.largest(&call.caller, &terms, n, after).await?,
+        Some(_) => return Err(ApiError::bad(ErrorCode::Unsupported, "`sort` is `name` or `size`")),
+    };
+    let view = call.registry.snapshot()?;
+    let rows: Vec<_> =
+        found.items.iter().map(|name| RepositoryRow::new(name, &view)).collect::<Result<_, _>>()?;
+    json(&List { repositories: rows, next: found.next })
+}
+
+/// `GET repositories/<name>/tags?n=&after=`
+pub(super) async fn tags(
+    call: &Call<'_>,
+    repository: &RepositoryName,
+) -> Result<Response<ResponseBody>, ApiError> {
+    let (n, after) = page(&call.query)?;
+    let (tags, next) = tag_rows(call, repository, n, after).await?;
+    json(&TagList { repository, tags, next })
+}
+
+/// One page of the tags of a repository, and where the next one begins.
+pub async fn tag_rows(
+    call: &Call<'_>,
+    repository: &RepositoryName,
+    n: usize,
+    after: Option<&str>,
+) -> Result<(Vec<TagRow>, Option<String>), ApiError> {
+    let context = call.context(repository);
+    let page = call.registry.tags(&context, Some(n), after).await?;
+    let elsewhere: BTreeSet<_> = call.registry.tags_of_engines(&context).await.into_iter().collect();
+    let (view, name) = (call.registry.snapshot()?, repository.clone());
+    let rows = move || {
+        let row = |tag: Tag| {
+            let hides = elsewhere.contains(&tag);
+            TagRow::new(&view, &name, tag, hides)
+        };
+        page.items.into_iter().map(row).collect::<Result<Vec<_>, _>>()
+    };
+    let rows = call.runtime.blocking("list of tags", rows).await.map_err(Error::from)??;
+    Ok((rows, page.next))
+}
+
+/// `POST repositories/<name>/tags`
+pub(super) async fn set_tag(
+    call: &mut Call<'_>,
+    repository: &RepositoryName,
+) -> Result<Response<ResponseBody>, ApiError> {
+    let bytes = call.body.collect(BODY_BYTES_MAX).await?;
+    let registry = call.registry;
+    let wrong = |message: String| ApiError::bad(ErrorCode::ManifestInvalid, message);
+    let new: NewTag = serde_json::from_slice(&bytes).map_err(|error| wrong(error.to_string()))?;
+    registry.check_not_mirrored(repository)?;
+    let source = new.from_repository.as_ref().unwrap_or(repository);
+    if source != repository {
+        call.require(source, Action::Pull)?;
+    }
+    let digest = match (new.digest, new.from) {
+        (Some(digest), None) => digest,
+        (None, Some(from)) => {
+            let found = registry.snapshot()?.tag(source, &from).map_err(Error::from)?;
+            found.ok_or(Error::ManifestUnknown)?
+        }
+        _ => {
+            return Err(wrong(
+                "set either `digest` or `from`, the manifest that the tag is to point to".to_owned(),
+            ));
+        }
+    };
+    if source != repository {
+        registry.copy_manifest(source, repository, &digest).await?;
+    }
+    registry.set_tag(repository, &new.tag, &digest).await?;
+    json(&json!({ "repository": repository, "tag": new.tag, "digest": digest }))
+}
+
+/// `POST repositories/<name>/blobs/<digest>`: takes over the file that the caller put into the store.
+pub(super) async fn take_over(
+    registry: &Registry,
+    repository: &RepositoryName,
+    digest: &Digest,
+) -> Result<Response<ResponseBody>, ApiError> {
+    let size = registry.take_over(repository, digest).await?.ok_or(Error::BlobUnknown)?;
+    json(&json!({ "repository": repository, "digest": digest, "size": size }))
+}
+
+/// `DELETE repositories/<name>/{manifests,tags,blobs}/<x>`
+pub(super) async fn remove(
+    call: &Call<'_>,
+    repository: &RepositoryName,
+    item: Item,
+) -> Result<Response<ResponseBody>, ApiError> {
+    match &item {
+        Item::Named(reference) => call.registry.delete(&call.context(repository), reference, None).await?,
+        Item::Blob(digest) => call.registry.delete_blob(repository, digest).await?,
+    }
+    json(&json!({ "repository": repository, "removed": true }))
+}
+
+/// `GET usage[?repository=]`
+pub(super) fn usage(registry: &Registry, query: &Query) -> Result<Response<ResponseBody>, ApiError> {
+    let view = registry.snapshot()?;
+    if let Some(name) = query.get("repository") {
+        let repository = super::repository(name)?;
+        if !view.repository_exists(&repository).map_err(Error::from)? {
+            return Err(Error::NameUnknown.into());
+        }
+        return json(&RepositoryRow::new(&repository, &view)?);
+    }
+    let totals = view.totals().map_err(Error::from)?;
+    json(&json!({
+        "repositories": totals.repositories,
+        "manifests": totals.manifests,
+        "tags": totals.tags,
+        "blobs": totals.blobs,
+        "bytes": totals.bytes,
+        "doomed": totals.orphans,
+    }))
+}

@@ -1,0 +1,73 @@
+//! Requests of other members, on connections that the swarm or cluster has authenticated.
+//!
+//! Members read the repositories that are shared with them below `/v2/`, as clients do. Everything below `/peer/v1/` is
+//! answered by the [`SwarmApi`](dockless_common::swarm::SwarmApi).
+
+use dockless_common::body::request::RequestBody;
+use dockless_common::body::response::ResponseBody;
+use dockless_common::call::Call;
+use dockless_common::error::ApiError;
+use dockless_common::query::Query;
+use dockless_common::reply;
+use dockless_common::swarm::{SwarmAnswer, SwarmRequest};
+use dockless_common::telemetry::record::RequestRecord;
+use dockless_meta::NodeId;
+use dockless_oci::ErrorCode;
+use dockless_oci::endpoint::Endpoint;
+use dockless_registry::access::{Access, Caller};
+use dockless_v2 as v2;
+use http::request::Parts;
+use http::{Method, Response, StatusCode};
+
+use super::Handler;
+
+impl Handler {
+    /// Answers a request of another member.
+    pub(super) async fn answer_member(
+        &self,
+        member: &NodeId,
+        path: &str,
+        query: Query,
+        parts: &Parts,
+        body: &mut RequestBody,
+        record: &mut RequestRecord,
+    ) -> Result<Response<ResponseBody>, ApiError> {
+        record.route = "member";
+        record.subject = format!("member {member:?}");
+        let swarm = self.swarm.as_ref().ok_or_else(ApiError::no_such_endpoint)?;
+        let endpoint = if let Some(path) = path.strip_prefix("/peer/v1/") {
+            let request = SwarmRequest::read(&parts.method, path, &query, body).await?;
+            match swarm.api.answer(member, request).await {
+                SwarmAnswer::Json(status, body) => return Ok(reply::json(status, body)),
+                SwarmAnswer::Blob(repository, digest) => {
+                    Endpoint::Blob { repository, digest: digest.as_str().to_owned() }
+                }
+            }
+        } else {
+            let endpoint = v2::endpoint(path)?;
+            let readable = endpoint.repository().is_some_and(|name| swarm.api.may_read(member, name));
+            if parts.method != Method::GET && parts.method != Method::HEAD || !readable {
+                let message = "this node does not share such a repository";
+                return Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::NameUnknown, message));
+            }
+            endpoint
+        };
+        let access = Access::anonymous();
+        let mut call = Call {
+            registry: &swarm.registry,
+            access: &access,
+            runtime: &self.runtime,
+            method: &parts.method,
+            headers: &parts.headers,
+            query,
+            // Its rights were checked above.
+            caller: Caller::anonymous(),
+            address: None,
+            wanted: Vec::new(),
+            realm: String::new(),
+            host: None,
+            body,
+        };
+        v2::answer(&mut call, &endpoint).await
+    }
+}

@@ -1,0 +1,180 @@
+//! The token endpoint, `/v2/token` and `/token`: by Docker's specification (GET, Basic) and by OAuth2 (POST, form).
+
+use std::net::IpAddr;
+
+use dockless_oci::ErrorCode;
+use dockless_registry::Credentials;
+use dockless_registry::access::{Access, Caller, Refusal, Scope};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+use serde::Serialize;
+
+use crate::auth::challenge::{self, ChallengeReason, RequiredScope};
+use crate::auth::credentials::credentials;
+use crate::body::request::RequestBody;
+use crate::body::response::ResponseBody;
+use crate::error::ApiError;
+use crate::query::Query;
+use crate::reply;
+use crate::telemetry::audit;
+use crate::telemetry::record::RequestRecord;
+
+/// A form holds a refresh token (up to 8 KiB), a password and scopes.
+const FORM_BYTES_MAX: usize = 64 << 10;
+
+/// The response of both variants. `token` is Docker's name for OAuth2's `access_token`; clients read either.
+#[derive(Serialize)]
+struct TokenAnswer {
+    token: String,
+    access_token: String,
+    expires_in: u64,
+    /// RFC 3339.
+    issued_at: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    refresh_token: Option<String>,
+    /// The granted scopes, as OAuth2 returns them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    scope: Option<String>,
+}
+
+/// A request for a token.
+pub struct TokenRequest<'a> {
+    /// Authentication and authorisation.
+    pub access: &'a Access,
+    /// The method of the request.
+    pub method: &'a Method,
+    /// The headers of the request.
+    pub headers: &'a HeaderMap,
+    /// The query parameters.
+    pub query: Query,
+    /// The URL of this endpoint, for challenges.
+    pub realm: String,
+    /// Milliseconds since 1970.
+    pub now_ms: u64,
+    /// The client's address, for throttling.
+    pub address: Option<IpAddr>,
+    /// The body of the request, not yet read.
+    pub body: &'a mut RequestBody,
+}
+
+impl TokenRequest<'_> {
+    /// Answers the request. Stores the caller's name in `record`.
+    pub async fn answer(mut self, record: &mut RequestRecord) -> Result<Response<ResponseBody>, ApiError> {
+        match *self.method {
+            Method::GET | Method::HEAD => self.get(record).await,
+            Method::POST => self.post(record).await,
+            _ => Err(ApiError::wrong_method("GET, HEAD, POST")),
+        }
+    }
+
+    async fn get(&self, record: &mut RequestRecord) -> Result<Response<ResponseBody>, ApiError> {
+        let shown = credentials(self.headers).map_err(|_| self.refused(Refusal::Invalid))?;
+        // A token cannot be exchanged for another one, or it would never expire.
+        if matches!(shown, Credentials::Bearer(_)) {
+            return Err(self.refused(Refusal::Invalid));
+        }
+        let caller = self
+            .access
+            .authenticate_from(shown, self.address)
+            .await
+            .map_err(|refusal| self.refused(refusal))?;
+        record.identify(&caller);
+        // `docker login` always asks for a refresh token.
+        let offline = self.access.replaces_passwords()
+            && self.query.get("offline_token").is_some_and(|value| value == "true" || value == "1");
+        self.issue(&caller, &self.query, offline, false)
+    }
+
+    async fn post(&mut self, record: &mut RequestRecord) -> Result<Response<ResponseBody>, ApiError> {
+        let bytes = self.body.collect(FORM_BYTES_MAX).await?;
+        let form = std::str::from_utf8(&bytes).ok().and_then(|text| Query::parse(text).ok());
+        let form = form.ok_or_else(|| ApiError::bad(ErrorCode::Unsupported, "the body is not a form"))?;
+        let caller = match form.get("grant_type") {
+            Some("password") => {
+                let user = form.get("username").unwrap_or_default().to_owned();
+                let password = form.get("password").unwrap_or_default().to_owned();
+                record.claimed = Some(audit::shown(&user));
+                self.access.authenticate_from(Credentials::Basic { user, password }, self.address).await
+            }
+            Some("refresh_token") => self.access.redeem(form.get("refresh_token").unwrap_or_default()).await,
+            _ => {
+                let message = "grant_type is neither password nor refresh_token";
+                return Err(ApiError::bad(ErrorCode::Unsupported, message));
+            }
+        };
+        let caller = caller.map_err(|refusal| self.refused(refusal))?;
+        record.identify(&caller);
+        let offline = form.get("access_type") == Some("offline") || form.get("offline_token") == Some("true");
+        self.issue(&caller, &form, offline, true)
+    }
+
+    fn issue(
+        &self,
+        caller: &Caller,
+        asked: &Query,
+        offline: bool,
+        oauth: bool,
+    ) -> Result<Response<ResponseBody>, ApiError> {
+        if asked.get("service").is_some_and(|service| !service.is_empty() && service != self.access.service())
+        {
+            tracing::debug!(
+                service = asked.get("service"),
+                "a token was asked for under another service name"
+            );
+        }
+        let unreadable =
+            |error: &dyn std::fmt::Display| ApiError::bad(ErrorCode::Unsupported, error.to_string());
+        let scopes = Scope::parse_all(asked.all("scope")).map_err(|error| unreadable(&error))?;
+        let issued =
+            self.access.issue(caller, &scopes, asked.get("service")).map_err(|error| unreadable(&error))?;
+        let refresh_token = if offline { self.access.issue_refresh(caller) } else { None };
+        let issued_at_ms = if issued.issued_at_ms == 0 { self.now_ms } else { issued.issued_at_ms };
+        let scope =
+            oauth.then(|| issued.scopes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "));
+        let answer = TokenAnswer {
+            access_token: issued.token.clone(),
+            token: issued.token,
+            expires_in: issued.expires_in,
+            issued_at: rfc3339(issued_at_ms),
+            refresh_token,
+            scope,
+        };
+        let body = serde_json::to_vec(&answer).expect("strings and integers always serialise");
+        let mut response = reply::json(StatusCode::OK, body);
+        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        Ok(response)
+    }
+
+    /// `401` that asks for a password, or `429`.
+    fn refused(&self, refusal: Refusal) -> ApiError {
+        match refusal {
+            Refusal::TooMany => too_many(refusal),
+            Refusal::Invalid | Refusal::Expired => {
+                let realm = format!("Basic realm=\"{}\"", self.realm);
+                let error =
+                    ApiError::new(StatusCode::UNAUTHORIZED, ErrorCode::Unauthorized, refusal.to_string());
+                error.with(header::WWW_AUTHENTICATE, realm)
+            }
+        }
+    }
+}
+
+/// The error for refused credentials, except at the token endpoint.
+pub fn refused(refusal: Refusal, realm: &str, service: &str, wanted: &[RequiredScope]) -> ApiError {
+    match refusal {
+        Refusal::TooMany => too_many(refusal),
+        Refusal::Invalid | Refusal::Expired => {
+            challenge::unauthorized(realm, service, wanted, ChallengeReason::Invalid)
+        }
+    }
+}
+
+fn too_many(refusal: Refusal) -> ApiError {
+    let error = ApiError::new(StatusCode::TOO_MANY_REQUESTS, ErrorCode::TooManyRequests, refusal.to_string());
+    error.again_later()
+}
+
+/// The time in RFC 3339, UTC; 1970 for a time outside the calendar's range.
+fn rfc3339(unix_ms: u64) -> String {
+    let at = i64::try_from(unix_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    at.unwrap_or(jiff::Timestamp::UNIX_EPOCH).to_string()
+}

@@ -1,0 +1,207 @@
+//! A `/v2` request with an authenticated caller.
+
+use std::net::IpAddr;
+
+use dockless_oci::{ErrorCode, RepositoryName};
+use dockless_registry::access::{Access, Action, Caller};
+use dockless_registry::{ClientInfo, Registry, RequestContext};
+use dockless_runtime::Runtime;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+
+use crate::auth::challenge::{self, ChallengeReason, RequiredScope};
+use crate::body::request::RequestBody;
+use crate::connection::proxy::is_forwarded;
+use crate::error::ApiError;
+use crate::query::Query;
+
+/// The longest name of an upstream registry, with its port.
+const NAMESPACE_BYTES_MAX: usize = 253 + 6;
+
+/// The longest client name that is recorded with a pull, in bytes.
+const AGENT_BYTES_MAX: usize = 64;
+
+/// A `/v2` request with an authenticated caller.
+pub struct Call<'a> {
+    /// The registry of this node.
+    pub registry: &'a Registry,
+    /// Authentication and authorisation.
+    pub access: &'a Access,
+    /// Clock, tasks and disk.
+    pub runtime: &'a Runtime,
+    /// The method of the request.
+    pub method: &'a Method,
+    /// The headers of the request.
+    pub headers: &'a HeaderMap,
+    /// The query parameters.
+    pub query: Query,
+    /// The host by which the client reached this node.
+    pub host: Option<&'a str>,
+    /// Who sent the request.
+    pub caller: Caller,
+    /// The client's address, if known.
+    pub address: Option<IpAddr>,
+    /// The scopes that a challenge asks for.
+    pub wanted: Vec<RequiredScope>,
+    /// The URL of the token endpoint for this client.
+    pub realm: String,
+    /// The body of the request, not yet read.
+    pub body: &'a mut RequestBody,
+}
+
+impl Call<'_> {
+    /// Whether only this client may cache the content.
+    pub fn is_private(&self) -> bool {
+        self.access.required() || self.headers.contains_key(http::header::AUTHORIZATION)
+    }
+
+    /// The request's repository and caller, as sources need them.
+    pub fn context(&self, repository: &RepositoryName) -> RequestContext {
+        let namespace = self.query.get("ns").filter(|name| (1..=NAMESPACE_BYTES_MAX).contains(&name.len()));
+        RequestContext {
+            repository: repository.clone(),
+            namespace: namespace.map(Into::into),
+            host: self.host.map(Into::into),
+            principal: self.caller.principal(),
+        }
+    }
+
+    /// The client program: its address and the first word of its `User-Agent`, such as `docker/26.1.5`.
+    pub fn client(&self) -> ClientInfo {
+        let agent = self.header(http::header::USER_AGENT).and_then(|agent| agent.split_whitespace().next());
+        let agent = agent.filter(|agent| agent.len() <= AGENT_BYTES_MAX).map(Into::into);
+        ClientInfo { address: self.address, agent }
+    }
+
+    /// The single value of a header, if it is text.
+    pub fn header(&self, name: impl Into<HeaderName>) -> Option<&str> {
+        self.headers.get(name.into())?.to_str().ok()
+    }
+
+    /// Checks that the caller may do `action` in `repository`. A user whom the rules forbid it gets `403`. Anyone else
+    /// gets a challenge, as a token with more scopes may help.
+    pub fn require(&self, repository: &RepositoryName, action: Action) -> Result<(), ApiError> {
+        if self.caller.may(repository, action) {
+            return Ok(());
+        }
+        if self.caller.user().is_some() && !self.caller.is_entitled(repository, action) {
+            let message = format!("{} may not {} here", self.caller.subject(), action.as_str());
+            return Err(ApiError::about(
+                StatusCode::FORBIDDEN,
+                ErrorCode::Denied,
+                message,
+                repository.as_str(),
+            ));
+        }
+        Err(self.challenge())
+    }
+
+    /// Checks that the caller may manage the node.
+    pub fn require_administrator(&self) -> Result<(), ApiError> {
+        if self.caller.is_administrator() {
+            return Ok(());
+        }
+        if self.access.required() && self.caller.user().is_none() {
+            return Err(self.challenge());
+        }
+        let message = "only administrators may do this, or `dockless` on the node's own machine";
+        Err(ApiError::new(StatusCode::FORBIDDEN, ErrorCode::Denied, message))
+    }
+
+    /// Whether the caller may see the state of the node: other nodes, disk space, pulls. Administrators may. Without a
+    /// login there are none, so everybody on the node's own machine may. The host is checked, because a page from
+    /// elsewhere can give its own name the address of this machine. A forwarded request is never local.
+    pub fn may_see_state(&self) -> bool {
+        let is_here = || {
+            self.address.is_some_and(|address| address.to_canonical().is_loopback())
+                && self.host.is_some_and(is_loopback)
+                && !is_forwarded(self.headers)
+        };
+        self.caller.is_administrator() || (!self.access.required() && is_here())
+    }
+
+    /// Checks [`Call::may_see_state`].
+    pub fn require_state(&self) -> Result<(), ApiError> {
+        if self.may_see_state() { Ok(()) } else { self.require_administrator() }
+    }
+
+    /// Checks that the caller may list repositories.
+    pub fn require_list(&self) -> Result<(), ApiError> {
+        if self.caller.may_list() {
+            return Ok(());
+        }
+        if self.caller.user().is_some() && !self.caller.is_entitled_to_list() {
+            let message = format!("{} may not list the repositories", self.caller.subject());
+            return Err(ApiError::new(StatusCode::FORBIDDEN, ErrorCode::Denied, message));
+        }
+        Err(self.challenge())
+    }
+
+    /// Checks that the caller may read from `repository`, which needs the right to pull. For a `HEAD`, the right to
+    /// push or delete is enough: clients check first whether the content exists.
+    pub fn require_read(&self, repository: &RepositoryName) -> Result<(), ApiError> {
+        let changes = [Action::Push, Action::Delete];
+        if *self.method == Method::HEAD {
+            if changes.iter().any(|action| self.caller.may(repository, *action)) {
+                return Ok(());
+            }
+            let entitled = |action: &Action| self.caller.is_entitled(repository, *action);
+            if !entitled(&Action::Pull)
+                && let Some(action) = changes.into_iter().find(entitled)
+            {
+                // A challenge for `pull` alone would lead to a token that grants nothing.
+                let actions = vec![Action::Pull, action];
+                return Err(
+                    self.challenge_for(&[RequiredScope { repository: Some(repository.clone()), actions }])
+                );
+            }
+        }
+        self.require(repository, Action::Pull)
+    }
+
+    /// `401` with a challenge for what the request needs.
+    pub fn challenge(&self) -> ApiError {
+        self.challenge_for(&self.wanted)
+    }
+
+    fn challenge_for(&self, wanted: &[RequiredScope]) -> ApiError {
+        let why = if self.caller.is_expired() {
+            ChallengeReason::Invalid
+        } else if self.headers.contains_key(http::header::AUTHORIZATION) {
+            ChallengeReason::Insufficient
+        } else {
+            ChallengeReason::Missing
+        };
+        challenge::unauthorized(&self.realm, self.access.service(), wanted, why)
+    }
+
+    /// The entity tags of a conditional header, without quotes; `*` is returned as it is.
+    pub fn entity_tags(&self, name: HeaderName) -> impl Iterator<Item = &str> {
+        let values = self.headers.get_all(name).iter().filter_map(|value: &HeaderValue| value.to_str().ok());
+        let tags = values.flat_map(|value| value.split(',')).map(str::trim).filter(|tag| !tag.is_empty());
+        tags.map(|tag| tag.trim_matches('"'))
+    }
+}
+
+/// Whether a host, with or without a port, is a name or address of the machine itself.
+fn is_loopback(host: &str) -> bool {
+    let (name, port) = host.rsplit_once(':').unwrap_or((host, ""));
+    let name = if port.bytes().all(|byte| byte.is_ascii_digit()) { name } else { host };
+    let address = name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
+    name == "localhost" || address.is_ok_and(|address| address.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_of_the_own_machine_are_known() {
+        for host in ["localhost", "localhost:5000", "127.0.0.1:5000", "127.1.2.3", "[::1]:5000", "[::1]"] {
+            assert!(is_loopback(host), "{host}");
+        }
+        for host in ["", "registry.lan:5000", "localhost.example.org", "192.0.2.1:5000", "[2001:db8::1]:5000"]
+        {
+            assert!(!is_loopback(host), "{host}");
+        }
+    }
+}

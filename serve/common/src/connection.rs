@@ -1,0 +1,77 @@
+//! The connection that a request came over.
+
+pub mod activity;
+pub mod proxy;
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use dockless_meta::NodeId;
+
+use crate::connection::activity::Activity;
+use crate::objects::ObjectApi;
+
+/// The other end of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Peer {
+    /// A TCP connection from this address.
+    Tcp(SocketAddr),
+    /// A connection over a unix socket.
+    Unix,
+    /// Another member of the swarm, authenticated by its key.
+    Member(NodeId),
+}
+
+impl fmt::Display for Peer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tcp(address) => address.fmt(f),
+            Self::Unix => f.write_str("unix"),
+            Self::Member(node) => write!(f, "member {node:?}"),
+        }
+    }
+}
+
+/// Whether the connection is encrypted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scheme {
+    /// Plain HTTP.
+    Http,
+    /// HTTP over TLS.
+    Https,
+}
+
+impl Scheme {
+    /// As in a URL.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Http => "http",
+            Self::Https => "https",
+        }
+    }
+}
+
+/// The connection of a request.
+#[derive(Clone, Debug)]
+pub struct Connection {
+    /// The other end.
+    pub peer: Peer,
+    /// Plain or encrypted.
+    pub scheme: Scheme,
+    /// Whether `/admin/v1` is served: only on the operator's socket.
+    pub admin: bool,
+    /// Whether requests are refused because the listener accepts only HTTPS.
+    pub refuse_plain: bool,
+    /// Answers the requests instead of the registry.
+    pub objects: Option<Arc<dyn ObjectApi>>,
+    /// Tracks progress for the timeouts; `None` without a socket.
+    pub activity: Option<Arc<Activity>>,
+}
+
+impl Connection {
+    /// A connection without a socket, for requests from within the process.
+    pub fn new(peer: Peer, scheme: Scheme, admin: bool) -> Self {
+        Self { peer, scheme, admin, refuse_plain: false, objects: None, activity: None }
+    }
+}

@@ -1,0 +1,102 @@
+//! The interface to the swarm and the cluster, for requests of members and of the operator.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use dockless_meta::NodeId;
+use dockless_oci::{Digest, ErrorCode, RepositoryName};
+use dockless_registry::Registry;
+use http::{Method, StatusCode};
+
+use crate::body::request::{RequestBody, RequestBodyError};
+use crate::error::ApiError;
+use crate::query::Query;
+
+/// The largest request body: an offer of some hundred manifests or tags.
+const BODY_BYTES_MAX: usize = 1 << 20;
+
+/// A request to a [`SwarmApi`].
+#[derive(Clone, Debug)]
+pub struct SwarmRequest {
+    /// The method.
+    pub method: Method,
+    /// The path below `/peer/v1/` or `/admin/v1/swarm/`.
+    pub path: String,
+    /// The query parameters.
+    pub query: Vec<(String, String)>,
+    /// The body.
+    pub body: Bytes,
+}
+
+impl SwarmRequest {
+    /// Reads a request with its whole body.
+    pub async fn read(
+        method: &Method,
+        path: &str,
+        query: &Query,
+        body: &mut RequestBody,
+    ) -> Result<Self, ApiError> {
+        let body = body.collect(BODY_BYTES_MAX).await.map_err(|error| match error {
+            RequestBodyError::TooLarge(_) => ApiError::new(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                ErrorCode::SizeInvalid,
+                "the request is too large",
+            ),
+            other => other.into(),
+        })?;
+        Ok(Self { method: method.clone(), path: path.to_owned(), query: query.clone().into_pairs(), body })
+    }
+}
+
+/// The response of a [`SwarmApi`].
+#[derive(Debug)]
+pub enum SwarmAnswer {
+    /// JSON.
+    Json(StatusCode, Vec<u8>),
+    /// This blob, as in `GET /v2/<name>/blobs/<digest>`.
+    Blob(RepositoryName, Digest),
+}
+
+/// Answers requests about the swarm.
+#[async_trait]
+pub trait SwarmApi: Send + Sync {
+    /// Whether a member may read a repository.
+    fn may_read(&self, member: &NodeId, repository: &RepositoryName) -> bool;
+
+    /// Answers a member's request below `/peer/v1/`.
+    async fn answer(&self, member: &NodeId, request: SwarmRequest) -> SwarmAnswer;
+
+    /// Answers the operator's request below `/admin/v1/swarm`.
+    async fn administer(&self, request: SwarmRequest) -> SwarmAnswer;
+
+    /// Answers the operator's request below `/admin/v1/cluster`.
+    async fn administer_cluster(&self, request: SwarmRequest) -> SwarmAnswer;
+}
+
+/// What the handler needs to answer members.
+pub struct SwarmParts {
+    /// Answers requests about the swarm.
+    pub api: Arc<dyn SwarmApi>,
+    /// The registry that members read. It never asks other members for content.
+    pub registry: Registry,
+}
+
+impl SwarmParts {
+    /// Passes the operator's request to the swarm or the cluster.
+    pub async fn administer(&self, group: Group, request: SwarmRequest) -> SwarmAnswer {
+        match group {
+            Group::Swarm => self.api.administer(request).await,
+            Group::Cluster => self.api.administer_cluster(request).await,
+        }
+    }
+}
+
+/// What the operator asks about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Group {
+    /// `/admin/v1/swarm`.
+    Swarm,
+    /// `/admin/v1/cluster`.
+    Cluster,
+}

@@ -1,0 +1,231 @@
+//! The user's own account: tokens and the password.
+
+use dockless_common::body::response::ResponseBody;
+use dockless_common::error::ApiError;
+use dockless_common::query::Query;
+use dockless_common::readable::date;
+use dockless_common::telemetry::details::Details;
+use dockless_oci::ErrorCode;
+use dockless_registry::access::{Accounts, Credentials, Grant, Pattern, Permission, Token, TokenRequest};
+use http::{Response, StatusCode};
+use maud::{Markup, html};
+
+use super::frame::page;
+use super::{Visit, html as respond, see_other};
+
+/// The lifetimes of a new token that the form offers, in days; 0 for one that does not end.
+const LIFETIMES: [(u64, &str); 4] = [(30, "30 days"), (90, "90 days"), (365, "a year"), (0, "until deleted")];
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
+
+pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let accounts = visit.accounts()?;
+    let user = visit.user()?;
+    let tokens = accounts.tokens(&visit.call.caller).await?;
+    let own: Vec<_> = tokens.into_iter().filter(|(_, token)| token.owner == user && !token.robot).collect();
+    let users = accounts.users(&visit.call.caller).await?;
+    let account = users.iter().find(|(name, _)| name == user).map(|(_, account)| account);
+    let content = html! {
+        h1 { (user) }
+        @if let Some(account) = account {
+            (tokens_of(&own, "/account"))
+            h2 { "New token" }
+            p { "A token is used as a password, for example by " code { "docker login" } ". It can be limited and ends by itself." }
+            (new_token("/account", false))
+            // Others log in at their provider.
+            @if account.password.is_some() { (password_form(user)) }
+        } @else {
+            p { "The operator of this registry keeps this account in a file. It has no tokens here." }
+        }
+    };
+    Ok(respond(StatusCode::OK, page(visit, user, &content)))
+}
+
+fn password_form(user: &str) -> Markup {
+    html! {
+        h2 { "Password" }
+        form method="post" action="/account" class="stack" {
+            input type="hidden" name="do" value="password";
+            input name="user" value=(user) autocomplete="username" hidden;
+            label { "Current password"
+                input name="current" type="password" autocomplete="current-password" required;
+            }
+            label { "New password"
+                input name="new" type="password" autocomplete="new-password" minlength="8" required;
+            }
+            button { "Change" }
+        }
+    }
+}
+
+pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let form = visit.form().await?;
+    let accounts = visit.accounts()?;
+    let user = visit.user()?;
+    match form.get("do") {
+        Some("token") => make_token(visit, &form, user, false).await,
+        Some("delete-token") => delete_token(visit, &form, "/account").await,
+        Some("password") => {
+            let current = form.get("current").unwrap_or_default().to_owned();
+            let credentials = Credentials::Basic { user: user.to_owned(), password: current };
+            let proven = visit.access().authenticate_from(credentials, visit.call.address).await;
+            // A token is accepted in place of a password everywhere else.
+            if !proven.is_ok_and(|caller| caller.login_token().is_none()) {
+                return Err(ApiError::bad(ErrorCode::Unsupported, "the current password is wrong"));
+            }
+            accounts.set_password(&visit.call.caller, user, form.get("new").unwrap_or_default()).await?;
+            // All sessions of the user have ended.
+            Ok(see_other("/login"))
+        }
+        _ => Err(unknown_form()),
+    }
+}
+
+/// Deletes the token that a form names, and returns to the page `back`.
+pub(super) async fn delete_token(
+    visit: &Visit<'_>,
+    form: &Query,
+    back: &str,
+) -> Result<Response<ResponseBody>, ApiError> {
+    let token =
+        visit.accounts()?.remove_token(&visit.call.caller, form.get("id").unwrap_or_default()).await?;
+    Ok(Details::attach(see_other(back), &[("user", &token.user()), ("name", &token.name)]))
+}
+
+pub(super) fn unknown_form() -> ApiError {
+    ApiError::bad(ErrorCode::Unsupported, "the form does not say what to do")
+}
+
+/// A table of tokens with buttons that delete them.
+pub(super) fn tokens_of(tokens: &[(String, Token)], path: &str) -> Markup {
+    html! {
+        h2 { "Tokens" }
+        @if tokens.is_empty() { p { "There is none." } } @else {
+            table {
+                thead { tr {
+                    th scope="col" { "Name" } th scope="col" { "May" } th scope="col" { "Ends (UTC)" }
+                    th scope="col" { span class="skip" { "Delete" } }
+                } }
+                tbody {
+                    @for (id, token) in tokens {
+                        tr {
+                            th scope="row" { @if token.robot { (token.user()) } @else { (token.name) } }
+                            td { (grants(&token.grants)) }
+                            td { @match token.expires_ms { Some(end) => (date(end)), None => "never" } }
+                            td {
+                                form method="post" action=(path) {
+                                    input type="hidden" name="do" value="delete-token";
+                                    input type="hidden" name="id" value=(id);
+                                    button class="plain danger" aria-label={ "Delete " (token.name) } { "Delete" }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub(super) fn grants(grants: &[Grant]) -> Markup {
+    html! {
+        @if grants.is_empty() { "all that the user may" }
+        @for grant in grants { div { (word(grant.permission)) " " code { (grant.repositories) } } }
+    }
+}
+
+fn word(permission: Permission) -> &'static str {
+    match permission {
+        Permission::Pull => "pull",
+        Permission::Push => "push",
+        Permission::Delete => "delete",
+    }
+}
+
+/// The form for a new token, or for a robot.
+pub(super) fn new_token(path: &str, robot: bool) -> Markup {
+    html! {
+        form method="post" action=(path) class="stack" {
+            input type="hidden" name="do" value="token";
+            label { "Name" input name="name" required maxlength="64" autocomplete="off"; }
+            label { @if robot { "Repositories" } @else { "Only for these repositories (optional)" }
+                input name="repositories" placeholder="team/**" required[robot] autocomplete="off";
+            }
+            (permission_choice(!robot))
+            label { "Valid for"
+                select name="days" {
+                    @for (days, text) in LIFETIMES { option value=(days) selected[days == 90] { (text) } }
+                }
+            }
+            button class="main" { @if robot { "Add the robot" } @else { "Make the token" } }
+        }
+    }
+}
+
+/// The choice of a permission; with `unlimited`, also of a token that is as good as the password.
+pub(super) fn permission_choice(unlimited: bool) -> Markup {
+    html! {
+        label { "It may"
+            select name="permission" {
+                option value="pull" { "pull" }
+                option value="push" selected { "pull and push" }
+                option value="delete" { "pull, push and delete" }
+                @if unlimited { option value="all" { "do all that you may, also manage accounts" } }
+            }
+        }
+    }
+}
+
+/// The grants that a form names. If it names no repositories, they are for the pattern `otherwise`, which may be empty.
+pub(super) fn read_grants(form: &Query, otherwise: &str) -> Result<Vec<Grant>, ApiError> {
+    let named = form.get("repositories").filter(|text| !text.trim_matches([',', ' ']).is_empty());
+    let permission = match form.get("permission") {
+        Some("delete") => Permission::Delete,
+        Some("push") => Permission::Push,
+        Some("pull") | None => Permission::Pull,
+        Some("all") if named.is_none() => return Ok(Vec::new()),
+        Some(_) => {
+            let message = "for single repositories, choose pull, push or delete";
+            return Err(ApiError::bad(ErrorCode::Unsupported, message));
+        }
+    };
+    let read = |text: &str| {
+        let repositories = Pattern::parse(text);
+        let repositories =
+            repositories.map_err(|error| ApiError::bad(ErrorCode::NameInvalid, error.to_string()))?;
+        Ok(Grant { repositories, permission })
+    };
+    named.unwrap_or(otherwise).split([',', ' ']).filter(|text| !text.is_empty()).map(read).collect()
+}
+
+/// Makes the token that a form describes, and shows it.
+pub(super) async fn make_token(
+    visit: &Visit<'_>,
+    form: &Query,
+    owner: &str,
+    robot: bool,
+) -> Result<Response<ResponseBody>, ApiError> {
+    let days: u64 = form.get("days").and_then(|days| days.parse().ok()).unwrap_or(90);
+    let now_ms = visit.call.runtime.clock.unix_ms();
+    let request = TokenRequest {
+        owner: owner.to_owned(),
+        name: form.get("name").unwrap_or_default().trim().to_owned(),
+        robot,
+        grants: read_grants(form, if robot { "" } else { "**" })?,
+        expires_ms: (days > 0).then(|| now_ms.saturating_add(days.saturating_mul(DAY_MS))),
+    };
+    let accounts: &Accounts = visit.accounts()?;
+    let made = accounts.add_token(&visit.call.caller, &request).await?;
+    let back = if robot { format!("/organisations/{owner}") } else { "/account".to_owned() };
+    let content = html! {
+        h1 { "New token" }
+        p class="note" { "Copy it now: it is not shown again." }
+        pre { code { (made.secret) } }
+        @if made.parent.is_some() { p { "It ends with the token with which you logged in." } }
+        p { "Log in with it as a password:" }
+        pre { code { "docker login -u " (made.user) " " (visit.host) } }
+        p { a class="button" href=(back) { "Done" } }
+    };
+    let response = respond(StatusCode::OK, page(visit, "New token", &content));
+    Ok(Details::attach(response, &[("id", &made.id), ("user", &made.user)]))
+}

@@ -1,0 +1,140 @@
+//! What takes how much space: the largest repositories, and for those who may see it the node's disk.
+
+use std::time::Duration;
+
+use dockless_admin::repositories::RepositoryRow;
+use dockless_common::body::response::ResponseBody;
+use dockless_common::error::ApiError;
+use dockless_common::readable::{count, date, size};
+use dockless_registry::gc::forecast::Space;
+use dockless_registry::{DiskSpace, Error, QuotaUse, SearchTerms};
+use http::{Response, StatusCode};
+use maud::{Markup, html};
+
+use super::frame::{bar, page, repository_path, with_query};
+use super::{Visit, html as respond};
+
+const PATH: &str = "/disk";
+
+/// Repositories on one page.
+const ROWS_MAX: usize = 50;
+
+/// Dates at which space will be freed.
+const DATES_MAX: usize = 10;
+
+pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let call = &visit.call;
+    call.require_list()?;
+    let after = call.query.get("after").filter(|after| !after.is_empty());
+    let found = call.registry.largest(&call.caller, &SearchTerms::default(), ROWS_MAX, after).await?;
+    let view = call.registry.snapshot()?;
+    let rows = found.items.iter().map(|name| Ok((name, RepositoryRow::new(name, &view)?)));
+    let rows = rows.collect::<Result<Vec<_>, Error>>()?;
+    drop(view);
+    let node = if after.is_none() && call.may_see_state() { Some(node(visit).await?) } else { None };
+    let largest = rows.iter().map(|(_, row)| row.bytes).max().unwrap_or(0);
+    let content = html! {
+        h1 { "Disk space" }
+        @if let Some(node) = node { (node) }
+        h2 { "Repositories" }
+        @if rows.is_empty() {
+            p { "There is none " @if after.is_some() { "more " } "that you may see." }
+        } @else {
+            table {
+                caption { "The largest first. What several repositories hold counts in each of them." }
+                thead { tr {
+                    th scope="col" { "Repository" } th scope="col" class="number wide" { "Tags" }
+                    th scope="col" class="number" { "Size" } th scope="col" { "Retention" }
+                } }
+                tbody {
+                    @for (name, row) in &rows {
+                        tr {
+                            th scope="row" { a href=(repository_path(name)) { (name) } }
+                            td class="number wide" { (row.tags) }
+                            td class="number" { (size(row.bytes)) (bar(row.bytes, largest)) }
+                            td {
+                                a href=(with_query("/retention", &[("repository", name.as_str())]))
+                                    aria-label={ "What goes when in " (name) } { "What goes when" }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+        @if let Some(next) = &found.next {
+            p class="more" { a class="button" rel="next" href=(with_query(PATH, &[("after", next)])) { "More" } }
+        }
+    };
+    Ok(respond(StatusCode::OK, page(visit, "Disk space", &content)))
+}
+
+/// How long the page waits to know what will be freed.
+const FORECAST_WAIT: Duration = Duration::from_millis(20);
+
+/// The whole node: what it holds, what is free, and what will be freed.
+async fn node(visit: &Visit<'_>) -> Result<Markup, ApiError> {
+    let registry = visit.call.registry;
+    let totals = registry.snapshot()?.totals().map_err(Error::from)?;
+    let asked = registry.clone();
+    // It asks the disk, which may hang.
+    let ask = move || (asked.disk(), asked.quotas());
+    let (disk, quotas) = visit.call.runtime.blocking("disk space", ask).await.map_err(Error::from)?;
+    let space = registry.recent_space(FORECAST_WAIT).await?;
+    Ok(html! {
+        p class="facts" {
+            span { (size(totals.bytes)) " in " (count(totals.blobs, "blob")) }
+            @if let Some(DiskSpace { free, reserve }) = disk {
+                span { (size(free)) " free" }
+                span { (size(reserve)) " kept free" }
+            }
+        }
+        (used(&quotas?))
+        h2 { "Will be freed" }
+        @if let Some(space) = space { (freed(&space)) }
+        @else { p { "This is being calculated. Load the page again in a moment." } }
+    })
+}
+
+fn freed(space: &Space) -> Markup {
+    html! {
+        @if space.bytes.is_empty() { p { "Everything is in use." } } @else {
+            table {
+                thead { tr { th scope="col" { "After (UTC)" } th scope="col" class="number" { "Size" } } }
+                tbody {
+                    @for (at_ms, bytes) in space.bytes.iter().take(DATES_MAX) {
+                        tr { td { (date(*at_ms)) } td class="number" { (size(*bytes)) } }
+                    }
+                    @if space.bytes.len() > DATES_MAX {
+                        tr {
+                            td { "later" }
+                            td class="number" { (size(space.bytes.values().skip(DATES_MAX).sum())) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn used(quotas: &[QuotaUse]) -> Markup {
+    html! {
+        @if !quotas.is_empty() {
+            h2 { "Quotas" }
+            table {
+                thead { tr {
+                    th scope="col" { "Repositories" } th scope="col" class="number" { "Used" }
+                    th scope="col" class="number" { "Of" }
+                } }
+                tbody {
+                    @for QuotaUse { quota, used } in quotas {
+                        tr {
+                            th scope="row" { (quota.repositories.as_str()) @if quota.each { " (the fullest)" } }
+                            td class="number" { (size(*used)) (bar(*used, quota.bytes)) }
+                            td class="number" { (size(quota.bytes)) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! What all pages have in common.
+
+use std::sync::LazyLock;
+
+use dockless_common::body::response::ResponseBody;
+use dockless_common::connection::Scheme;
+use dockless_common::error::ApiError;
+use dockless_common::query::encode_into;
+use dockless_oci::{Digest, RepositoryName};
+use http::{Response, StatusCode};
+use maud::{DOCTYPE, Markup, html};
+
+use super::{ImageName, Visit};
+
+pub(super) const STYLE: &str = include_str!("style.css");
+pub(super) const ICON: &str = include_str!("icon.svg");
+pub(super) const SCRIPT: &str = include_str!("live.js");
+
+/// The addresses of the stylesheet, the icon and the script. They change with the content, which browsers keep.
+static ADDRESSES: LazyLock<[String; 3]> = LazyLock::new(|| {
+    let address = |path: &str, text: &str| format!("{path}?{}", &Digest::sha256(text.as_bytes()).hex()[..12]);
+    [address("/style.css", STYLE), address("/icon.svg", ICON), address("/live.js", SCRIPT)]
+});
+
+/// A whole page.
+pub(super) fn page(visit: &Visit<'_>, title: &str, content: &Markup) -> Markup {
+    let [style, icon, _] = &*ADDRESSES;
+    let query = visit.call.query.get("q").unwrap_or_default();
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (title) " - " (visit.host) }
+                link rel="stylesheet" href=(style);
+                link rel="icon" href=(icon);
+            }
+            body {
+                a class="skip" href="#content" { "Skip to the content" }
+                header class="top" {
+                    a class="brand" href="/" { img src=(icon) alt="" width="24" height="24"; (visit.host) }
+                    form class="search" role="search" action="/" {
+                        input type="search" name="q" value=(query) placeholder="Search repositories"
+                            aria-label="Search repositories";
+                        button { "Search" }
+                    }
+                    (account(visit))
+                }
+                (places(visit))
+                main id="content" { (content) }
+            }
+        }
+    }
+}
+
+/// Links to the pages about everything, for those who may see them.
+fn places(visit: &Visit<'_>) -> Markup {
+    let path = visit.path;
+    let link = |to: &str, text: &str| {
+        html! { a href=(to) aria-current=[(path == to).then_some("page")] { (text) } }
+    };
+    html! {
+        @if visit.call.caller.may_list() {
+            nav class="places" aria-label="Registry" {
+                (link("/", "Repositories"))
+                (link("/activity", "Activity"))
+                (link("/disk", "Disk space"))
+                @if visit.call.may_see_state() { (link("/nodes", "Nodes")) }
+            }
+        }
+    }
+}
+
+/// A bar as long as the part that `value` is of `whole`. Attributes of SVG, because the content security policy forbids
+/// styles.
+pub(super) fn bar(value: u64, whole: u64) -> Markup {
+    let width = u128::from(value) * 100 / u128::from(whole.max(1));
+    html! {
+        svg class="bar" aria-hidden="true" { rect width={ (width.clamp(1, 100)) "%" } height="4" fill="currentColor" {} }
+    }
+}
+
+/// The script that keeps a page up to date.
+pub(super) fn live_script() -> Markup {
+    html! { script src=(ADDRESSES[2]) defer {} }
+}
+
+fn account(visit: &Visit<'_>) -> Markup {
+    html! {
+        @if visit.access().required() {
+            nav aria-label="Account" {
+                @if let Some(user) = visit.call.caller.user() {
+                    @if visit.access().accounts().is_some() {
+                        a href="/organisations" { "Organisations" }
+                        @if visit.call.caller.is_administrator() { a href="/users" { "Users" } }
+                        a href="/account" { (user) }
+                    } @else {
+                        span { (user) }
+                    }
+                    form method="post" action="/logout" { button class="plain" { "Log out" } }
+                } @else {
+                    a href="/login" { "Log in" }
+                }
+            }
+        }
+    }
+}
+
+/// The page for an error. What the caller may not see looks like what does not exist.
+pub(super) fn error(visit: &Visit<'_>, error: ApiError) -> Response<ResponseBody> {
+    let hidden = matches!(error.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+    let reading = matches!(*visit.call.method, http::Method::GET | http::Method::HEAD);
+    let (status, message) = match error.status {
+        status if (hidden && reading) || status == StatusCode::NOT_FOUND => {
+            (StatusCode::NOT_FOUND, "It does not exist, or you may not see it.".to_owned())
+        }
+        status => (status, error.body.errors.first().map(|first| first.message.clone()).unwrap_or_default()),
+    };
+    let title = if status == StatusCode::NOT_FOUND { "Not found" } else { "That did not work" };
+    let content = html! {
+        h1 { (title) }
+        p { (message) }
+        @if visit.access().required() && visit.call.caller.user().is_none() {
+            p { a href="/login" { "Log in" } " to see more." }
+        }
+        p { a href="/" { "All repositories" } }
+    };
+    let mut response = super::html(status, page(visit, title, &content));
+    // Of the headers of the error, a browser needs only this one: a challenge would make it ask for a password.
+    let again = error.headers.into_iter().filter(|(name, _)| *name == http::header::RETRY_AFTER);
+    response.headers_mut().extend(again);
+    response
+}
+
+/// The commands that pull an image.
+pub(super) fn pull_commands(visit: &Visit<'_>, name: &ImageName) -> Markup {
+    // Clients need to be told that a registry has no certificate that they trust. docker is told in its configuration.
+    let plain = visit.scheme == Scheme::Http;
+    let (podman, containerd) = if plain { (" --tls-verify=false", " --plain-http") } else { ("", "") };
+    let host = &visit.host;
+    html! {
+        dl class="commands" {
+            dt { "docker" }
+            dd { pre { code { "docker pull " (host) "/" (name) } } }
+            dt { "podman" }
+            dd { pre { code { "podman pull" (podman) " " (host) "/" (name) } } }
+            dt { "containerd" }
+            dd { pre { code { "ctr images pull" (containerd) " " (host) "/" (name) } } }
+        }
+    }
+}
+
+/// The page of a repository.
+pub(super) fn repository_path(name: &RepositoryName) -> String {
+    format!("/repositories/{name}")
+}
+
+/// A path with a query.
+pub(super) fn with_query(path: &str, pairs: &[(&str, &str)]) -> String {
+    let mut target = path.to_owned();
+    for (position, (name, value)) in pairs.iter().enumerate() {
+        target.push(if position == 0 { '?' } else { '&' });
+        target.push_str(name);
+        target.push('=');
+        encode_into(&mut target, value);
+    }
+    target
+}
+
+/// The first digits of a digest, enough to tell images apart.
+pub(super) fn short(digest: &Digest) -> &str {
+    &digest.hex()[..12]
+}

@@ -1,0 +1,289 @@
+//! The web console: pages for browsers, written on the server. They work without scripts.
+
+mod account;
+mod activity;
+mod compare;
+mod delete;
+mod disk;
+mod frame;
+mod image;
+mod login;
+mod nodes;
+mod openid;
+mod organisations;
+mod repositories;
+mod repository;
+mod retention;
+mod session;
+mod users;
+
+use std::fmt;
+use std::str::FromStr;
+
+use bytes::Bytes;
+use dockless_admin::Node;
+use dockless_common::body::response::ResponseBody;
+use dockless_common::call::Call;
+use dockless_common::connection::Scheme;
+use dockless_common::connection::proxy::RequestOrigin;
+use dockless_common::error::ApiError;
+use dockless_common::query::Query;
+use dockless_common::reply;
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_registry::access::{Access, Accounts};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+use maud::Markup;
+
+pub use session::caller;
+
+/// Nothing but the stylesheet and the icon is loaded, no script runs, and forms are sent to this node only.
+const CONTENT_SECURITY_POLICY: HeaderValue = HeaderValue::from_static(
+    "default-src 'none'; style-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+);
+
+/// The largest form: names and a password.
+const FORM_BYTES_MAX: usize = 64 << 10;
+
+/// A page of the console.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "`page` has the path of each")]
+pub enum Page {
+    Repositories,
+    Repository(RepositoryName),
+    Image(ImageName),
+    Compare,
+    Delete,
+    Retention,
+    Activity,
+    Disk,
+    Nodes,
+    Login,
+    Logout,
+    BeginOpenId,
+    FinishOpenId,
+    Account,
+    Users,
+    Organisations,
+    Organisation(String),
+    Style,
+    Icon,
+    Script,
+}
+
+/// The name of an image in this registry: `team/app:1.0` or `team/app@sha256:...`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ImageName {
+    pub(crate) repository: RepositoryName,
+    pub(crate) reference: Reference,
+}
+
+impl ImageName {
+    fn tagged(repository: &RepositoryName, tag: &Tag) -> Self {
+        Self { repository: repository.clone(), reference: Reference::Tag(tag.clone()) }
+    }
+
+    fn by_digest(repository: &RepositoryName, digest: &Digest) -> Self {
+        Self { repository: repository.clone(), reference: Reference::Digest(digest.clone()) }
+    }
+
+    /// The page of the image.
+    fn path(&self) -> String {
+        format!("/images/{self}")
+    }
+}
+
+impl fmt::Display for ImageName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if matches!(self.reference, Reference::Tag(_)) { ':' } else { '@' };
+        write!(f, "{}{separator}{}", self.repository, self.reference.as_str())
+    }
+}
+
+impl FromStr for ImageName {
+    type Err = ();
+
+    /// Reads a name with a tag or digest; `latest` if it has neither.
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let (name, reference) = match (text.split_once('@'), text.split_once(':')) {
+            (Some((name, digest)), _) => (name, Reference::Digest(Digest::parse(digest).map_err(drop)?)),
+            (None, Some((name, tag))) => (name, Reference::Tag(Tag::parse(tag).map_err(drop)?)),
+            (None, None) => (text, Reference::Tag(Tag::parse("latest").map_err(drop)?)),
+        };
+        Ok(Self { repository: RepositoryName::parse(name).map_err(drop)?, reference })
+    }
+}
+
+/// The page at a path. Registry clients, which do not ask for HTML, get none at `/`.
+pub fn page(path: &str, parts: &Parts) -> Option<Page> {
+    Some(match path {
+        "/" if wants_html(&parts.method, &parts.headers) => Page::Repositories,
+        "/compare" => Page::Compare,
+        "/delete" => Page::Delete,
+        "/retention" => Page::Retention,
+        "/activity" => Page::Activity,
+        "/disk" => Page::Disk,
+        "/nodes" => Page::Nodes,
+        "/login" => Page::Login,
+        "/logout" => Page::Logout,
+        "/login/openid" => Page::BeginOpenId,
+        openid::CALLBACK => Page::FinishOpenId,
+        "/account" => Page::Account,
+        "/users" => Page::Users,
+        "/organisations" => Page::Organisations,
+        "/style.css" => Page::Style,
+        "/icon.svg" => Page::Icon,
+        "/live.js" => Page::Script,
+        _ => {
+            let (kind, name) = path.strip_prefix('/')?.split_once('/')?;
+            match kind {
+                "images" => Page::Image(name.parse().ok()?),
+                "repositories" => Page::Repository(RepositoryName::parse(name).ok()?),
+                "organisations" => Page::Organisation(name.to_owned()),
+                _ => return None,
+            }
+        }
+    })
+}
+
+fn wants_html(method: &Method, headers: &HeaderMap) -> bool {
+    let values = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    let mut types =
+        values.flat_map(|value| value.split(',')).map(|part| part.split(';').next().unwrap_or(""));
+    (*method == Method::GET || *method == Method::HEAD)
+        && types.any(|media_type| media_type.trim().eq_ignore_ascii_case("text/html"))
+}
+
+/// A request for a page.
+pub struct Visit<'a> {
+    /// The request and its caller.
+    pub call: Call<'a>,
+    /// The state of the node.
+    pub node: Node<'a>,
+    /// The path as the browser sent it.
+    pub path: &'a str,
+    /// The name of the registry for clients.
+    pub host: String,
+    /// Whether the browser uses TLS.
+    pub scheme: Scheme,
+}
+
+impl Visit<'_> {
+    fn access(&self) -> &Access {
+        self.call.access
+    }
+
+    fn accounts(&self) -> Result<&Accounts, ApiError> {
+        self.access().accounts().ok_or_else(ApiError::no_accounts)
+    }
+
+    /// The name of the user who is logged in.
+    fn user(&self) -> Result<&str, ApiError> {
+        self.call.caller.user().ok_or_else(|| self.call.challenge())
+    }
+
+    /// The fields of a sent form.
+    async fn form(&mut self) -> Result<Query, ApiError> {
+        let bytes = self.call.body.collect(FORM_BYTES_MAX).await?;
+        let form = std::str::from_utf8(&bytes).ok().and_then(|text| Query::parse(text).ok());
+        form.ok_or_else(|| ApiError::bad(dockless_oci::ErrorCode::Unsupported, "the body is not a form"))
+    }
+}
+
+/// How browsers and clients reach this registry: by its public URL, or as this request came.
+pub fn address(public_url: Option<&str>, origin: &RequestOrigin) -> (Scheme, String) {
+    match public_url.and_then(|url| url.split_once("://")) {
+        Some((scheme, host)) => {
+            let scheme = if scheme == "https" { Scheme::Https } else { Scheme::Http };
+            (scheme, host.trim_end_matches('/').to_owned())
+        }
+        None => (origin.scheme, origin.host.clone().unwrap_or_else(|| "this registry".to_owned())),
+    }
+}
+
+/// Answers a request for a page. Errors become pages as well.
+pub async fn answer(mut visit: Visit<'_>, page: Page) -> Response<ResponseBody> {
+    match try_answer(&mut visit, page).await {
+        Ok(response) => response,
+        Err(error) => frame::error(&visit, error),
+    }
+}
+
+async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<ResponseBody>, ApiError> {
+    let reading = *visit.call.method == Method::GET || *visit.call.method == Method::HEAD;
+    let sent = *visit.call.method == Method::POST;
+    match page {
+        Page::Login if sent => login::send(visit).await,
+        Page::Logout if sent => Ok(login::end(visit).await),
+        Page::Retention if sent => retention::send(visit).await,
+        Page::Delete if sent => delete::send(visit).await,
+        Page::Account if sent => account::send(visit).await,
+        Page::Users if sent => users::send(visit).await,
+        Page::Organisations if sent => organisations::add(visit).await,
+        Page::Organisation(name) if sent => organisations::send(visit, &name).await,
+        Page::Repository(name) if sent => repository::send(visit, &name).await,
+        Page::Logout => Err(ApiError::wrong_method("POST")),
+        _ if !reading => Err(ApiError::wrong_method("GET, HEAD")),
+        Page::Style => Ok(asset("text/css; charset=utf-8", frame::STYLE)),
+        Page::Icon => Ok(asset("image/svg+xml", frame::ICON)),
+        Page::Script => Ok(asset("text/javascript; charset=utf-8", frame::SCRIPT)),
+        Page::Retention => retention::show(visit).await,
+        Page::Activity => activity::show(visit).await,
+        Page::Disk => disk::show(visit).await,
+        Page::Nodes => nodes::show(visit).await,
+        Page::Repositories => repositories::show(visit).await,
+        Page::Repository(name) => repository::show(visit, &name).await,
+        Page::Image(name) => image::show(visit, &name).await,
+        Page::Compare => compare::show(visit).await,
+        Page::Delete => delete::ask(visit),
+        Page::Login => Ok(login::show(visit)),
+        Page::BeginOpenId => openid::begin(visit).await,
+        Page::FinishOpenId => Ok(openid::finish(visit).await),
+        Page::Account => account::show(visit).await,
+        Page::Users => users::show(visit).await,
+        Page::Organisations => organisations::list(visit).await,
+        Page::Organisation(name) => organisations::show(visit, &name).await,
+    }
+}
+
+/// A page as a response. It is written for one caller, so it is not stored.
+fn html(status: StatusCode, markup: Markup) -> Response<ResponseBody> {
+    let mut response = reply::content(status, "text/html; charset=utf-8", Bytes::from(markup.into_string()));
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY);
+    headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("same-origin"));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(header::VARY, HeaderValue::from_static("Accept, Cookie"));
+    response
+}
+
+/// A file of the program. Its address has its digest, so browsers may keep it.
+fn asset(content_type: &str, text: &'static str) -> Response<ResponseBody> {
+    let mut response = reply::content(StatusCode::OK, content_type, Bytes::from_static(text.as_bytes()));
+    response.headers_mut().insert(header::CACHE_CONTROL, reply::immutable(false));
+    response
+}
+
+/// Sends the browser to another page, after a form.
+fn see_other(path: &str) -> Response<ResponseBody> {
+    let mut response = reply::empty(StatusCode::SEE_OTHER);
+    reply::set(response.headers_mut(), header::LOCATION, path);
+    reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-store");
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn image_names_are_read_and_written() {
+        let digest = format!("a/b@{}", Digest::sha256(b"x"));
+        for (text, expected) in [("a/b:v1", "a/b:v1"), ("a", "a:latest"), (&digest, &digest)] {
+            assert_eq!(text.parse::<ImageName>().unwrap().to_string(), expected);
+        }
+        for text in ["", "A", "a:", "a@x", "a:b/c", "a@"] {
+            assert!(text.parse::<ImageName>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Logging in at an identity provider.
+
+use dockless_common::body::response::ResponseBody;
+use dockless_common::error::ApiError;
+use dockless_common::reply;
+use dockless_common::telemetry::audit::SessionEvent;
+use dockless_common::telemetry::details::Details;
+use dockless_oci::ErrorCode;
+use dockless_registry::access::ProvenUser;
+use http::{Response, StatusCode, header};
+use maud::html;
+
+use super::frame::page;
+use super::{Visit, html as respond, login, see_other, session};
+
+/// The path to which the provider sends the browser back. Providers have to know it.
+pub(super) const CALLBACK: &str = "/login/openid/callback";
+
+fn failed(why: String) -> ApiError {
+    ApiError::new(StatusCode::BAD_GATEWAY, ErrorCode::Unavailable, why)
+}
+
+/// Sends the browser to the provider.
+pub(super) async fn begin(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let provider = visit.access().provider().ok_or_else(ApiError::no_such_endpoint)?;
+    let begun = provider.begin(&callback(visit)).await.map_err(failed)?;
+    let mut response = see_other(&begun.url);
+    let host = visit.call.host.unwrap_or_default();
+    let cookie = session::login_cookie(host, visit.scheme, &begun.proof);
+    reply::set(response.headers_mut(), header::SET_COOKIE, &cookie);
+    Ok(response)
+}
+
+/// The address of [`CALLBACK`] as the browser reaches it.
+fn callback(visit: &Visit<'_>) -> String {
+    format!("{}://{}{CALLBACK}", visit.scheme.as_str(), visit.host)
+}
+
+/// The browser comes back from the provider.
+pub(super) async fn finish(visit: &Visit<'_>) -> Response<ResponseBody> {
+    let user = match proven_user(visit).await {
+        Ok(user) => user,
+        Err(error) => return refused(visit, &error, None),
+    };
+    let response =
+        log_in(visit, &user).await.unwrap_or_else(|error| refused(visit, &error, Some(user.account_name())));
+    Details::attach(response, &[("issuer", &user.identity.issuer), ("subject", &user.identity.subject)])
+}
+
+/// Other pages hide the reason of a refusal. This one must tell it, as the user has to pass it on to an administrator.
+fn refused(visit: &Visit<'_>, error: &ApiError, claimed: Option<String>) -> Response<ResponseBody> {
+    let content = html! {
+        h1 { "You are not logged in" }
+        @for entry in &error.body.errors { p { (entry.message) } }
+        p { a href="/login" { "Try again" } }
+    };
+    let mut response = respond(error.status, page(visit, "Log in", &content));
+    response.extensions_mut().insert(SessionEvent::Refused(claimed));
+    response
+}
+
+async fn proven_user(visit: &Visit<'_>) -> Result<ProvenUser, ApiError> {
+    let (access, query) = (visit.access(), &visit.call.query);
+    let provider = access.provider().ok_or_else(ApiError::no_such_endpoint)?;
+    if let Some(error) = query.get("error") {
+        let why = query.get("error_description").unwrap_or(error);
+        return Err(failed(format!("the provider refuses the login: {why}")));
+    }
+    let field = |name: &str| query.get(name).unwrap_or_default();
+    let host = visit.call.host.unwrap_or_default();
+    let proof = session::login_proof(visit.call.headers, host).unwrap_or_default();
+    provider.finish(&callback(visit), proof, field("state"), field("code")).await.map_err(failed)
+}
+
+async fn log_in(visit: &Visit<'_>, user: &ProvenUser) -> Result<Response<ResponseBody>, ApiError> {
+    let caller = visit.access().log_in_proven(user, has_repositories(visit, &user.account_name())).await?;
+    login::begin(visit, caller).ok_or_else(ApiError::no_accounts)
+}
+
+/// Whether clients get repositories below `name` here: the node's own, those of engines and members, or mirrored ones.
+async fn has_repositories(visit: &Visit<'_>, name: &str) -> bool {
+    let mirrored = visit.access().upstreams().iter().map(|upstream| format!("{upstream}/{name}/"));
+    let prefixes: Vec<_> = mirrored.chain([format!("{name}/")]).collect();
+    for prefix in prefixes {
+        // What cannot be read is not given away.
+        let Ok(next) = visit.call.registry.repositories(1, Some(&prefix)).await else { return true };
+        if next.items.iter().any(|found| found.as_str().starts_with(&prefix)) {
+            return true;
+        }
+    }
+    false
+}

@@ -1,0 +1,202 @@
+//! What will be deleted in a repository by itself, and deleting old tags after a preview.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use dockless_common::body::response::ResponseBody;
+use dockless_common::error::ApiError;
+use dockless_common::query::Query;
+use dockless_common::readable::{count, date};
+use dockless_oci::{ErrorCode, RepositoryName, Tag};
+use dockless_registry::access::{Action, Pattern};
+use dockless_registry::gc::plan::Planned;
+use dockless_registry::gc::retention::{Keep, Pruned, Retention};
+use http::{Response, StatusCode};
+use maud::{Markup, html};
+
+use super::frame::{page, repository_path, short, with_query};
+use super::repository::may_delete;
+use super::{ImageName, Visit, html as respond, see_other};
+
+const PATH: &str = "/retention";
+
+/// Manifests that one page looks at.
+const MANIFESTS_MAX: usize = 1_000;
+
+/// Tags that a preview names.
+const TAGS_MAX: usize = 200;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// What the form says: which tags to keep.
+struct Choice {
+    newest: Option<usize>,
+    days: Option<u32>,
+}
+
+impl Choice {
+    fn read(query: &Query) -> Result<Self, ApiError> {
+        let number = |name: &str| {
+            let text = query.get(name).unwrap_or_default().trim();
+            let bad = |_| ApiError::bad(ErrorCode::Unsupported, format!("`{text}` is not a whole number"));
+            if text.is_empty() { Ok(None) } else { text.parse::<u32>().map(Some).map_err(bad) }
+        };
+        let newest = number("keep")?.map(|keep| usize::try_from(keep).unwrap_or(usize::MAX));
+        Ok(Self { newest, days: number("days")? })
+    }
+
+    /// `None` if nothing was chosen, which would delete all tags.
+    fn keep(&self) -> Option<Keep> {
+        (self.newest.is_some() || self.days.is_some()).then(|| Keep {
+            newest: self.newest.unwrap_or(0),
+            pushed_within: self.days.map(|days| DAY * days),
+            ..Keep::default()
+        })
+    }
+}
+
+fn repository(query: &Query) -> Result<RepositoryName, ApiError> {
+    RepositoryName::parse(query.get("repository").unwrap_or_default())
+        .map_err(|error| ApiError::bad(ErrorCode::NameInvalid, error.to_string()))
+}
+
+pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let call = &visit.call;
+    let name = repository(&call.query)?;
+    call.require(&name, Action::Pull)?;
+    let after = call.query.get("after").filter(|after| !after.is_empty());
+    let after = after.map(|text| text.parse().map_err(|error| ApiError::digest(text, error))).transpose()?;
+    let planned = call.registry.plan(&name, after.as_ref(), MANIFESTS_MAX).await?;
+    let next = planned.last().filter(|_| planned.len() == MANIFESTS_MAX).map(|last| last.digest.to_string());
+    let looked_at = planned.len() as u64;
+    let mut going: Vec<_> = planned.into_iter().filter(|planned| planned.goes_at_ms.is_some()).collect();
+    going.sort_by_key(|planned| planned.goes_at_ms);
+    let choice = Choice::read(&call.query)?;
+    let old_tags = if may_delete(visit, &name) {
+        let preview = match choice.keep() {
+            Some(keep) => Some(call.registry.prune(&name, keep, true).await?),
+            None => None,
+        };
+        Some(form(&name, &choice, preview.as_ref()))
+    } else {
+        None
+    };
+    let content = html! {
+        h1 { "Retention of " (name) }
+        p { a href=(repository_path(&name)) { "The repository" } }
+        (rule(call.registry.retention(&name)))
+        h2 { "Deleted by itself" }
+        @if going.is_empty() {
+            p { "Nothing, as things are. " (count(looked_at, "manifest")) @if looked_at == 1 { " stays." } @else { " stay." } }
+        } @else {
+            table {
+                caption { (going.len()) " of " (count(looked_at, "manifest")) ", unless they are used again" }
+                thead { tr {
+                    th scope="col" { "After (UTC)" } th scope="col" { "Image" } th scope="col" { "Why" }
+                } }
+                tbody { @for planned in &going { (row(&name, planned)) } }
+            }
+        }
+        @if let Some(next) = next {
+            p class="more" {
+                a class="button" rel="next" href=(with_query(PATH, &[("repository", name.as_str()), ("after", &next)])) {
+                    "More"
+                }
+            }
+        }
+        @if let Some(old_tags) = old_tags { (old_tags) }
+    };
+    Ok(respond(StatusCode::OK, page(visit, "Retention", &content)))
+}
+
+/// The rule of the configuration in words.
+fn rule(rule: Option<&Retention>) -> Markup {
+    let Some(Retention { repositories, keep }) = rule else {
+        return html! { p { "No rule of the configuration applies here: all tags stay." } };
+    };
+    let days = |time: Duration| count(time.as_secs() / DAY.as_secs(), "day");
+    let mut kept = Vec::new();
+    if keep.newest > 0 {
+        kept.push(format!("the {} newest", keep.newest));
+    }
+    kept.extend(keep.pushed_within.map(|time| format!("those pushed within {}", days(time))));
+    kept.extend(keep.pulled_within.map(|time| format!("those pulled within {}", days(time))));
+    if !keep.tags.is_empty() {
+        let names: Vec<_> = keep.tags.iter().map(Pattern::as_str).collect();
+        kept.push(format!("those called {}", names.join(", ")));
+    }
+    html! {
+        p {
+            "The rule for " code { (repositories.as_str()) } " keeps these tags: "
+            @if kept.is_empty() { "none" } @else { (kept.join("; ")) } "."
+        }
+    }
+}
+
+fn row(repository: &RepositoryName, planned: &Planned) -> Markup {
+    let mut tags = String::new();
+    for tag in &planned.tags {
+        let _ = write!(tags, " {tag}");
+    }
+    html! {
+        tr {
+            td class="short" { @if let Some(at_ms) = planned.goes_at_ms { (date(at_ms)) } }
+            td class="name" {
+                a href=(ImageName::by_digest(repository, &planned.digest).path()) { (short(&planned.digest)) } (tags)
+            }
+            td { (planned.reason) }
+        }
+    }
+}
+
+/// Chooses which tags to keep, and shows which ones would go.
+fn form(name: &RepositoryName, choice: &Choice, preview: Option<&Pruned>) -> Markup {
+    let (keep, days) = (choice.newest.map(|n| n.to_string()), choice.days.map(|days| days.to_string()));
+    html! {
+        h2 id="old" { "Delete old tags" }
+        p { "Immutable tags stay." }
+        form class="row" action={ (PATH) "#old" } {
+            input type="hidden" name="repository" value=(name);
+            label { "Keep the newest" input name="keep" type="number" min="0" value=[keep.as_deref()]; }
+            label { "and those of the last days" input name="days" type="number" min="0" value=[days.as_deref()]; }
+            button { "Preview" }
+        }
+        @if let Some(Pruned { removed, kept }) = preview {
+            @if removed.is_empty() {
+                p class="note" role="status" { "No tag would be deleted: " (count(*kept, "tag")) " in all." }
+            } @else {
+                div class="note bad" role="status" {
+                    p {
+                        (count(removed.len() as u64, "tag")) " would be deleted, and " (kept) " kept:"
+                        (named(name, removed))
+                    }
+                    form method="post" action=(PATH) {
+                        input type="hidden" name="repository" value=(name);
+                        input type="hidden" name="keep" value=(keep.unwrap_or_default());
+                        input type="hidden" name="days" value=(days.unwrap_or_default());
+                        button class="danger" { "Delete " (count(removed.len() as u64, "tag")) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn named(name: &RepositoryName, tags: &[Tag]) -> Markup {
+    html! {
+        @for tag in tags.iter().take(TAGS_MAX) { " " a href=(ImageName::tagged(name, tag).path()) { (tag) } }
+        @if tags.len() > TAGS_MAX { " and " (tags.len() - TAGS_MAX) " more" }
+    }
+}
+
+/// Deletes what the preview showed.
+pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let form = visit.form().await?;
+    let name = repository(&form)?;
+    visit.call.require(&name, Action::Delete)?;
+    let keep = Choice::read(&form)?.keep();
+    let keep = keep
+        .ok_or_else(|| ApiError::bad(ErrorCode::Unsupported, "the form does not say which tags to keep"))?;
+    visit.call.registry.prune(&name, keep, false).await?;
+    Ok(see_other(&repository_path(&name)))
+}

@@ -1,0 +1,86 @@
+//! The users of the node, for administrators.
+
+use dockless_common::body::response::ResponseBody;
+use dockless_common::error::ApiError;
+use dockless_common::readable::date;
+use dockless_registry::access::User;
+use http::{Response, StatusCode};
+use maud::{Markup, html};
+
+use super::account::unknown_form;
+use super::frame::page;
+use super::{Visit, html as respond, see_other};
+
+const PATH: &str = "/users";
+
+pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    visit.call.require_administrator()?;
+    let users = visit.accounts()?.users(&visit.call.caller).await?;
+    let content = html! {
+        h1 { "Users" }
+        @if users.is_empty() { p { "There is none yet." } } @else {
+            table {
+                thead { tr {
+                    th scope="col" { "User" } th scope="col" class="wide" { "Since (UTC)" } th scope="col" { "Rights" }
+                    th scope="col" { "Change" }
+                } }
+                tbody { @for (name, user) in &users { (row(name, user)) } }
+            }
+        }
+        h2 { "New user" }
+        form method="post" action=(PATH) class="stack" {
+            input type="hidden" name="do" value="add";
+            label { "Name" input name="name" required maxlength="64" autocomplete="off"; }
+            label { "Password" input name="password" type="password" minlength="8" required autocomplete="new-password"; }
+            label class="choice" { input type="checkbox" name="administrator" value="true"; "Administrator" }
+            button class="main" { "Add" }
+        }
+    };
+    Ok(respond(StatusCode::OK, page(visit, "Users", &content)))
+}
+
+fn row(name: &str, user: &User) -> Markup {
+    let button = |action: &str, text: &str| {
+        html! {
+            form method="post" action=(PATH) {
+                input type="hidden" name="name" value=(name);
+                button class="plain" name="do" value=(action) aria-label={ (text) " " (name) } { (text) }
+            }
+        }
+    };
+    html! {
+        tr {
+            th scope="row" { (name) }
+            td class="short wide" { (date(user.created_ms)) }
+            td {
+                @if user.disabled { span class="badge" { "disabled" } }
+                @else if user.administrator { span class="badge" { "administrator" } }
+            }
+            td {
+                @if user.disabled { (button("enable", "Enable")) } @else { (button("disable", "Disable")) }
+                @if user.administrator { (button("demote", "No administrator")) }
+                @else { (button("promote", "Administrator")) }
+                @if user.disabled { (button("remove", "Remove")) }
+            }
+        }
+    }
+}
+
+pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let form = visit.form().await?;
+    let (accounts, caller) = (visit.accounts()?, &visit.call.caller);
+    let name = form.get("name").unwrap_or_default().trim();
+    match form.get("do") {
+        Some("add") => {
+            let administrator = form.get("administrator").is_some();
+            accounts.add_user(caller, name, form.get("password"), administrator).await?;
+        }
+        Some("enable") => accounts.set_disabled(caller, name, false).await?,
+        Some("disable") => accounts.set_disabled(caller, name, true).await?,
+        Some("promote") => accounts.set_administrator(caller, name, true).await?,
+        Some("demote") => accounts.set_administrator(caller, name, false).await?,
+        Some("remove") => accounts.remove_user(caller, name).await?,
+        _ => return Err(unknown_form()),
+    }
+    Ok(see_other(PATH))
+}

@@ -1,0 +1,337 @@
+//! Pushes of ACIs, as `acpush` does them: manifest, signature, image, and a last request that tells the result.
+
+use std::collections::HashMap;
+use std::str::FromStr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_common::call::Call;
+use dockless_common::error::ApiError;
+use dockless_common::reply;
+use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag, media_type};
+use dockless_registry::access::Action;
+use dockless_registry::{Error, PutRequest};
+use dockless_v2::check_not_mirrored;
+use http::{Method, StatusCode};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{Answer, fetch, keys};
+use crate::formats::appc::{
+    AciFacts, AciName, AciReader, FileName, MANIFEST_BYTES_MAX, architecture_of_appc, configuration,
+    dependencies,
+};
+use crate::formats::archive::ArchiveError;
+use crate::formats::openpgp::{SIGNATURE_BYTES_MAX, Verifier};
+use crate::image::{self, Platform};
+use crate::store::{NewBlob, store};
+use crate::{Address, Legacy, malformed};
+
+/// Unfinished pushes of a node. Each takes some KiB, and a signature.
+const UPLOADS_MAX: usize = 1_000;
+
+/// How long a push may pause.
+const PAUSE_MAX: Duration = Duration::from_secs(3600);
+
+/// The largest report of a client.
+const REPORT_BYTES_MAX: usize = 64 << 10;
+
+/// A part of a push.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    Manifest,
+    Signature,
+    Image,
+    Complete,
+}
+
+impl Part {
+    pub(super) fn method(self) -> Method {
+        if self == Self::Complete { Method::POST } else { Method::PUT }
+    }
+}
+
+impl FromStr for Part {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        Ok(match text {
+            "manifest" => Self::Manifest,
+            "asc" => Self::Signature,
+            "aci" => Self::Image,
+            "complete" => Self::Complete,
+            _ => return Err(()),
+        })
+    }
+}
+
+/// A user, a repository and a file name.
+type Key = (String, RepositoryName, String);
+
+/// The unfinished pushes. A restart forgets them, and clients begin again.
+#[derive(Default)]
+pub(in super::super) struct Uploads(Mutex<HashMap<Key, Upload>>);
+
+struct Upload {
+    signature: Option<Bytes>,
+    /// The image, or why it is refused. Clients take a refusal of a part for success.
+    image: Option<Result<AciFacts, String>>,
+    touched: Duration,
+}
+
+impl Uploads {
+    fn lock(&self) -> MutexGuard<'_, HashMap<Key, Upload>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn key(call: &Call<'_>, repository: &RepositoryName, file: &str) -> Key {
+    (call.caller.subject().to_owned(), repository.clone(), file.to_owned())
+}
+
+fn may_push(call: &Call<'_>, repository: &RepositoryName) -> Result<(), ApiError> {
+    call.require(repository, Action::Push)?;
+    check_not_mirrored(call, repository)
+}
+
+fn file_name(repository: &RepositoryName, file: &str) -> Result<FileName, ApiError> {
+    let name = repository.as_str().rsplit('/').next().unwrap_or_default();
+    FileName::of(file, name).filter(|file| !file.is_signature).ok_or_else(|| fetch::no_such_name(name))
+}
+
+/// `POST /appc/<name>/push/<file>`: tells where to send the parts.
+pub(super) fn begin(
+    legacy: &Legacy,
+    call: &Call<'_>,
+    address: &Address,
+    repository: &RepositoryName,
+    file: &str,
+) -> Answer {
+    may_push(call, repository)?;
+    let version = file_name(repository, file)?.version;
+    let now = call.runtime.clock.monotonic();
+    let mut uploads = legacy.uploads.lock();
+    uploads.retain(|_, upload| upload.touched + PAUSE_MAX > now);
+    let key = key(call, repository, file);
+    if uploads.len() >= UPLOADS_MAX && !uploads.contains_key(&key) {
+        return Err(Error::TooManyUploads.into());
+    }
+    uploads.insert(key, Upload { signature: None, image: None, touched: now });
+    let url = |part: &str| address.url(&format!("/appc/{repository}/push/{version}/{part}/{file}"));
+    let answer = json!({
+        "aci_push_version": "0.0.1",
+        "multipart": false,
+        "upload_manifest_url": url("manifest"),
+        "upload_signature_url": url("asc"),
+        "upload_aci_url": url("aci"),
+        "completed_url": url("complete"),
+    });
+    Ok(reply::json(StatusCode::OK, answer.to_string().into_bytes()))
+}
+
+/// Receives a part of a push.
+pub(super) async fn receive(
+    legacy: &Legacy,
+    call: &mut Call<'_>,
+    address: &Address,
+    (repository, file): (&RepositoryName, &str),
+    part: Part,
+) -> Answer {
+    may_push(call, repository)?;
+    let key = key(call, repository, file);
+    if !legacy.uploads.lock().contains_key(&key) {
+        return Err(malformed("this push has not begun, or the node was restarted: begin again"));
+    }
+    let done = || Ok(reply::json(StatusCode::OK, b"{}".to_vec()));
+    match part {
+        Part::Manifest => {
+            // The manifest within the image is the one that counts.
+            call.body.collect(MANIFEST_BYTES_MAX).await?;
+            done()
+        }
+        Part::Signature => {
+            let signature = call.body.collect(SIGNATURE_BYTES_MAX).await?;
+            if let Some(upload) = legacy.uploads.lock().get_mut(&key) {
+                upload.signature = Some(signature);
+            }
+            done()
+        }
+        Part::Image => {
+            let signature = legacy.uploads.lock().get(&key).and_then(|upload| upload.signature.clone());
+            let received = receive_image(call, repository, signature).await?;
+            let refusal = received.as_ref().err().cloned();
+            let now = call.runtime.clock.monotonic();
+            if let Some(upload) = legacy.uploads.lock().get_mut(&key) {
+                upload.image = Some(received);
+                upload.touched = now;
+            }
+            refusal.map_or_else(done, |reason| Err(malformed(reason)))
+        }
+        Part::Complete => {
+            let outcome = complete(legacy, call, address, (repository, file), &key).await?;
+            let answer = match outcome {
+                Ok(()) => json!({ "success": true }),
+                Err(reason) => json!({ "success": false, "server_reason": reason }),
+            };
+            Ok(reply::json(StatusCode::OK, answer.to_string().into_bytes()))
+        }
+    }
+}
+
+/// Reads an image, stores its files as a layer and checks the signature. The inner error is one of the client.
+async fn receive_image(
+    call: &mut Call<'_>,
+    repository: &RepositoryName,
+    signature: Option<Bytes>,
+) -> Result<Result<AciFacts, String>, ApiError> {
+    let Some(signature) = signature else {
+        return Ok(Err("the signature was not sent before the image".to_owned()));
+    };
+    let keyring = match keys::trusted(call, repository).await {
+        Ok(keyring) => keyring,
+        Err(reason) => return Ok(Err(reason)),
+    };
+    let mut verifier = match Verifier::new(&signature) {
+        Ok(verifier) => verifier,
+        Err(error) => return Ok(Err(error.to_string())),
+    };
+    let mut blob = NewBlob::begin(call, repository).await?;
+    let mut reader = AciReader::default();
+    while let Some(bytes) = call.body.next().await.transpose()? {
+        let work = move || {
+            verifier.update(&bytes);
+            let layer = reader.update(&bytes)?;
+            Ok::<_, ArchiveError>((verifier, reader, layer))
+        };
+        let layer;
+        (verifier, reader, layer) =
+            match call.runtime.blocking("read an ACI", work).await.map_err(Error::from)? {
+                Ok(read) => read,
+                Err(error) => return Ok(Err(error.to_string())),
+            };
+        if !layer.is_empty() {
+            blob.write(layer).await?;
+        }
+    }
+    if let Err(error) = verifier.finish(&keyring, keys::now(call.runtime)) {
+        return Ok(Err(error.to_string()));
+    }
+    let (facts, rest) = match reader.finish() {
+        Ok(read) => read,
+        Err(error) => return Ok(Err(error.to_string())),
+    };
+    blob.write(rest).await?;
+    blob.finish(&facts.layer.digest).await?;
+    Ok(Ok(facts))
+}
+
+/// The last request of a client.
+#[derive(Deserialize)]
+struct Report {
+    success: bool,
+}
+
+/// Stores the image if everything arrived. The inner error is told to the client.
+async fn complete(
+    legacy: &Legacy,
+    call: &mut Call<'_>,
+    address: &Address,
+    (repository, file): (&RepositoryName, &str),
+    key: &Key,
+) -> Result<Result<(), String>, ApiError> {
+    let body = call.body.collect(REPORT_BYTES_MAX).await?;
+    let report: Report =
+        serde_json::from_slice(&body).map_err(|_| malformed("the body is not a report with `success`"))?;
+    let upload = legacy.uploads.lock().remove(key);
+    if !report.success {
+        return Ok(Err("the client reported a failure: nothing was stored".to_owned()));
+    }
+    let facts = match upload.and_then(|upload| upload.image) {
+        Some(Ok(facts)) => facts,
+        Some(Err(reason)) => return Ok(Err(reason)),
+        None => return Ok(Err("the image was not sent".to_owned())),
+    };
+    match add(call, address, repository, file, facts).await {
+        Ok(()) => Ok(Ok(())),
+        Err(error) if error.status.is_client_error() => {
+            Ok(Err(error.body.errors.first().map(|entry| entry.message.clone()).unwrap_or_default()))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Adds an image to the repository, with the layers of its dependencies below its own.
+async fn add(
+    call: &Call<'_>,
+    address: &Address,
+    repository: &RepositoryName,
+    file: &str,
+    facts: AciFacts,
+) -> Result<(), ApiError> {
+    let file = file_name(repository, file)?;
+    let name = AciName::new(&address.host, repository.as_str())
+        .ok_or_else(|| malformed("AppC does not allow the name of this repository"))?;
+    let mut layers: Vec<(Descriptor, Digest)> = Vec::new();
+    let architecture = crate::formats::appc::architecture_of_oci(&file.architecture);
+    let platform = Platform { os: &file.os, architecture };
+    for dependency in dependencies(&facts.manifest).map_err(|error| malformed(error.to_string()))? {
+        layers.extend(
+            layers_of(call, address, repository, &dependency.name, &dependency.version, platform).await?,
+        );
+    }
+    layers.push((facts.layer, facts.content));
+    let contents: Vec<Digest> = layers.iter().map(|(_, content)| content.clone()).collect();
+    let configuration =
+        configuration(&facts.manifest, &name, &contents).map_err(|error| malformed(error.to_string()))?;
+    let size = configuration.len() as u64;
+    let digest = store(call, repository, configuration).await?;
+    let manifest = json!({
+        "schemaVersion": 2,
+        "mediaType": media_type::DOCKER_MANIFEST,
+        "config": Descriptor::new(media_type::DOCKER_CONFIG, digest, size),
+        "layers": layers.iter().map(|(layer, _)| layer).collect::<Vec<_>>(),
+    });
+    let tag = Tag::parse(&file.version).map_err(|error| malformed(error.to_string()))?;
+    let request = PutRequest {
+        reference: Reference::Tag(tag),
+        tags: Vec::new(),
+        content_type: Some(media_type::DOCKER_MANIFEST.to_owned()),
+        bytes: manifest.to_string().into(),
+        if_match: None,
+    };
+    call.registry.put_manifest(&call.context(repository), request).await?;
+    Ok(())
+}
+
+/// The layers of an image of this registry, which are added to `repository`. The caller must be allowed to pull it.
+async fn layers_of(
+    call: &Call<'_>,
+    address: &Address,
+    repository: &RepositoryName,
+    name: &str,
+    version: &str,
+    platform: Platform<'_>,
+) -> Result<Vec<(Descriptor, Digest)>, ApiError> {
+    let refused = |reason: &str| {
+        let architecture = architecture_of_appc(platform.architecture);
+        let image = format!("{name}:{version} for {}/{architecture}", platform.os);
+        malformed(format!("the dependency {image} {reason}: push it to this registry first"))
+    };
+    let host = address.host.rsplit_once(':').map_or(address.host.as_str(), |(name, _)| name);
+    let own = name.strip_prefix(host).and_then(|rest| rest.strip_prefix('/'));
+    let own = own.and_then(|name| RepositoryName::parse(name).ok()).ok_or_else(|| refused("is elsewhere"))?;
+    let tag = Tag::parse(version).map_err(|_| refused("has no valid version"))?;
+    let found =
+        image::find(call, &own, &Reference::Tag(tag), platform).await.map_err(|_| refused("is not here"))?;
+    for (layer, _) in &found.image.layers {
+        if !call
+            .registry
+            .mount(&call.caller, repository, &layer.digest, Some(&found.context.repository))
+            .await?
+        {
+            return Err(refused("is not complete"));
+        }
+    }
+    Ok(found.image.layers)
+}

@@ -1,0 +1,154 @@
+//! Lists, files and keys.
+
+use dockless_common::body::response::{StreamSender, stream};
+use dockless_common::call::Call;
+use dockless_common::error::ApiError;
+use dockless_common::reply;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::access::Action;
+use dockless_registry::{Error, SearchTerms};
+use dockless_v2 as v2;
+use http::{Response, StatusCode, header};
+use serde_json::{Value, json};
+
+use super::{Answer, Kind, artifact, told, unknown};
+use crate::Legacy;
+use crate::formats::files::{Decryptor, Item, Method, decrypted_size};
+use crate::input::LayerInput;
+
+/// Repositories that one search looks into.
+const REPOSITORIES_MAX: usize = 1_000;
+
+/// `GET search`: the files of all repositories that the caller may see and pull from.
+pub(super) async fn search(call: &Call<'_>, kind: Kind) -> Answer {
+    call.require_list()?;
+    let wanted = |name: &str| call.query.get(name).unwrap_or_default().to_owned();
+    let (namespace, repository) = (wanted("namespace"), wanted("repository"));
+    let terms = SearchTerms::new(&format!("{namespace} {repository}"));
+    let found = call.registry.search(&call.caller, &terms, Some(REPOSITORIES_MAX), None).await?;
+    let mut names: Vec<String> = Vec::new();
+    for name in found.items.iter().filter(|name| call.caller.may(name, Action::Pull)) {
+        let Some((own_namespace, own_name)) = name.as_str().split_once('/') else { continue };
+        let fits = |wanted: &str, own: &str| wanted.is_empty() || wanted == own;
+        if fits(&namespace, own_namespace) && fits(&repository, own_name) {
+            // Repositories whose tag belongs to something else have no files.
+            let files = artifact::read(call, &call.context(name), kind).await.unwrap_or_default();
+            names.extend(files.meta.items.iter().map(|item| format!("{name}/{}", item.name)));
+        }
+    }
+    Ok(told("Search files success", &json!(names)))
+}
+
+/// `GET <namespace>/pubkey`
+pub(super) async fn public_key(legacy: &Legacy, call: &Call<'_>, namespace: &str) -> Answer {
+    RepositoryName::parse(namespace).map_err(|_| unknown())?;
+    let key = legacy.namespaces.get(call.runtime, namespace, false).await?.ok_or_else(|| {
+        let message = "the namespace has no key yet: it is made with its first file";
+        ApiError::new(StatusCode::NOT_FOUND, dockless_oci::ErrorCode::NameUnknown, message)
+    })?;
+    Ok(reply::content(StatusCode::OK, "application/x-pem-file", key.public().into()))
+}
+
+/// `GET <namespace>/<repository>/list`
+pub(super) async fn list(call: &Call<'_>, kind: Kind, repository: &RepositoryName) -> Answer {
+    call.require(repository, Action::Pull)?;
+    let files = artifact::read(call, &call.context(repository), kind).await?;
+    let names: Vec<&str> = files.meta.items.iter().map(|item| item.name.as_str()).collect();
+    Ok(told("List files success", &json!(names)))
+}
+
+/// The list or its signature, as they were signed.
+pub(super) async fn part(
+    call: &Call<'_>,
+    kind: Kind,
+    repository: &RepositoryName,
+    position: usize,
+) -> Answer {
+    call.require(repository, Action::Pull)?;
+    let files = artifact::read(call, &call.context(repository), kind).await?;
+    let part = files.layers.get(position).ok_or_else(unknown)?;
+    let mut response = v2::blob(call, repository, part.digest.as_str()).await?;
+    reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-cache");
+    Ok(response)
+}
+
+async fn find(
+    call: &Call<'_>,
+    kind: Kind,
+    repository: &RepositoryName,
+    name: &str,
+) -> Result<Item, ApiError> {
+    call.require(repository, Action::Pull)?;
+    let files = artifact::read(call, &call.context(repository), kind).await?;
+    files.meta.items.into_iter().find(|item| item.name == name).ok_or_else(unknown)
+}
+
+/// `GET <file>/manifests`: what the list says about a file.
+pub(super) async fn item(call: &Call<'_>, kind: Kind, repository: &RepositoryName, name: &str) -> Answer {
+    let item = find(call, kind, repository, name).await?;
+    Ok(told("Get manifest success", &serde_json::to_value(item).unwrap_or(Value::Null)))
+}
+
+/// `GET <file>`: the stored bytes, or with `?decrypt=1` those that were pushed.
+pub(super) async fn file(
+    legacy: &Legacy,
+    call: &Call<'_>,
+    kind: Kind,
+    repository: &RepositoryName,
+    name: &str,
+) -> Answer {
+    let item = find(call, kind, repository, name).await?;
+    let digest = Digest::parse(&format!("sha256:{}", item.sha256)).map_err(|_| unknown())?;
+    if call.query.get("decrypt") != Some("1") || item.method == Method::None {
+        let mut response = v2::blob(call, repository, digest.as_str()).await?;
+        // The name can get another file.
+        reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-cache");
+        return Ok(response);
+    }
+    let namespace = repository.as_str().split('/').next().unwrap_or_default();
+    let key = legacy.namespaces.get(call.runtime, namespace, false).await?;
+    let key = key.ok_or_else(|| {
+        let message =
+            format!("this node does not have the key of {namespace}: ask the node that received the file");
+        ApiError::from(Error::Unavailable(message))
+    })?;
+    let decryptor = Decryptor::new(&key).map_err(|error| ApiError::internal(&error.to_string()))?;
+    let input = LayerInput::open(call.registry, &call.context(repository), &digest).await?;
+    let size = decrypted_size(item.size);
+    let (sender, body) = stream(size);
+    let runtime = call.runtime.clone();
+    call.runtime.spawn("decrypt a file", async move {
+        if let Err(reason) = decrypt(&runtime, decryptor, input, &sender).await {
+            sender.fail(&reason).await;
+        }
+    });
+    let mut response = Response::new(body);
+    response.headers_mut().insert(header::CONTENT_LENGTH, size.into());
+    reply::set(response.headers_mut(), header::CONTENT_TYPE, "application/octet-stream");
+    reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-store");
+    Ok(response)
+}
+
+async fn decrypt(
+    runtime: &dockless_runtime::Runtime,
+    mut decryptor: Decryptor,
+    mut input: LayerInput,
+    sender: &StreamSender,
+) -> Result<(), String> {
+    while let Some(bytes) = input.next().await.map_err(|error| error.to_string())? {
+        let work = move || decryptor.update(&bytes).map(|content| (decryptor, content));
+        let decrypted =
+            runtime.blocking("decrypt a part of a file", work).await.map_err(|lost| lost.to_string())?;
+        let content;
+        (decryptor, content) = decrypted.map_err(|error| error.to_string())?;
+        if !content.is_empty() && sender.send(content.into()).await.is_err() {
+            return Ok(());
+        }
+    }
+    let rest = decryptor.finish().map_err(|error| error.to_string())?;
+    if !rest.is_empty() {
+        // The client may be gone.
+        let _ = sender.send(rest.into()).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,110 @@
+//! Older protocols, as views of the images of this registry: Docker Registry V1, AppC, BitTorrent and signed files.
+
+mod appc;
+mod files;
+pub mod formats;
+mod image;
+mod input;
+pub mod search;
+mod store;
+mod torrent;
+mod v1;
+
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use dockless_common::body::response::ResponseBody;
+use dockless_common::call::Call;
+use dockless_common::connection::Scheme;
+use dockless_common::error::ApiError;
+use dockless_registry::Error;
+use http::{Response, header};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::formats::docker_v1::Pushes;
+use crate::formats::torrent::Tracker;
+
+pub use appc::{answer as answer_appc, resource as appc_resource};
+pub use files::{answer as answer_files, resource as files_resource};
+pub use torrent::{
+    Request as TorrentRequest, Subject as TorrentSubject, answer as answer_torrent, caller as torrent_caller,
+    make_torrent, request as torrent_request, subject as torrent_subject,
+};
+pub use v1::{credentials, error as v1_error};
+
+/// Requests that read whole images at the same time before they answer. More would only slow each other down.
+const READERS_MAX: usize = 2;
+
+/// What the older protocols remember between requests.
+pub struct Legacy {
+    /// Pushes over Docker Registry V1 that have begun.
+    pushes: Mutex<Pushes>,
+    chains: v1::Chains,
+    keys: appc::Keys,
+    uploads: appc::Uploads,
+    namespaces: files::NamespaceKeys,
+    tracker: Mutex<Tracker>,
+    pieces: torrent::Pieces,
+    readers: Semaphore,
+}
+
+impl Legacy {
+    /// Keeps keys in `directory`.
+    pub fn new(directory: Option<PathBuf>) -> Self {
+        Self {
+            pushes: Mutex::default(),
+            chains: v1::Chains::default(),
+            keys: appc::Keys::new(directory.clone()),
+            uploads: appc::Uploads::default(),
+            namespaces: files::NamespaceKeys::new(directory),
+            tracker: Mutex::default(),
+            pieces: torrent::Pieces::default(),
+            readers: Semaphore::new(READERS_MAX),
+        }
+    }
+
+    fn pushes(&self) -> MutexGuard<'_, Pushes> {
+        self.pushes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn tracker(&self) -> MutexGuard<'_, Tracker> {
+        self.tracker.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until this request may read a whole image.
+    async fn permit(&self) -> Result<SemaphorePermit<'_>, Error> {
+        self.readers.acquire().await.map_err(|_| Error::Unavailable("the registry is stopping".to_owned()))
+    }
+}
+
+/// How clients reach this registry.
+pub struct Address {
+    /// Whether they use TLS.
+    pub scheme: Scheme,
+    /// With the port.
+    pub host: String,
+}
+
+impl Address {
+    fn url(&self, path: &str) -> String {
+        format!("{}://{}{path}", self.scheme.as_str(), self.host)
+    }
+}
+
+/// Answers a request of Docker Registry V1 below `/v1/`. Errors have its form, too.
+pub async fn answer_v1(legacy: &Legacy, call: &mut Call<'_>, path: &str) -> Response<ResponseBody> {
+    v1::answer(legacy, call, path).await.unwrap_or_else(v1::error)
+}
+
+/// The value of a cookie.
+fn cookie<'a>(headers: &'a http::HeaderMap, name: &str) -> Option<&'a str> {
+    let values = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
+    values
+        .flat_map(|value| value.split(';'))
+        .find_map(|pair| pair.trim().strip_prefix(name)?.strip_prefix('='))
+}
+
+/// An error for a request that has a wrong form.
+fn malformed(message: impl Into<String>) -> ApiError {
+    ApiError::bad(dockless_oci::ErrorCode::Unsupported, message)
+}

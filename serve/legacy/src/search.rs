@@ -1,0 +1,57 @@
+//! `GET /v1/search`, the old search API that `docker search` and `podman search` still use.
+
+use dockless_common::body::response::ResponseBody;
+use dockless_common::call::Call;
+use dockless_common::error::ApiError;
+use dockless_common::reply;
+use dockless_registry::SearchTerms;
+use http::{Method, Response, StatusCode, header};
+use serde::Serialize;
+
+/// The most results. docker asks for 25 by default, and for 100 at most.
+const RESULTS_MAX: usize = 100;
+
+#[derive(Serialize)]
+struct Answer<'a> {
+    num_results: usize,
+    query: &'a str,
+    results: Vec<Found<'a>>,
+}
+
+/// Clients expect all of these fields.
+#[derive(Serialize)]
+struct Found<'a> {
+    name: &'a str,
+    description: &'static str,
+    star_count: u32,
+    is_official: bool,
+    is_automated: bool,
+}
+
+/// Whether a client finds more with `/v2/_catalog`: podman sends its credentials there, but not here. After a `404` it
+/// asks there.
+pub fn is_better_below_v2(call: &Call<'_>) -> bool {
+    let is_docker = call.header(header::USER_AGENT).is_some_and(|agent| agent.starts_with("docker/"));
+    call.access.required() && call.caller.user().is_none() && !is_docker
+}
+
+/// The repositories that the caller may see and whose names match.
+pub async fn answer(call: &Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    if *call.method != Method::GET && *call.method != Method::HEAD {
+        return Err(ApiError::wrong_method("GET, HEAD"));
+    }
+    let query = call.query.get("q").unwrap_or_default();
+    let n = call.query.page_size()?.map_or(RESULTS_MAX, |n| n.min(RESULTS_MAX));
+    let found = if call.caller.may_list() {
+        call.registry.search(&call.caller, &SearchTerms::new(query), Some(n), None).await?.items
+    } else {
+        Vec::new()
+    };
+    let row = |name| Found { name, description: "", star_count: 0, is_official: false, is_automated: false };
+    let results: Vec<_> = found.iter().map(|name| row(name.as_str())).collect();
+    let answer = Answer { num_results: results.len(), query, results };
+    let body = serde_json::to_vec(&answer).map_err(|error| ApiError::internal(&error.to_string()))?;
+    let mut response = reply::json(StatusCode::OK, body);
+    reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-store");
+    Ok(response)
+}

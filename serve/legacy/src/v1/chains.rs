@@ -1,0 +1,170 @@
+//! Finds images by their V1 ids, which only the images of a repository give.
+
+use std::sync::Arc;
+
+use dockless_common::call::Call;
+use dockless_common::error::ApiError;
+use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
+use dockless_registry::access::Action;
+use dockless_registry::{Error, PAGE_ITEMS_MAX, RequestContext};
+use dockless_runtime::{BoxFuture, Lru};
+use dockless_v2::meant;
+use http::StatusCode;
+
+use crate::Legacy;
+use crate::formats::docker_v1::{ImageId, LayerImage, Progress, Session, describe, ids};
+use crate::image::{self, Platform, StoredImage, is_absence};
+
+/// V1 knows no platforms: there was only this one.
+pub(super) const PLATFORM: Platform<'static> = Platform { os: "linux", architecture: "amd64" };
+
+/// Manifests whose ids are remembered. An image of 20 layers takes 700 bytes.
+const CHAINS_MAX: usize = 20_000;
+
+/// The ids of images by the digest of the tagged manifest; none for other artifacts.
+pub(crate) struct Chains(Lru<Digest, Arc<[ImageId]>>);
+
+impl Default for Chains {
+    fn default() -> Self {
+        Self(Lru::new(CHAINS_MAX))
+    }
+}
+
+/// A tag and its image.
+pub(super) struct Tagged {
+    pub(super) tag: Tag,
+    /// Its manifest or index.
+    pub(super) digest: Digest,
+    /// The ids of its layers, the lowest first; never empty.
+    pub(super) ids: Arc<[ImageId]>,
+    context: RequestContext,
+}
+
+/// The tags of container images in a repository that the caller may pull from.
+pub(super) async fn tagged(
+    legacy: &Legacy,
+    call: &Call<'_>,
+    repository: &RepositoryName,
+) -> Result<Vec<Tagged>, ApiError> {
+    call.require(repository, Action::Pull)?;
+    let registry = call.registry;
+    let read = |context: RequestContext| -> BoxFuture<'_, _> {
+        Box::pin(async move {
+            // The tags of a mirrored registry can be thousands, which would all be fetched.
+            let page = if registry.is_mirrored(&context.repository) {
+                let tags = registry.snapshot()?.tags(&context.repository, None, PAGE_ITEMS_MAX)?;
+                (tags.into_iter().map(|(tag, _)| tag).collect(), false)
+            } else {
+                let page = registry.tags(&context, None, None).await?;
+                (page.items, page.next.is_some())
+            };
+            Ok((page, context))
+        })
+    };
+    let ((tags, more), context) = meant::read(call, repository, None, read).await?;
+    if more {
+        let message = format!(
+            "the repository has more than {PAGE_ITEMS_MAX} tags, which this old protocol cannot list: pull it over /v2"
+        );
+        return Err(ApiError::new(StatusCode::BAD_REQUEST, ErrorCode::Unsupported, message));
+    }
+    let mut found = Vec::new();
+    for tag in tags {
+        match chain_of(legacy, call, &context, &tag).await {
+            Ok((digest, ids)) if !ids.is_empty() => {
+                found.push(Tagged { tag, digest, ids, context: context.clone() });
+            }
+            Ok(_) => {}
+            // Others may be complete.
+            Err(error) if is_absence(&error) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(found)
+}
+
+/// As [`tagged`], for a push: a repository that does not exist yet, or whose images the caller may not pull, has none.
+pub(super) async fn known_to_pusher(
+    legacy: &Legacy,
+    call: &Call<'_>,
+    repository: &RepositoryName,
+) -> Result<Vec<Tagged>, ApiError> {
+    if !call.caller.may(repository, Action::Pull) {
+        return Ok(Vec::new());
+    }
+    match tagged(legacy, call, repository).await {
+        Err(error) if error.status == StatusCode::NOT_FOUND => Ok(Vec::new()),
+        tagged => tagged,
+    }
+}
+
+async fn chain_of(
+    legacy: &Legacy,
+    call: &Call<'_>,
+    context: &RequestContext,
+    tag: &Tag,
+) -> Result<(Digest, Arc<[ImageId]>), Error> {
+    if let Some(digest) = call.registry.snapshot()?.tag(&context.repository, tag)?
+        && let Some(ids) = legacy.chains.0.get(&digest)
+    {
+        return Ok((digest, ids));
+    }
+    let manifest = call.registry.manifest(context, &Reference::Tag(tag.clone())).await?;
+    let digest = manifest.digest.clone();
+    if let Some(ids) = legacy.chains.0.get(&digest) {
+        return Ok((digest, ids));
+    }
+    let ids: Arc<[ImageId]> =
+        match image::read_image(call.registry, context.clone(), manifest, PLATFORM).await {
+            Ok(found) => ids(&describe(&found.image)).into(),
+            // Not an image, or not for this platform.
+            Err(error) if error.status == StatusCode::NOT_FOUND => Arc::new([]),
+            Err(error) => {
+                tracing::debug!(%tag, ?error, "an image cannot be shown to clients of V1");
+                return Err(Error::ManifestUnknown);
+            }
+        };
+    legacy.chains.0.insert(digest.clone(), ids.clone());
+    Ok((digest, ids))
+}
+
+/// The image of a tag with its ids, and its description by layer.
+pub(super) async fn read(call: &Call<'_>, tagged: &Tagged) -> Result<Vec<LayerImage>, ApiError> {
+    let reference = Reference::Digest(tagged.digest.clone());
+    let manifest = call.registry.manifest(&tagged.context, &reference).await?;
+    let found: StoredImage =
+        image::read_image(call.registry, tagged.context.clone(), manifest, PLATFORM).await?;
+    Ok(describe(&found.image))
+}
+
+/// The push that a request belongs to.
+pub(super) fn session(call: &Call<'_>, repository: &RepositoryName) -> Session {
+    Session { repository: repository.clone(), subject: call.caller.subject().to_owned() }
+}
+
+/// An image with those below it, itself first: from the repository, or from the caller's own unfinished push. `None` if
+/// there is none.
+pub(super) async fn find(
+    legacy: &Legacy,
+    call: &Call<'_>,
+    repository: &RepositoryName,
+    id: ImageId,
+) -> Result<Option<Vec<LayerImage>>, ApiError> {
+    let mut chain = Vec::new();
+    let mut next = Some(id);
+    if call.caller.may(repository, Action::Push) {
+        let session = session(call, repository);
+        while let Some(id) = next
+            && let Progress::Complete(image) = legacy.pushes().progress(&session, id)
+        {
+            next = image.parent;
+            chain.push(*image);
+        }
+    }
+    let Some(id) = next else { return Ok(Some(chain)) };
+    let tagged = known_to_pusher(legacy, call, repository).await?;
+    let Some(holder) = tagged.iter().find(|tagged| tagged.ids.contains(&id)) else { return Ok(None) };
+    let below = read(call, holder).await?.into_iter().rev().skip_while(|image| image.id != id);
+    chain.extend(below);
+    Ok(Some(chain))
+}

@@ -1,0 +1,283 @@
+//! TLS certificates: issued by the node's own certificate authority, or given as files. They are renewed without a
+//! restart.
+
+mod addresses;
+mod authority;
+mod given;
+mod leaf;
+mod named;
+#[cfg(test)]
+mod tests;
+mod validity;
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use dockless_runtime::{Lru, Runtime, Shutdown};
+use rustls::ServerConfig;
+use rustls::crypto::aws_lc_rs;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use serde::{Deserialize, Serialize};
+
+pub use addresses::{is_dns_name, machine_names};
+use authority::Authority;
+use given::GivenFiles;
+pub use given::repaired_pem;
+use named::{ISSUED_MAX, NamedLeaves};
+use validity::Validity;
+
+/// Line length of PEM (RFC 7468, section 2).
+const PEM_LINE_CHARS: usize = 64;
+
+/// How often names, validity and given files are checked. A new address of the machine is in the certificate this soon.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Why there is no certificate.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    /// A file cannot be read or written.
+    #[error("{path}: {reason}")]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The error of the disk.
+        reason: String,
+    },
+    /// A file has invalid content.
+    #[error("{path} {problem}")]
+    Unusable {
+        /// The file.
+        path: PathBuf,
+        /// The problem.
+        problem: String,
+    },
+    /// The setting `tls.names` is invalid.
+    #[error("tls.names: {0}")]
+    Names(String),
+    /// A cryptographic operation failed.
+    #[error("certificates cannot be created: {0}")]
+    Crypto(String),
+}
+
+/// What a client needs to trust this node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trust {
+    /// The certificate to trust, in PEM: the node's own authority, or the last one of a given chain.
+    pub pem: String,
+    /// Its SHA-256 fingerprint: upper-case hex with colons.
+    pub fingerprint: String,
+    /// Whether it is the node's own authority.
+    pub own: bool,
+}
+
+/// The certificates that a node's listeners serve.
+pub struct Certificates {
+    runtime: Runtime,
+    source: CertificateSource,
+    served: Arc<Served>,
+    config: Arc<ServerConfig>,
+    /// Held during a refresh, because two at once would write the same leaf file.
+    refreshing: tokio::sync::Mutex<()>,
+}
+
+enum CertificateSource {
+    Own { keys: PathBuf, names: Vec<String> },
+    Given(GivenFiles),
+}
+
+/// What is served now.
+#[derive(Debug)]
+struct Served {
+    current: RwLock<Current>,
+}
+
+#[derive(Clone, Debug)]
+struct Current {
+    key: Arc<CertifiedKey>,
+    trust: Trust,
+    /// Certificates for other names. `None` if the certificates are given.
+    named: Option<Arc<NamedLeaves>>,
+    validity: Validity,
+}
+
+impl ResolvesServerCert for Served {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.for_name(hello.server_name()))
+    }
+}
+
+impl Served {
+    /// The certificate for a client that asks for this name, or for none.
+    fn for_name(&self, name: Option<&str>) -> Arc<CertifiedKey> {
+        let current = self.current.read().unwrap_or_else(PoisonError::into_inner);
+        match (name, current.named.clone()) {
+            (Some(name), Some(named)) => {
+                drop(current);
+                named.for_name(name)
+            }
+            _ => current.key.clone(),
+        }
+    }
+}
+
+impl std::fmt::Debug for Certificates {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Certificates").field("fingerprint", &self.trust().fingerprint).finish_non_exhaustive()
+    }
+}
+
+impl Certificates {
+    /// Certificates of the node's own authority, which is created in `keys` at the first start. The leaf is valid for
+    /// the names and addresses of the machine, and for `names`.
+    ///
+    /// # Errors
+    /// [`TlsError`] if a file cannot be used or a name is invalid.
+    pub async fn own(runtime: &Runtime, keys: &Path, names: &[String]) -> Result<Arc<Self>, TlsError> {
+        let source = CertificateSource::Own { keys: keys.to_owned(), names: addresses::given_names(names)? };
+        Self::open(runtime, source).await
+    }
+
+    /// Certificates from PEM files: a certificate chain and its key.
+    ///
+    /// # Errors
+    /// [`TlsError`] if they cannot be read or do not belong together.
+    pub async fn given(runtime: &Runtime, certificate: &Path, key: &Path) -> Result<Arc<Self>, TlsError> {
+        let files = GivenFiles { certificate: certificate.to_owned(), key: key.to_owned() };
+        Self::open(runtime, CertificateSource::Given(files)).await
+    }
+
+    async fn open(runtime: &Runtime, source: CertificateSource) -> Result<Arc<Self>, TlsError> {
+        let current = load(runtime, &source).await?;
+        let served = Arc::new(Served { current: RwLock::new(current) });
+        let provider = Arc::new(aws_lc_rs::default_provider());
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|error| TlsError::Crypto(error.to_string()))?
+            .with_no_client_auth()
+            .with_cert_resolver(served.clone());
+        // Session tickets let clients resume without state on the server.
+        config.ticketer = aws_lc_rs::Ticketer::new().map_err(|error| TlsError::Crypto(error.to_string()))?;
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        let (runtime, config) = (runtime.clone(), Arc::new(config));
+        Ok(Arc::new(Self { runtime, source, served, config, refreshing: tokio::sync::Mutex::new(()) }))
+    }
+
+    /// The configuration for listeners. It stays valid when certificates change.
+    #[must_use]
+    pub fn server_config(&self) -> Arc<ServerConfig> {
+        self.config.clone()
+    }
+
+    /// What clients must trust.
+    #[must_use]
+    pub fn trust(&self) -> Trust {
+        self.served.current.read().unwrap_or_else(PoisonError::into_inner).trust.clone()
+    }
+
+    /// A certificate that has expired or will soon.
+    pub fn problem(&self) -> Option<String> {
+        let now = i64::try_from(self.runtime.clock.unix_ms() / 1000).unwrap_or(i64::MAX);
+        self.served.current.read().unwrap_or_else(PoisonError::into_inner).validity.problem(now)
+    }
+
+    /// Checks names, validity and files now, and replaces the served certificates if needed.
+    ///
+    /// # Errors
+    /// [`TlsError`]; the old certificates stay in use.
+    pub async fn refresh(&self) -> Result<(), TlsError> {
+        let _alone = self.refreshing.lock().await;
+        let current = load(&self.runtime, &self.source).await?;
+        let mut served = self.served.current.write().unwrap_or_else(PoisonError::into_inner);
+        if served.key.cert != current.key.cert {
+            tracing::info!(fingerprint = current.trust.fingerprint, "the served certificate changed");
+            *served = current;
+        }
+        Ok(())
+    }
+
+    /// Refreshes the certificates regularly until shutdown.
+    pub async fn keep_fresh(&self, shutdown: Shutdown) {
+        let (mut last_problem, mut last_warning) = (None, None);
+        loop {
+            let warning = self.problem();
+            if let Some(warning) = &warning
+                && last_warning.as_ref() != Some(warning)
+            {
+                tracing::warn!("{warning}");
+            }
+            last_warning = warning;
+            tokio::select! {
+                () = shutdown.requested() => return,
+                () = self.runtime.clock.sleep(REFRESH_INTERVAL) => {}
+            }
+            let problem = self.refresh().await.err().map(|error| error.to_string());
+            // Logs each problem once, not twice a minute.
+            if let Some(problem) = &problem
+                && last_problem.as_ref() != Some(problem)
+            {
+                tracing::error!(%problem, "the certificates cannot be renewed; the old ones stay in use");
+            }
+            last_problem = problem;
+        }
+    }
+}
+
+/// Reads or creates the certificates to serve.
+async fn load(runtime: &Runtime, source: &CertificateSource) -> Result<Current, TlsError> {
+    let (disk, clock) = (runtime.disk.clone(), runtime.clock.clone());
+    let lost = |error: dockless_runtime::TaskLost| TlsError::Crypto(error.to_string());
+    match source {
+        CertificateSource::Own { keys, names } => {
+            let (keys, names, entropy) = (keys.clone(), names.clone(), runtime.entropy.clone());
+            let load = move || {
+                let authority = Authority::open_or_create(&*disk, &keys, &*clock, &*entropy)?;
+                let names = machine_names(&*disk, &names);
+                let (usual, key) =
+                    leaf::open_or_renew(&authority, &*disk, &keys, &names, &*clock, &*entropy)?;
+                let root = &usual.cert[1];
+                let (trust, validity) = (authority.trust(root), authority.validity(root));
+                let issued = Lru::new(ISSUED_MAX);
+                let named = NamedLeaves {
+                    authority,
+                    key,
+                    default_leaf: usual.clone(),
+                    names,
+                    clock,
+                    entropy,
+                    issued,
+                };
+                Ok(Current { key: usual, trust, named: Some(Arc::new(named)), validity })
+            };
+            runtime.blocking("certificate", load).await.map_err(lost)?
+        }
+        CertificateSource::Given(files) => {
+            let files = files.clone();
+            runtime.blocking("certificate", move || files.load(&*disk)).await.map_err(lost)?
+        }
+    }
+}
+
+/// The SHA-256 fingerprint of a certificate, as openssl and browsers show it: upper-case hex with colons.
+#[must_use]
+pub fn fingerprint(der: &[u8]) -> String {
+    let digest = dockless_oci::Digest::sha256(der);
+    let pairs = digest.hex().as_bytes().chunks(2);
+    pairs.map(|pair| String::from_utf8_lossy(pair).to_uppercase()).collect::<Vec<_>>().join(":")
+}
+
+/// A certificate in PEM (RFC 7468).
+#[must_use]
+pub fn certificate_pem(der: &[u8]) -> String {
+    let encoded = STANDARD.encode(der);
+    let mut text = "-----BEGIN CERTIFICATE-----\n".to_owned();
+    for line in encoded.as_bytes().chunks(PEM_LINE_CHARS).map(String::from_utf8_lossy) {
+        text.push_str(&line);
+        text.push('\n');
+    }
+    text.push_str("-----END CERTIFICATE-----\n");
+    text
+}

@@ -1,0 +1,142 @@
+//! Blobs: whole, or in ranges.
+
+use dockless_common::body::response::{BlobPart, Part, ResponseBody};
+use dockless_common::call::Call;
+use dockless_common::error::ApiError;
+use dockless_common::reply;
+use dockless_oci::range::{Range, RangeError, parse_range};
+use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
+use dockless_registry::access::Action;
+use dockless_registry::{BlobBody, BlobContent, RequestContext};
+use dockless_runtime::BoxFuture;
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+
+use super::{Answer, conditions, meant, multipart};
+
+/// Only manifests know the media type of a blob.
+const CONTENT_TYPE: &str = "application/octet-stream";
+
+/// `GET` and `HEAD /v2/<name>/blobs/<digest>`
+pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, digest: &str) -> Answer {
+    call.require_read(repository)?;
+    let digest = super::digest(digest)?;
+    let reference = Reference::Digest(digest.clone());
+    let (registry, wanted) = (call.registry, &digest);
+    if *call.method == Method::HEAD {
+        if call.caller.may(repository, Action::Push) {
+            call.registry.want_everywhere(repository, &digest).await?;
+        }
+        let read = |context: RequestContext| -> BoxFuture<'_, _> {
+            Box::pin(async move { registry.blob_size(&context, wanted).await })
+        };
+        let size = meant::look_for(call, repository, &digest, read).await?;
+        let mut response = match conditions::not_modified(call, &digest) {
+            Some(response) => response,
+            None => reply::empty(StatusCode::OK),
+        };
+        describe(call, response.headers_mut(), &digest);
+        if response.status() == StatusCode::OK {
+            response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(size));
+            response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE));
+        }
+        return Ok(response);
+    }
+    let read = |context: RequestContext| -> BoxFuture<'_, _> {
+        Box::pin(async move { registry.pull_blob(&context, wanted, call.client()).await })
+    };
+    let (content, delivery) = meant::read(call, repository, Some(&reference), read).await?;
+    let mut response = send(call, &digest, &content)?;
+    response.body_mut().track(delivery);
+    Ok(response)
+}
+
+/// Sends content whole or in ranges, as the request asks.
+pub(super) fn send(call: &Call<'_>, digest: &Digest, content: &BlobContent) -> Answer {
+    if let Some(mut response) = conditions::not_modified(call, digest) {
+        describe(call, response.headers_mut(), digest);
+        return Ok(response);
+    }
+    let asked = call.header(header::RANGE).filter(|_| conditions::range_holds(call, digest));
+    let ranges = match asked.map(|asked| parse_range(asked, content.size)) {
+        None | Some(Err(RangeError::Ignored)) => Vec::new(),
+        Some(Ok(ranges)) => ranges,
+        Some(Err(RangeError::Unsatisfiable)) => return Err(unsatisfiable(content.size)),
+    };
+    let mut response = match ranges.as_slice() {
+        [] => whole(call, &content.body, content.size),
+        [range] => one_range(call, &content.body, *range, content.size),
+        ranges => multipart::response(&*call.runtime.entropy, ranges, CONTENT_TYPE, content.size, |range| {
+            piece(call, &content.body, range.first, range.last + 1)
+        }),
+    };
+    describe(call, response.headers_mut(), digest);
+    // A whole blob with wrong bytes is cut off, but a range may be complete before the digest is known.
+    if !ranges.is_empty() && matches!(&content.body, BlobBody::File(blob) if !blob.verifies_ranges()) {
+        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    }
+    Ok(response)
+}
+
+/// Sets the headers that all blob responses have.
+fn describe(call: &Call<'_>, headers: &mut HeaderMap, digest: &Digest) {
+    reply::set_digest(headers, digest);
+    headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
+    headers.insert(header::CACHE_CONTROL, reply::immutable(call.is_private()));
+}
+
+fn unsatisfiable(size: u64) -> ApiError {
+    let message = format!("the blob has {size} bytes");
+    ApiError::new(StatusCode::RANGE_NOT_SATISFIABLE, ErrorCode::RangeInvalid, message)
+        .with(header::CONTENT_RANGE, format!("bytes */{size}"))
+}
+
+/// Bytes `first..end` of the blob.
+fn piece(call: &Call<'_>, body: &BlobBody, first: u64, end: u64) -> Part {
+    match body {
+        BlobBody::Cached(bytes) => {
+            let within = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(bytes.len());
+            Part::Memory(bytes.slice(within(first)..within(end)))
+        }
+        BlobBody::File(blob) => Part::Blob(BlobPart::new(call.registry.clone(), blob.clone(), first, end)),
+    }
+}
+
+fn body(part: Part) -> ResponseBody {
+    match part {
+        Part::Memory(bytes) => ResponseBody::memory(bytes),
+        Part::Blob(part) => ResponseBody::blob(part),
+    }
+}
+
+fn whole(call: &Call<'_>, content: &BlobBody, size: u64) -> Response<ResponseBody> {
+    of_length(StatusCode::OK, body(piece(call, content, 0, size)), size)
+}
+
+fn one_range(call: &Call<'_>, content: &BlobBody, range: Range, size: u64) -> Response<ResponseBody> {
+    let part = body(piece(call, content, range.first, range.last + 1));
+    let mut response = of_length(StatusCode::PARTIAL_CONTENT, part, range.len());
+    let value = format!("bytes {}-{}/{size}", range.first, range.last);
+    reply::set(response.headers_mut(), header::CONTENT_RANGE, &value);
+    response
+}
+
+fn of_length(status: StatusCode, body: ResponseBody, length: u64) -> Response<ResponseBody> {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(length));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE));
+    response
+}
+
+/// `DELETE /v2/<name>/blobs/<digest>`: removes the blob from this repository; others keep it.
+pub(super) async fn delete(call: &Call<'_>, repository: &RepositoryName, digest: &str) -> Answer {
+    call.require(repository, Action::Delete)?;
+    let digest = super::digest(digest)?;
+    if conditions::of_change(call)?.is_some_and(|condition| !condition.holds(Some(&digest))) {
+        // Deleting an unknown blob is `404`, whatever the condition says.
+        call.registry.blob_size(&call.context(repository), &digest).await?;
+        return Err(conditions::failed());
+    }
+    call.registry.delete_blob(repository, &digest).await?;
+    Ok(reply::empty(StatusCode::ACCEPTED))
+}

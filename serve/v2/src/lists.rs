@@ -1,0 +1,61 @@
+//! Paginated lists of tags and repositories.
+
+use dockless_common::body::response::ResponseBody;
+use dockless_common::call::Call;
+use dockless_common::reply;
+use dockless_oci::RepositoryName;
+use dockless_registry::RequestContext;
+use dockless_registry::access::Action;
+use dockless_runtime::BoxFuture;
+use http::{Response, StatusCode, header};
+use serde::Serialize;
+
+use super::{Answer, meant};
+
+#[derive(Serialize)]
+struct TagList<'a> {
+    name: &'a str,
+    tags: &'a [String],
+}
+
+#[derive(Serialize)]
+struct Catalog<'a> {
+    repositories: &'a [String],
+}
+
+/// `GET /v2/<name>/tags/list`
+pub(super) async fn tags(call: &Call<'_>, repository: &RepositoryName) -> Answer {
+    call.require(repository, Action::Pull)?;
+    let (n, last, registry) = (call.query.page_size()?, call.query.get("last"), call.registry);
+    let read = |context: RequestContext| -> BoxFuture<'_, _> {
+        Box::pin(async move { registry.all_tags(&context, n, last).await })
+    };
+    let page = meant::read(call, repository, None, read).await?;
+    let tags: Vec<String> = page.items.iter().map(ToString::to_string).collect();
+    let body = json(&TagList { name: repository.as_str(), tags: &tags });
+    Ok(page_response(call, &format!("/v2/{repository}/tags/list"), body, page.next.as_deref()))
+}
+
+/// `GET /v2/_catalog`
+pub(super) async fn catalog(call: &Call<'_>) -> Answer {
+    call.require_list()?;
+    let page = call.registry.catalog(&call.caller, call.query.page_size()?, call.query.get("last")).await?;
+    let names: Vec<String> = page.items.iter().map(ToString::to_string).collect();
+    let body = json(&Catalog { repositories: &names });
+    Ok(page_response(call, "/v2/_catalog", body, page.next.as_deref()))
+}
+
+/// A page with a `Link` to the next one, which keeps all other parameters.
+fn page_response(call: &Call<'_>, path: &str, body: Vec<u8>, last: Option<&str>) -> Response<ResponseBody> {
+    let mut response = reply::json(StatusCode::OK, body);
+    reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-cache");
+    if let Some(last) = last {
+        let link = format!("<{path}?{}>; rel=\"next\"", call.query.with(&[("last", last)]));
+        reply::set(response.headers_mut(), header::LINK, &link);
+    }
+    response
+}
+
+fn json(list: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(list).expect("lists of strings always serialise")
+}

@@ -1,0 +1,197 @@
+//! Manifests, by tag or digest.
+
+use dockless_common::body::request::RequestBodyError;
+use dockless_common::body::response::ResponseBody;
+use dockless_common::call::Call;
+use dockless_common::error::ApiError;
+use dockless_common::reply;
+use dockless_oci::manifest::MANIFEST_BYTES_MAX;
+use dockless_oci::reference::ReferenceError;
+use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
+use dockless_registry::access::Action;
+use dockless_registry::{Error, Freshness, PutDone, PutRequest, RequestContext, TAGS_PER_PUT_MAX};
+use dockless_runtime::BoxFuture;
+use http::{HeaderValue, Method, Response, StatusCode, header};
+
+use super::{Answer, conditions, meant};
+
+/// `GET` and `HEAD /v2/<name>/manifests/<reference>`. `Accept` is ignored: each manifest has one form, and a client
+/// that cannot read it reports that better than a `404` would.
+pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference: &str) -> Answer {
+    call.require_read(repository)?;
+    let reference = match Reference::parse(reference) {
+        Ok(reference) => reference,
+        Err(ReferenceError::Digest(error)) => return Err(ApiError::digest(reference, error)),
+        // No such tag can exist. The conformance suite 1.1.1 asks for `.INVALID_MANIFEST_NAME` and expects `404`.
+        Err(ReferenceError::Tag(_)) => return Err(Error::ManifestUnknown.into()),
+    };
+    let (registry, wanted) = (call.registry, &reference);
+    if *call.method == Method::HEAD {
+        if let Reference::Digest(digest) = &reference
+            && call.caller.may(repository, Action::Push)
+        {
+            call.registry.want_everywhere(repository, digest).await?;
+        }
+        let read = |context: RequestContext| -> BoxFuture<'_, _> {
+            Box::pin(async move {
+                let freshness = registry.refresh(&context.repository, wanted).await?;
+                Ok((registry.manifest_head(&context, wanted).await?, freshness))
+            })
+        };
+        let (head, freshness) = match meant::read(call, repository, Some(wanted), read).await {
+            Err(error)
+                if error.status == StatusCode::SERVICE_UNAVAILABLE
+                    && precedes_push(call, repository, wanted) =>
+            {
+                return Err(Error::ManifestUnknown.into());
+            }
+            found => found?,
+        };
+        if let Some(response) = conditions::not_modified(call, &head.digest) {
+            return Ok(with_headers(call, response, &reference, &head.digest));
+        }
+        let mut response = reply::empty(StatusCode::OK);
+        reply::set(response.headers_mut(), header::CONTENT_TYPE, &head.media_type);
+        response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(head.size));
+        return Ok(warned(with_headers(call, response, &reference, &head.digest), freshness));
+    }
+    let read = |context: RequestContext| -> BoxFuture<'_, _> {
+        Box::pin(async move {
+            let freshness = registry.refresh(&context.repository, wanted).await?;
+            Ok((registry.pull_manifest(&context, wanted, call.client()).await?, freshness))
+        })
+    };
+    let ((manifest, delivery), freshness) = meant::read(call, repository, Some(wanted), read).await?;
+    if let Some(response) = conditions::not_modified(call, &manifest.digest) {
+        return Ok(with_headers(call, response, &reference, &manifest.digest));
+    }
+    let mut response = reply::content(StatusCode::OK, &manifest.media_type, manifest.bytes);
+    response.body_mut().track(delivery);
+    Ok(warned(with_headers(call, response, &reference, &manifest.digest), freshness))
+}
+
+/// Whether a `HEAD` is a client's check before it pushes the manifest. These clients give up on 503, so no push would
+/// succeed while members of a swarm are away.
+fn precedes_push(call: &Call<'_>, repository: &RepositoryName, reference: &Reference) -> bool {
+    let agent = call.header(header::USER_AGENT).unwrap_or_default();
+    // containerd and BuildKit name the one type that they are about to push; for a pull they name all types.
+    let types = call.header(header::ACCEPT).and_then(|accept| accept.strip_suffix(", */*"));
+    let is_check = types.is_some_and(|types| !types.contains(','))
+        // crane, ko and kaniko pull with GET.
+        || agent.contains("go-containerregistry")
+        || (matches!(reference, Reference::Digest(_)) && (agent.starts_with("oras") || agent.starts_with("Helm/")));
+    is_check && call.caller.may(repository, Action::Push) && !call.registry.is_mirrored(repository)
+}
+
+/// Adds a warning if nobody could be asked for a newer version of a tag (RFC 7234, section 5.5).
+fn warned(mut response: Response<ResponseBody>, freshness: Freshness) -> Response<ResponseBody> {
+    let text = match freshness {
+        Freshness::Current => return response,
+        Freshness::Unconfirmed => {
+            "110 - \"no other member of the swarm answers: this is the newest version that this node knows\""
+        }
+        Freshness::Stale => {
+            "110 - \"the upstream registry does not answer or deliver: this is the newest version that this node has\""
+        }
+    };
+    reply::set(response.headers_mut(), header::WARNING, text);
+    response
+}
+
+fn with_headers(
+    call: &Call<'_>,
+    mut response: Response<ResponseBody>,
+    reference: &Reference,
+    digest: &Digest,
+) -> Response<ResponseBody> {
+    let headers = response.headers_mut();
+    reply::set_digest(headers, digest);
+    let caching = match reference {
+        Reference::Digest(_) => reply::immutable(call.is_private()),
+        Reference::Tag(_) => HeaderValue::from_static("no-cache"),
+    };
+    headers.insert(header::CACHE_CONTROL, caching);
+    response
+}
+
+/// `PUT /v2/<name>/manifests/<reference>`
+pub(super) async fn put(call: &mut Call<'_>, repository: &RepositoryName, reference: &str) -> Answer {
+    call.require(repository, Action::Push)?;
+    let reference = Reference::parse(reference).map_err(|error| match error {
+        ReferenceError::Digest(error) => ApiError::digest(reference, error),
+        ReferenceError::Tag(error) => ApiError::bad(ErrorCode::TagInvalid, error.to_string()),
+    })?;
+    let tags = tags(call, &reference)?;
+    let if_match = conditions::of_change(call)?;
+    let pushed_ms = pushed_ms(call)?;
+    let content_type = call.header(header::CONTENT_TYPE).map(str::to_owned);
+    let bytes = call.body.collect(MANIFEST_BYTES_MAX).await.map_err(|error| match error {
+        RequestBodyError::TooLarge(_) => Error::ManifestTooLarge.into(),
+        RequestBodyError::Broken(_) => {
+            ApiError::bad(ErrorCode::ManifestInvalid, "the request body ended early")
+        }
+        other @ RequestBodyError::Idle => other.into(),
+    })?;
+    let may_read = |from: &RepositoryName| call.caller.is_entitled(from, Action::Pull);
+    let context = call.context(repository);
+    call.registry.mount_meant(&context, (&bytes, content_type.as_deref()), may_read).await?;
+    let request = PutRequest { reference, tags, content_type, bytes, if_match };
+    let done: PutDone = call.registry.put_manifest_at(&context, request, pushed_ms).await?;
+    let mut response = reply::empty(StatusCode::CREATED);
+    let headers = response.headers_mut();
+    reply::set(headers, header::LOCATION, &format!("/v2/{repository}/manifests/{}", done.digest));
+    reply::set_digest(headers, &done.digest);
+    if let Some(subject) = &done.subject {
+        reply::set(headers, reply::OCI_SUBJECT, subject.as_str());
+    }
+    for tag in &done.tags {
+        if let Ok(tag) = HeaderValue::from_str(tag.as_str()) {
+            headers.append(reply::OCI_TAG, tag);
+        }
+    }
+    if done.missing > 0 {
+        // The form of RFC 7234, section 5.5, without a date, as the specification's "Warnings" requires.
+        let text =
+            format!("299 - \"{} of its references are not in {repository}: push them too\"", done.missing);
+        reply::set(response.headers_mut(), header::WARNING, &text);
+    }
+    Ok(response)
+}
+
+/// The parameter `pushed_ms`, with which `dockless import` keeps the time of the original push.
+fn pushed_ms(call: &Call<'_>) -> Result<Option<u64>, ApiError> {
+    let invalid = |_| ApiError::bad(ErrorCode::Unsupported, "`pushed_ms` must be milliseconds since 1970");
+    call.query.get("pushed_ms").map(str::parse).transpose().map_err(invalid)
+}
+
+/// The `tag` parameters, which only a PUT by digest may have.
+fn tags(call: &Call<'_>, reference: &Reference) -> Result<Vec<Tag>, ApiError> {
+    if matches!(reference, Reference::Tag(_)) {
+        return Ok(Vec::new());
+    }
+    let mut tags = Vec::new();
+    for text in call.query.all("tag") {
+        if tags.len() == TAGS_PER_PUT_MAX {
+            return Err(Error::TooManyTags { limit: TAGS_PER_PUT_MAX }.into());
+        }
+        let tag =
+            Tag::parse(text).map_err(|error| ApiError::bad(ErrorCode::TagInvalid, error.to_string()))?;
+        if !tags.contains(&tag) {
+            tags.push(tag);
+        }
+    }
+    Ok(tags)
+}
+
+/// `DELETE /v2/<name>/manifests/<reference>`: removes a tag, or a manifest with all its tags.
+pub(super) async fn delete(call: &Call<'_>, repository: &RepositoryName, reference: &str) -> Answer {
+    call.require(repository, Action::Delete)?;
+    let reference = match Reference::parse(reference) {
+        Ok(reference) => reference,
+        Err(ReferenceError::Digest(error)) => return Err(ApiError::digest(reference, error)),
+        Err(ReferenceError::Tag(_)) => return Err(Error::ManifestUnknown.into()),
+    };
+    let only_if = conditions::of_change(call)?;
+    call.registry.delete(&call.context(repository), &reference, only_if).await?;
+    Ok(reply::empty(StatusCode::ACCEPTED))
+}

@@ -1,0 +1,39 @@
+//! The referrers of a manifest.
+
+use dockless_common::call::Call;
+use dockless_common::reply;
+use dockless_oci::index::referrers_index;
+use dockless_oci::media_type::OCI_INDEX;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::access::Action;
+use http::{HeaderValue, StatusCode, header};
+
+use super::Answer;
+
+/// `GET /v2/<name>/referrers/<digest>`: an empty list for unknown repositories and manifests, never `404`.
+pub(super) async fn list(call: &Call<'_>, repository: &RepositoryName, digest: &str) -> Answer {
+    let subject = super::digest(digest)?;
+    call.require(repository, Action::Pull)?;
+    // Media types contain no spaces, so a space is a `+` that the client did not escape.
+    let artifact_types = call.query.all("artifactType").filter(|value| !value.is_empty());
+    let artifact_types: Vec<String> = artifact_types.map(|value| value.replace(' ', "+")).collect();
+    let after = call.query.get("last").map(super::digest).transpose()?;
+    let after: Option<&Digest> = after.as_ref();
+    call.registry.gather_referrers(repository, &subject).await;
+    let page = call.registry.referrers(repository, &subject, &artifact_types, after)?;
+    if page.descriptors.is_empty() {
+        call.registry.confirm_absent(repository, None).await?;
+    }
+    let mut response = reply::content(StatusCode::OK, OCI_INDEX, referrers_index(&page.descriptors).into());
+    let headers = response.headers_mut();
+    reply::set(headers, header::CACHE_CONTROL, "no-cache");
+    if page.filtered {
+        headers.insert(reply::OCI_FILTERS_APPLIED, HeaderValue::from_static("artifactType"));
+    }
+    if let Some(next) = &page.next {
+        let query = call.query.with(&[("last", next.as_str())]);
+        let link = format!("</v2/{repository}/referrers/{subject}?{query}>; rel=\"next\"");
+        reply::set(headers, header::LINK, &link);
+    }
+    Ok(response)
+}
