@@ -1,8 +1,9 @@
 //! A bounded cache that drops the least recently used entries.
 
-use std::collections::{BTreeMap, HashMap};
-use std::hash::Hash;
+use std::hash::{Hash, RandomState};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use hashlink::LruCache;
 
 /// An LRU cache, limited by the number of entries and by their total cost. The latest entry always stays, whatever it
 /// costs.
@@ -15,19 +16,9 @@ pub struct Lru<K, V> {
 
 #[derive(Debug)]
 struct Entries<K, V> {
-    by_key: HashMap<K, Entry<V>>,
-    /// The keys, least recently used first.
-    by_use: BTreeMap<u64, K>,
-    uses: u64,
+    /// Values with their costs. The hasher is that of the standard library, because clients choose the keys.
+    by_key: LruCache<K, (V, u64), RandomState>,
     cost: u64,
-}
-
-#[derive(Debug)]
-struct Entry<V> {
-    value: V,
-    cost: u64,
-    /// Its key in [`Entries::by_use`].
-    used: u64,
 }
 
 /// Entries of a cache by default. One of some hundred bytes each takes about a megabyte.
@@ -49,7 +40,7 @@ impl<K: Eq + Hash + Clone, V: Clone> Lru<K, V> {
     /// An empty cache for `count_max` entries that cost at most `cost_max` together.
     #[must_use]
     pub fn with_cost(count_max: usize, cost_max: u64) -> Self {
-        let entries = Entries { by_key: HashMap::new(), by_use: BTreeMap::new(), uses: 0, cost: 0 };
+        let entries = Entries { by_key: LruCache::with_hasher(usize::MAX, RandomState::new()), cost: 0 };
         Self { entries: Mutex::new(entries), count_max, cost_max }
     }
 
@@ -91,12 +82,17 @@ impl<K: Eq + Hash + Clone, V: Clone> Lru<K, V> {
 
     /// Whether `matches` is true for any entry.
     pub fn any(&self, matches: impl Fn(&K, &V) -> bool) -> bool {
-        self.lock().by_key.iter().any(|(key, entry)| matches(key, &entry.value))
+        self.lock().by_key.iter().any(|(key, (value, _))| matches(key, value))
     }
 
     /// The number of entries.
     pub fn len(&self) -> usize {
         self.lock().by_key.len()
+    }
+
+    /// The total cost of the entries.
+    pub fn cost(&self) -> u64 {
+        self.lock().cost
     }
 
     /// Whether there are no entries.
@@ -110,35 +106,28 @@ impl<K: Eq + Hash + Clone, V: Clone> Lru<K, V> {
     }
 }
 
-impl<K: Eq + Hash + Clone, V: Clone> Entries<K, V> {
+impl<K: Eq + Hash, V: Clone> Entries<K, V> {
     fn get(&mut self, key: &K) -> Option<V> {
-        let entry = self.by_key.get_mut(key)?;
-        let key = self.by_use.remove(&entry.used)?;
-        self.uses += 1;
-        entry.used = self.uses;
-        self.by_use.insert(self.uses, key);
-        Some(entry.value.clone())
+        self.by_key.get(key).map(|(value, _)| value.clone())
     }
 
     /// Returns the values that were replaced or evicted.
     fn insert(&mut self, key: K, value: V, cost: u64, count_max: usize, cost_max: u64) -> Vec<V> {
         let mut removed: Vec<V> = self.remove(&key).into_iter().collect();
-        self.uses += 1;
         self.cost += cost;
-        self.by_use.insert(self.uses, key.clone());
-        self.by_key.insert(key, Entry { value, cost, used: self.uses });
+        self.by_key.insert(key, (value, cost));
         while self.by_key.len() > 1 && (self.cost > cost_max || self.by_key.len() > count_max) {
-            let Some((_, oldest)) = self.by_use.pop_first() else { break };
-            removed.extend(self.remove(&oldest));
+            let Some((_, (oldest, cost))) = self.by_key.remove_lru() else { break };
+            self.cost -= cost;
+            removed.push(oldest);
         }
         removed
     }
 
     fn remove(&mut self, key: &K) -> Option<V> {
-        let entry = self.by_key.remove(key)?;
-        self.by_use.remove(&entry.used);
-        self.cost -= entry.cost;
-        Some(entry.value)
+        let (value, cost) = self.by_key.remove(key)?;
+        self.cost -= cost;
+        Some(value)
     }
 }
 

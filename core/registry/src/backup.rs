@@ -21,19 +21,19 @@ impl Registry {
     /// If the disk fails.
     pub async fn write_snapshot(&self, directory: PathBuf) -> Result<u64, Error> {
         if let Some(data) = self.settings().data_directory.clone() {
-            let runtime = self.inner.runtime.clone();
+            let runtime = self.local.runtime.clone();
             let created =
-                self.inner.runtime.blocking("create an id", move || create_id(&runtime, &data)).await?;
+                self.local.runtime.blocking("create an id", move || create_id(&runtime, &data)).await?;
             created
                 .map_err(|error| Error::Internal(format!("cannot write the id of the registry: {error}")))?;
         }
-        let (runtime, view) = (self.inner.runtime.clone(), self.inner.view()?);
+        let (runtime, view) = (self.local.runtime.clone(), self.local.view()?);
         let write = move || {
             let index = view.index();
             snapshot::write(&runtime.disk, &directory, runtime.clock.unix_ms(), &view)?;
             snapshot::prune(&*runtime.disk, &directory, 1).map(|_| index)
         };
-        let written = self.inner.runtime.blocking("write a snapshot", write).await;
+        let written = self.local.runtime.blocking("write a snapshot", write).await;
         written
             .map_err(|error| Error::Internal(error.to_string()))?
             .map_err(|error| Error::Internal(error.to_string()))

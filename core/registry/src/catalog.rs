@@ -74,7 +74,7 @@ impl Registry {
         let last = last.and_then(|last| last.split_once(':'));
         let last =
             last.and_then(|(bytes, name)| Some((Reverse(bytes.parse::<u64>().ok()?), name.to_owned())));
-        let (view, caller, terms) = (self.inner.view()?, caller.clone(), terms.clone());
+        let (view, caller, terms) = (self.local.view()?, caller.clone(), terms.clone());
         let read = move || {
             // The worst of the best is at the top.
             let mut best: BinaryHeap<(Reverse<u64>, String)> = BinaryHeap::with_capacity(limit + 2);
@@ -102,7 +102,7 @@ impl Registry {
             let items = names.collect::<Result<_, _>>().map_err(|_| Error::NameUnknown)?;
             Ok(Page { items, next })
         };
-        self.inner.runtime.blocking("largest repositories", read).await?
+        self.local.runtime.blocking("largest repositories", read).await?
     }
 
     /// Like [`Registry::catalog`], but for the owner of the node: all repositories that are not empty, and those that
@@ -112,7 +112,7 @@ impl Registry {
         if limit == 0 {
             return Ok(Page::default());
         }
-        let items = self.inner.view()?.repositories(last, limit)?;
+        let items = self.local.view()?.repositories(last, limit)?;
         let next = items.last().filter(|_| items.len() == limit).map(RepositoryName::to_string);
         let here = Page { items, next };
         Ok(here.merged(self.mirror.repositories(&Principal::Owner).await, last, limit))
@@ -126,7 +126,7 @@ impl Registry {
         last: Option<&str>,
         looked_at_max: usize,
     ) -> Result<Page<RepositoryName>, Error> {
-        let view = self.inner.view()?;
+        let view = self.local.view()?;
         let mut walk = Walk {
             view: &view,
             caller,

@@ -44,7 +44,7 @@ impl Registry {
         if !caller.may_list() {
             return Err(Error::Denied(format!("{} may not list repositories", caller.subject())));
         }
-        let (view, caller, n) = (self.inner.view()?, caller.clone(), n.min(PAGE_MAX));
+        let (view, caller, n) = (self.local.view()?, caller.clone(), n.min(PAGE_MAX));
         let read = move || {
             let (mut page, mut looked_at) = (ChangesPage { changes: Vec::new(), next: before }, 0);
             while looked_at < COMMANDS_MAX {
@@ -66,6 +66,6 @@ impl Registry {
             }
             Ok(page)
         };
-        self.inner.runtime.blocking("latest changes", read).await?
+        self.local.runtime.blocking("latest changes", read).await?
     }
 }

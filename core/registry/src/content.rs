@@ -62,3 +62,14 @@ pub enum BlobBody {
     /// In the store or at a source; verified while it is read.
     File(Blob),
 }
+
+/// Where bytes came from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// The memory of this node.
+    Memory,
+    /// Its disk.
+    Store,
+    /// A source, by its position in the list.
+    Source(usize),
+}

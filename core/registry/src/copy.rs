@@ -23,7 +23,7 @@ impl Registry {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<(), Error> {
-        self.inner.writable()?;
+        self.local.writable()?;
         self.copy(from.clone(), repository.clone(), digest.clone(), DEPTH_MAX).await
     }
 
@@ -36,8 +36,8 @@ impl Registry {
     ) -> BoxFuture<'static, Result<(), Error>> {
         let this = self.clone();
         async move {
-            let record = this.inner.view()?.manifest(&from, &digest)?.ok_or(Error::ManifestUnknown)?;
-            for (digest, kind) in this.missing_references(&repository, &record.facts).await? {
+            let record = this.local.view()?.manifest(&from, &digest)?.ok_or(Error::ManifestUnknown)?;
+            for (digest, kind) in this.local.missing_references(&repository, &record.facts).await? {
                 let (from, repository) = (from.clone(), repository.clone());
                 let copied = match kind {
                     ReferenceKind::Blob => this.copy_blob(from, repository, digest).await,
@@ -72,7 +72,7 @@ impl Registry {
         repository: RepositoryName,
         digest: Digest,
     ) -> Result<(), Error> {
-        match self.inner.submit(Command::MountBlob { from, repository, digest }).await? {
+        match self.local.submit(Command::MountBlob { from, repository, digest }).await? {
             Ok(_) => Ok(()),
             Err(Rejection::SourceUnknown) => Err(Error::BlobUnknown),
             Err(rejection) => Err(rejection.into()),

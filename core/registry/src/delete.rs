@@ -8,6 +8,7 @@ use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use futures_util::future::join_all;
 
 use crate::error::Error;
+use crate::local::LocalStorage;
 use crate::registry::Registry;
 use crate::source::RequestContext;
 use crate::statistics::Content;
@@ -26,10 +27,6 @@ pub struct Removed {
     pub complete: bool,
 }
 
-/// The maximum number of tags of one manifest that are checked for immutable ones. A manifest with more is not deleted
-/// if the repository has immutable tags.
-const TAGS_CHECKED_MAX: usize = 10_000;
-
 impl Registry {
     /// Deletes a tag, or a manifest with the tags that point to it.
     ///
@@ -47,13 +44,13 @@ impl Registry {
             Reference::Digest(digest)
                 if only_if.as_ref().is_some_and(|condition| !condition.holds(Some(digest))) =>
             {
-                let exists = self.inner.view()?.manifest_head(&context.repository, digest)?.is_some();
+                let exists = self.local.view()?.manifest_head(&context.repository, digest)?.is_some();
                 Err(if exists { Error::TagChanged } else { Error::ManifestUnknown })
             }
             Reference::Digest(digest) => match self.delete_manifest(&context.repository, digest).await {
                 // Another node may have it. A deletion needs a copy here, so that all nodes learn of it.
-                Err(Error::ManifestUnknown) if self.names.is_some() => {
-                    match self.manifest_elsewhere(context, reference).await {
+                Err(Error::ManifestUnknown) if self.mirror.names.0.is_some() => {
+                    match self.mirror.manifest_elsewhere(context, reference).await {
                         Ok((_, source)) if self.mirror.is_member(source) => {
                             self.delete_manifest(&context.repository, digest).await
                         }
@@ -68,7 +65,7 @@ impl Registry {
         {
             return Err(Error::HeldElsewhere { by: by.to_owned() });
         }
-        self.unless_unreachable(&context.repository, Some(reference), deleted).await
+        self.mirror.unless_unreachable(&context.repository, Some(reference), deleted).await
     }
 
     /// Deletes a tag, but not its manifest.
@@ -76,46 +73,42 @@ impl Registry {
         self.delete_tag_if(repository, tag, None).await
     }
 
-    pub(crate) async fn delete_tag_if(
+    async fn delete_tag_if(
         &self,
         repository: &RepositoryName,
         tag: &Tag,
         only_if: Option<TagCondition>,
     ) -> Result<(), Error> {
-        self.inner.writable()?;
-        self.before_change(repository, vec![Reference::Tag(tag.clone())], None).await?;
-        if self.is_immutable(repository, tag) {
-            let exists = self.inner.view()?.tag(repository, tag)?.is_some();
-            return Err(if exists { Error::TagImmutable } else { Error::ManifestUnknown });
-        }
-        let command = Command::DeleteTag { repository: repository.clone(), tag: tag.clone(), only_if };
-        self.inner.submit(command).await??;
-        self.inner.statistics.delete(Content::Tag);
-        self.changed(repository).await;
-        Ok(())
+        self.local
+            .delete_tag(&self.mirror.names, repository, tag, only_if, self.is_mirrored(repository))
+            .await
     }
 
     /// Deletes a manifest with the tags that point to it, unless one of them is immutable.
     pub async fn delete_manifest(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
-        self.inner.writable()?;
-        if let Some(names) = &self.names {
-            // Other nodes may have set tags that point to it.
-            names.refresh(repository, None).await;
-        }
-        self.before_change(repository, Vec::new(), Some(digest)).await?;
+        self.local.writable()?;
+        // Other nodes may have set tags that point to it.
+        self.mirror.names.refresh(repository, None).await;
+        self.mirror.names.before_change(repository, Vec::new(), Some(digest)).await?;
         let command = Command::DeleteManifest { repository: repository.clone(), digest: digest.clone() };
         if self.settings().has_immutable(repository) {
-            let (place, digest) = (repository.clone(), digest.clone());
-            let look = move |this: &Self, view: &View| match this.has_immutable_tag(view, &place, &digest)? {
+            let (name, digest, is_mirrored) =
+                (repository.clone(), digest.clone(), self.is_mirrored(repository));
+            let check = move |local: &LocalStorage, view: &View| match local.has_immutable_tag(
+                view,
+                &name,
+                &digest,
+                is_mirrored,
+            )? {
                 true => Err(Error::TagImmutable),
                 false => Ok(()),
             };
-            self.submit_after_look("manifest delete", repository.clone(), command, look).await?;
+            self.local.submit_checked("manifest delete", repository.clone(), command, check).await?;
         } else {
-            self.inner.submit(command).await??;
+            self.local.submit(command).await??;
         }
-        self.inner.statistics.delete(Content::Manifest);
-        self.changed(repository).await;
+        self.local.statistics.delete(Content::Manifest);
+        self.mirror.names.deleted(repository).await;
         Ok(())
     }
 
@@ -125,14 +118,14 @@ impl Registry {
         repository: &RepositoryName,
         limit: Duration,
     ) -> Result<Removed, Error> {
-        self.inner.writable()?;
-        if !self.inner.view()?.repository_exists(repository)? {
+        self.local.writable()?;
+        if !self.local.view()?.repository_exists(repository)? {
             return Err(Error::NameUnknown);
         }
-        let until = self.inner.runtime.clock.monotonic() + limit;
+        let until = self.local.runtime.clock.monotonic() + limit;
         let mut removed = Removed::default();
-        while self.inner.runtime.clock.monotonic() < until {
-            let view = self.inner.view()?;
+        while self.local.runtime.clock.monotonic() < until {
+            let view = self.local.view()?;
             let tags = view.tags(repository, None, DELETED_AT_ONCE)?;
             let manifests = view.manifests(repository, None, DELETED_AT_ONCE)?;
             let blobs = view.blobs_of(repository, DELETED_AT_ONCE)?;
@@ -157,28 +150,11 @@ impl Registry {
 
     /// Deletes a blob from one repository.
     pub async fn delete_blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
-        self.inner.writable()?;
+        self.local.writable()?;
         let command = Command::UnlinkBlob { repository: repository.clone(), digest: digest.clone() };
-        self.inner.submit(command).await??;
-        self.inner.statistics.delete(Content::Blob);
+        self.local.submit(command).await??;
+        self.local.statistics.delete(Content::Blob);
         Ok(())
-    }
-
-    /// Whether a tag is immutable. The tags of a mirror never are, because its upstream registry decides about them.
-    fn is_immutable(&self, repository: &RepositoryName, tag: &Tag) -> bool {
-        self.settings().is_immutable(repository, tag) && !self.is_mirrored(repository)
-    }
-
-    /// Whether an immutable tag points to the manifest.
-    pub(crate) fn has_immutable_tag(
-        &self,
-        view: &View,
-        repository: &RepositoryName,
-        digest: &Digest,
-    ) -> Result<bool, Error> {
-        let tags = view.tags_of(repository, digest, TAGS_CHECKED_MAX)?;
-        let full = tags.len() == TAGS_CHECKED_MAX;
-        Ok(full || tags.iter().any(|tag| self.is_immutable(repository, tag)))
     }
 }
 

@@ -1,25 +1,22 @@
 //! Asks sources (engines, other nodes, upstream registries) for content that this node does not have.
 //!
-//! A lookup asks one source after the other: [`field`] selects them, [`decision`] decides when the next one is asked,
-//! and [`asking`] sends the requests. [`shared_lookups`] lets concurrent requests for the same content share a lookup.
+//! A lookup asks one source after the other: [`selection`] orders them, [`decision`] decides when the next one is asked,
+//! and [`request`] sends the requests. [`lookup`] lets concurrent requests for the same content share a lookup.
 //! [`verify`] and [`transfer`] check what comes back; [`health`] and [`absence`] remember failures and missing content.
 
 mod absence;
-mod answer;
-pub(crate) mod arrival;
+mod adopt;
 mod decision;
+mod download;
+mod fetch;
 mod health;
-mod holder;
 mod in_place;
 mod lists;
-mod ownership;
-mod question;
-mod reply;
+mod lookup;
 pub(crate) mod report;
-mod reuse;
+mod request;
 mod running_lookup;
 mod selection;
-mod shared_lookups;
 mod successor;
 mod tags;
 mod tracked_source;
@@ -34,25 +31,27 @@ use dockless_runtime::{BoxFuture, MetricRegistry};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 
-use self::answer::{Found, SourceRequest};
+use self::download::Downloads;
 use self::lists::TagLists;
-use self::question::Question;
-use self::reply::{LookupError, Won};
+use self::lookup::{LookupError, LookupKey, SharedLookups, Won, look_up};
+use self::request::{Found, SourceRequest};
 use self::running_lookup::{Ask, RunningLookup};
-use self::shared_lookups::{SharedLookups, look_up};
 use self::successor::Successors;
 use self::tags::TagChecks;
 use self::tracked_source::{Answers, TrackedSource};
 use self::visibility::Visibilities;
 use crate::content::{BlobBody, BlobContent, Manifest};
 use crate::error::Error;
-use crate::inner::Inner;
-use crate::source::{RequestContext, Source, SourceKind};
-use crate::upstream::{Upstream, UpstreamName};
+use crate::local::LocalStorage;
+use crate::names::NameSync;
+use crate::source::{RequestContext, Source, SourceKind, Upstream, UpstreamName};
 
 /// The sources of a node and the running lookups.
 pub(crate) struct Mirror {
-    inner: Arc<Inner>,
+    local: Arc<LocalStorage>,
+    pub(crate) names: NameSync,
+    /// Shared with the mirrors made by [`Mirror::with_sources`].
+    pub(crate) downloads: Arc<Downloads>,
     /// In the configured order. Other code refers to a source by its position here.
     sources: Arc<[Arc<TrackedSource>]>,
     /// Whether a source restricts access. Then users do not share lookups.
@@ -68,24 +67,37 @@ pub(crate) struct Mirror {
 }
 
 impl Mirror {
-    pub(crate) fn new(inner: Arc<Inner>, sources: Vec<Arc<dyn Source>>, metrics: &MetricRegistry) -> Self {
+    pub(crate) fn new(
+        local: Arc<LocalStorage>,
+        names: NameSync,
+        sources: Vec<Arc<dyn Source>>,
+        metrics: &MetricRegistry,
+    ) -> Self {
         let answers = Answers::default();
         metrics.register("source_answers", "Answers of sources, by what they said", answers.clone());
         let sources = sources.into_iter().map(|source| TrackedSource::new(source, answers.clone()));
         let sources: Arc<[Arc<TrackedSource>]> = sources.collect();
         Self {
-            inner,
+            local,
+            names,
+            downloads: Arc::default(),
             private: sources.iter().any(|tracked| tracked.traits.private),
             sources,
             manifests: SharedLookups::default(),
             blobs: SharedLookups::default(),
             sizes: SharedLookups::default(),
             copies: SharedLookups::default(),
-            tags: TagChecks::default(),
+            tags: TagChecks::new(),
             tag_lists: TagLists::new(),
             successors: Successors::new(),
             visibilities: Visibilities::new(),
         }
+    }
+
+    /// A mirror of other sources for the same storage. It does not ask other members for names.
+    pub(crate) fn with_sources(&self, sources: Vec<Arc<dyn Source>>, metrics: &MetricRegistry) -> Self {
+        let other = Self::new(self.local.clone(), NameSync::default(), sources, metrics);
+        Self { downloads: self.downloads.clone(), ..other }
     }
 
     /// Whether there are no sources.
@@ -126,6 +138,11 @@ impl Mirror {
         names.into_iter().next()
     }
 
+    pub(crate) fn upstream_names(&self) -> Vec<String> {
+        let upstreams = self.sources.iter().filter(|tracked| tracked.source.upstream().is_some());
+        upstreams.map(|tracked| tracked.traits.label.clone()).collect()
+    }
+
     /// The names of the sources, in their order.
     pub(crate) fn labels(&self) -> impl Iterator<Item = &str> {
         self.sources.iter().map(|tracked| tracked.traits.label.as_str())
@@ -143,11 +160,11 @@ impl Mirror {
         let wanted = reference.clone();
         let ask: Ask<Manifest> =
             Arc::new(move |request: SourceRequest| request.manifest(wanted.clone()).boxed());
-        let question = Question::manifest(context, reference);
+        let key = LookupKey::manifest(context, reference);
         match reference {
-            Reference::Digest(_) => self.ask(&self.manifests, question, ask).await,
+            Reference::Digest(_) => self.ask(&self.manifests, key, ask).await,
             // A running lookup may have begun before the tag was moved, so it is not shared.
-            Reference::Tag(_) => self.begin(&question, &ask).await.map_err(|refused| refused.error),
+            Reference::Tag(_) => self.begin(&key, &ask).await.map_err(|refused| refused.error),
         }
     }
 
@@ -158,19 +175,19 @@ impl Mirror {
         context: &RequestContext,
         digest: &Digest,
     ) -> Result<Won<BlobContent>, Error> {
-        if let Some(arrival) = self.inner.arrivals.find(&context.repository, digest) {
-            let blob = arrival.read();
+        if let Some(download) = self.downloads.find(&context.repository, digest) {
+            let blob = download.read();
             let content = BlobContent { size: blob.size, body: BlobBody::File(blob) };
-            return Ok(Won { content, source: arrival.source, from: Some(arrival.from.clone()) });
+            return Ok(Won { content, source: download.source, from: Some(download.from.clone()) });
         }
         let wanted = digest.clone();
         let ask: Ask<Found> = Arc::new(move |request: SourceRequest| request.blob(wanted.clone()).boxed());
-        let question = Question::blob(context, digest);
-        let Won { content: found, source, .. } = self.ask(&self.blobs, question.clone(), ask.clone()).await?;
+        let key = LookupKey::blob(context, digest);
+        let Won { content: found, source, .. } = self.ask(&self.blobs, key.clone(), ask.clone()).await?;
         if let Some((content, from)) = found.take() {
             return Ok(Won { content, source, from });
         }
-        let own = self.begin(&question, &ask).await.map_err(|refused| refused.error)?;
+        let own = self.begin(&key, &ask).await.map_err(|refused| refused.error)?;
         let (content, from) =
             own.content.take().expect("nobody else has the answer to an asking of one's own");
         Ok(Won { content, source: own.source, from })
@@ -180,20 +197,20 @@ impl Mirror {
     pub(crate) async fn size(&self, context: &RequestContext, digest: &Digest) -> Result<u64, Error> {
         let wanted = digest.clone();
         let ask = move |request: SourceRequest| request.size(wanted.clone()).boxed();
-        Ok(self.ask(&self.sizes, Question::blob(context, digest), Arc::new(ask)).await?.content)
+        Ok(self.ask(&self.sizes, LookupKey::blob(context, digest), Arc::new(ask)).await?.content)
     }
 
     /// Copies a blob from a source into the repository, also from a source that restricts access; returns its size.
     pub(crate) async fn copy(&self, context: &RequestContext, digest: &Digest) -> Result<u64, Error> {
-        if let Some(arrival) = self.inner.arrivals.find(&context.repository, digest)
-            && let Ok(size) = arrival.whole().await
+        if let Some(download) = self.downloads.find(&context.repository, digest)
+            && let Ok(size) = download.whole().await
         {
             return Ok(size);
         }
         let wanted = digest.clone();
         let ask = move |request: SourceRequest| request.copy(wanted.clone()).boxed();
         let Won { content: size, source, .. } =
-            self.ask(&self.copies, Question::blob(context, digest), Arc::new(ask)).await?;
+            self.ask(&self.copies, LookupKey::blob(context, digest), Arc::new(ask)).await?;
         let source = self.sources[source].traits.label.as_str();
         tracing::info!(repository = %context.repository, %digest, size, %source, "a blob was taken over");
         Ok(size)
@@ -202,19 +219,19 @@ impl Mirror {
     async fn ask<T: Clone + Send + Sync + 'static>(
         &self,
         running: &SharedLookups<Won<T>>,
-        question: Question,
+        key: LookupKey,
         ask: Ask<T>,
     ) -> Result<Won<T>, Error> {
-        look_up(running, &question, !self.private, || self.begin(&question, &ask)).await
+        look_up(running, &key, !self.private, || self.begin(&key, &ask)).await
     }
 
     /// Begins a lookup that is not shared.
     fn begin<T: Send + 'static>(
         &self,
-        question: &Question,
+        key: &LookupKey,
         ask: &Ask<T>,
     ) -> BoxFuture<'static, Result<Won<T>, LookupError>> {
-        let (inner, sources) = (self.inner.clone(), self.sources.clone());
-        Box::pin(RunningLookup::run(inner, sources, question.clone(), ask.clone()))
+        let (local, sources) = (self.local.clone(), self.sources.clone());
+        Box::pin(RunningLookup::run(local, self.downloads.clone(), sources, key.clone(), ask.clone()))
     }
 }

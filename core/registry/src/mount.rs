@@ -3,7 +3,6 @@
 use dockless_meta::command::{Command, Rejection};
 use dockless_meta::view::View;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_store::StoreError;
 
 use crate::access::{Action, Caller};
 use crate::error::Error;
@@ -29,12 +28,12 @@ impl Registry {
         digest: &Digest,
         from: Option<&RepositoryName>,
     ) -> Result<bool, Error> {
-        self.inner.writable()?;
+        self.local.writable()?;
         self.require_push(caller, repository)?;
         let mounted = self.try_mount(caller, repository, digest, from).await?;
-        self.inner.statistics.mount(mounted);
+        self.local.statistics.mount(mounted);
         if mounted {
-            self.inner.statistics.push(Content::Blob);
+            self.local.statistics.push(Content::Blob);
         }
         Ok(mounted)
     }
@@ -47,8 +46,8 @@ impl Registry {
         from: Option<&RepositoryName>,
     ) -> Result<bool, Error> {
         let held = self.want_everywhere(repository, digest).await.is_ok()
-            && self.inner.view()?.blob(repository, digest)?.is_some();
-        let view = self.inner.view()?;
+            && self.local.view()?.blob(repository, digest)?.is_some();
+        let view = self.local.view()?;
         let source = match from {
             _ if held => None,
             Some(from) => Some(from.clone()).filter(|from| caller.may(from, Action::Pull)),
@@ -60,16 +59,16 @@ impl Registry {
         }
         // If the file is missing, the client must upload it to repair it.
         let owner = source.as_ref().unwrap_or(repository);
-        if !self.has_file(digest).await? && !self.is_on_the_way(owner, digest).await {
+        if !self.local.has_file(digest).await? && !self.is_on_the_way(owner, digest).await {
             return Ok(false);
         }
         let Some(from) = source else { return Ok(true) };
-        let size = self.inner.view()?.blob(&from, digest)?.unwrap_or(0);
-        self.inner.check_quota(repository, size, 0).await?;
+        let size = self.local.view()?.blob(&from, digest)?.unwrap_or(0);
+        self.quotas.check(repository, size, 0).await?;
         let command = Command::MountBlob { from, repository: repository.clone(), digest: digest.clone() };
-        match self.inner.submit(command).await? {
+        match self.local.submit(command).await? {
             Ok(_) => {
-                self.inner.quotas.added(repository, size);
+                self.quotas.added(repository, size);
                 Ok(true)
             }
             Err(Rejection::SourceUnknown | Rejection::BlobUnknown) => Ok(false),
@@ -79,19 +78,8 @@ impl Registry {
 
     /// Whether another node of the cluster has the file, so that this one will copy it.
     async fn is_on_the_way(&self, owner: &RepositoryName, digest: &Digest) -> bool {
-        self.inner.ledger.is_replicated()
+        self.local.ledger.is_replicated()
             && self.mirror.size(&RequestContext::by_owner(owner), digest).await.is_ok()
-    }
-
-    pub(crate) async fn has_file(&self, digest: &Digest) -> Result<bool, Error> {
-        if self.inner.is_missing(digest) {
-            return Ok(false);
-        }
-        match self.inner.blobs.open(digest).await {
-            Ok(blob) => Ok(blob.is_some()),
-            Err(StoreError::Damaged(_)) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
     }
 }
 

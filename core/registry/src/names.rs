@@ -1,8 +1,12 @@
 //! The trait [`Names`]: other nodes that may know newer changes of tags.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
+
+use crate::error::Error;
 
 /// Whether a tag in the ledger is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,4 +54,44 @@ pub trait Names: Send + Sync {
 
     /// Copies the referrers of `subject` from other nodes.
     async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest);
+}
+
+/// The [`Names`] of a swarm. Without one, every name is current and nobody is told of changes.
+#[derive(Clone, Default)]
+pub(crate) struct NameSync(pub(crate) Option<Arc<dyn Names>>);
+
+impl NameSync {
+    pub(crate) async fn refresh(
+        &self,
+        repository: &RepositoryName,
+        names: Option<&[Reference]>,
+    ) -> Freshness {
+        let Some(others) = &self.0 else { return Freshness::Current };
+        others.refresh(repository, names).await
+    }
+
+    /// Gets the latest changes of some names from other nodes, so that a change here becomes the latest one.
+    pub(crate) async fn before_change(
+        &self,
+        repository: &RepositoryName,
+        mut names: Vec<Reference>,
+        manifest: Option<&Digest>,
+    ) -> Result<(), Error> {
+        let Some(others) = &self.0 else { return Ok(()) };
+        names.extend(manifest.cloned().map(Reference::Digest));
+        others.before_change(repository, &names).await.map_err(Error::Unavailable)
+    }
+
+    /// Tells other nodes of a change, and waits until enough of them have confirmed a copy.
+    pub(crate) async fn replicated(&self, repository: &RepositoryName) -> Result<(), Error> {
+        let Some(others) = &self.0 else { return Ok(()) };
+        others.changed(repository).await.map_err(Error::Unavailable)
+    }
+
+    /// Tells other nodes of a deletion. Too few copies are no error, because a client cannot repeat it.
+    pub(crate) async fn deleted(&self, repository: &RepositoryName) {
+        if let Err(error) = self.replicated(repository).await {
+            tracing::warn!(%repository, %error, "a deletion has not reached enough members yet");
+        }
+    }
 }

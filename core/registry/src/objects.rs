@@ -1,7 +1,6 @@
 //! Objects of other nodes: their manifests are copied, so that the ledger can list them. Their data stay where they are.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeSet;
 
 use dockless_meta::is_object_tag;
 use dockless_meta::view::View;
@@ -21,23 +20,10 @@ const EVENTS_MAX: usize = 20_000;
 /// Manifests that are copied at the same time.
 const AT_ONCE: usize = 32;
 
-/// Repositories whose state is remembered. If there are more, all are looked at again.
-const REMEMBERED_MAX: usize = 10_000;
-
-/// For each repository, the number of the newest command up to which its objects are complete.
-#[derive(Default)]
-pub(crate) struct GatheredObjects(Mutex<BTreeMap<RepositoryName, u64>>);
-
-impl GatheredObjects {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<RepositoryName, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Registry {
     /// The repositories that other members of the swarm share, unsorted and possibly with duplicates.
     pub async fn repositories_of_members(&self) -> Vec<RepositoryName> {
-        if self.names.is_none() {
+        if self.mirror.names.0.is_none() {
             return Vec::new();
         }
         self.mirror.repositories_of_members().await
@@ -47,11 +33,11 @@ impl Registry {
     ///
     /// [`Error::Unavailable`] if unreachable nodes may have objects that the list would lack.
     pub async fn gather_objects(&self, repository: &RepositoryName) -> Result<(), Error> {
-        let Some(names) = &self.names else { return Ok(()) };
+        let Some(names) = &self.mirror.names.0 else { return Ok(()) };
         names.refresh(repository, None).await;
         self.confirm_absent(repository, None).await?;
-        let view = self.inner.view()?;
-        let complete_until = self.inner.gathered.lock().get(repository).copied();
+        let view = self.local.view()?;
+        let complete_until = self.gathered.get(repository);
         let missing = match complete_until {
             Some(index) if index == view.index() => return Ok(()),
             Some(index) => match missing_since(&view, repository, index)? {
@@ -63,8 +49,8 @@ impl Registry {
         let context = RequestContext::by_owner(repository);
         let copying = missing.into_iter().map(|digest| async {
             let reference = Reference::Digest(digest);
-            let found = self.manifest_elsewhere(&context, &reference).await;
-            match self.unless_unreachable(repository, Some(&reference), found).await {
+            let found = self.mirror.manifest_elsewhere(&context, &reference).await;
+            match self.mirror.unless_unreachable(repository, Some(&reference), found).await {
                 Ok(_) => Ok(true),
                 // It was deleted meanwhile.
                 Err(Error::ManifestUnknown) => Ok(false),
@@ -73,11 +59,7 @@ impl Registry {
         });
         let copied: Vec<bool> = stream::iter(copying).buffer_unordered(AT_ONCE).try_collect().await?;
         if copied.into_iter().all(|copied| copied) {
-            let mut gathered = self.inner.gathered.lock();
-            if gathered.len() >= REMEMBERED_MAX {
-                gathered.clear();
-            }
-            gathered.insert(repository.clone(), view.index());
+            self.gathered.insert(repository.clone(), view.index());
         }
         Ok(())
     }

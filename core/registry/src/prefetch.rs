@@ -152,7 +152,7 @@ impl Registry {
                         self.walk_image(context, digest, selection, depth - 1, walk).await?;
                     }
                 } else if walk.blobs.iter().all(|blob| blob.digest != reference.digest) {
-                    let here = self.inner.view()?.blob(&context.repository, &reference.digest)?.is_some();
+                    let here = self.local.view()?.blob(&context.repository, &reference.digest)?.is_some();
                     let (digest, size) = (reference.digest.clone(), reference.size);
                     walk.blobs.push(PlannedBlob { digest, size, here });
                 }
@@ -178,7 +178,7 @@ impl Registry {
     /// A blob that is being received, to be read meanwhile. Its last 64 KiB can be read after it was verified.
     #[must_use]
     pub fn arriving_blob(&self, repository: &RepositoryName, digest: &Digest) -> Option<Blob> {
-        self.inner.arrivals.find(repository, digest).map(|arrival| arrival.read())
+        self.mirror.downloads.find(repository, digest).map(|download| download.read())
     }
 
     /// Fetches a blob of an image and waits for up to `limit`. The transfer then continues for a while; call again to
@@ -189,15 +189,15 @@ impl Registry {
         digest: &Digest,
         limit: Duration,
     ) -> Result<Progress, Error> {
-        if let Some(received) = self.inner.view()?.blob(repository, digest)? {
+        if let Some(received) = self.local.view()?.blob(repository, digest)? {
             return Ok(Progress { received, done: true });
         }
         let context = RequestContext::by_owner(repository);
         let copy = self.mirror.copy(&context, digest);
-        match timeout(&*self.inner.runtime.clock, limit, copy).await {
+        match timeout(&*self.local.runtime.clock, limit, copy).await {
             Ok(size) => Ok(Progress { received: size?, done: true }),
             Err(_) => {
-                let received = self.inner.arrivals.received(repository, digest);
+                let received = self.mirror.downloads.received(repository, digest);
                 Ok(Progress { received, done: false })
             }
         }
@@ -237,7 +237,7 @@ impl Registry {
             Err(_) => {
                 let prefix = repositories.literal_prefix();
                 let mut names = self.mirror.catalogs().await;
-                names.extend(self.inner.view()?.repositories(Some(prefix), REPOSITORIES_MAX)?);
+                names.extend(self.local.view()?.repositories(Some(prefix), REPOSITORIES_MAX)?);
                 names.retain(|name| repositories.matches(name.as_str()) && self.is_mirrored(name));
                 names.sort_unstable();
                 names.dedup();

@@ -40,7 +40,7 @@ impl Registry {
     /// The images of the latest [`PULLS_MAX`](crate::PULLS_MAX) pulls, newest first. Reads their manifests, which
     /// blocks for some milliseconds.
     pub fn pulled_images(&self) -> Result<Vec<PulledImage>, Error> {
-        let view = self.inner.view()?;
+        let view = self.local.view()?;
         let references = |pull: &Pull| -> Result<Option<Vec<Digest>>, Error> {
             let facts = view.facts(&pull.repository, &pull.digest)?;
             Ok(facts.map(|facts| facts.references.into_iter().map(|reference| reference.digest).collect()))

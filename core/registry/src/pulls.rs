@@ -12,6 +12,7 @@ use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{Clock, MetricRegistry, Runtime};
 
+use crate::content::Origin;
 use crate::source::{Principal, RequestContext};
 
 /// How many pulls are kept: those of the last few dozen images, in about 200 KiB.
@@ -97,17 +98,6 @@ pub enum PulledContent {
     Manifest(Option<Tag>),
     /// A blob.
     Blob,
-}
-
-/// Where bytes came from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
-    /// The memory of this node.
-    Memory,
-    /// Its disk.
-    Store,
-    /// A source, by its position in the list.
-    Source(usize),
 }
 
 /// The latest pulls, and counters by origin.

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use dockless_meta::command::{Command, PutManifest, Rejection, TagCondition};
 use dockless_meta::is_object_tag;
-use dockless_meta::view::View;
 use dockless_oci::digest::Algorithm;
 use dockless_oci::manifest::{MANIFEST_BYTES_MAX, ManifestError, ManifestFacts, ParsedManifest};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
@@ -79,20 +78,20 @@ impl Registry {
         pushed_ms: Option<u64>,
     ) -> Result<PutDone, Error> {
         let repository = &context.repository;
-        self.inner.writable()?;
+        self.local.writable()?;
         let tags = wanted_tags(&request)?;
         if request.bytes.len() > self.settings().manifest_bytes_max.min(MANIFEST_BYTES_MAX) {
             return Err(Error::ManifestTooLarge);
         }
         let size = request.bytes.len() as u64;
         let Prepared { digest, parsed } = self.prepare(&request).await?;
-        let is_new = self.inner.view()?.manifest_head(repository, &digest)?.is_none();
+        let is_new = self.local.view()?.manifest_head(repository, &digest)?.is_none();
         if is_new {
-            self.inner.check_quota(repository, size, size).await?;
+            self.quotas.check(repository, size, size).await?;
         }
         let names: Vec<Reference> = tags.iter().cloned().map(Reference::Tag).collect();
-        self.before_change(repository, names, Some(&digest)).await?;
-        self.adopt(context, &parsed.facts).await?;
+        self.mirror.names.before_change(repository, names, Some(&digest)).await?;
+        self.mirror.adopt(context, &parsed.facts).await?;
         self.secure_layers(context, &parsed.facts).await?;
         let missing = self.count_missing(repository, &digest, &parsed.facts).await?;
         let subject = parsed.facts.subject.clone();
@@ -117,112 +116,44 @@ impl Registry {
             Some(pushed_ms) => Box::pin(self.commit_imported(put, pushed_ms)).await?,
             // Writes to a bucket must not queue up behind the lock for immutable tags.
             None if is_new && matches!(&tags[..], [tag] if is_mutable_object(tag)) => {
-                self.inner.submit(Command::PutManifest(put)).await??;
+                self.local.submit(Command::PutManifest(put)).await??;
             }
             None => self.commit(put).await?,
         }
-        self.inner.quotas.added(repository, size);
-        self.inner.wanted.used(repository, &used, &digest);
+        self.quotas.added(repository, size);
+        self.gc.wanted.used(repository, &used, &digest);
         for _ in &tags {
-            self.inner.statistics.push(Content::Tag);
+            self.local.statistics.push(Content::Tag);
         }
-        self.inner.statistics.push(Content::Manifest);
-        self.replicated(repository).await?;
+        self.local.statistics.push(Content::Manifest);
+        self.mirror.names.replicated(repository).await?;
         Ok(PutDone { digest, tags, subject, missing })
     }
 
-    /// Gets the latest changes of some names from other nodes, so that a change here becomes the latest one.
-    pub(crate) async fn before_change(
-        &self,
-        repository: &RepositoryName,
-        mut names: Vec<Reference>,
-        manifest: Option<&Digest>,
-    ) -> Result<(), Error> {
-        let Some(others) = &self.names else { return Ok(()) };
-        names.extend(manifest.cloned().map(Reference::Digest));
-        others.before_change(repository, &names).await.map_err(Error::Unavailable)
-    }
-
-    /// Tells other nodes that names were deleted here. Too few copies are no error, because a client cannot repeat a
-    /// deletion.
-    pub(crate) async fn changed(&self, repository: &RepositoryName) {
-        if let Err(error) = self.replicated(repository).await {
-            tracing::warn!(%repository, %error, "a deletion has not reached enough members yet");
-        }
-    }
-
-    /// Submits a manifest to the ledger. With immutable tags, pushes by digest are checked as well, because the same
-    /// bytes with another media type would change the manifest of a tag.
     pub(crate) async fn commit(&self, put: PutManifest) -> Result<(), Error> {
-        if self.settings().has_immutable(&put.repository) {
-            return self.put_where_tags_are_immutable(put).await;
-        }
-        self.inner.submit(Command::PutManifest(put)).await??;
-        Ok(())
+        let is_mirrored = self.is_mirrored(&put.repository);
+        self.local.commit(put, is_mirrored).await
     }
 
     /// Stores a manifest and creates its tags with an earlier time. A tag that exists moves at the present time, so
     /// that the image which loses it gets its full `gc.untagged_after`.
     async fn commit_imported(&self, put: PutManifest, pushed_ms: u64) -> Result<(), Error> {
-        let held = self.inner.view()?.manifest_head(&put.repository, &put.digest)?;
+        let held = self.local.view()?.manifest_head(&put.repository, &put.digest)?;
         let changes_type = held.is_some_and(|held| held.media_type != put.media_type);
         if put.tags.is_empty() || put.only_if.is_some() || changes_type {
             return self.commit(put).await;
         }
         let create = PutManifest { only_if: Some(TagCondition::Absent), ..put.clone() };
         // In a swarm, 0 means that the time is unknown.
-        let time_ms = pushed_ms.min(self.inner.runtime.clock.unix_ms()).max(1);
+        let time_ms = pushed_ms.min(self.local.runtime.clock.unix_ms()).max(1);
         let created = {
-            let _changing = self.inner.lock_repository(&put.repository).await;
-            self.inner.ledger.submit_at(Command::PutManifest(create), Some(time_ms)).await?.outcome
+            let _changing = self.local.lock_repository(&put.repository).await;
+            self.local.ledger.submit_at(Command::PutManifest(create), Some(time_ms)).await?.outcome
         };
         match created {
             Err(Rejection::TagChanged { .. }) => self.commit(put).await,
             created => Ok(created.map(drop)?),
         }
-    }
-
-    /// A command cannot express that only some of its tags are immutable. They are checked first, under the lock of the
-    /// repository.
-    async fn put_where_tags_are_immutable(&self, put: PutManifest) -> Result<(), Error> {
-        let (repository, digest, tags) = (put.repository.clone(), put.digest.clone(), put.tags.clone());
-        let media_type = put.media_type.clone();
-        let look = move |this: &Self, view: &View| {
-            let held = view.manifest_head(&repository, &digest)?;
-            if held.is_some_and(|held| held.media_type != media_type)
-                && this.has_immutable_tag(view, &repository, &digest)?
-            {
-                return Err(Error::TagImmutable);
-            }
-            for tag in tags.iter().filter(|tag| this.settings().is_immutable(&repository, tag)) {
-                if view.tag(&repository, tag)?.is_some_and(|current| current != digest) {
-                    return Err(Error::TagImmutable);
-                }
-            }
-            Ok(())
-        };
-        let repository = put.repository.clone();
-        self.submit_after_look("manifest put", repository, Command::PutManifest(put), look).await
-    }
-
-    /// Submits a command if the check `look` succeeds. The repository is locked meanwhile, and the command is completed
-    /// even if the client disconnects.
-    pub(crate) async fn submit_after_look(
-        &self,
-        name: &'static str,
-        repository: RepositoryName,
-        command: Command,
-        look: impl FnOnce(&Self, &View) -> Result<(), Error> + Send + 'static,
-    ) -> Result<(), Error> {
-        let this = self.clone();
-        self.inner
-            .to_its_end(name, async move {
-                let _changing = this.inner.lock_repository(&repository).await;
-                look(&this, &this.inner.view()?)?;
-                this.inner.submit(command).await??;
-                Ok(())
-            })
-            .await
     }
 
     async fn prepare(&self, request: &PutRequest) -> Result<Prepared, Error> {
@@ -231,7 +162,7 @@ impl Registry {
         }
         let request = request.clone();
         let work = move || prepare(&request.bytes, request.content_type.as_deref(), &request.reference);
-        self.inner.runtime.blocking("manifest read", work).await?
+        self.local.runtime.blocking("manifest read", work).await?
     }
 
     /// Counts and logs references to missing content. If the settings require all of it, the ledger checks that
@@ -245,11 +176,11 @@ impl Registry {
         if self.settings().require_blobs {
             return Ok(0);
         }
-        let missing = self.missing_references(repository, facts).await?;
+        let missing = self.local.missing_references(repository, facts).await?;
         if missing.is_empty() {
             return Ok(0);
         }
-        self.inner.statistics.references_missing.inc_by(missing.len() as u64);
+        self.local.statistics.references_missing.inc_by(missing.len() as u64);
         let first: Vec<&str> =
             missing.iter().take(MISSING_LOGGED_MAX).map(|(digest, _)| digest.as_str()).collect();
         tracing::info!(%repository, %digest, count = missing.len(), ?first, "a manifest references missing content");

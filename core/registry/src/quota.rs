@@ -3,33 +3,25 @@
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_meta::{Usage, View};
 use dockless_oci::RepositoryName;
+use dockless_runtime::metric::collector::Collector;
+use dockless_runtime::metric::encoding::{DescriptorEncoder, EncodeMetric as _};
+use dockless_runtime::metric::{Family, Gauge};
 use dockless_store::{StoreError, UploadId, UploadStatus, UploadWriter};
 
-use crate::access::Pattern;
 use crate::error::Error;
-use crate::inner::Inner;
+use crate::local::LocalStorage;
+use crate::settings::Quota;
+use crate::statistics::gauge;
 
 /// How long the sum over many repositories is cached. New bytes are added to it meanwhile.
 const SUM_USED_FOR: Duration = Duration::from_secs(10);
-
-/// A limit on the bytes of repositories.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Quota {
-    /// The repositories that it applies to.
-    pub repositories: Pattern,
-    /// The maximum size of their blobs and manifests. A blob counts in each repository that has it, but only once in a
-    /// quota for all repositories (`**`).
-    pub bytes: u64,
-    /// Whether each repository has this quota by itself; otherwise they share it.
-    pub each: bool,
-}
 
 /// The usage of a quota.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +34,7 @@ pub struct QuotaUse {
 
 /// All quotas of a registry.
 pub(crate) struct Quotas {
+    local: Arc<LocalStorage>,
     rules: Vec<Quota>,
     state: Mutex<State>,
 }
@@ -66,8 +59,8 @@ struct Sum {
 }
 
 impl Quotas {
-    pub(crate) fn new(rules: Vec<Quota>) -> Self {
-        Self { rules, state: Mutex::default() }
+    pub(crate) fn new(local: Arc<LocalStorage>) -> Self {
+        Self { rules: local.settings.quotas.clone(), local, state: Mutex::default() }
     }
 
     /// Whether a quota applies to a repository.
@@ -112,6 +105,137 @@ impl Quotas {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    /// Fails if another `bytes` in a repository would exceed a quota. `stored` of them are new on this node.
+    pub(crate) async fn check(
+        &self,
+        repository: &RepositoryName,
+        bytes: u64,
+        stored: u64,
+    ) -> Result<(), Error> {
+        if !self.apply_to(repository) {
+            return Ok(());
+        }
+        self.load_uploads().await?;
+        self.reserve(repository, None, bytes, stored)
+    }
+
+    /// Wraps the writer of an upload, so that it cannot exceed a quota.
+    pub(crate) async fn limited(
+        self: &Arc<Self>,
+        upload: &UploadStatus,
+        writer: Box<dyn UploadWriter>,
+    ) -> Result<Box<dyn UploadWriter>, Error> {
+        if !self.apply_to(&upload.repository) {
+            return Ok(writer);
+        }
+        self.load_uploads().await?;
+        let (quotas, held) = (self.clone(), upload.offset);
+        Ok(Box::new(LimitedWriter {
+            quotas,
+            writer,
+            repository: upload.repository.clone(),
+            id: upload.id.clone(),
+            held,
+        }))
+    }
+
+    /// The usage of all quotas.
+    pub(crate) fn uses(&self) -> Result<Vec<QuotaUse>, Error> {
+        let view = self.local.view()?;
+        let mut uses = Vec::new();
+        for (number, quota) in self.rules.iter().enumerate() {
+            let (mut sum, mut largest) = (0, 0);
+            each_usage(&view, quota, &mut |_, usage| {
+                sum += usage.bytes;
+                largest = largest.max(usage.bytes);
+            })?;
+            let state = self.state();
+            let mut reserved =
+                state.reserved.iter().filter(|((rule, _), _)| *rule == number).map(|(_, bytes)| *bytes);
+            let used = match quota.each {
+                true => largest.max(reserved.max().unwrap_or(0)),
+                false if is_all(quota) => view.totals()?.bytes + reserved.next().unwrap_or(0),
+                false => sum + reserved.next().unwrap_or(0),
+            };
+            uses.push(QuotaUse { quota: quota.clone(), used });
+        }
+        Ok(uses)
+    }
+
+    /// Counts the uploads that existed before the start, once.
+    async fn load_uploads(&self) -> Result<(), Error> {
+        if self.state().loaded {
+            return Ok(());
+        }
+        let uploads = self.local.blobs.uploads().await?;
+        let mut state = self.state();
+        if !std::mem::replace(&mut state.loaded, true) {
+            for upload in uploads {
+                for pool in self.pools(&upload.repository) {
+                    *state.reserved.entry(pool).or_default() += upload.offset;
+                }
+                state.uploads.insert(upload.id, (upload.repository, upload.offset));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reserves `bytes` for an upload. Without an upload, only checks whether they would fit.
+    fn reserve(
+        &self,
+        repository: &RepositoryName,
+        upload: Option<&UploadId>,
+        bytes: u64,
+        stored: u64,
+    ) -> Result<(), Error> {
+        let mut state = self.state();
+        let held = upload.and_then(|id| state.uploads.get(id)).map_or(0, |(_, held)| *held);
+        let (more, stored) = (bytes.saturating_sub(held), stored.saturating_sub(held));
+        let pools = self.pools(repository);
+        for pool in &pools {
+            let quota = &self.rules[pool.0];
+            let more = if is_all(quota) { stored } else { more };
+            let reserved = state.reserved.get(pool).copied().unwrap_or(0);
+            let mut used = self.used(&mut state, pool, quota, false)?;
+            if used + reserved + more > quota.bytes {
+                // Content may have been deleted since the sum was cached.
+                used = self.used(&mut state, pool, quota, true)?;
+            }
+            if used + reserved + more > quota.bytes {
+                return Err(Error::QuotaExceeded(refusal(quota, repository, used + reserved)));
+            }
+        }
+        if let Some(id) = upload {
+            for pool in pools {
+                *state.reserved.entry(pool).or_default() += more;
+            }
+            state.uploads.insert(id.clone(), (repository.clone(), held + more));
+        }
+        Ok(())
+    }
+
+    /// The stored bytes. The view is created under the lock, so that it contains the uploads that have just ended.
+    fn used(&self, state: &mut State, pool: &Pool, quota: &Quota, anew: bool) -> Result<u64, Error> {
+        let view = self.local.view()?;
+        if let Some(repository) = &pool.1 {
+            return Ok(view.usage(repository)?.bytes);
+        }
+        if is_all(quota) {
+            return Ok(view.totals()?.bytes);
+        }
+        let now = self.local.runtime.clock.monotonic();
+        if let Some(sum) = state.sums.get(&pool.0)
+            && !anew
+            && now < sum.at + SUM_USED_FOR
+        {
+            return Ok(sum.bytes);
+        }
+        let mut bytes = 0;
+        each_usage(&view, quota, &mut |_, usage| bytes += usage.bytes)?;
+        state.sums.insert(pool.0, Sum { bytes, at: now });
+        Ok(bytes)
+    }
 }
 
 impl State {
@@ -129,140 +253,6 @@ impl State {
         if let Some(sum) = self.sums.get_mut(&pool.0) {
             sum.bytes += bytes;
         }
-    }
-}
-
-impl Inner {
-    /// Fails if another `bytes` in a repository would exceed a quota. `stored` of them are new on this node.
-    pub(crate) async fn check_quota(
-        &self,
-        repository: &RepositoryName,
-        bytes: u64,
-        stored: u64,
-    ) -> Result<(), Error> {
-        if !self.quotas.apply_to(repository) {
-            return Ok(());
-        }
-        self.load_uploads().await?;
-        self.reserve(repository, None, bytes, stored).map_err(Error::QuotaExceeded)
-    }
-
-    /// Wraps the writer of an upload, so that it cannot exceed a quota.
-    pub(crate) async fn limited(
-        self: &Arc<Self>,
-        upload: &UploadStatus,
-        writer: Box<dyn UploadWriter>,
-    ) -> Result<Box<dyn UploadWriter>, Error> {
-        if !self.quotas.apply_to(&upload.repository) {
-            return Ok(writer);
-        }
-        self.load_uploads().await?;
-        let (inner, held) = (self.clone(), upload.offset);
-        Ok(Box::new(LimitedWriter {
-            inner,
-            writer,
-            repository: upload.repository.clone(),
-            id: upload.id.clone(),
-            held,
-        }))
-    }
-
-    /// The usage of all quotas.
-    pub(crate) fn quota_uses(&self) -> Result<Vec<QuotaUse>, Error> {
-        let view = self.view()?;
-        let mut uses = Vec::new();
-        for (number, quota) in self.quotas.rules.iter().enumerate() {
-            let (mut sum, mut largest) = (0, 0);
-            each_usage(&view, quota, &mut |_, usage| {
-                sum += usage.bytes;
-                largest = largest.max(usage.bytes);
-            })?;
-            let state = self.quotas.state();
-            let mut reserved =
-                state.reserved.iter().filter(|((rule, _), _)| *rule == number).map(|(_, bytes)| *bytes);
-            let used = match quota.each {
-                true => largest.max(reserved.max().unwrap_or(0)),
-                false if is_all(quota) => view.totals()?.bytes + reserved.next().unwrap_or(0),
-                false => sum + reserved.next().unwrap_or(0),
-            };
-            uses.push(QuotaUse { quota: quota.clone(), used });
-        }
-        Ok(uses)
-    }
-
-    /// Counts the uploads that existed before the start, once.
-    async fn load_uploads(&self) -> Result<(), Error> {
-        if self.quotas.state().loaded {
-            return Ok(());
-        }
-        let uploads = self.blobs.uploads().await?;
-        let mut state = self.quotas.state();
-        if !std::mem::replace(&mut state.loaded, true) {
-            for upload in uploads {
-                for pool in self.quotas.pools(&upload.repository) {
-                    *state.reserved.entry(pool).or_default() += upload.offset;
-                }
-                state.uploads.insert(upload.id, (upload.repository, upload.offset));
-            }
-        }
-        Ok(())
-    }
-
-    /// Reserves `bytes` for an upload. Without an upload, only checks whether they would fit. The error says which
-    /// quota is used up.
-    fn reserve(
-        &self,
-        repository: &RepositoryName,
-        upload: Option<&UploadId>,
-        bytes: u64,
-        stored: u64,
-    ) -> Result<(), String> {
-        let mut state = self.quotas.state();
-        let held = upload.and_then(|id| state.uploads.get(id)).map_or(0, |(_, held)| *held);
-        let (more, stored) = (bytes.saturating_sub(held), stored.saturating_sub(held));
-        let pools = self.quotas.pools(repository);
-        for pool in &pools {
-            let quota = &self.quotas.rules[pool.0];
-            let more = if is_all(quota) { stored } else { more };
-            let reserved = state.reserved.get(pool).copied().unwrap_or(0);
-            let mut used = self.used(&mut state, pool, quota, false).map_err(|error| error.to_string())?;
-            if used + reserved + more > quota.bytes {
-                // Content may have been deleted since the sum was cached.
-                used = self.used(&mut state, pool, quota, true).map_err(|error| error.to_string())?;
-            }
-            if used + reserved + more > quota.bytes {
-                return Err(refusal(quota, repository, used + reserved));
-            }
-        }
-        if let Some(id) = upload {
-            for pool in pools {
-                *state.reserved.entry(pool).or_default() += more;
-            }
-            state.uploads.insert(id.clone(), (repository.clone(), held + more));
-        }
-        Ok(())
-    }
-
-    /// The stored bytes. The view is created under the lock, so that it contains the uploads that have just ended.
-    fn used(&self, state: &mut State, pool: &Pool, quota: &Quota, anew: bool) -> Result<u64, Error> {
-        let view = self.view()?;
-        if let Some(repository) = &pool.1 {
-            return Ok(view.usage(repository)?.bytes);
-        }
-        if is_all(quota) {
-            return Ok(view.totals()?.bytes);
-        }
-        let now = self.runtime.clock.monotonic();
-        if let Some(sum) = state.sums.get(&pool.0)
-            && !anew
-            && now < sum.at + SUM_USED_FOR
-        {
-            return Ok(sum.bytes);
-        }
-        let mut bytes = 0;
-        each_usage(&view, quota, &mut |_, usage| bytes += usage.bytes)?;
-        state.sums.insert(pool.0, Sum { bytes, at: now });
-        Ok(bytes)
     }
 }
 
@@ -313,7 +303,7 @@ fn in_words(bytes: u64) -> String {
 
 /// A writer that reserves bytes before it writes them.
 struct LimitedWriter {
-    inner: Arc<Inner>,
+    quotas: Arc<Quotas>,
     writer: Box<dyn UploadWriter>,
     repository: RepositoryName,
     id: UploadId,
@@ -325,7 +315,8 @@ struct LimitedWriter {
 impl UploadWriter for LimitedWriter {
     async fn write(&mut self, bytes: Bytes) -> Result<(), StoreError> {
         let held = self.held + bytes.len() as u64;
-        self.inner.reserve(&self.repository, Some(&self.id), held, held).map_err(StoreError::Refused)?;
+        let reserved = self.quotas.reserve(&self.repository, Some(&self.id), held, held);
+        reserved.map_err(|error| StoreError::Refused(error.to_string()))?;
         self.held = held;
         self.writer.write(bytes).await
     }
@@ -334,3 +325,40 @@ impl UploadWriter for LimitedWriter {
         self.writer.close().await
     }
 }
+
+/// Reads the free disk space and the quotas when the metrics are requested.
+#[derive(Debug)]
+pub(crate) struct SpaceCollector(pub(crate) Weak<Quotas>);
+
+impl Collector for SpaceCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+        let Some(quotas) = self.0.upgrade() else { return Ok(()) };
+        let local = &quotas.local;
+        let directory = local.settings.data_directory.as_ref();
+        if let Some(free) = directory.and_then(|directory| local.runtime.disk.free_bytes(directory).ok()) {
+            let gauge = gauge(free);
+            let help = "Free bytes on the disk of the data directory";
+            gauge.encode(encoder.encode_descriptor("disk_free_bytes", help, None, gauge.metric_type())?)?;
+        }
+        let uses = quotas.uses().unwrap_or_default();
+        if uses.is_empty() {
+            return Ok(());
+        }
+        let (limits, used) = (ByPattern::default(), ByPattern::default());
+        for QuotaUse { quota, used: bytes } in uses {
+            let label = [("repositories", quota.repositories.as_str().to_owned())];
+            limits.get_or_create(&label).set(i64::try_from(quota.bytes).unwrap_or(i64::MAX));
+            used.get_or_create(&label).set(i64::try_from(bytes).unwrap_or(i64::MAX));
+        }
+        for (name, help, family) in [
+            ("quota_bytes", "Bytes that repositories may hold, by quota", limits),
+            ("quota_used_bytes", "Bytes that they hold, of the fullest where each has its own limit", used),
+        ] {
+            family.encode(encoder.encode_descriptor(name, help, None, family.metric_type())?)?;
+        }
+        Ok(())
+    }
+}
+
+/// Gauges with the pattern of a quota as label.
+type ByPattern = Family<[(&'static str, String); 1], Gauge>;

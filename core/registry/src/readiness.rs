@@ -1,8 +1,11 @@
 //! Readiness: whether a node can serve all requests.
 
+use std::sync::Weak;
+
 use dockless_meta::LedgerError;
 
 use crate::error::Error;
+use crate::local::Membership;
 use crate::quota::QuotaUse;
 use crate::registry::Registry;
 
@@ -28,23 +31,23 @@ impl Registry {
     /// The free space of the disk; `None` if it is unknown, or if the registry is in memory.
     pub fn disk(&self) -> Option<DiskSpace> {
         let directory = self.settings().data_directory.as_ref()?;
-        let free = self.inner.runtime.disk.free_bytes(directory).ok()?;
+        let free = self.local.runtime.disk.free_bytes(directory).ok()?;
         Some(DiskSpace { free, reserve: self.settings().disk_free_min })
     }
 
     /// The usage of all quotas. Reads every repository that has one.
     pub fn quotas(&self) -> Result<Vec<QuotaUse>, Error> {
-        self.inner.quota_uses()
+        self.quotas.uses()
     }
 
     /// Why the registry is not ready; empty if it is. Reads the free space of the disk, so do not call it for every
     /// request. A registry with the setting `read_only` counts as ready.
     pub fn readiness(&self) -> Vec<Reason> {
         let mut reasons = Vec::new();
-        if self.inner.stopping().is_requested() {
+        if self.local.stopping().is_requested() {
             reasons.push(Reason { code: "stopping", message: "the registry is stopping".to_owned() });
         }
-        if let Err(error) = self.inner.ledger.check().and_then(|()| self.inner.ledger.view().map(drop)) {
+        if let Err(error) = self.local.ledger.check().and_then(|()| self.local.ledger.view().map(drop)) {
             reasons.push(Reason { code: "ledger", message: error.to_string() });
         }
         reasons.extend(self.disk_reason());
@@ -53,7 +56,7 @@ impl Registry {
 
     /// A problem that only a restart of the node can solve.
     pub fn failure(&self) -> Option<String> {
-        match self.inner.ledger.check() {
+        match self.local.ledger.check() {
             Err(error @ (LedgerError::Failed(_) | LedgerError::Damaged(_))) => Some(error.to_string()),
             _ => None,
         }
@@ -62,7 +65,7 @@ impl Registry {
     fn disk_reason(&self) -> Option<Reason> {
         let directory = self.settings().data_directory.as_ref()?;
         let limit = self.settings().disk_free_min;
-        let message = match self.inner.runtime.disk.free_bytes(directory) {
+        let message = match self.local.runtime.disk.free_bytes(directory) {
             Ok(free) if free >= limit => return None,
             Ok(free) => {
                 format!("the disk of {} has {free} bytes free, less than {limit}", directory.display())
@@ -70,5 +73,16 @@ impl Registry {
             Err(error) => format!("the disk of {} cannot be asked: {error}", directory.display()),
         };
         Some(Reason { code: "disk", message })
+    }
+
+    /// Connects the registry with its cluster. A second call has no effect.
+    pub fn set_membership(&self, membership: Weak<dyn Membership>) {
+        self.local.set_membership(membership);
+    }
+
+    /// Whether a load balancer should send pulls here, even if the node takes no changes.
+    pub fn serves_pulls(&self) -> bool {
+        self.local.ledger.view().is_ok()
+            && !self.local.membership().is_some_and(|membership| membership.is_left_behind())
     }
 }

@@ -10,6 +10,7 @@ use dockless_oci::{Descriptor, Digest, RepositoryName};
 
 use crate::error::Error;
 use crate::registry::Registry;
+use crate::source::RequestContext;
 
 /// The maximum size of the descriptors in one page: that of a manifest, which clients can read.
 pub const REFERRERS_PAGE_BYTES_MAX: usize = 4 << 20;
@@ -38,10 +39,12 @@ impl Registry {
     /// Copies the referrers of a digest from other nodes or an upstream registry, so that [`Registry::referrers`] lists
     /// them.
     pub async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest) {
-        if let Some(names) = &self.names {
+        if let Some(names) = &self.mirror.names.0 {
             names.gather_referrers(repository, subject).await;
         }
-        self.gather_mirrored_referrers(repository, subject).await;
+        let context = &RequestContext::by_owner(repository);
+        let pull = |referrer| async move { self.manifest(context, &referrer).await };
+        self.mirror.gather_referrers(repository, subject, pull).await;
     }
 
     /// One page of the referrers of a digest; neither it nor the repository needs to exist. `artifact_types` filters by
@@ -53,7 +56,7 @@ impl Registry {
         artifact_types: &[String],
         after: Option<&Digest>,
     ) -> Result<ReferrersPage, Error> {
-        let view = self.inner.view()?;
+        let view = self.local.view()?;
         let mut page = ReferrersPage { filtered: !artifact_types.is_empty(), ..ReferrersPage::default() };
         let wanted = |descriptor: &Descriptor| {
             let of_type = |wanted: &String| descriptor.artifact_type.as_ref() == Some(wanted);

@@ -1,24 +1,33 @@
 //! The type [`Registry`] and its parts.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::Ledger;
 use dockless_meta::view::View;
-use dockless_runtime::{MetricRegistry, Runtime};
+use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::{Lru, MetricRegistry, Runtime};
 use dockless_store::BlobStore;
 
 use crate::error::Error;
-use crate::gc;
-use crate::inner::Inner;
+use crate::gc::{self, GarbageCollector};
+use crate::local::LocalStorage;
 use crate::mirror::Mirror;
 use crate::mirror::report::{STATUS_MAX, SourceReport};
-use crate::names::Names;
+use crate::names::{NameSync, Names};
 use crate::pulls::{Pull, Pulls};
+use crate::quota::{Quotas, SpaceCollector};
+use crate::scrub::{self, Scrubber};
 use crate::settings::Settings;
 use crate::source::Source;
-use crate::statistics::{SpaceCollector, Statistics, TotalsCollector};
-use crate::{scrub, sweep};
+use crate::statistics::{Statistics, TotalsCollector};
+use crate::sweep;
+
+/// The number of promised blobs that are remembered: those of about a thousand pushes.
+const PROMISED_MAX: usize = 20_000;
+
+/// The number of repositories whose objects are remembered as complete. Those of the others are looked at again.
+const GATHERED_MAX: usize = 10_000;
 
 /// The parts of a registry.
 pub struct Parts<'a> {
@@ -45,37 +54,23 @@ pub struct Parts<'a> {
 /// Futures can be dropped: a change then takes effect completely or not at all.
 #[derive(Clone)]
 pub struct Registry {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) local: Arc<LocalStorage>,
     pub(crate) mirror: Arc<Mirror>,
     pub(crate) pulls: Arc<Pulls>,
-    /// Other nodes that may know newer changes of tags.
-    pub(crate) names: Option<Arc<dyn Names>>,
+    pub(crate) gc: Arc<GarbageCollector>,
+    pub(crate) quotas: Arc<Quotas>,
+    pub(crate) scrubber: Arc<Scrubber>,
+    /// Blobs that only a source had when a client was told that they exist. The client does not upload them.
+    pub(crate) promised: Arc<Lru<(RepositoryName, Digest), ()>>,
+    /// For each repository, the number of the newest command up to which its objects are complete.
+    pub(crate) gathered: Arc<Lru<RepositoryName, u64>>,
     /// False for the requests of other nodes: replication is no use of an image.
     pub(crate) serves_clients: bool,
 }
 
-/// A handle that does not keep the registry alive.
-pub(crate) struct WeakRegistry {
-    inner: Weak<Inner>,
-    mirror: Weak<Mirror>,
-    pulls: Weak<Pulls>,
-    names: Option<Weak<dyn Names>>,
-}
-
-impl WeakRegistry {
-    pub(crate) fn upgrade(&self) -> Option<Registry> {
-        let names = match &self.names {
-            Some(names) => Some(names.upgrade()?),
-            None => None,
-        };
-        let (inner, mirror, pulls) = (self.inner.upgrade()?, self.mirror.upgrade()?, self.pulls.upgrade()?);
-        Some(Registry { inner, mirror, pulls, names, serves_clients: true })
-    }
-}
-
 impl std::fmt::Debug for Registry {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Registry").field("settings", &self.inner.settings).finish_non_exhaustive()
+        formatter.debug_struct("Registry").field("settings", &self.local.settings).finish_non_exhaustive()
     }
 }
 
@@ -85,32 +80,24 @@ impl Registry {
         let statistics = Statistics::default();
         statistics.register(parts.metrics);
         parts.metrics.register_collector(Box::new(TotalsCollector(parts.ledger.clone())));
-        let inner =
-            Arc::new(Inner::new(parts.ledger, parts.blobs, parts.runtime, parts.settings, statistics));
-        parts.metrics.register_collector(Box::new(SpaceCollector(Arc::downgrade(&inner))));
-        let sweeping = sweep::run(Arc::downgrade(&inner), inner.runtime.clone(), inner.stopping());
-        inner.runtime.spawn("upload sweep", sweeping);
-        let mirror = Mirror::new(inner.clone(), parts.sources, parts.metrics);
+        let local =
+            Arc::new(LocalStorage::new(parts.ledger, parts.blobs, parts.runtime, parts.settings, statistics));
+        let mirror =
+            Arc::new(Mirror::new(local.clone(), NameSync(parts.names), parts.sources, parts.metrics));
         let pulls = Arc::new(Pulls::new(mirror.labels(), parts.metrics));
-        let registry =
-            Self { inner, mirror: Arc::new(mirror), pulls, names: parts.names, serves_clients: true };
-        let collecting =
-            gc::run(registry.downgrade(), registry.inner.runtime.clone(), registry.inner.stopping());
-        registry.inner.runtime.spawn("garbage collector", collecting);
-        let scrubbing =
-            scrub::run(registry.downgrade(), registry.inner.runtime.clone(), registry.inner.stopping());
-        registry.inner.runtime.spawn("scrub", scrubbing);
-        registry
-    }
-
-    /// A handle that does not keep the registry alive.
-    fn downgrade(&self) -> WeakRegistry {
-        WeakRegistry {
-            inner: Arc::downgrade(&self.inner),
-            mirror: Arc::downgrade(&self.mirror),
-            pulls: Arc::downgrade(&self.pulls),
-            names: self.names.as_ref().map(Arc::downgrade),
-        }
+        let gc = Arc::new(GarbageCollector::new(local.clone()));
+        let quotas = Arc::new(Quotas::new(local.clone()));
+        let scrubber = Arc::new(Scrubber::new(local.clone()));
+        parts.metrics.register_collector(Box::new(SpaceCollector(Arc::downgrade(&quotas))));
+        let (runtime, stopping, sources) = (&local.runtime, || local.stopping(), || Arc::downgrade(&mirror));
+        let sweeping =
+            sweep::run(Arc::downgrade(&local), Arc::downgrade(&quotas), runtime.clone(), stopping());
+        runtime.spawn("upload sweep", sweeping);
+        runtime
+            .spawn("garbage collector", gc::run(Arc::downgrade(&gc), sources(), runtime.clone(), stopping()));
+        runtime.spawn("scrub", scrub::run(Arc::downgrade(&scrubber), sources(), runtime.clone(), stopping()));
+        let (promised, gathered) = (Arc::new(Lru::new(PROMISED_MAX)), Arc::new(Lru::new(GATHERED_MAX)));
+        Self { local, mirror, pulls, gc, quotas, scrubber, promised, gathered, serves_clients: true }
     }
 
     /// The same registry with other sources, or none. Requests of other nodes are served this way, so that two nodes do
@@ -119,35 +106,29 @@ impl Registry {
     pub fn with_sources(&self, sources: Vec<Arc<dyn Source>>) -> Self {
         // The other nodes count these lookups.
         let metrics = MetricRegistry::new();
-        let mirror = Mirror::new(self.inner.clone(), sources, &metrics);
+        let mirror = Arc::new(self.mirror.with_sources(sources, &metrics));
         let pulls = Arc::new(Pulls::new(mirror.labels(), &metrics));
-        Self {
-            inner: self.inner.clone(),
-            mirror: Arc::new(mirror),
-            pulls,
-            names: None,
-            serves_clients: false,
-        }
+        Self { mirror, pulls, serves_clients: false, ..self.clone() }
     }
 
     /// A view of the whole ledger, without access checks.
     pub fn snapshot(&self) -> Result<View, Error> {
-        self.inner.view()
+        self.local.view()
     }
 
     /// The settings in force.
     pub fn settings(&self) -> &Settings {
-        &self.inner.settings
+        &self.local.settings
     }
 
     /// Ends the background tasks, then the ledger. Submitted changes are completed, later ones are refused. Call it
     /// after the servers have stopped; it can be called again.
     pub async fn stop(&self) -> Result<(), Error> {
-        self.inner.begin_stop();
-        if let Err(error) = self.inner.note_pulls().await {
+        self.local.begin_stop();
+        if let Err(error) = self.gc.uses.note_pulls().await {
             tracing::debug!(%error, "the latest pulls are not stored");
         }
-        Ok(self.inner.ledger.stop().await?)
+        Ok(self.local.ledger.stop().await?)
     }
 
     /// The status of all sources. Asks them concurrently, with a timeout of ten seconds. The result is not cached.

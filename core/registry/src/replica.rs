@@ -1,45 +1,26 @@
-//! The registry as a replica in a swarm: what it holds durably, and when missing content counts as absent.
+//! The registry as a replica in a swarm: what it holds durably, and which changes of other members it takes.
+
+pub(crate) mod copies;
 
 use std::collections::BTreeSet;
 
+use dockless_meta::{CHANGES_MAX, Command, Member, NameChange, NodeId, View};
 use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_runtime::Lru;
 
+use crate::content::Manifest;
 use crate::error::Error;
 use crate::registry::Registry;
 use crate::source::RequestContext;
 
-/// The number of promised blobs that are remembered: those of about a thousand pushes.
-const PROMISED_MAX: usize = 20_000;
-
 /// The maximum number of blobs that a pushed image may lack, because each costs a request to all members.
 const MISSING_MAX: usize = 1_000;
-
-/// Blobs that only a source had when a client was told that they exist. The client does not upload them.
-pub(crate) struct PromisedBlobs(Lru<(RepositoryName, Digest), ()>);
-
-impl Default for PromisedBlobs {
-    fn default() -> Self {
-        Self(Lru::new(PROMISED_MAX))
-    }
-}
-
-impl PromisedBlobs {
-    pub(crate) fn note(&self, repository: &RepositoryName, digest: &Digest) {
-        self.0.insert((repository.clone(), digest.clone()), ());
-    }
-
-    fn contains(&self, repository: &RepositoryName, digest: &Digest) -> bool {
-        self.0.get(&(repository.clone(), digest.clone())).is_some()
-    }
-}
 
 impl Registry {
     /// Whether the repository links a blob and its file is in the store of this node.
     pub async fn stores_blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
-        let is_linked = self.inner.view()?.blob(repository, digest)?.is_some();
-        Ok(is_linked && self.has_file(digest).await?)
+        let is_linked = self.local.view()?.blob(repository, digest)?.is_some();
+        Ok(is_linked && self.local.has_file(digest).await?)
     }
 
     /// Copies a blob from a source unless this node [stores](Registry::stores_blob) it.
@@ -57,7 +38,7 @@ impl Registry {
         context: &RequestContext,
         facts: &ManifestFacts,
     ) -> Result<(), Error> {
-        if self.inner.view()?.member()?.is_none() {
+        if self.local.view()?.member()?.is_none() {
             return Ok(());
         }
         let repository = &context.repository;
@@ -68,7 +49,7 @@ impl Registry {
                 continue;
             }
             if reference.kind == ReferenceKind::Manifest {
-                open.extend(self.inner.view()?.facts(repository, &digest)?.unwrap_or_default().references);
+                open.extend(self.local.view()?.facts(repository, &digest)?.unwrap_or_default().references);
                 continue;
             }
             match self.replicate_blob(context, &digest).await {
@@ -76,23 +57,30 @@ impl Registry {
                 Err(Error::BlobUnknown | Error::Denied(_)) => missing += 1,
                 Err(error) => return Err(error),
             }
-            let is_linked = self.inner.view()?.blob(repository, &digest)?.is_some();
+            let is_linked = self.local.view()?.blob(repository, &digest)?.is_some();
             if is_linked {
                 // The next attempt of the client then uploads it.
-                self.inner.note_missing(&digest);
+                self.local.note_missing(&digest);
             }
             self.confirm_absent(repository, Some(&Reference::Digest(digest.clone()))).await?;
-            if is_linked || self.inner.promised.contains(repository, &digest) || missing > MISSING_MAX {
+            let is_promised = self.promised.get(&(repository.clone(), digest.clone())).is_some();
+            if is_linked || is_promised || missing > MISSING_MAX {
                 return Err(Error::ManifestBlobUnknown(vec![digest]));
             }
         }
         Ok(())
     }
 
-    /// Tells other nodes of a change, and waits until enough of them have confirmed a copy.
-    pub(crate) async fn replicated(&self, repository: &RepositoryName) -> Result<(), Error> {
-        let Some(others) = &self.names else { return Ok(()) };
-        others.changed(repository).await.map_err(Error::Unavailable)
+    /// Copies an image or index from other nodes, with everything that it references, but without a tag.
+    ///
+    /// [`Error::ManifestUnknown`] if no node has it, or it is known to be deleted.
+    pub async fn copy_image(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
+        self.mirror.copy_image(repository, digest).await
+    }
+
+    /// Copies a manifest from another node, without what it references. The caller has verified its digest.
+    pub async fn keep_copy(&self, repository: &RepositoryName, manifest: &Manifest) -> Result<(), Error> {
+        self.mirror.keep_copy(repository, manifest).await
     }
 
     /// Confirms that a tag or digest that was not found does not exist; without a name, that the lists of the
@@ -104,27 +92,85 @@ impl Registry {
         repository: &RepositoryName,
         name: Option<&Reference>,
     ) -> Result<(), Error> {
-        // An upstream registry decides what exists in its repositories.
-        if self.is_mirrored(repository) {
-            return Ok(());
-        }
-        self.inner.follows_cluster()?;
-        match &self.names {
-            Some(others) => others.confirm_absent(repository, name).await.map_err(Error::Unavailable),
-            None => Ok(()),
-        }
+        self.mirror.confirm_absent(repository, name).await
     }
 
-    /// Passes on the result of a lookup, but "unknown" only after [`Registry::confirm_absent`].
-    pub(crate) async fn unless_unreachable<T>(
-        &self,
-        repository: &RepositoryName,
-        name: Option<&Reference>,
-        found: Result<T, Error>,
-    ) -> Result<T, Error> {
-        if matches!(found, Err(Error::ManifestUnknown | Error::BlobUnknown | Error::NameUnknown)) {
-            self.confirm_absent(repository, name).await?;
+    /// Whether a repository may have content that its upstream registry hides from anonymous callers. If that is
+    /// unknown, as after a restart, the registry is asked in the background.
+    pub fn is_private_upstream(&self, repository: &RepositoryName) -> bool {
+        self.mirror.is_private_upstream(repository)
+    }
+
+    /// Updates [`Registry::is_private_upstream`] on a member of a swarm: if it is unknown, or before a `new` manifest
+    /// is stored, because the repository may have become private.
+    pub async fn check_visibility(&self, repository: &RepositoryName, new: Option<&Digest>) {
+        self.mirror.check_visibility(repository, new).await;
+    }
+
+    /// From now on, changes of this registry are stamped as those of `member`, or not stamped if it is `None`.
+    pub async fn set_member(&self, member: Option<Member>) -> Result<(), Error> {
+        if self.local.view()?.member()? != member {
+            self.local.submit(Command::SetMember { member }).await??;
         }
-        found
+        Ok(())
+    }
+
+    /// Applies changes of other nodes that are newer than what is known here. The caller has to verify their
+    /// signatures.
+    pub async fn merge_changes(&self, changes: Vec<NameChange>) -> Result<(), Error> {
+        let view = self.local.view()?;
+        let mut newer = Vec::new();
+        for change in changes {
+            let known = view.change(&change.repository, &change.name)?;
+            if known.is_none_or(|known| known.stamp < change.stamp)
+                && self.upstream_permits(&view, &change)?
+            {
+                newer.push(change);
+            }
+        }
+        for changes in newer.chunks(CHANGES_MAX) {
+            self.local.submit(Command::MergeChanges { changes: changes.to_vec() }).await??;
+        }
+        Ok(())
+    }
+
+    /// Forgets deletions from before a time (milliseconds since 1970), which all nodes must have received by now.
+    pub async fn forget_deletions(&self, before_ms: u64) -> Result<(), Error> {
+        self.local.submit(Command::ForgetDeletions { before_ms }).await??;
+        Ok(())
+    }
+
+    /// The names of the registries that this node mirrors.
+    pub fn upstream_names(&self) -> Vec<String> {
+        self.mirror.upstream_names()
+    }
+
+    /// [`Error::Denied`] if this node or another member mirrors the repository, so that nothing can be pushed to it.
+    pub fn check_not_mirrored(&self, repository: &RepositoryName) -> Result<(), Error> {
+        let place = match self.other_mirrors(repository).first() {
+            _ if self.is_mirrored(repository) => String::new(),
+            Some(member) => format!(", mirrored by the member {:.8}", member.to_string()),
+            None => return Ok(()),
+        };
+        Err(Error::Denied(format!(
+            "{repository} is a copy of what another registry holds{place}: push it there"
+        )))
+    }
+
+    /// Whether the change of another member may be merged. A mirror takes only tags of other mirrors for which it has no
+    /// image, to serve them during an outage. It takes no deletions, because each mirror evicts on its own.
+    fn upstream_permits(&self, view: &View, change: &NameChange) -> Result<bool, Error> {
+        let repository = &change.repository;
+        if !self.is_mirrored(repository) {
+            return Ok(true);
+        }
+        let (Reference::Tag(tag), Some(_)) = (&change.name, &change.target) else { return Ok(false) };
+        let image = view.tag(repository, tag)?.map(|digest| view.manifest_head(repository, &digest));
+        Ok(image.transpose()?.flatten().is_none()
+            && self.other_mirrors(repository).contains(&change.stamp.node))
+    }
+
+    fn other_mirrors(&self, repository: &RepositoryName) -> Vec<NodeId> {
+        self.mirror.names.0.as_ref().map(|names| names.mirrors_of(repository)).unwrap_or_default()
     }
 }

@@ -2,6 +2,7 @@
 //! exists. The progress survives restarts.
 
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use dockless_oci::Digest;
@@ -11,7 +12,8 @@ use dockless_store::StoreError;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
-use crate::registry::{Registry, WeakRegistry};
+use crate::local::LocalStorage;
+use crate::mirror::Mirror;
 use crate::source::RequestContext;
 
 /// The read rate: a tenth of that of a hard disk.
@@ -51,13 +53,19 @@ pub struct ScrubStatus {
 }
 
 /// Runs a pass whenever one is due, until the shutdown or until the registry is dropped.
-pub(crate) async fn run(registry: WeakRegistry, runtime: Runtime, stopping: Shutdown) {
+pub(crate) async fn run(
+    scrubber: Weak<Scrubber>,
+    mirror: Weak<Mirror>,
+    runtime: Runtime,
+    stopping: Shutdown,
+) {
     loop {
         let pause = runtime.clock.sleep(LOOK_EVERY);
         futures_util::future::select(pause, std::pin::pin!(stopping.requested())).await;
-        let Some(registry) = registry.upgrade().filter(|_| !stopping.is_requested()) else { return };
-        let Some(every) = registry.settings().scrub_every else { return };
-        let scrubbing = Box::pin(registry.scrub_if_due(every));
+        let parts = scrubber.upgrade().zip(mirror.upgrade());
+        let Some((scrubber, mirror)) = parts.filter(|_| !stopping.is_requested()) else { return };
+        let Some(every) = scrubber.local.settings.scrub_every else { return };
+        let scrubbing = Box::pin(scrubber.scrub_if_due(&mirror, every));
         // Progress that is not stored yet is repeated after the next start.
         let stopped = std::pin::pin!(stopping.requested());
         let ended = futures_util::future::select(scrubbing, stopped).await;
@@ -67,23 +75,37 @@ pub(crate) async fn run(registry: WeakRegistry, runtime: Runtime, stopping: Shut
     }
 }
 
-impl Registry {
-    /// The progress of scrubbing, and the damaged blobs.
-    pub async fn scrub_status(&self) -> Result<ScrubStatus, Error> {
-        let mut status = self.inner.read_scrub_status().await?;
+/// Verifies the stored blobs, and replaces damaged ones from sources.
+pub(crate) struct Scrubber {
+    local: Arc<LocalStorage>,
+    /// The progress of a registry in memory, which has no file for it.
+    progress: Mutex<ScrubStatus>,
+}
+
+impl Scrubber {
+    pub(crate) fn new(local: Arc<LocalStorage>) -> Self {
+        Self { local, progress: Mutex::default() }
+    }
+
+    fn progress(&self) -> MutexGuard<'_, ScrubStatus> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) async fn status(&self) -> Result<ScrubStatus, Error> {
+        let mut status = self.read_status().await?;
         let mut damaged = Vec::new();
         for digest in std::mem::take(&mut status.damaged) {
-            let is_linked = !self.inner.view()?.blob_holders(&digest, None, 1)?.is_empty();
-            if is_linked && !matches!(self.inner.blobs.open(&digest).await, Ok(Some(_))) {
+            let is_linked = !self.local.view()?.blob_holders(&digest, None, 1)?.is_empty();
+            if is_linked && !matches!(self.local.blobs.open(&digest).await, Ok(Some(_))) {
                 damaged.push(digest);
             }
         }
         Ok(ScrubStatus { damaged, ..status })
     }
 
-    async fn scrub_if_due(&self, every: Duration) -> Result<(), Error> {
-        let now_ms = self.inner.runtime.clock.unix_ms();
-        let mut status = self.scrub_status().await?;
+    async fn scrub_if_due(&self, mirror: &Mirror, every: Duration) -> Result<(), Error> {
+        let now_ms = self.local.runtime.clock.unix_ms();
+        let mut status = self.status().await?;
         if status.finished_ms.is_some() || status.began_ms == 0 {
             let every_ms = u64::try_from(every.as_millis()).unwrap_or(u64::MAX);
             if now_ms < status.began_ms.saturating_add(every_ms) {
@@ -92,29 +114,34 @@ impl Registry {
             status = ScrubStatus { began_ms: now_ms, damaged: status.damaged, ..ScrubStatus::default() };
         }
         loop {
-            let page = self.inner.view()?.blobs(status.after.as_ref(), NOTED_EVERY)?;
+            let page = self.local.view()?.blobs(status.after.as_ref(), NOTED_EVERY)?;
             if page.is_empty() {
                 break;
             }
             for (digest, _) in page {
-                self.scrub_one(&digest, &mut status).await?;
+                self.scrub_one(mirror, &digest, &mut status).await?;
                 status.after = Some(digest);
             }
-            self.inner.write_scrub_status(&status).await?;
+            self.write_status(&status).await?;
         }
-        status.finished_ms = Some(self.inner.runtime.clock.unix_ms());
+        status.finished_ms = Some(self.local.runtime.clock.unix_ms());
         tracing::info!(
             blobs = status.blobs,
             bytes = status.bytes,
             damaged = status.damaged.len(),
             "read all blobs again"
         );
-        self.inner.write_scrub_status(&status).await
+        self.write_status(&status).await
     }
 
-    async fn scrub_one(&self, digest: &Digest, status: &mut ScrubStatus) -> Result<(), Error> {
+    async fn scrub_one(
+        &self,
+        mirror: &Mirror,
+        digest: &Digest,
+        status: &mut ScrubStatus,
+    ) -> Result<(), Error> {
         status.damaged.retain(|damaged| damaged != digest);
-        match self.inner.blobs.scrub(digest, BYTES_PER_SECOND).await {
+        match self.local.blobs.scrub(digest, BYTES_PER_SECOND).await {
             Ok(Some(bytes)) => {
                 status.blobs += 1;
                 status.bytes += bytes;
@@ -123,14 +150,14 @@ impl Registry {
             Ok(None) | Err(StoreError::Damaged(_)) => {}
             Err(error) => return Err(error.into()),
         }
-        let holders = self.inner.view()?.blob_holders(digest, None, HOLDERS_MAX)?;
+        let holders = self.local.view()?.blob_holders(digest, None, HOLDERS_MAX)?;
         if holders.is_empty() {
             // It was deleted meanwhile.
             return Ok(());
         }
-        self.inner.note_missing(digest);
+        self.local.note_missing(digest);
         for repository in holders {
-            if self.mirror.copy(&RequestContext::by_owner(&repository), digest).await.is_ok() {
+            if mirror.copy(&RequestContext::by_owner(&repository), digest).await.is_ok() {
                 tracing::info!(%digest, "a damaged blob was replaced from elsewhere");
                 return Ok(());
             }
@@ -140,29 +167,30 @@ impl Registry {
         }
         Ok(())
     }
-}
 
-impl crate::inner::Inner {
-    fn scrub_file(&self) -> Option<PathBuf> {
-        self.settings.data_directory.as_deref().map(|data: &Path| data.join(FILE))
+    fn file(&self) -> Option<PathBuf> {
+        self.local.settings.data_directory.as_deref().map(|data: &Path| data.join(FILE))
     }
 
-    async fn read_scrub_status(&self) -> Result<ScrubStatus, Error> {
-        let Some(file) = self.scrub_file() else { return Ok(self.scrubbed().clone()) };
-        let disk = self.runtime.disk.clone();
-        let read =
-            self.runtime.blocking("scrub status", move || read_file(&*disk, &file, FILE_BYTES_MAX)).await?;
+    async fn read_status(&self) -> Result<ScrubStatus, Error> {
+        let Some(file) = self.file() else { return Ok(self.progress().clone()) };
+        let disk = self.local.runtime.disk.clone();
+        let read = self
+            .local
+            .runtime
+            .blocking("scrub status", move || read_file(&*disk, &file, FILE_BYTES_MAX))
+            .await?;
         // If the file is missing or invalid, the pass begins anew.
         Ok(read.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default())
     }
 
-    async fn write_scrub_status(&self, status: &ScrubStatus) -> Result<(), Error> {
-        self.scrubbed().clone_from(status);
-        let Some(file) = self.scrub_file() else { return Ok(()) };
+    async fn write_status(&self, status: &ScrubStatus) -> Result<(), Error> {
+        self.progress().clone_from(status);
+        let Some(file) = self.file() else { return Ok(()) };
         let bytes = serde_json::to_vec(status).map_err(|error| Error::Internal(error.to_string()))?;
-        let disk = self.runtime.disk.clone();
+        let disk = self.local.runtime.disk.clone();
         let write = move || write_file_durable(&*disk, &file, &bytes, true);
-        let written = self.runtime.blocking("scrub status", write).await?;
+        let written = self.local.runtime.blocking("scrub status", write).await?;
         written.map_err(|error| Error::Unavailable(format!("the progress cannot be noted: {error}")))
     }
 }

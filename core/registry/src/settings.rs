@@ -7,8 +7,6 @@ use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{RepositoryName, Tag};
 
 use crate::access::Pattern;
-use crate::gc::retention::Retention;
-use crate::quota::Quota;
 
 /// Settings of a [`Registry`](crate::Registry). The limits of uploads are settings of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +83,13 @@ impl Settings {
                 && (names_namespace(&rule.repositories) || !(is_bucket(repository) && is_object_tag(tag)))
         })
     }
+
+    /// The retention rule of a repository. A mirror follows only rules that name its upstream registry.
+    pub(crate) fn retention_of(&self, repository: &RepositoryName, is_mirrored: bool) -> Option<&Retention> {
+        self.retention.iter().find(|Retention { repositories, .. }| {
+            repositories.matches(repository.as_str()) && (names_namespace(repositories) || !is_mirrored)
+        })
+    }
 }
 
 /// Whether a repository holds a bucket of the object storage service.
@@ -93,6 +98,41 @@ pub(crate) fn is_bucket(repository: &RepositoryName) -> bool {
 }
 
 /// Whether a pattern spells out its first component, as `docker.io/**` does and `**` does not.
-pub(crate) fn names_namespace(pattern: &Pattern) -> bool {
+fn names_namespace(pattern: &Pattern) -> bool {
     pattern.literal_prefix().contains('/')
+}
+
+/// A limit on the bytes of repositories.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Quota {
+    /// The repositories that it applies to.
+    pub repositories: Pattern,
+    /// The maximum size of their blobs and manifests. A blob counts in each repository that has it, but only once in a
+    /// quota for all repositories (`**`).
+    pub bytes: u64,
+    /// Whether each repository has this quota by itself; otherwise they share it.
+    pub each: bool,
+}
+
+/// A retention rule. The first one that matches a repository applies.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Retention {
+    /// The pattern for repositories.
+    pub repositories: Pattern,
+    /// The tags to keep.
+    pub keep: Keep,
+}
+
+/// Conditions for keeping a tag, one of which must be met. Immutable tags, tags of unknown age and objects of
+/// buckets are always kept, and signature tags as long as their image.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Keep {
+    /// The number of newest tags to keep.
+    pub newest: usize,
+    /// Keep tags that were pushed within this time.
+    pub pushed_within: Option<Duration>,
+    /// Keep tags whose image was pulled within this time.
+    pub pulled_within: Option<Duration>,
+    /// Keep tags that match one of these patterns ([`Pattern::parse_tags`]).
+    pub tags: Vec<Pattern>,
 }

@@ -1,16 +1,12 @@
 //! Metrics of the registry. The number of labels does not depend on the content.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use dockless_meta::ledger::Ledger;
 use dockless_runtime::MetricRegistry;
 use dockless_runtime::metric::collector::Collector;
 use dockless_runtime::metric::encoding::{DescriptorEncoder, EncodeMetric as _};
 use dockless_runtime::metric::{Counter, Family, Gauge};
-
-use crate::gc::Collected;
-use crate::inner::Inner;
-use crate::quota::QuotaUse;
 
 /// Counters with one label that has a few fixed values.
 type Counted = Family<[(&'static str, &'static str); 1], Counter>;
@@ -86,11 +82,11 @@ impl Statistics {
         self.deleted.get_or_create(&content_label(content)).inc();
     }
 
-    pub(crate) fn collected(&self, done: &Collected) {
-        for (content, count) in [("manifest", done.manifests), ("blob", done.blobs), ("file", done.files)] {
+    pub(crate) fn collected(&self, manifests: u64, blobs: u64, files: u64, bytes: u64) {
+        for (content, count) in [("manifest", manifests), ("blob", blobs), ("file", files)] {
             self.collected.get_or_create(&[("content", content)]).inc_by(count);
         }
-        self.freed_bytes.inc_by(done.bytes);
+        self.freed_bytes.inc_by(bytes);
     }
 
     pub(crate) fn upload(&self, step: UploadStep) {
@@ -126,48 +122,7 @@ fn yes_or_no(yes: bool) -> &'static str {
     if yes { "yes" } else { "no" }
 }
 
-/// Reads the free disk space and the quotas when the metrics are requested.
-pub(crate) struct SpaceCollector(pub(crate) Weak<Inner>);
-
-impl std::fmt::Debug for SpaceCollector {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("SpaceCollector")
-    }
-}
-
-impl Collector for SpaceCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let Some(inner) = self.0.upgrade() else { return Ok(()) };
-        let directory = inner.settings.data_directory.as_ref();
-        if let Some(free) = directory.and_then(|directory| inner.runtime.disk.free_bytes(directory).ok()) {
-            let gauge = gauge(free);
-            let help = "Free bytes on the disk of the data directory";
-            gauge.encode(encoder.encode_descriptor("disk_free_bytes", help, None, gauge.metric_type())?)?;
-        }
-        let uses = inner.quota_uses().unwrap_or_default();
-        if uses.is_empty() {
-            return Ok(());
-        }
-        let (limits, used) = (ByPattern::default(), ByPattern::default());
-        for QuotaUse { quota, used: bytes } in uses {
-            let label = [("repositories", quota.repositories.as_str().to_owned())];
-            limits.get_or_create(&label).set(i64::try_from(quota.bytes).unwrap_or(i64::MAX));
-            used.get_or_create(&label).set(i64::try_from(bytes).unwrap_or(i64::MAX));
-        }
-        for (name, help, family) in [
-            ("quota_bytes", "Bytes that repositories may hold, by quota", limits),
-            ("quota_used_bytes", "Bytes that they hold, of the fullest where each has its own limit", used),
-        ] {
-            family.encode(encoder.encode_descriptor(name, help, None, family.metric_type())?)?;
-        }
-        Ok(())
-    }
-}
-
-/// Gauges with the pattern of a quota as label.
-type ByPattern = Family<[(&'static str, String); 1], Gauge>;
-
-fn gauge(value: u64) -> Gauge {
+pub(crate) fn gauge(value: u64) -> Gauge {
     let gauge = Gauge::default();
     gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
     gauge

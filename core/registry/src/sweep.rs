@@ -7,7 +7,8 @@ use dockless_runtime::{Runtime, Shutdown};
 use dockless_store::StoreError;
 
 use crate::error::Error;
-use crate::inner::Inner;
+use crate::local::LocalStorage;
+use crate::quota::Quotas;
 use crate::statistics::UploadStep;
 
 /// The maximum time between two runs. A run is cheap, since the number of uploads is limited.
@@ -17,50 +18,53 @@ const INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Deletes expired uploads now and then regularly, until the shutdown or until the registry is dropped.
-pub(crate) async fn run(registry: Weak<Inner>, runtime: Runtime, stopping: Shutdown) {
+pub(crate) async fn run(
+    local: Weak<LocalStorage>,
+    quotas: Weak<Quotas>,
+    runtime: Runtime,
+    stopping: Shutdown,
+) {
     while !stopping.is_requested() {
-        let Some(inner) = registry.upgrade() else { return };
-        let interval = (inner.settings.upload_expires_after / 4).clamp(INTERVAL_MIN, INTERVAL_MAX);
-        match inner.sweep_uploads().await {
+        let Some((local, quotas)) = local.upgrade().zip(quotas.upgrade()) else { return };
+        let interval = (local.settings.upload_expires_after / 4).clamp(INTERVAL_MIN, INTERVAL_MAX);
+        match sweep_uploads(&local, &quotas).await {
             Ok(0) => {}
             Ok(dropped) => tracing::info!(dropped, "uploads expired"),
             Err(error) => tracing::warn!(%error, "expired uploads were not all dropped"),
         }
-        drop(inner);
+        drop((local, quotas));
         let pause = runtime.clock.sleep(interval);
         futures_util::future::select(pause, std::pin::pin!(stopping.requested())).await;
     }
 }
 
-impl Inner {
-    /// Deletes the expired uploads; returns their number.
-    pub(crate) async fn sweep_uploads(&self) -> Result<usize, Error> {
-        let expires_after = u64::try_from(self.settings.upload_expires_after.as_millis()).unwrap_or(u64::MAX);
-        let now = self.runtime.clock.unix_ms();
-        let (mut dropped, mut failed) = (0, None);
-        let counted = self.quotas.uploads();
-        let uploads = self.blobs.uploads().await?;
-        // Uploads that ended unexpectedly, for example because the disk failed.
-        for id in counted.iter().filter(|id| uploads.iter().all(|upload| upload.id != **id)) {
-            self.quotas.release(id, false);
-        }
-        for upload in uploads {
-            if now.saturating_sub(upload.touched_ms) < expires_after {
-                continue;
-            }
-            match self.blobs.cancel(&upload.id).await {
-                Ok(()) => {
-                    dropped += 1;
-                    self.quotas.release(&upload.id, false);
-                    self.statistics.upload(UploadStep::Expired);
-                    tracing::debug!(id = %upload.id, repository = %upload.repository, "an upload expired");
-                }
-                // It was finished or cancelled meanwhile.
-                Err(StoreError::UploadUnknown) => {}
-                Err(error) => failed = Some(error),
-            }
-        }
-        // An upload that cannot be deleted does not prevent the others.
-        failed.map_or(Ok(dropped), |error| Err(error.into()))
+/// Deletes the expired uploads; returns their number.
+pub(crate) async fn sweep_uploads(local: &LocalStorage, quotas: &Quotas) -> Result<usize, Error> {
+    let expires_after = u64::try_from(local.settings.upload_expires_after.as_millis()).unwrap_or(u64::MAX);
+    let now = local.runtime.clock.unix_ms();
+    let (mut dropped, mut failed) = (0, None);
+    let counted = quotas.uploads();
+    let uploads = local.blobs.uploads().await?;
+    // Uploads that ended unexpectedly, for example because the disk failed.
+    for id in counted.iter().filter(|id| uploads.iter().all(|upload| upload.id != **id)) {
+        quotas.release(id, false);
     }
+    for upload in uploads {
+        if now.saturating_sub(upload.touched_ms) < expires_after {
+            continue;
+        }
+        match local.blobs.cancel(&upload.id).await {
+            Ok(()) => {
+                dropped += 1;
+                quotas.release(&upload.id, false);
+                local.statistics.upload(UploadStep::Expired);
+                tracing::debug!(id = %upload.id, repository = %upload.repository, "an upload expired");
+            }
+            // It was finished or cancelled meanwhile.
+            Err(StoreError::UploadUnknown) => {}
+            Err(error) => failed = Some(error),
+        }
+    }
+    // An upload that cannot be deleted does not prevent the others.
+    failed.map_or(Ok(dropped), |error| Err(error.into()))
 }

@@ -19,9 +19,7 @@ impl Registry {
         last: Option<&str>,
     ) -> Result<Page<Tag>, Error> {
         let limit = n.unwrap_or(PAGE_ITEMS_MAX).min(PAGE_ITEMS_MAX);
-        if let Some(names) = &self.names {
-            names.refresh(&context.repository, None).await;
-        }
+        self.mirror.names.refresh(&context.repository, None).await;
         let here = self.tags_here(&context.repository, limit, last);
         let listed = if self.mirror.is_empty() {
             here
@@ -34,7 +32,7 @@ impl Registry {
                 (Err(error), _) => Err(error),
             }
         };
-        self.unless_unreachable(&context.repository, None, listed).await
+        self.mirror.unless_unreachable(&context.repository, None, listed).await
     }
 
     /// Like [`Registry::tags`], but for a mirrored repository the list of its registry is complete, or there is an
@@ -68,7 +66,7 @@ impl Registry {
         limit: usize,
         last: Option<&str>,
     ) -> Result<Page<Tag>, Error> {
-        let view = self.inner.view()?;
+        let view = self.local.view()?;
         if !view.repository_exists(repository)? {
             return Err(Error::NameUnknown);
         }
@@ -92,9 +90,9 @@ impl Registry {
         tag: &Tag,
         digest: &Digest,
     ) -> Result<(), Error> {
-        self.inner.writable()?;
-        self.before_change(repository, vec![Reference::Tag(tag.clone())], Some(digest)).await?;
-        let facts = self.inner.view()?.facts(repository, digest)?.unwrap_or_default();
+        self.local.writable()?;
+        self.mirror.names.before_change(repository, vec![Reference::Tag(tag.clone())], Some(digest)).await?;
+        let facts = self.local.view()?.facts(repository, digest)?.unwrap_or_default();
         self.secure_layers(&RequestContext::by_owner(repository), &facts).await?;
         let immutable = self.settings().is_immutable(repository, tag);
         let (tag, digest) = (tag.clone(), digest.clone());
@@ -102,11 +100,11 @@ impl Registry {
         if immutable {
             // The ledger checks the tag itself, but a concurrent delete of the manifest checks for immutable tags
             // before.
-            self.submit_after_look("tag set", repository.clone(), command, |_, _| Ok(())).await?;
+            self.local.submit_checked("tag set", repository.clone(), command, |_, _| Ok(())).await?;
         } else {
-            self.inner.submit(command).await??;
+            self.local.submit(command).await??;
         }
-        self.inner.statistics.push(Content::Tag);
-        self.replicated(repository).await
+        self.local.statistics.push(Content::Tag);
+        self.mirror.names.replicated(repository).await
     }
 }

@@ -1,18 +1,13 @@
 //! Uploads of blobs.
 
-use std::path::PathBuf;
-use std::sync::Arc;
-
 use bytes::Bytes;
 use dockless_meta::command::Command;
 use dockless_oci::digest::Algorithm;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_store::{ChainList, NewUpload, StoreError, UploadId, UploadStatus, UploadWriter};
-use futures_util::future::join;
+use dockless_store::{NewUpload, StoreError, UploadId, UploadStatus, UploadWriter};
 
 use crate::access::{Action, Caller};
 use crate::error::Error;
-use crate::inner::Inner;
 use crate::registry::Registry;
 use crate::statistics::{Content, UploadStep};
 
@@ -27,18 +22,18 @@ impl Registry {
         repository: &RepositoryName,
         hint: Option<Algorithm>,
     ) -> Result<UploadStatus, Error> {
-        self.inner.writable()?;
+        self.local.writable()?;
         self.require_push(caller, repository)?;
-        self.inner.check_quota(repository, 1, 1).await?;
+        self.quotas.check(repository, 1, 1).await?;
         let upload = NewUpload {
             repository: repository.clone(),
             subject: caller.subject().to_owned(),
             hint,
             resumable: true,
         };
-        let id = self.inner.blobs.begin(upload).await?;
-        self.inner.statistics.upload(UploadStep::Begun);
-        Ok(self.inner.blobs.upload(&id).await?)
+        let id = self.local.blobs.begin(upload).await?;
+        self.local.statistics.upload(UploadStep::Begun);
+        Ok(self.local.blobs.upload(&id).await?)
     }
 
     /// The state of an upload. Uploads of other users or repositories count as unknown. [`Error::Denied`] if the token
@@ -53,7 +48,7 @@ impl Registry {
             true => Error::Denied("the token has expired: ask for a new one".to_owned()),
             false => Error::BlobUploadUnknown,
         };
-        match self.inner.blobs.upload(id).await {
+        match self.local.blobs.upload(id).await {
             Ok(status)
                 if status.repository == *repository
                     && caller.may_continue(repository, &status.subject, status.begun_ms) =>
@@ -75,15 +70,15 @@ impl Registry {
         id: &UploadId,
         at: Option<u64>,
     ) -> Result<Box<dyn UploadWriter>, Error> {
-        self.inner.writable()?;
+        self.local.writable()?;
         self.upload(caller, repository, id).await?;
-        match self.inner.blobs.append(id, at).await {
+        match self.local.blobs.append(id, at).await {
             Ok(writer) => {
-                let upload = self.inner.blobs.upload(id).await?;
-                self.inner.limited(&upload, writer).await
+                let upload = self.local.blobs.upload(id).await?;
+                self.quotas.limited(&upload, writer).await
             }
             Err(StoreError::OffsetMismatch { held }) => {
-                let status = self.inner.blobs.upload(id).await?;
+                let status = self.local.blobs.upload(id).await?;
                 Err(Error::RangeInvalid { status: UploadStatus { offset: held, ..status } })
             }
             Err(error) => Err(error.into()),
@@ -104,17 +99,17 @@ impl Registry {
         id: &UploadId,
         digest: &Digest,
     ) -> Result<u64, Error> {
-        self.inner.writable()?;
+        self.local.writable()?;
         let upload = self.upload(caller, repository, id).await?;
         let began_ms = upload.begun_ms;
-        let size = match self.inner.take_in(id, digest, Some(repository)).await {
+        let size = match self.local.store_upload(id, digest, Some(repository)).await {
             Ok(size) => size,
             Err(error) => return Err(self.refuse_seal(id, error).await),
         };
-        self.inner.quotas.release(id, true);
-        self.inner.upload_finished(repository, began_ms)?;
-        self.inner.statistics.upload(UploadStep::Finished);
-        self.inner.statistics.push(Content::Blob);
+        self.quotas.release(id, true);
+        self.gc.upload_finished(repository, began_ms)?;
+        self.local.statistics.upload(UploadStep::Finished);
+        self.local.statistics.push(Content::Blob);
         Ok(size)
     }
 
@@ -127,7 +122,7 @@ impl Registry {
     ) -> Result<Digest, Error> {
         let digest = Digest::sha256(&bytes);
         // What is being received counts for quotas, so that several pushes cannot exceed one together.
-        if bytes.len() <= SMALL_BYTES_MAX && !self.inner.quotas.apply_to(repository) {
+        if bytes.len() <= SMALL_BYTES_MAX && !self.quotas.apply_to(repository) {
             self.store_small(caller, repository, &digest, bytes).await?;
             return Ok(digest);
         }
@@ -147,22 +142,22 @@ impl Registry {
         digest: &Digest,
         bytes: Bytes,
     ) -> Result<(), Error> {
-        self.inner.writable()?;
+        self.local.writable()?;
         self.require_push(caller, repository)?;
-        let (inner, repository, digest) = (self.inner.clone(), repository.clone(), digest.clone());
+        let (local, repository, digest) = (self.local.clone(), repository.clone(), digest.clone());
         let work = async move {
-            let _bringing = inner.file_lock(&digest).read().await;
-            inner.submit(Command::ExpectBlob { digest: digest.clone() }).await??;
+            let _bringing = local.file_lock(&digest).read().await;
+            local.submit(Command::ExpectBlob { digest: digest.clone() }).await??;
             let size = bytes.len() as u64;
-            inner.blobs.store(&digest, bytes).await?;
-            inner.note_present(&digest);
-            inner.submit(Command::LinkBlob { repository, digest, size }).await??;
+            local.blobs.store(&digest, bytes).await?;
+            local.note_present(&digest);
+            local.submit(Command::LinkBlob { repository, digest, size }).await??;
             Ok(())
         };
-        self.inner.to_its_end("store a small blob", work).await?;
-        self.inner.statistics.upload(UploadStep::Begun);
-        self.inner.statistics.upload(UploadStep::Finished);
-        self.inner.statistics.push(Content::Blob);
+        self.local.detached("store a small blob", work).await?;
+        self.local.statistics.upload(UploadStep::Begun);
+        self.local.statistics.upload(UploadStep::Finished);
+        self.local.statistics.push(Content::Blob);
         Ok(())
     }
 
@@ -175,21 +170,22 @@ impl Registry {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Option<u64>, Error> {
-        self.inner.writable()?;
-        let (inner, repository, digest) = (self.inner.clone(), repository.clone(), digest.clone());
+        self.local.writable()?;
+        let (local, quotas) = (self.local.clone(), self.quotas.clone());
+        let (repository, digest) = (repository.clone(), digest.clone());
         let work = async move {
-            let _bringing = inner.file_lock(&digest).read().await;
-            inner.submit(Command::ExpectBlob { digest: digest.clone() }).await??;
-            let Some(size) = inner.blobs.take_over(&digest).await? else { return Ok(None) };
-            inner.note_present(&digest);
+            let _bringing = local.file_lock(&digest).read().await;
+            local.submit(Command::ExpectBlob { digest: digest.clone() }).await??;
+            let Some(size) = local.blobs.take_over(&digest).await? else { return Ok(None) };
+            local.note_present(&digest);
             // Without a link, the garbage collector removes the file again.
-            inner.check_quota(&repository, size, size).await?;
-            inner.submit(Command::LinkBlob { repository: repository.clone(), digest, size }).await??;
-            inner.quotas.added(&repository, size);
-            inner.statistics.push(Content::Blob);
+            quotas.check(&repository, size, size).await?;
+            local.submit(Command::LinkBlob { repository: repository.clone(), digest, size }).await??;
+            quotas.added(&repository, size);
+            local.statistics.push(Content::Blob);
             Ok(Some(size))
         };
-        self.inner.to_its_end("take over a blob", work).await
+        self.local.detached("take over a blob", work).await
     }
 
     /// Deletes an upload.
@@ -199,20 +195,20 @@ impl Registry {
         repository: &RepositoryName,
         id: &UploadId,
     ) -> Result<(), Error> {
-        self.inner.writable()?;
+        self.local.writable()?;
         self.upload(caller, repository, id).await?;
-        self.inner.blobs.cancel(id).await?;
-        self.inner.quotas.release(id, false);
-        self.inner.statistics.upload(UploadStep::Cancelled);
+        self.local.blobs.cancel(id).await?;
+        self.quotas.release(id, false);
+        self.local.statistics.upload(UploadStep::Cancelled);
         Ok(())
     }
 
     /// Deletes an upload with wrong bytes.
     async fn refuse_seal(&self, id: &UploadId, error: Error) -> Error {
         if let Error::DigestInvalid(_) = &error {
-            self.inner.statistics.upload(UploadStep::Mismatched);
-            self.inner.quotas.release(id, false);
-            if let Err(cause) = self.inner.blobs.cancel(id).await {
+            self.local.statistics.upload(UploadStep::Mismatched);
+            self.quotas.release(id, false);
+            if let Err(cause) = self.local.blobs.cancel(id).await {
                 tracing::debug!(%id, %cause, "an upload with the wrong bytes was not dropped; it will expire");
             }
         }
@@ -224,60 +220,5 @@ impl Registry {
             return Ok(());
         }
         Err(Error::Denied(format!("{} may not push to {repository}", caller.subject())))
-    }
-}
-
-impl Inner {
-    /// Turns an upload into a durable blob and links it to a repository; returns the size. Runs to its end even if the
-    /// client disconnects, so that garbage collection never sees an intermediate state.
-    ///
-    /// [`Error::DigestInvalid`] if the bytes have another digest; the caller then deletes the upload.
-    pub(crate) async fn take_in(
-        self: &Arc<Self>,
-        id: &UploadId,
-        digest: &Digest,
-        repository: Option<&RepositoryName>,
-    ) -> Result<u64, Error> {
-        let (this, id, digest, repository) = (self.clone(), id.clone(), digest.clone(), repository.cloned());
-        let work = async move {
-            let _bringing = this.file_lock(&digest).read().await;
-            let expect = this.submit(Command::ExpectBlob { digest: digest.clone() });
-            let (sealed, expected) = join(this.blobs.seal(&id, &digest), expect).await;
-            let size = sealed?;
-            expected??;
-            this.blobs.publish(&id, &digest).await?;
-            this.note_present(&digest);
-            if let Some(repository) = repository {
-                this.submit(Command::LinkBlob { repository, digest, size }).await??;
-            }
-            Ok(size)
-        };
-        self.to_its_end("blob", work).await
-    }
-
-    /// Turns a verified file into a durable blob and links it to a repository. Returns `false` if the store cannot take the
-    /// file. Otherwise as [`Inner::take_in`].
-    pub(crate) async fn take_file_in(
-        self: &Arc<Self>,
-        digest: &Digest,
-        path: PathBuf,
-        list: ChainList,
-        repository: Option<&RepositoryName>,
-    ) -> Result<bool, Error> {
-        let (this, digest, repository) = (self.clone(), digest.clone(), repository.cloned());
-        let work = async move {
-            let _bringing = this.file_lock(&digest).read().await;
-            this.submit(Command::ExpectBlob { digest: digest.clone() }).await??;
-            let size = list.size();
-            if !this.blobs.take_verified(&digest, &path, list).await? {
-                return Ok(false);
-            }
-            this.note_present(&digest);
-            if let Some(repository) = repository {
-                this.submit(Command::LinkBlob { repository, digest, size }).await??;
-            }
-            Ok(true)
-        };
-        self.to_its_end("blob", work).await
     }
 }

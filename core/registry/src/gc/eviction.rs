@@ -1,5 +1,7 @@
 //! Eviction of images that were copied from upstream registries: least recently used first, each as a whole.
 
+use std::sync::Arc;
+
 use dockless_meta::command::Command;
 use dockless_meta::view::View;
 use dockless_meta::{Keeper, Rejection};
@@ -7,9 +9,9 @@ use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName};
 
 use super::use_log::UseLog;
-use super::{PAGE, Run, Wait};
+use super::{GarbageCollector, PAGE, Run, Wait};
 use crate::error::Error;
-use crate::registry::Registry;
+use crate::mirror::Mirror;
 use crate::signatures::signature_subject;
 
 /// A run frees 1/10 of the limit, so that the next pull does not trigger another one.
@@ -25,29 +27,32 @@ struct Copy {
     digest: Digest,
 }
 
-impl Registry {
-    /// Evicts copies until they have at most `bytes_max` bytes and at least `wanted` bytes less than now; returns the
-    /// freed bytes. Pushed images are never evicted.
-    pub async fn evict_copies(&self, bytes_max: u64, wanted: u64) -> Result<u64, Error> {
-        self.inner.synchronize_uses().await?;
-        let registry = self.clone();
+impl GarbageCollector {
+    pub(crate) async fn evict_copies(
+        self: &Arc<Self>,
+        mirror: &Arc<Mirror>,
+        bytes_max: u64,
+        wanted: u64,
+    ) -> Result<u64, Error> {
+        self.uses.synchronize().await?;
+        let (this, mirror) = (self.clone(), mirror.clone());
         let (mut bytes, copies) =
-            self.inner.runtime.blocking("list of copies", move || registry.copies()).await??;
+            self.local.runtime.blocking("list of copies", move || this.copies(&mirror)).await??;
         let before = bytes;
         if bytes <= bytes_max && wanted == 0 {
             return Ok(0);
         }
         let goal = bytes.saturating_sub(wanted);
         let goal = if bytes > bytes_max { goal.min(bytes_max - bytes_max / FREED_PART) } else { goal };
-        let _alone = self.inner.collecting.lock().await;
-        let mut run = Run::new(&self.inner, Wait::None, None).await?;
+        let _alone = self.running.lock().await;
+        let mut run = Run::new(self, Wait::None, None).await?;
         for copy in copies {
             if bytes <= goal || run.is_over() {
                 break;
             }
-            let held = self.inner.view()?.usage(&copy.repository)?.bytes;
+            let held = self.local.view()?.usage(&copy.repository)?.bytes;
             run.remove_copy(&copy).await?;
-            let left = self.inner.view()?.usage(&copy.repository)?.bytes;
+            let left = self.local.view()?.usage(&copy.repository)?.bytes;
             bytes = bytes.saturating_sub(held.saturating_sub(left));
         }
         run.remove_files().await?;
@@ -55,16 +60,16 @@ impl Registry {
     }
 
     /// The size of all copies, and the images, least recently used first.
-    fn copies(&self) -> Result<(u64, Vec<Copy>), Error> {
-        let view = self.inner.view()?;
+    fn copies(&self, mirror: &Mirror) -> Result<(u64, Vec<Copy>), Error> {
+        let view = self.local.view()?;
         let (mut bytes, mut copies, mut after) = (0, Vec::new(), None::<String>);
         loop {
             let page = view.repositories(after.as_deref(), PAGE)?;
             let Some(last) = page.last() else { break };
             after = Some(last.to_string());
-            for repository in page.iter().filter(|repository| self.is_mirrored(repository)) {
+            for repository in page.iter().filter(|repository| mirror.is_mirrored(repository)) {
                 bytes += view.usage(repository)?.bytes;
-                add_copies(&view, &self.inner.use_log, repository, &mut copies)?;
+                add_copies(&view, &self.uses.log, repository, &mut copies)?;
             }
         }
         copies.sort_by_key(|copy| copy.last_used_ms);
@@ -109,16 +114,16 @@ impl Run<'_> {
     /// Removes an image with its tags and the content that only it uses.
     async fn remove_copy(&mut self, copy: &Copy) -> Result<(), Error> {
         let Copy { repository, digest, .. } = copy;
-        for tag in self.inner.view()?.tags_of(repository, digest, TAGS_MAX)? {
+        for tag in self.local.view()?.tags_of(repository, digest, TAGS_MAX)? {
             let delete = Command::DeleteTag { repository: repository.clone(), tag, only_if: None };
-            match self.inner.submit(delete).await? {
+            match self.local.submit(delete).await? {
                 Ok(_) | Err(Rejection::TagUnknown) => {}
                 Err(rejection) => return Err(rejection.into()),
             }
         }
         let mut released = vec![(ReferenceKind::Manifest, digest.clone())];
         while let Some((kind, digest)) = released.pop() {
-            let view = self.inner.view()?;
+            let view = self.local.view()?;
             let Some(unused) = view.unused_since(kind, repository, &digest)? else { continue };
             let mut used = Vec::new();
             if kind == ReferenceKind::Manifest {

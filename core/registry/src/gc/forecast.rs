@@ -7,8 +7,9 @@ use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName};
 
 use super::due_ms;
+use super::use_log::UseLog;
 use crate::error::Error;
-use crate::inner::Inner;
+use crate::settings::Settings;
 
 /// Entries that are read at once.
 const PAGE: usize = 1_000;
@@ -55,14 +56,15 @@ type Place = (RepositoryName, Digest);
 /// Follows the references from unused content to everything that is removed with it.
 pub(crate) struct Forecast<'a> {
     view: &'a View,
-    inner: &'a Inner,
+    settings: &'a Settings,
+    uses: &'a UseLog,
     /// The results for manifests; `None` for those that stay.
     manifests: HashMap<Place, Option<End>>,
 }
 
 impl<'a> Forecast<'a> {
-    pub(crate) fn new(view: &'a View, inner: &'a Inner) -> Self {
-        Self { view, inner, manifests: HashMap::new() }
+    pub(crate) fn new(view: &'a View, settings: &'a Settings, uses: &'a UseLog) -> Self {
+        Self { view, settings, uses, manifests: HashMap::new() }
     }
 
     /// What will be removed from the disk, and the blobs that no repository has, whose sizes are not in the ledger.
@@ -177,7 +179,7 @@ impl<'a> Forecast<'a> {
     ) -> Result<Option<(Unused, u64)>, Error> {
         let Some(unused) = self.view.unused_since(kind, repository, digest)? else { return Ok(None) };
         let pulled_ms = match kind {
-            ReferenceKind::Manifest => self.inner.use_log.last_use(self.view, repository, digest)?,
+            ReferenceKind::Manifest => self.uses.last_use(self.view, repository, digest)?,
             ReferenceKind::Blob => 0,
         };
         Ok(Some((unused, pulled_ms)))
@@ -195,6 +197,6 @@ impl<'a> Forecast<'a> {
     }
 
     fn end_of(&self, unused: &Unused, pulled_ms: u64) -> Option<End> {
-        due_ms(&self.inner.settings, unused, pulled_ms).map(|at_ms| End { since_ms: unused.since_ms, at_ms })
+        due_ms(self.settings, unused, pulled_ms).map(|at_ms| End { since_ms: unused.since_ms, at_ms })
     }
 }

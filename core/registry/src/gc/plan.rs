@@ -9,8 +9,9 @@ use dockless_oci::{Digest, RepositoryName, Tag};
 use super::forecast::Forecast;
 use super::millis;
 use super::retention::EvaluatedTag;
+use super::use_log::UseLog;
 use crate::error::Error;
-use crate::inner::Inner;
+use crate::local::LocalStorage;
 use crate::settings::Settings;
 
 /// The maximum number of listed tags of a manifest.
@@ -31,17 +32,18 @@ pub struct Planned {
 
 /// The outlook for up to `limit` manifests of a repository after `after`.
 pub(super) fn plan(
-    inner: &Inner,
+    local: &LocalStorage,
+    uses: &UseLog,
     repository: &RepositoryName,
     evaluated: Vec<EvaluatedTag>,
     after: Option<&Digest>,
     limit: usize,
 ) -> Result<Vec<Planned>, Error> {
-    let (view, settings, now_ms) = (&inner.view()?, &inner.settings, inner.runtime.clock.unix_ms());
+    let (view, settings, now_ms) = (&local.view()?, &local.settings, local.runtime.clock.unix_ms());
     let kept: HashMap<Tag, Option<&str>> =
         evaluated.into_iter().map(|evaluated| (evaluated.tag, evaluated.kept)).collect();
     let mut planner =
-        Planner { view, settings, repository, kept, forecast: Forecast::new(view, inner), now_ms };
+        Planner { view, settings, repository, kept, forecast: Forecast::new(view, settings, uses), now_ms };
     let manifests = view.manifests(repository, after, limit)?;
     manifests.into_iter().map(|digest| planner.plan(digest)).collect()
 }

@@ -1,6 +1,7 @@
 //! Retention rules: which tags of a repository are kept.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::{TagCondition, View, is_object_tag};
@@ -9,44 +10,22 @@ use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
 use super::millis;
-use super::uses::Inquiry;
-use crate::access::Pattern;
+use super::use_log::UseLog;
+use super::uses::{Inquiry, UseTracker};
 use crate::error::Error;
-use crate::inner::Inner;
+use crate::local::LocalStorage;
+use crate::mirror::Mirror;
 use crate::names::Freshness;
-use crate::registry::Registry;
-use crate::settings::names_namespace;
 use crate::signatures::signature_subject;
 use crate::source::RequestContext;
+
+pub use crate::settings::{Keep, Retention};
 
 /// Tags that are read at once.
 const PAGE: usize = 1_000;
 
 /// Tags that are removed concurrently, and share syncs of the journal.
 const AT_ONCE: usize = 64;
-
-/// A retention rule. The first one that matches a repository applies.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Retention {
-    /// The pattern for repositories.
-    pub repositories: Pattern,
-    /// The tags to keep.
-    pub keep: Keep,
-}
-
-/// Conditions for keeping a tag, one of which must be met. Immutable tags, tags of unknown age and objects of
-/// buckets are always kept, and signature tags as long as their image.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Keep {
-    /// The number of newest tags to keep.
-    pub newest: usize,
-    /// Keep tags that were pushed within this time.
-    pub pushed_within: Option<Duration>,
-    /// Keep tags whose image was pulled within this time.
-    pub pulled_within: Option<Duration>,
-    /// Keep tags that match one of these patterns ([`Pattern::parse_tags`]).
-    pub tags: Vec<Pattern>,
-}
 
 /// A tag and the reason to keep it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,21 +47,28 @@ pub struct Pruned {
     pub kept: u64,
 }
 
-impl Registry {
-    /// Removes the tags of a repository that do not meet `keep`; with `dry_run` only lists them.
-    pub async fn prune(
+/// Removes the tags that a retention rule does not keep.
+#[derive(Clone)]
+pub(crate) struct Pruner {
+    pub(super) local: Arc<LocalStorage>,
+    pub(super) uses: Arc<UseTracker>,
+    pub(super) mirror: Arc<Mirror>,
+}
+
+impl Pruner {
+    pub(crate) async fn prune(
         &self,
         repository: &RepositoryName,
         keep: Keep,
         dry_run: bool,
     ) -> Result<Pruned, Error> {
         if !dry_run {
-            self.inner.writable()?;
+            self.local.writable()?;
         }
-        if !self.inner.view()?.repository_exists(repository)? {
+        if !self.local.view()?.repository_exists(repository)? {
             return Err(Error::NameUnknown);
         }
-        self.refresh_names(repository).await;
+        self.mirror.names.refresh(repository, None).await;
         let mut evaluated = self.evaluate(repository, keep, HashSet::new()).await?;
         self.keep_signatures_of_others(repository, &mut evaluated, &mut Inquiry::default()).await?;
         let (kept, going): (Vec<_>, Vec<_>) =
@@ -94,7 +80,7 @@ impl Registry {
         }
         let (this, repository) = (self.clone(), repository.clone());
         let removing = async move { this.remove_tags(&repository, going).await };
-        pruned.removed = self.inner.to_its_end("prune", removing).await?;
+        pruned.removed = self.local.detached("prune", removing).await?;
         Ok(pruned)
     }
 
@@ -105,29 +91,20 @@ impl Registry {
         inquiry: &mut Inquiry,
     ) -> Result<u64, Error> {
         let (mut removed, mut after) = (0, None::<String>);
-        if self.settings().retention.is_empty() {
+        if self.local.settings.retention.is_empty() {
             return Ok(0);
         }
         loop {
-            let page = self.inner.view()?.repositories(after.as_deref(), PAGE)?;
+            let page = self.local.view()?.repositories(after.as_deref(), PAGE)?;
             let Some(last) = page.last() else { return Ok(removed) };
             after = Some(last.to_string());
             for repository in page {
-                if until.is_some_and(|until| self.inner.runtime.clock.monotonic() >= until) {
+                if until.is_some_and(|until| self.local.runtime.clock.monotonic() >= until) {
                     return Ok(removed);
                 }
                 removed += self.expire_tags(&repository, HashSet::new(), inquiry).await?;
             }
         }
-    }
-
-    /// The retention rule of a repository. A mirror follows only rules that name its upstream registry.
-    #[must_use]
-    pub fn retention(&self, repository: &RepositoryName) -> Option<&Retention> {
-        self.settings().retention.iter().find(|Retention { repositories, .. }| {
-            repositories.matches(repository.as_str())
-                && (names_namespace(repositories) || !self.is_mirrored(repository))
-        })
     }
 
     /// Applies the rule of a repository; returns the number of removed tags. `collected` are manifests that were just
@@ -150,7 +127,8 @@ impl Registry {
         collected: HashSet<Digest>,
         inquiry: &mut Inquiry,
     ) -> Result<Vec<EvaluatedTag>, Error> {
-        let Some(Retention { keep, .. }) = self.retention(repository) else { return Ok(Vec::new()) };
+        let rule = self.local.settings.retention_of(repository, self.mirror.is_mirrored(repository));
+        let Some(Retention { keep, .. }) = rule else { return Ok(Vec::new()) };
         let mut tags = self.evaluate(repository, keep.clone(), collected.clone()).await?;
         if tags.iter().all(|evaluated| evaluated.kept.is_some()) {
             return Ok(tags);
@@ -168,12 +146,12 @@ impl Registry {
 
     /// Learns what other members know of a repository; returns whether that is enough to remove tags.
     async fn may_expire(&self, repository: &RepositoryName, keep: &Keep, inquiry: &mut Inquiry) -> bool {
-        if keep.pulled_within.is_some() && !inquiry.gather(&self.inner, repository).await {
+        if keep.pulled_within.is_some() && !inquiry.gather(&self.uses, repository).await {
             return false;
         }
-        let problem = if !self.inner.members_share_retention() {
+        let problem = if self.local.membership().is_some_and(|membership| !membership.shares_retention()) {
             "retention is paused until all members are known to have the same rules"
-        } else if self.refresh_names(repository).await != Freshness::Current {
+        } else if self.mirror.names.refresh(repository, None).await != Freshness::Current {
             // The deletion by an isolated member would override a newer push of the same tag.
             "retention is paused while no other member answers"
         } else {
@@ -183,13 +161,6 @@ impl Registry {
         false
     }
 
-    async fn refresh_names(&self, repository: &RepositoryName) -> Freshness {
-        match &self.names {
-            Some(names) => names.refresh(repository, None).await,
-            None => Freshness::Current,
-        }
-    }
-
     /// In a swarm, keeps the signature tags of images that another member may still have.
     async fn keep_signatures_of_others(
         &self,
@@ -197,14 +168,14 @@ impl Registry {
         tags: &mut [EvaluatedTag],
         inquiry: &mut Inquiry,
     ) -> Result<(), Error> {
-        if self.inner.view()?.member()?.is_none() || self.is_mirrored(repository) {
+        if self.local.view()?.member()?.is_none() || self.mirror.is_mirrored(repository) {
             return Ok(());
         }
         let context = RequestContext::by_owner(repository);
         for evaluated in tags {
             let (None, Some(subject)) = (evaluated.kept, signature_subject(&evaluated.tag)) else { continue };
             let subject = Reference::Digest(subject);
-            let is_gone = inquiry.gather(&self.inner, repository).await
+            let is_gone = inquiry.gather(&self.uses, repository).await
                 && matches!(self.mirror.manifest(&context, &subject).await, Err(Error::ManifestUnknown));
             evaluated.kept = (!is_gone).then_some("its image may be on other members");
         }
@@ -217,12 +188,10 @@ impl Registry {
         keep: Keep,
         collected: HashSet<Digest>,
     ) -> Result<Vec<EvaluatedTag>, Error> {
-        self.inner.synchronize_uses().await?;
-        let (inner, repository) = (self.inner.clone(), repository.clone());
-        self.inner
-            .runtime
-            .blocking("retention", move || evaluate(&inner, &repository, &keep, &collected))
-            .await?
+        self.uses.synchronize().await?;
+        let (this, repository) = (self.clone(), repository.clone());
+        let work = move || evaluate(&this.local, &this.uses.log, &repository, &keep, &collected);
+        self.local.runtime.blocking("retention", work).await?
     }
 
     /// Removes tags unless they were changed meanwhile; returns the removed ones.
@@ -231,9 +200,10 @@ impl Registry {
         repository: &RepositoryName,
         going: Vec<EvaluatedTag>,
     ) -> Result<Vec<Tag>, Error> {
+        let is_mirrored = self.mirror.is_mirrored(repository);
         let removing = going.into_iter().map(|EvaluatedTag { tag, digest, .. }| async move {
             let only_if = Some(TagCondition::MatchOneOf(vec![digest]));
-            match self.delete_tag_if(repository, &tag, only_if).await {
+            match self.local.delete_tag(&self.mirror.names, repository, &tag, only_if, is_mirrored).await {
                 Ok(()) => Ok(Some(tag)),
                 // It was pushed again or removed meanwhile.
                 Err(Error::TagChanged | Error::ManifestUnknown) => Ok(None),
@@ -247,12 +217,13 @@ impl Registry {
 
 /// Evaluates the tags of a repository, in byte order, with what this node knows.
 fn evaluate(
-    inner: &Inner,
+    local: &LocalStorage,
+    uses: &UseLog,
     repository: &RepositoryName,
     keep: &Keep,
     collected: &HashSet<Digest>,
 ) -> Result<Vec<EvaluatedTag>, Error> {
-    let (view, now_ms) = (inner.view()?, inner.runtime.clock.unix_ms());
+    let (view, now_ms) = (local.view()?, local.runtime.clock.unix_ms());
     let tags = dated_tags(&view, repository)?;
     // Signatures count among the newest tags only in a repository of their own (`COSIGN_REPOSITORY`).
     let has_images = !collected.is_empty() || tags.iter().any(|one| one.subject.is_none());
@@ -277,11 +248,11 @@ fn evaluate(
         Ok(Some(match (since_ms.map(|at_ms| at_ms.max(changed_ms)), subject) {
             // Rules for images would delete the data of users.
             _ if is_object_tag(tag) => "an object of a bucket",
-            _ if inner.settings.is_immutable(repository, tag) => "immutable",
+            _ if local.settings.is_immutable(repository, tag) => "immutable",
             _ if keep.tags.iter().any(|pattern| pattern.matches(tag.as_str())) => "kept by its name",
             (_, Some(image)) if exists(image)? => "stays as long as its image",
             (Some(at_ms), Some(image))
-                if !collected.contains(image) && within(at_ms, Some(inner.settings.gc_grace)) =>
+                if !collected.contains(image) && within(at_ms, Some(local.settings.gc_grace)) =>
             {
                 "its image may still be pushed"
             }
@@ -293,9 +264,7 @@ fn evaluate(
             _ if keep.pulled_within.is_none() => return Ok(None),
             // Only a member with the manifest knows the platforms whose uses count.
             _ if view.manifest_head(repository, digest)?.is_none() => "its image is on other members",
-            _ if within(inner.use_log.last_use(&view, repository, digest)?, keep.pulled_within) => {
-                "pulled lately"
-            }
+            _ if within(uses.last_use(&view, repository, digest)?, keep.pulled_within) => "pulled lately",
             _ => return Ok(None),
         }))
     };

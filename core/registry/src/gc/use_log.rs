@@ -17,7 +17,6 @@ use dockless_runtime::disk::{read_file, write_all_at, write_file_durable};
 use dockless_runtime::{Disk, OpenMode};
 
 use super::millis;
-use super::uses::Uses;
 use crate::error::Error;
 use crate::settings::Settings;
 
@@ -96,10 +95,10 @@ impl UseLog {
     }
 
     /// Records the uses that another member knows, in memory.
-    pub(super) fn merge(&self, repository: &RepositoryName, uses: Uses) {
+    pub(super) fn merge(&self, repository: &RepositoryName, unknown_until_ms: u64, uses: Vec<(Digest, u64)>) {
         let mut table = self.table();
-        table.mark_unknown(uses.unknown_until_ms);
-        for (digest, at_ms) in uses.manifests {
+        table.mark_unknown(unknown_until_ms);
+        for (digest, at_ms) in uses {
             table.insert(repository, digest, at_ms);
         }
     }
@@ -127,7 +126,7 @@ impl UseLog {
     }
 
     /// The latest recorded use of an image or one of its platforms; 0 if there is none.
-    pub(super) fn last_recorded(
+    pub(crate) fn last_recorded(
         &self,
         view: &View,
         repository: &RepositoryName,

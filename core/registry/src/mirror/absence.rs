@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-use super::question::Question;
+use super::lookup::LookupKey;
 
 /// The maximum number of entries for each source, about 300 bytes each. The oldest are evicted.
 const ABSENCES_MAX: usize = 10_000;
@@ -12,18 +12,18 @@ const ABSENCES_MAX: usize = 10_000;
 /// the order of their insertion.
 #[derive(Debug, Default)]
 pub(super) struct Absences {
-    until: HashMap<Question, Duration>,
-    order: VecDeque<Question>,
+    until: HashMap<LookupKey, Duration>,
+    order: VecDeque<LookupKey>,
 }
 
 impl Absences {
     /// Whether the source is known not to have this at `now`.
-    pub(super) fn holds(&self, question: &Question, now: Duration) -> bool {
-        self.until.get(question).is_some_and(|until| now < *until)
+    pub(super) fn holds(&self, key: &LookupKey, now: Duration) -> bool {
+        self.until.get(key).is_some_and(|until| now < *until)
     }
 
     /// Adds an entry that is valid for `holds`, unless that is zero.
-    pub(super) fn note(&mut self, question: Question, now: Duration, holds: Duration) {
+    pub(super) fn note(&mut self, key: LookupKey, now: Duration, holds: Duration) {
         if holds.is_zero() {
             return;
         }
@@ -35,9 +35,9 @@ impl Absences {
             self.until.remove(oldest);
             self.order.pop_front();
         }
-        if !self.until.contains_key(&question) {
-            self.until.insert(question.clone(), now + holds);
-            self.order.push_back(question);
+        if !self.until.contains_key(&key) {
+            self.until.insert(key.clone(), now + holds);
+            self.order.push_back(key);
         }
     }
 }
@@ -49,9 +49,9 @@ mod tests {
     use super::*;
     use crate::source::RequestContext;
 
-    fn question(tag: &str) -> Question {
+    fn key(tag: &str) -> LookupKey {
         let context = RequestContext::anonymous(&RepositoryName::parse("a").unwrap());
-        Question::manifest(&context, &Reference::parse(tag).unwrap())
+        LookupKey::manifest(&context, &Reference::parse(tag).unwrap())
     }
 
     fn at(seconds: u64) -> Duration {
@@ -61,32 +61,32 @@ mod tests {
     #[test]
     fn an_absence_is_cached_for_its_time() {
         let mut absences = Absences::default();
-        absences.note(question("a"), at(10), at(5));
+        absences.note(key("a"), at(10), at(5));
         for (now, holds) in [(10, true), (14, true), (15, false), (99, false)] {
-            assert_eq!(absences.holds(&question("a"), at(now)), holds, "{now}");
+            assert_eq!(absences.holds(&key("a"), at(now)), holds, "{now}");
         }
-        assert!(!absences.holds(&question("b"), at(10)));
-        assert!(!absences.holds(&Question::blob(&question("a").context, &Digest::sha256(b"a")), at(10)));
-        absences.note(question("a"), at(15), at(5));
-        assert!(absences.holds(&question("a"), at(19)), "recorded again after it expired");
+        assert!(!absences.holds(&key("b"), at(10)));
+        assert!(!absences.holds(&LookupKey::blob(&key("a").context, &Digest::sha256(b"a")), at(10)));
+        absences.note(key("a"), at(15), at(5));
+        assert!(absences.holds(&key("a"), at(19)), "recorded again after it expired");
     }
 
     #[test]
     fn an_absence_without_a_duration_is_not_cached() {
         let mut absences = Absences::default();
-        absences.note(question("a"), at(0), Duration::ZERO);
-        assert!(!absences.holds(&question("a"), at(0)) && absences.order.is_empty());
+        absences.note(key("a"), at(0), Duration::ZERO);
+        assert!(!absences.holds(&key("a"), at(0)) && absences.order.is_empty());
     }
 
     #[test]
     fn the_oldest_absence_is_evicted() {
         let mut absences = Absences::default();
         for number in 0..=ABSENCES_MAX {
-            absences.note(question(&number.to_string()), at(0), at(5));
+            absences.note(key(&number.to_string()), at(0), at(5));
         }
         assert_eq!((absences.order.len(), absences.until.len()), (ABSENCES_MAX, ABSENCES_MAX));
-        assert!(!absences.holds(&question("0"), at(0)) && absences.holds(&question("1"), at(0)));
-        absences.note(question("x"), at(6), at(5));
+        assert!(!absences.holds(&key("0"), at(0)) && absences.holds(&key("1"), at(0)));
+        absences.note(key("x"), at(6), at(5));
         assert_eq!(absences.order.len(), 1, "expired ones are removed");
     }
 }

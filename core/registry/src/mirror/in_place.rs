@@ -8,7 +8,7 @@ use dockless_oci::Digest;
 use dockless_runtime::Clock;
 use dockless_store::{Blob, BlobRead, StoreError};
 
-use super::question::Question;
+use super::lookup::LookupKey;
 use super::tracked_source::TrackedSource;
 use super::verify;
 
@@ -16,7 +16,7 @@ use super::verify;
 pub(super) struct InPlace {
     pub(super) blob: Blob,
     pub(super) digest: Digest,
-    pub(super) question: Question,
+    pub(super) key: LookupKey,
     pub(super) tracked: Arc<TrackedSource>,
     pub(super) clock: Arc<dyn Clock>,
 }
@@ -30,7 +30,7 @@ impl InPlace {
         let problem = verify::of_read(error, &self.digest);
         let label = &self.tracked.traits.label;
         let message = format!("{label}: {problem}");
-        self.tracked.failed_in_place(&self.question, self.clock.monotonic(), &problem);
+        self.tracked.failed_in_place(&self.key, self.clock.monotonic(), &problem);
         StoreError::Io(message)
     }
 }

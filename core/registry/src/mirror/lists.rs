@@ -1,15 +1,15 @@
-//! Merged lists of the ledger and of all sources.
+//! Lists that all sources are asked for at once: tags, repositories, and who holds a name.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_oci::{RepositoryName, Tag};
+use dockless_oci::{Reference, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, Lru, timeout};
 use futures_util::future::join_all;
 
 use super::Mirror;
 use super::health::Availability;
-use super::reply::unanswered;
+use super::lookup::unanswered;
 use super::tracked_source::TrackedSource;
 use crate::error::Error;
 use crate::source::{Principal, RequestContext, SourceError, SourceKind};
@@ -26,6 +26,9 @@ const PAGING_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of kept lists, and of their tags in total: some 10 MB.
 const KEPT_LISTS_MAX: usize = 100;
 const KEPT_TAGS_MAX: u64 = 200_000;
+
+/// How long a delete waits for sources. Their answer only improves the error message.
+const HOLDER_MAX: Duration = Duration::from_secs(5);
 
 /// The latest complete tag lists of mirrored repositories, and when they were read.
 pub(super) struct TagLists(Lru<RequestContext, (Duration, Arc<[Tag]>)>);
@@ -49,7 +52,7 @@ impl Mirror {
             return self.available_tags(context).await;
         };
         let listed =
-            timeout(&*self.inner.runtime.clock, UPSTREAM_LIST_MAX, upstream.source.tags(context)).await;
+            timeout(&*self.local.runtime.clock, UPSTREAM_LIST_MAX, upstream.source.tags(context)).await;
         let late = |_| Err(SourceError::Unavailable(format!("no list within {UPSTREAM_LIST_MAX:?}")));
         let listed = listed
             .unwrap_or_else(late)
@@ -68,7 +71,7 @@ impl Mirror {
         context: &RequestContext,
         continues: bool,
     ) -> Result<Arc<[Tag]>, Error> {
-        let (clock, kept) = (&self.inner.runtime.clock, &self.tag_lists.0);
+        let (clock, kept) = (&self.local.runtime.clock, &self.tag_lists.0);
         if continues
             && let Some((read_at, tags)) = kept.get(context)
             && clock.monotonic() < read_at + PAGING_MAX
@@ -98,7 +101,7 @@ impl Mirror {
 
     /// The tags that container engines have for a repository. Those that fail or take long are left out.
     pub(crate) async fn tags_of_engines(&self, context: &RequestContext) -> Vec<Tag> {
-        let clock = &*self.inner.runtime.clock;
+        let clock = &*self.local.runtime.clock;
         let engines = self.sources.iter().filter(|tracked| tracked.traits.kind == SourceKind::Engine);
         let ask = |tracked: &Arc<TrackedSource>| {
             let tracked = tracked.clone();
@@ -123,13 +126,26 @@ impl Mirror {
         collected.lists.into_iter().flatten().collect()
     }
 
+    /// The name of the first source that has a tag or manifest. Sources that do not answer in time are ignored.
+    pub(crate) async fn holder(&self, context: &RequestContext, reference: &Reference) -> Option<&str> {
+        let clock = &*self.local.runtime.clock;
+        let now = clock.monotonic();
+        let awake =
+            self.sources.iter().filter(|tracked| tracked.health().availability(now) != Availability::Paused);
+        let answers = awake.map(|tracked| async move {
+            let held = timeout(clock, HOLDER_MAX, holds(tracked, context, reference)).await;
+            matches!(held, Ok(Ok(true))).then_some(tracked.traits.label.as_str())
+        });
+        join_all(answers).await.into_iter().flatten().next()
+    }
+
     /// Asks these sources concurrently, except those that are paused after failures.
     async fn ask_all<'a, T: Send>(
         &'a self,
         among: impl Fn(&TrackedSource) -> bool,
         ask: impl Fn(&'a TrackedSource) -> BoxFuture<'a, Result<T, SourceError>>,
     ) -> Collected<T> {
-        let clock = &*self.inner.runtime.clock;
+        let clock = &*self.local.runtime.clock;
         let mut collected = Collected { lists: Vec::new(), problems: Vec::new() };
         let mut asked = Vec::new();
         for tracked in self.sources.iter().filter(|tracked| among(tracked)) {
@@ -163,5 +179,20 @@ impl Mirror {
             }
         }
         collected
+    }
+}
+
+/// Tags are searched in the list of tags, because some sources would have to create a manifest first.
+async fn holds(
+    tracked: &TrackedSource,
+    context: &RequestContext,
+    reference: &Reference,
+) -> Result<bool, SourceError> {
+    match reference {
+        Reference::Tag(tag) => {
+            let tags = tracked.source.tags(context).await?;
+            Ok(tags.is_some_and(|tags| tags.contains(tag)))
+        }
+        Reference::Digest(_) => Ok(tracked.source.manifest(context, reference).await?.is_some()),
     }
 }

@@ -37,7 +37,7 @@ impl Mirror {
     }
 
     async fn of_one(&self, tracked: &TrackedSource, limit: Duration) -> SourceReport {
-        let clock = &*self.inner.runtime.clock;
+        let clock = &*self.local.runtime.clock;
         let status = timeout(clock, limit, tracked.source.status()).await;
         let status = status.unwrap_or_else(|_| SourceStatus {
             description: tracked.traits.label.clone(),

@@ -10,14 +10,14 @@ use futures_util::future::poll_fn;
 use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 
-use super::answer::SourceRequest;
 use super::decision::{Answer, Decision, Input, Outcome, Output};
-use super::question::{Kind, Question};
-use super::reply::{LookupError, Reply, Won, unanswered};
+use super::download::Downloads;
+use super::lookup::{Kind, LookupError, LookupKey, Response, Won, unanswered};
+use super::request::SourceRequest;
 use super::selection::Selection;
 use super::tracked_source::{Probe, TrackedSource};
 use crate::error::Error;
-use crate::inner::Inner;
+use crate::local::LocalStorage;
 use crate::source::SourceError;
 
 /// The maximum time without an answer. Sources have shorter timeouts of their own, and this one covers the rest: an
@@ -25,13 +25,14 @@ use crate::source::SourceError;
 const ANSWER_MAX: Duration = Duration::from_secs(2 * 3600);
 
 /// Asks one source and verifies its answer.
-pub(super) type Ask<T> = Arc<dyn Fn(SourceRequest) -> BoxFuture<'static, Reply<T>> + Send + Sync>;
+pub(super) type Ask<T> = Arc<dyn Fn(SourceRequest) -> BoxFuture<'static, Response<T>> + Send + Sync>;
 
 /// A running lookup.
 pub(super) struct RunningLookup<T> {
-    inner: Arc<Inner>,
+    local: Arc<LocalStorage>,
+    downloads: Arc<Downloads>,
     sources: Arc<[Arc<TrackedSource>]>,
-    question: Question,
+    key: LookupKey,
     ask: Ask<T>,
     decision: Decision,
     /// The requests, by the position of the source.
@@ -46,28 +47,30 @@ struct Slot<T> {
     span: Span,
     asked_at: Duration,
     promised: bool,
-    reply: BoxFuture<'static, Reply<T>>,
+    response: BoxFuture<'static, Response<T>>,
 }
 
 impl<T: Send + 'static> RunningLookup<T> {
     /// Asks the available sources.
     pub(super) async fn run(
-        inner: Arc<Inner>,
+        local: Arc<LocalStorage>,
+        downloads: Arc<Downloads>,
         sources: Arc<[Arc<TrackedSource>]>,
-        question: Question,
+        key: LookupKey,
         ask: Ask<T>,
     ) -> Result<Won<T>, LookupError> {
-        let selection = Selection::of(&sources, &question, inner.runtime.clock.monotonic());
+        let selection = Selection::of(&sources, &key, local.runtime.clock.monotonic());
         let slots = sources.iter().map(|_| None).collect();
         let mut asking = Self {
             decision: Decision::new(selection.candidates, selection.absent),
-            question,
+            key,
             ask,
             slots,
             problems: selection.left_out,
             won: None,
             _probes: selection.probes,
-            inner,
+            local,
+            downloads,
             sources,
         };
         asking.drive().await
@@ -91,8 +94,8 @@ impl<T: Send + 'static> RunningLookup<T> {
 
     fn start(&mut self, source: usize) {
         let tracked = self.sources[source].clone();
-        let clock = self.inner.runtime.clock.clone();
-        let context = self.question.context.clone();
+        let clock = self.local.runtime.clock.clone();
+        let context = self.key.context.clone();
         let span = tracing::info_span!(
             target: TRACES,
             "ask source",
@@ -100,40 +103,41 @@ impl<T: Send + 'static> RunningLookup<T> {
             source = %tracked.traits.label,
             answer = Empty,
         );
-        let reply = (self.ask)(SourceRequest { inner: self.inner.clone(), tracked, source, context });
-        let reply = async move {
-            timeout(&*clock, ANSWER_MAX, reply).await.unwrap_or_else(|_| {
+        let (local, downloads) = (self.local.clone(), self.downloads.clone());
+        let response = (self.ask)(SourceRequest { local, downloads, tracked, source, context });
+        let response = async move {
+            timeout(&*clock, ANSWER_MAX, response).await.unwrap_or_else(|_| {
                 let silence = format!("no answer for {} seconds", ANSWER_MAX.as_secs());
-                Reply::Failed(SourceError::Unavailable(silence))
+                Response::Failed(SourceError::Unavailable(silence))
             })
         };
-        let reply = Box::pin(reply.instrument(span.clone()));
-        self.slots[source] = Some(Slot { span, asked_at: self.now(), promised: false, reply });
+        let response = Box::pin(response.instrument(span.clone()));
+        self.slots[source] = Some(Slot { span, asked_at: self.now(), promised: false, response });
     }
 
     /// Waits for the next event. An internal error ends the lookup.
     async fn next_input(&mut self, wait_until: Option<Duration>) -> Result<Input, Error> {
-        let clock = &self.inner.runtime.clock;
+        let clock = &self.local.runtime.clock;
         let mut timer = wait_until.map(|at| clock.sleep(at.saturating_sub(clock.monotonic())));
         let slots = &mut self.slots;
         let happened = poll_fn(|context| {
             for (source, slot) in slots.iter_mut().enumerate() {
                 let Some(slot) = slot else { continue };
-                if let Poll::Ready(reply) = slot.reply.poll_unpin(context) {
-                    return Poll::Ready(Some((source, reply)));
+                if let Poll::Ready(response) = slot.response.poll_unpin(context) {
+                    return Poll::Ready(Some((source, response)));
                 }
             }
             let Some(timer) = &mut timer else { return Poll::Pending };
             timer.poll_unpin(context).map(|()| None)
         });
         match happened.await {
-            Some((source, reply)) => Ok(Input::Answer(source, self.learn(source, reply)?)),
+            Some((source, response)) => Ok(Input::Answer(source, self.learn(source, response)?)),
             None => Ok(Input::Time),
         }
     }
 
     /// Records the answer of a source.
-    fn learn(&mut self, source: usize, reply: Reply<T>) -> Result<Answer, Error> {
+    fn learn(&mut self, source: usize, response: Response<T>) -> Result<Answer, Error> {
         let now = self.now();
         let tracked = self.sources[source].clone();
         let slot = self.slots[source].take();
@@ -141,9 +145,9 @@ impl<T: Send + 'static> RunningLookup<T> {
             .as_ref()
             .map_or((Duration::ZERO, false), |slot| (now.saturating_sub(slot.asked_at), slot.promised));
         let span = slot.map_or_else(Span::none, |slot| slot.span);
-        span.record("answer", reply.name());
-        match reply {
-            Reply::Good(content) => {
+        span.record("answer", response.name());
+        match response {
+            Response::Good(content) => {
                 if promised {
                     tracked.delivered()
                 } else {
@@ -152,27 +156,27 @@ impl<T: Send + 'static> RunningLookup<T> {
                 self.won = Some(content);
                 Ok(Answer::Good)
             }
-            Reply::Promise(reply) => {
+            Response::Promise(response) => {
                 tracked.answered(took, "yes");
-                self.slots[source] = Some(Slot { span, asked_at: now, promised: true, reply });
+                self.slots[source] = Some(Slot { span, asked_at: now, promised: true, response });
                 Ok(Answer::Promise)
             }
-            Reply::No => {
-                tracked.lacks(&self.question, now, took);
+            Response::No => {
+                tracked.lacks(&self.key, now, took);
                 Ok(Answer::No)
             }
-            Reply::Failed(error) => {
-                tracked.failed(&self.question, now, took, &error);
+            Response::Failed(error) => {
+                tracked.failed(&self.key, now, took, &error);
                 self.problems.push((tracked.traits.label.clone(), error));
                 Ok(Answer::Nothing)
             }
-            Reply::Broken(error) => Err(error),
+            Response::Broken(error) => Err(error),
         }
     }
 
     fn end(&mut self, outcome: Outcome) -> Result<Won<T>, LookupError> {
         let was_denied = self.problems.iter().any(|(_, error)| matches!(error, SourceError::Denied(_)));
-        let denied = was_denied.then(|| self.question.context.principal.clone());
+        let denied = was_denied.then(|| self.key.context.principal.clone());
         // That other sources lack the content of an upstream registry does not mean that it is gone there.
         let mut upstreams = self.sources.iter().filter(|tracked| tracked.source.upstream().is_some());
         let is_unproven =
@@ -180,7 +184,7 @@ impl<T: Send + 'static> RunningLookup<T> {
         match (outcome, self.won.take()) {
             (Outcome::Won(source), Some(content)) => Ok(Won { content, source, from: None }),
             (Outcome::Absent, _) if !is_unproven => {
-                let error = match self.question.kind {
+                let error = match self.key.kind {
                     Kind::Manifest => Error::ManifestUnknown,
                     Kind::Blob => Error::BlobUnknown,
                 };
@@ -191,6 +195,6 @@ impl<T: Send + 'static> RunningLookup<T> {
     }
 
     fn now(&self) -> Duration {
-        self.inner.runtime.clock.monotonic()
+        self.local.runtime.clock.monotonic()
     }
 }

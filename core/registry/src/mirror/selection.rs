@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::decision::Candidate;
 use super::health::{ALONE_MAX, Availability};
-use super::question::{Kind, Question};
+use super::lookup::{Kind, LookupKey};
 use super::tracked_source::{Probe, TrackedSource};
 use crate::source::{SourceError, SourceKind};
 
@@ -27,27 +27,26 @@ pub(super) struct Selection {
 
 impl Selection {
     /// The sources that may be asked at `now`, ordered by health, then by kind, then as configured.
-    pub(super) fn of(sources: &[Arc<TrackedSource>], question: &Question, now: Duration) -> Self {
-        let repository = &question.context.repository;
+    pub(super) fn of(sources: &[Arc<TrackedSource>], key: &LookupKey, now: Duration) -> Self {
+        let repository = &key.context.repository;
         let absent = !sources.iter().any(|tracked| tracked.is_asked_about(repository));
         let mut selection = Self { candidates: Vec::new(), absent, left_out: Vec::new(), probes: Vec::new() };
         let mut order = Vec::with_capacity(sources.len());
         let present = sources.iter().enumerate().filter(|(_, tracked)| tracked.is_asked_about(repository));
         for (source, tracked) in present {
-            if tracked.is_known_to_lack(question, now) {
+            if tracked.is_known_to_lack(key, now) {
                 selection.absent = true;
-            } else if tracked.is_known_to_be_damaged(question, now) {
-                let what = format!("it turned out to be damaged: {}", question.reference);
+            } else if tracked.is_known_to_be_damaged(key, now) {
+                let what = format!("it turned out to be damaged: {}", key.reference);
                 selection.left_out.push((tracked.traits.label.clone(), SourceError::Damaged(what)));
             } else {
                 match tracked.admit(now) {
                     (Availability::Paused, _) => selection.left_out.push(tracked.paused_error()),
                     (availability, probe) => {
                         // A registry may spool a blob for minutes, and a probe would lock out all other requests.
-                        let may_spool =
-                            question.kind == Kind::Blob && tracked.traits.kind == SourceKind::Upstream;
+                        let may_spool = key.kind == Kind::Blob && tracked.traits.kind == SourceKind::Upstream;
                         selection.probes.extend(probe.filter(|_| !may_spool));
-                        let unreadable = tracked.is_known_to_be_unreadable(question, now);
+                        let unreadable = tracked.is_known_to_be_unreadable(key, now);
                         let availability =
                             if unreadable { availability.max(Availability::Doubtful) } else { availability };
                         order.push((availability, tracked.traits.kind, source));
@@ -59,7 +58,7 @@ impl Selection {
         for (index, (_, _, source)) in order.iter().enumerate() {
             // An upstream registry may count pulls, so it is asked only if the sources before it take really long.
             let is_last_here = order.get(index + 1).is_some_and(|next| next.1 == SourceKind::Upstream);
-            let alone_for = match question.kind {
+            let alone_for = match key.kind {
                 Kind::Blob if is_last_here => UPSTREAM_BLOB_AFTER,
                 Kind::Manifest if is_last_here => ALONE_MAX,
                 _ => sources[*source].health().alone_for(),

@@ -12,8 +12,8 @@ use dockless_runtime::Lru;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
+use super::Mirror;
 use crate::error::Error;
-use crate::registry::Registry;
 use crate::source::RequestContext;
 
 /// The maximum number of unfinished handovers. A forgotten one begins again at the next pull.
@@ -81,18 +81,18 @@ impl Successors {
     }
 }
 
-impl Registry {
+impl Mirror {
     /// The manifest to serve instead of the one that the ledger has for a tag.
     pub(crate) fn successor(&self, repository: &RepositoryName, reference: &Reference) -> Option<Reference> {
         let Reference::Tag(tag) = reference else { return None };
-        self.mirror.upstream_of(repository)?;
-        let handover = self.mirror.successors.find(repository, tag)?;
+        self.upstream_of(repository)?;
+        let handover = self.successors.find(repository, tag)?;
         handover.is_offered().then(|| Reference::Digest(handover.successor.clone()))
     }
 
     /// Finds what the successor lacks for the platforms whose previous image is complete; `None` if nothing.
     pub(super) async fn plan_handover(
-        &self,
+        self: &Arc<Self>,
         repository: &RepositoryName,
         tag: &Tag,
         previous: Digest,
@@ -109,7 +109,7 @@ impl Registry {
             let is_used = platforms.iter().any(|used| is_same_platform(used, &platform));
             if is_used && !self.has_references(repository, &image).await? {
                 // A pull limit may allow the index and refuse this, which must be known before a client gets the index.
-                self.look_up(&RequestContext::by_owner(repository), &Reference::Digest(image.clone()))
+                self.find_manifest(&RequestContext::by_owner(repository), &Reference::Digest(image.clone()))
                     .await?;
                 images.push(image);
             }
@@ -127,11 +127,11 @@ impl Registry {
     }
 
     /// Downloads a successor in the background, unless that is under way. Returns whether it is served meanwhile.
-    pub(super) fn begin_handover(&self, mut handover: Handover) -> bool {
-        let successors = &self.mirror.successors;
+    pub(super) fn begin_handover(self: &Arc<Self>, mut handover: Handover) -> bool {
+        let successors = &self.successors;
         let earlier = successors.find(&handover.repository, &handover.tag);
         if let Some(earlier) = earlier.filter(|earlier| earlier.successor == handover.successor) {
-            let now = self.inner.runtime.clock.monotonic();
+            let now = self.local.runtime.clock.monotonic();
             if earlier.failed_at.get().is_none_or(|at| now < *at + RETRY_AFTER) {
                 earlier.is_confirmed.store(true, Ordering::Relaxed);
                 return earlier.is_offered();
@@ -140,19 +140,19 @@ impl Registry {
         }
         let (this, is_offered, handover) = (self.clone(), handover.is_offered(), Arc::new(handover));
         successors.handovers.insert((handover.repository.clone(), handover.tag.clone()), handover.clone());
-        self.inner.runtime.spawn("successor of a tag", async move {
+        self.local.runtime.spawn("successor of a tag", async move {
             if let Err(error) = this.hand_over(&handover).await {
                 let Handover { repository, tag, failed_at, .. } = &*handover;
                 tracing::warn!(%repository, %tag, %error, "a tag keeps its previous image: the new one is incomplete");
-                failed_at.get_or_init(|| this.inner.runtime.clock.monotonic());
+                failed_at.get_or_init(|| this.local.runtime.clock.monotonic());
             }
         });
         is_offered
     }
 
-    async fn hand_over(&self, handover: &Arc<Handover>) -> Result<(), Error> {
+    async fn hand_over(self: &Arc<Self>, handover: &Arc<Handover>) -> Result<(), Error> {
         let Handover { repository, tag, previous, successor, images, .. } = &**handover;
-        let successors = &self.mirror.successors;
+        let successors = &self.successors;
         let _permit = successors.downloads.acquire().await;
         for image in images {
             if !successors.is_current(handover) {
@@ -163,12 +163,12 @@ impl Registry {
                 return Err(Error::BlobUnknown);
             }
         }
-        let _changing = self.inner.lock_repository(repository).await;
+        let _changing = self.local.lock_repository(repository).await;
         if !successors.is_current(handover) {
             return Ok(());
         }
         // Meanwhile the tag may have been deleted, or moved by another node of a cluster.
-        if self.inner.view()?.tag(repository, tag)?.as_ref() != Some(previous) {
+        if self.local.view()?.tag(repository, tag)?.as_ref() != Some(previous) {
             successors.remove(repository, tag);
             return Ok(());
         }
@@ -177,8 +177,8 @@ impl Registry {
 
     /// Whether the repository has a manifest and everything that it references directly.
     async fn has_references(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
-        let Some(facts) = self.inner.view()?.facts(repository, digest)? else { return Ok(false) };
-        Ok(self.missing_references(repository, &facts).await?.is_empty())
+        let Some(facts) = self.local.view()?.facts(repository, digest)? else { return Ok(false) };
+        Ok(self.local.missing_references(repository, &facts).await?.is_empty())
     }
 
     /// The images of an index, or a single image, with their platforms as far as this node knows them.
@@ -187,7 +187,7 @@ impl Registry {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Vec<(Digest, Value)>, Error> {
-        let Some(record) = self.inner.view()?.manifest(repository, digest)? else { return Ok(Vec::new()) };
+        let Some(record) = self.local.view()?.manifest(repository, digest)? else { return Ok(Vec::new()) };
         let manifest: Value = serde_json::from_slice(&record.bytes).unwrap_or_default();
         let digest_of = |descriptor: &Value| Digest::parse(descriptor["digest"].as_str()?).ok();
         if let Some(entries) = manifest["manifests"].as_array() {
@@ -199,7 +199,7 @@ impl Registry {
         }
         let mut platform = Value::Null;
         if let Some(config) = digest_of(&manifest["config"])
-            && self.inner.view()?.blob(repository, &config)?.is_some()
+            && self.local.view()?.blob(repository, &config)?.is_some()
             && let Ok(Some(bytes)) =
                 self.read_blob(&RequestContext::by_owner(repository), &config, CONFIG_BYTES_MAX).await
         {

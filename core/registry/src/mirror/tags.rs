@@ -1,19 +1,18 @@
 //! Tags of upstream registries. They are requested again when the last answer is older than `fresh_for`.
 
-use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::command::{Command, Rejection};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_runtime::timeout;
+use dockless_runtime::{Lru, timeout};
 
+use super::Mirror;
 use super::health::Availability;
-use super::question::Question;
-use super::shared_lookups::{SharedLookups, look_up};
+use super::lookup::{LookupKey, SharedLookups, look_up};
+use crate::content::Manifest;
 use crate::error::Error;
 use crate::names::Freshness;
-use crate::registry::Registry;
 use crate::source::{RequestContext, SourceError};
 
 /// How long a failure is remembered. A pull asks for a tag two or three times and should wait only once.
@@ -23,7 +22,7 @@ const FAILURE_HOLDS: Duration = Duration::from_secs(2);
 /// previous image if the registry is down by then.
 const MOVING_HOLDS: Duration = Duration::from_secs(1);
 
-/// The maximum number of remembered answers, about 300 bytes each. If there are more, all are forgotten.
+/// The maximum number of remembered answers, about 300 bytes each.
 const CHECKS_MAX: usize = 20_000;
 
 /// The maximum number of referrers that are copied for a manifest.
@@ -33,12 +32,12 @@ const REFERRERS_MAX: usize = 100;
 const REFERRERS_WITHIN: Duration = Duration::from_secs(5);
 
 /// The latest answers of upstream registries about tags.
-#[derive(Default)]
 pub(super) struct TagChecks {
-    known: Mutex<HashMap<Question, Check>>,
+    known: Lru<LookupKey, Check>,
     under_way: SharedLookups<Outcome>,
 }
 
+#[derive(Clone)]
 struct Check {
     outcome: Outcome,
     holds_until: Duration,
@@ -71,43 +70,31 @@ impl Outcome {
 }
 
 impl TagChecks {
-    fn known(&self) -> MutexGuard<'_, HashMap<Question, Check>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn new() -> Self {
+        Self { known: Lru::new(CHECKS_MAX), under_way: SharedLookups::default() }
     }
 
-    fn find(&self, question: &Question, now: Duration) -> Option<Outcome> {
-        let known = self.known();
-        known.get(question).filter(|check| now < check.holds_until).map(|check| check.outcome.clone())
-    }
-
-    fn note(&self, question: Question, check: Check) {
-        let mut known = self.known();
-        if known.len() >= CHECKS_MAX {
-            known.clear();
-        }
-        known.insert(question, check);
+    fn find(&self, key: &LookupKey, now: Duration) -> Option<Outcome> {
+        self.known.get(key).filter(|check| now < check.holds_until).map(|check| check.outcome)
     }
 }
 
-impl Registry {
-    /// Updates a tag of an upstream registry, unless the last answer is fresh. Does nothing for other tags.
+impl Mirror {
+    /// Updates a tag of a mirrored repository, unless the last answer is fresh.
     ///
     /// [`Error::ManifestUnknown`] if the tag does not exist there, [`Error::Denied`] if this node may not read it and
     /// has no copy. After any other failure, the copy here is [`Freshness::Stale`].
-    pub(crate) async fn refresh_mirrored(
-        &self,
+    pub(crate) async fn refresh_tag(
+        self: &Arc<Self>,
         repository: &RepositoryName,
         tag: &Tag,
     ) -> Result<Freshness, Error> {
-        if !self.mirror.is_mirrored(repository) {
-            return Ok(Freshness::Current);
-        }
         let reference = Reference::Tag(tag.clone());
-        let question = Question::manifest(&RequestContext::anonymous(repository), &reference);
-        let checks = &self.mirror.tags;
-        if let Some(outcome) = checks.find(&question, self.inner.runtime.clock.monotonic()) {
+        let key = LookupKey::manifest(&RequestContext::anonymous(repository), &reference);
+        let checks = &self.tags;
+        if let Some(outcome) = checks.find(&key, self.local.runtime.clock.monotonic()) {
             // The copy may have been deleted here.
-            if outcome != Outcome::Current || self.inner.view()?.tag(repository, tag)?.is_some() {
+            if outcome != Outcome::Current || self.local.view()?.tag(repository, tag)?.is_some() {
                 return outcome.freshness();
             }
         }
@@ -115,25 +102,28 @@ impl Registry {
             let (this, repository, tag) = (self.clone(), repository.clone(), tag.clone());
             Box::pin(async move { Ok(this.check_tag(&repository, &tag).await) }) as _
         };
-        look_up(&checks.under_way, &question, true, begin).await?.freshness()
+        look_up(&checks.under_way, &key, true, begin).await?.freshness()
     }
 
-    /// Copies the referrers of a digest from the upstream registry of a repository, unless that was done recently.
-    pub(crate) async fn gather_mirrored_referrers(&self, repository: &RepositoryName, subject: &Digest) {
-        let Some(upstream) =
-            self.mirror.upstream_of(repository).and_then(|tracked| tracked.source.upstream())
+    /// Lets `pull` copy the referrers that the upstream registry of a repository lists, unless that was done recently.
+    pub(crate) async fn gather_referrers<F: Future<Output = Result<Manifest, Error>>>(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+        pull: impl Fn(Reference) -> F,
+    ) {
+        let Some(upstream) = self.upstream_of(repository).and_then(|tracked| tracked.source.upstream())
         else {
             return;
         };
-        let clock = &*self.inner.runtime.clock;
-        let question = Question::blob(&RequestContext::anonymous(repository), subject);
-        if self.mirror.tags.find(&question, clock.monotonic()).is_some() {
+        let clock = &*self.local.runtime.clock;
+        let key = LookupKey::blob(&RequestContext::anonymous(repository), subject);
+        if self.tags.find(&key, clock.monotonic()).is_some() {
             return;
         }
         let gather = async {
             for digest in upstream.referrers(repository, subject).await?.into_iter().take(REFERRERS_MAX) {
-                let context = RequestContext::by_owner(repository);
-                if let Err(error) = self.manifest(&context, &Reference::Digest(digest.clone())).await {
+                if let Err(error) = pull(Reference::Digest(digest.clone())).await {
                     tracing::debug!(%repository, %digest, %error, "a referrer is not listed");
                 }
             }
@@ -149,29 +139,28 @@ impl Registry {
             Err(_) => (Outcome::Unanswered, FAILURE_HOLDS),
         };
         let holds_until = clock.monotonic() + holds;
-        self.mirror.tags.note(question, Check { outcome, holds_until });
+        self.tags.known.insert(key, Check { outcome, holds_until });
     }
 
     /// Asks the upstream registry for the manifest of a tag, and stores the result.
-    async fn check_tag(&self, repository: &RepositoryName, tag: &Tag) -> Outcome {
-        let clock = &*self.inner.runtime.clock;
+    async fn check_tag(self: &Arc<Self>, repository: &RepositoryName, tag: &Tag) -> Outcome {
+        let clock = &*self.local.runtime.clock;
         let began = clock.monotonic();
-        let Some(tracked) = self.mirror.upstream_of(repository) else { return Outcome::Current };
+        let Some(tracked) = self.upstream_of(repository) else { return Outcome::Current };
         let Some(upstream) = tracked.source.upstream() else { return Outcome::Current };
         let (availability, _probe) = tracked.admit(began);
         if availability == Availability::Paused {
-            self.mirror.successors.withdraw(repository, tag);
+            self.successors.withdraw(repository, tag);
             return Outcome::Unanswered;
         }
-        let has_copy = self.inner.view().is_ok_and(|view| matches!(view.tag(repository, tag), Ok(Some(_))));
+        let has_copy = self.local.view().is_ok_and(|view| matches!(view.tag(repository, tag), Ok(Some(_))));
         let answer = match upstream.resolve(repository, tag).await {
             Ok(None) if has_copy => upstream.confirm_deletion(repository, tag).await.map(|()| None),
             answer => answer,
         };
         let now = clock.monotonic();
         let took = now.saturating_sub(began);
-        let question =
-            Question::manifest(&RequestContext::anonymous(repository), &Reference::Tag(tag.clone()));
+        let key = LookupKey::manifest(&RequestContext::anonymous(repository), &Reference::Tag(tag.clone()));
         let (outcome, holds) = match answer {
             Ok(Some(digest)) => {
                 tracked.answered(took, "yes");
@@ -185,14 +174,14 @@ impl Registry {
                 }
             }
             Ok(None) => {
-                tracked.lacks(&question, now, took);
+                tracked.lacks(&key, now, took);
                 if has_copy && let Err(error) = self.drop_mirrored(repository, tag).await {
                     tracing::warn!(%repository, %tag, %error, "a tag that is gone upstream cannot be removed");
                 }
                 (Outcome::Absent, tracked.traits.absence_holds)
             }
             Err(error) => {
-                tracked.failed(&question, now, took, &error);
+                tracked.failed(&key, now, took, &error);
                 match error {
                     SourceError::Denied(why) if has_copy => {
                         tracing::warn!(%repository, %tag, %why, "access is denied upstream, so the copy is served");
@@ -204,27 +193,27 @@ impl Registry {
             }
         };
         if outcome != Outcome::Moving {
-            self.mirror.successors.withdraw(repository, tag);
+            self.successors.withdraw(repository, tag);
         }
-        self.mirror.tags.note(question, Check { outcome: outcome.clone(), holds_until: now + holds });
+        self.tags.known.insert(key, Check { outcome: outcome.clone(), holds_until: now + holds });
         outcome
     }
 
     /// Sets a tag to a manifest, which is copied first if necessary, unless that would give up a complete image.
     async fn point_mirrored(
-        &self,
+        self: &Arc<Self>,
         repository: &RepositoryName,
         tag: &Tag,
         digest: Digest,
     ) -> Result<Outcome, Error> {
-        self.look_up(&RequestContext::by_owner(repository), &Reference::Digest(digest.clone())).await?;
-        let previous = self.inner.view()?.tag(repository, tag)?;
+        self.find_manifest(&RequestContext::by_owner(repository), &Reference::Digest(digest.clone())).await?;
+        let previous = self.local.view()?.tag(repository, tag)?;
         if let Some(previous) = previous.filter(|previous| *previous != digest)
             && let Some(handover) = self.plan_handover(repository, tag, previous, &digest).await?
         {
             return Ok(if self.begin_handover(handover) { Outcome::Moving } else { Outcome::Unanswered });
         }
-        let _changing = self.inner.lock_repository(repository).await;
+        let _changing = self.local.lock_repository(repository).await;
         self.set_mirrored(repository, tag, digest).await?;
         Ok(Outcome::Current)
     }
@@ -236,21 +225,21 @@ impl Registry {
         tag: &Tag,
         digest: Digest,
     ) -> Result<(), Error> {
-        if self.inner.view()?.tag(repository, tag)?.as_ref() != Some(&digest) {
+        if self.local.view()?.tag(repository, tag)?.as_ref() != Some(&digest) {
             let (repository, tag) = (repository.clone(), tag.clone());
             // Only the upstream registry decides whether its tags move.
-            self.inner.submit(Command::SetTag { repository, tag, digest, immutable: false }).await??;
+            self.local.submit(Command::SetTag { repository, tag, digest, immutable: false }).await??;
         }
-        self.mirror.successors.remove(repository, tag);
+        self.successors.remove(repository, tag);
         Ok(())
     }
 
     /// Deletes the copy of a tag that no longer exists upstream.
     async fn drop_mirrored(&self, repository: &RepositoryName, tag: &Tag) -> Result<(), Error> {
-        let _changing = self.inner.lock_repository(repository).await;
-        self.mirror.successors.remove(repository, tag);
+        let _changing = self.local.lock_repository(repository).await;
+        self.successors.remove(repository, tag);
         let command = Command::DeleteTag { repository: repository.clone(), tag: tag.clone(), only_if: None };
-        match self.inner.submit(command).await? {
+        match self.local.submit(command).await? {
             Ok(_) | Err(Rejection::TagUnknown) => Ok(()),
             Err(rejection) => Err(rejection.into()),
         }

@@ -8,7 +8,7 @@ use dockless_runtime::metric::{Counter, Family};
 
 use super::absence::Absences;
 use super::health::{Availability, Health};
-use super::question::Question;
+use super::lookup::LookupKey;
 use crate::source::{Source, SourceError, SourceTraits};
 
 /// How long a source is not asked for a blob that was damaged there, and is asked last for one that could not be read.
@@ -86,31 +86,31 @@ impl TrackedSource {
     }
 
     /// Whether it said recently that it does not have this.
-    pub(super) fn is_known_to_lack(&self, question: &Question, now: Duration) -> bool {
-        !self.traits.absence_holds.is_zero() && lock(&self.absences).holds(&self.cache_key(question), now)
+    pub(super) fn is_known_to_lack(&self, key: &LookupKey, now: Duration) -> bool {
+        !self.traits.absence_holds.is_zero() && lock(&self.absences).holds(&self.cache_key(key), now)
     }
 
     /// Whether this was damaged there recently.
-    pub(super) fn is_known_to_be_damaged(&self, question: &Question, now: Duration) -> bool {
-        lock(&self.damages).holds(&self.cache_key(question), now)
+    pub(super) fn is_known_to_be_damaged(&self, key: &LookupKey, now: Duration) -> bool {
+        lock(&self.damages).holds(&self.cache_key(key), now)
     }
 
     /// Whether this could not be read there recently.
-    pub(super) fn is_known_to_be_unreadable(&self, question: &Question, now: Duration) -> bool {
-        lock(&self.unreadable).holds(&self.cache_key(question), now)
+    pub(super) fn is_known_to_be_unreadable(&self, key: &LookupKey, now: Duration) -> bool {
+        lock(&self.unreadable).holds(&self.cache_key(key), now)
     }
 
     /// Records that a blob could not be read in place. Clients that try again get it from other sources, or from this
     /// one if it was not damaged.
-    pub(super) fn failed_in_place(&self, question: &Question, now: Duration, error: &SourceError) {
+    pub(super) fn failed_in_place(&self, key: &LookupKey, now: Duration, error: &SourceError) {
         if matches!(error, SourceError::Damaged(_)) {
-            lock(&self.damages).note(self.cache_key(question), now, DAMAGE_HOLDS);
-            return self.failed(question, now, Duration::ZERO, error);
+            lock(&self.damages).note(self.cache_key(key), now, DAMAGE_HOLDS);
+            return self.failed(key, now, Duration::ZERO, error);
         }
         // This does not change the health of the source.
-        lock(&self.unreadable).note(self.cache_key(question), now, DAMAGE_HOLDS);
+        lock(&self.unreadable).note(self.cache_key(key), now, DAMAGE_HOLDS);
         self.count("unreadable");
-        let (label, repository) = (&self.traits.label, &question.context.repository);
+        let (label, repository) = (&self.traits.label, &key.context.repository);
         tracing::warn!(source = %label, %repository, %error, "what a source has cannot be read");
     }
 
@@ -147,17 +147,17 @@ impl TrackedSource {
     }
 
     /// Records that it does not have this.
-    pub(super) fn lacks(&self, question: &Question, now: Duration, took: Duration) {
+    pub(super) fn lacks(&self, key: &LookupKey, now: Duration, took: Duration) {
         self.answered(took, "no");
         if !self.traits.absence_holds.is_zero() {
-            lock(&self.absences).note(self.cache_key(question), now, self.traits.absence_holds);
+            lock(&self.absences).note(self.cache_key(key), now, self.traits.absence_holds);
         }
     }
 
     /// Records an error for this content.
-    pub(super) fn failed(&self, question: &Question, now: Duration, took: Duration, error: &SourceError) {
-        let repository = &question.context.repository;
-        self.failed_at(now, took, error, &format!("{repository} {}", question.reference));
+    pub(super) fn failed(&self, key: &LookupKey, now: Duration, took: Duration, error: &SourceError) {
+        let repository = &key.context.repository;
+        self.failed_at(now, took, error, &format!("{repository} {}", key.reference));
     }
 
     /// Records an error for `what`.
@@ -210,8 +210,8 @@ impl TrackedSource {
         self.answers.get_or_create(&labels).inc();
     }
 
-    fn cache_key(&self, question: &Question) -> Question {
-        if self.traits.private { question.clone() } else { question.of_anybody() }
+    fn cache_key(&self, key: &LookupKey) -> LookupKey {
+        if self.traits.private { key.clone() } else { key.without_user() }
     }
 }
 

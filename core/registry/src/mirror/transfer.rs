@@ -12,12 +12,12 @@ use dockless_store::{Blob, NewUpload, StoreError, UploadId};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt as _, StreamExt as _};
 
-use super::arrival::Arrival;
-use super::reply::Reply;
+use super::download::Download;
+use super::lookup::TransferError;
 use super::tracked_source::TrackedSource;
 use super::{health, verify};
 use crate::error::Error;
-use crate::inner::Inner;
+use crate::local::LocalStorage;
 use crate::source::{ArrivingFile, SourceError, SourceKind};
 
 /// A transfer fails if it receives less than [`PROGRESS_BYTES`] within this time.
@@ -40,7 +40,7 @@ const PROGRESS_BYTES: u64 = 64 << 10;
 /// source, and it will be garbage-collected. The blob is transferred even if the store has it already, because only a
 /// source that has the bytes can grant access to them.
 pub(super) struct Transfer {
-    pub(super) inner: Arc<Inner>,
+    pub(super) local: Arc<LocalStorage>,
     pub(super) tracked: Arc<TrackedSource>,
     pub(super) repository: RepositoryName,
     pub(super) digest: Digest,
@@ -55,53 +55,23 @@ pub(super) struct Transfer {
     /// The time for [`PROGRESS_BYTES`].
     pub(super) progress_within: Duration,
     /// Readers that follow the transfer.
-    pub(super) arrival: Option<Arc<Arrival>>,
+    pub(super) download: Option<Arc<Download>>,
 }
 
 /// The bytes of a blob, in order.
 pub(super) type Incoming = BoxStream<'static, Result<Bytes, SourceError>>;
 
-/// Why a transfer failed: because of the source or of this node.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum TransferError {
-    #[error(transparent)]
-    Source(SourceError),
-    #[error(transparent)]
-    Ours(Error),
-}
-
-impl From<StoreError> for TransferError {
-    fn from(error: StoreError) -> Self {
-        Self::Ours(error.into())
-    }
-}
-
-impl From<Error> for TransferError {
-    fn from(error: Error) -> Self {
-        Self::Ours(error)
-    }
-}
-
-impl<T> From<TransferError> for Reply<T> {
-    fn from(error: TransferError) -> Self {
-        match error {
-            TransferError::Source(error) => Self::Failed(error),
-            TransferError::Ours(error) => Self::Broken(error),
-        }
-    }
-}
-
 /// An upload that is deleted when it is dropped unfinished.
 struct Upload {
-    inner: Arc<Inner>,
+    local: Arc<LocalStorage>,
     id: Option<UploadId>,
 }
 
 impl Drop for Upload {
     fn drop(&mut self) {
         let Some(id) = self.id.take() else { return };
-        let blobs = self.inner.blobs.clone();
-        self.inner.runtime.spawn("source upload cancel", async move {
+        let blobs = self.local.blobs.clone();
+        self.local.runtime.spawn("source upload cancel", async move {
             match blobs.cancel(&id).await {
                 Ok(()) | Err(StoreError::UploadUnknown) => {}
                 Err(error) => tracing::debug!(%id, %error, "an upload was not dropped; it will expire"),
@@ -116,7 +86,7 @@ impl Transfer {
         // A read-only node still stores copies of upstream registries and of other nodes of its cluster.
         let is_copy =
             self.tracked.source.upstream().is_some() || self.tracked.traits.kind == SourceKind::Cluster;
-        if self.inner.settings.read_only && !is_copy {
+        if self.local.settings.read_only && !is_copy {
             let why = "this registry is read-only, and takes nothing in from others".to_owned();
             // Another source may have the blob in place.
             return Err(TransferError::Source(SourceError::Denied(why)));
@@ -129,13 +99,13 @@ impl Transfer {
         let mut upload = self.begin().await?;
         let Some(id) = upload.id.clone() else { return Err(StoreError::UploadUnknown.into()) };
         self.receive(&id).await?;
-        if let Some(arrival) = &self.arrival
-            && self.inner.blobs.has_digest(&id, &self.digest).await?
+        if let Some(download) = &self.download
+            && self.local.blobs.has_digest(&id, &self.digest).await?
         {
-            arrival.verified();
+            download.verified();
         }
         let link = Some(&self.repository).filter(|_| self.link);
-        let size = match self.inner.take_in(&id, &self.digest, link).await {
+        let size = match self.local.store_upload(&id, &self.digest, link).await {
             Ok(size) => size,
             Err(Error::DigestInvalid(_)) => {
                 return Err(damaged(format!("the blob {} came with other bytes", self.digest)));
@@ -147,7 +117,7 @@ impl Transfer {
     }
 
     async fn opened(&mut self, size: u64) -> Result<Blob, TransferError> {
-        let blob = self.inner.blobs.open(&self.digest).await?;
+        let blob = self.local.blobs.open(&self.digest).await?;
         let blob = blob.filter(|blob| blob.size == size).ok_or_else(|| {
             Error::Unavailable("what a source sent was removed at once: try again".to_owned())
         })?;
@@ -156,24 +126,24 @@ impl Transfer {
 
     /// Waits until the blob is complete in a file, which the store then takes over. `None` if the bytes must be copied.
     async fn take_file(&mut self, file: &dyn ArrivingFile) -> Result<Option<Blob>, TransferError> {
-        let Some(size) = self.size.filter(|size| self.inner.blobs.takes_verified(*size)) else {
+        let Some(size) = self.size.filter(|size| self.local.blobs.takes_verified(*size)) else {
             return Ok(None);
         };
-        let (mut held, mut patience) = (0, Patience::new(self));
+        let (mut held, mut stall) = (0, StallTimer::new(self));
         while held < size {
-            let Some(more) = patience.wait(held, file.grown(held)).await? else { return Ok(None) };
+            let Some(more) = stall.wait(held, file.grown(held)).await? else { return Ok(None) };
             held = more;
-            if let Some(arrival) = &self.arrival {
-                arrival.grew(held);
-                self.check_readers(arrival)?;
+            if let Some(download) = &self.download {
+                download.grew(held);
+                self.check_readers(download)?;
             }
         }
         let Some((path, list)) = file.whole() else { return Ok(None) };
-        if let Some(arrival) = &self.arrival {
-            arrival.verified();
+        if let Some(download) = &self.download {
+            download.verified();
         }
         let link = Some(&self.repository).filter(|_| self.link);
-        if !self.inner.take_file_in(&self.digest, path, list, link).await? {
+        if !self.local.store_file(&self.digest, path, list, link).await? {
             return Ok(None);
         }
         file.taken();
@@ -181,8 +151,8 @@ impl Transfer {
     }
 
     /// Fails if nobody reads the blob any more.
-    fn check_readers(&self, arrival: &Arrival) -> Result<(), TransferError> {
-        if arrival.is_abandoned() {
+    fn check_readers(&self, download: &Download) -> Result<(), TransferError> {
+        if download.is_abandoned() {
             let why = format!("nobody waits for the blob {} any more", self.digest);
             return Err(TransferError::Source(SourceError::Refused(why)));
         }
@@ -198,35 +168,35 @@ impl Transfer {
             hint: Some(algorithm).filter(|algorithm| *algorithm != Algorithm::Sha256),
             resumable: false,
         };
-        let inner = self.inner.clone();
+        let local = self.local.clone();
         let begin = async move {
-            let id = inner.blobs.begin(new).await?;
-            Ok(Upload { inner, id: Some(id) })
+            let id = local.blobs.begin(new).await?;
+            Ok(Upload { local, id: Some(id) })
         };
-        let inner = self.inner.clone();
-        async move { inner.to_its_end("source upload", begin).await }.boxed()
+        let local = self.local.clone();
+        async move { local.detached("source upload", begin).await }.boxed()
     }
 
     async fn receive(&mut self, id: &UploadId) -> Result<(), TransferError> {
-        let mut writer = self.inner.blobs.append(id, Some(0)).await?;
-        if let Some(arrival) = &self.arrival {
-            arrival.began(id);
+        let mut writer = self.local.blobs.append(id, Some(0)).await?;
+        if let Some(download) = &self.download {
+            download.began(id);
         }
-        let (mut received, mut patience) = (0, Patience::new(self));
-        while let Some(part) = patience.wait(received, self.bytes.next()).await? {
+        let (mut received, mut stall) = (0, StallTimer::new(self));
+        while let Some(part) = stall.wait(received, self.bytes.next()).await? {
             let part = part.map_err(TransferError::Source)?;
             received += part.len() as u64;
             if self.size.is_some_and(|size| received > size) {
                 return Err(damaged(format!("the blob {} has more bytes than were stated", self.digest)));
             }
-            if let Some(arrival) = &self.arrival {
-                let written = self.inner.blobs.upload(id).await?.offset;
-                if written > 0 && arrival.upload_file.get().is_none() {
-                    let file = self.inner.blobs.open_upload(id).await?;
-                    arrival.upload_file.get_or_init(|| file);
+            if let Some(download) = &self.download {
+                let written = self.local.blobs.upload(id).await?.offset;
+                if written > 0 && download.upload_file.get().is_none() {
+                    let file = self.local.blobs.open_upload(id).await?;
+                    download.upload_file.get_or_init(|| file);
                 }
-                arrival.received(part.clone(), written);
-                self.check_readers(arrival)?;
+                download.received(part.clone(), written);
+                self.check_readers(download)?;
             }
             writer.write(part).await.map_err(|error| match error {
                 StoreError::TooLarge { .. } => {
@@ -246,7 +216,7 @@ impl Transfer {
 }
 
 /// Notices that a transfer stands still.
-struct Patience {
+struct StallTimer {
     clock: Arc<dyn Clock>,
     digest: Digest,
     arrived: Option<Arc<AtomicU64>>,
@@ -256,9 +226,9 @@ struct Patience {
     until: Duration,
 }
 
-impl Patience {
+impl StallTimer {
     fn new(transfer: &Transfer) -> Self {
-        let (clock, within) = (transfer.inner.runtime.clock.clone(), transfer.progress_within);
+        let (clock, within) = (transfer.local.runtime.clock.clone(), transfer.progress_within);
         let until = clock.monotonic() + within;
         let (digest, arrived) = (transfer.digest.clone(), transfer.arrived.clone());
         Self { clock, digest, arrived, within, progress: 0, until }

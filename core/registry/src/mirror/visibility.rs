@@ -11,8 +11,8 @@ use dockless_runtime::{Lru, SingleFlight, timeout};
 use futures_util::FutureExt as _;
 use tokio::sync::Semaphore;
 
-use crate::registry::Registry;
-use crate::upstream::Upstream;
+use super::Mirror;
+use crate::source::Upstream;
 
 /// The maximum number of remembered answers, about 150 bytes each.
 const REPOSITORIES_MAX: usize = 20_000;
@@ -51,23 +51,21 @@ impl Visibilities {
     }
 }
 
-impl Registry {
-    /// Whether a repository may have content that its upstream registry hides from anonymous callers. If that is
-    /// unknown, as after a restart, the registry is asked in the background.
-    pub fn is_private_upstream(&self, repository: &RepositoryName) -> bool {
+impl Mirror {
+    pub(crate) fn is_private_upstream(self: &Arc<Self>, repository: &RepositoryName) -> bool {
         if self.upstream_with_credentials(repository).is_none() {
             return false;
         }
-        let visibilities = &self.mirror.visibilities;
+        let visibilities = &self.visibilities;
         if let Some(is_public) = visibilities.is_public(repository) {
             return !is_public;
         }
-        if self.inner.view().is_ok_and(|view| matches!(view.repository_exists(repository), Ok(false))) {
+        if self.local.view().is_ok_and(|view| matches!(view.repository_exists(repository), Ok(false))) {
             return false;
         }
         if let Ok(permit) = visibilities.background.clone().try_acquire_owned() {
             let (this, repository) = (self.clone(), repository.clone());
-            self.inner.runtime.spawn("visibility of a copy", async move {
+            self.local.runtime.spawn("visibility of a copy", async move {
                 this.check_visibility(&repository, None).await;
                 drop(permit);
             });
@@ -75,14 +73,16 @@ impl Registry {
         true
     }
 
-    /// Updates [`Registry::is_private_upstream`] on a member of a swarm: if it is unknown, or before a `new` manifest
-    /// is stored, because the repository may have become private.
-    pub async fn check_visibility(&self, repository: &RepositoryName, new: Option<&Digest>) {
+    pub(crate) async fn check_visibility(
+        self: &Arc<Self>,
+        repository: &RepositoryName,
+        new: Option<&Digest>,
+    ) {
         let Some(manifest) = self.manifest_to_check(repository, new) else { return };
         let (this, name) = (self.clone(), repository.clone());
         let check = async move {
             let Some(upstream) = this.upstream_with_credentials(&name) else { return };
-            let (clock, visibilities) = (&*this.inner.runtime.clock, &this.mirror.visibilities);
+            let (clock, visibilities) = (&*this.local.runtime.clock, &this.visibilities);
             let answer = timeout(clock, ANSWER_MAX, upstream.is_public(&name, &manifest)).await;
             let before = visibilities.is_public(&name);
             let is_public = answer.ok().and_then(Result::ok).or(before);
@@ -91,19 +91,19 @@ impl Registry {
             }
             visibilities.known.insert(name, Visibility { is_public, checked_at: clock.monotonic() });
         };
-        self.mirror.visibilities.under_way.join(repository.clone(), || check.boxed()).await;
+        self.visibilities.under_way.join(repository.clone(), || check.boxed()).await;
     }
 
     /// The manifest to request anonymously; `None` if no check is due.
     fn manifest_to_check(&self, repository: &RepositoryName, new: Option<&Digest>) -> Option<Digest> {
         self.upstream_with_credentials(repository)?;
-        if let Some(known) = self.mirror.visibilities.known.get(repository) {
-            let is_recent = self.inner.runtime.clock.monotonic() < known.checked_at + CHECK_HOLDS;
+        if let Some(known) = self.visibilities.known.get(repository) {
+            let is_recent = self.local.runtime.clock.monotonic() < known.checked_at + CHECK_HOLDS;
             if is_recent || (known.is_public.is_some() && new.is_none()) {
                 return None;
             }
         }
-        let view = self.inner.view().ok()?;
+        let view = self.local.view().ok()?;
         view.member().ok()??;
         // Registries delete untagged manifests, which would look like a refusal.
         let tagged = || Some(view.tags(repository, None, 1).ok()?.pop()?.1);
@@ -111,6 +111,6 @@ impl Registry {
     }
 
     fn upstream_with_credentials(&self, repository: &RepositoryName) -> Option<&dyn Upstream> {
-        self.mirror.upstream_of(repository)?.source.upstream().filter(|upstream| upstream.may_be_private())
+        self.upstream_of(repository)?.source.upstream().filter(|upstream| upstream.may_be_private())
     }
 }

@@ -33,7 +33,7 @@ impl Machine {
 
     /// Whether the store contains a blob.
     fn has_file(&self, bytes: &[u8]) -> bool {
-        self.run(self.registry.inner.blobs.open(&Digest::sha256(bytes))).unwrap().is_some()
+        self.run(self.registry.local.blobs.open(&Digest::sha256(bytes))).unwrap().is_some()
     }
 
     /// Whether a repository contains a manifest. Does not count as a pull, which would keep it longer.
@@ -196,7 +196,7 @@ fn in_a_cluster_a_push_cancels_the_removal_by_another_node() {
     machine.run(machine.registry.want_everywhere(&name("a"), &digest)).unwrap();
     assert!(listed().unwrap().since_ms > since_ms);
     let remove = Command::RemoveUnused { repository, digest: blob, kind, since_ms };
-    assert_eq!(machine.run(machine.registry.inner.submit(remove)).unwrap(), Ok(Vec::new()));
+    assert_eq!(machine.run(machine.registry.local.submit(remove)).unwrap(), Ok(Vec::new()));
     assert!(machine.registry.snapshot().unwrap().blob(&name("a"), &digest).unwrap().is_some());
 }
 

@@ -66,7 +66,7 @@ fn a_blob_is_deleted_unless_a_manifest_refers_to_it() {
         assert_eq!(delete("a"), Err(Error::BlobUnknown));
         machine.push_blob("a", b"layer");
         assert_eq!(machine.blob("a", &digest).unwrap(), &b"layer"[..], "an orphan that was linked again");
-        assert!(machine.registry.inner.view().unwrap().orphans(None, 10).unwrap().is_empty());
+        assert!(machine.registry.local.view().unwrap().orphans(None, 10).unwrap().is_empty());
     });
 }
 

@@ -215,7 +215,7 @@ fn a_power_cut_during_a_push_leaves_no_unknown_file() {
         machine.simulation.disk().fail_from(cut);
         let pushed = machine.run(push_blob(&machine.registry, "a", &bytes, &digest));
         let machine = machine.power_cycle(cut + 2, Settings::default());
-        let view = machine.registry.inner.view().unwrap();
+        let view = machine.registry.local.view().unwrap();
         let linked = view.blob(&name("a"), &digest).unwrap();
         assert!(pushed.is_err() || linked.is_some(), "cut at {cut}: acknowledged, but not linked");
         let file = machine.simulation.disk().stat(&blob_file(&digest)).is_ok();
@@ -240,7 +240,7 @@ fn no_blob_is_published_if_the_ledger_fails() {
     ] {
         ledger.refuse(Some(refusal));
         assert_eq!(machine.finish(&anyone(), "a", &upload.id, &digest), Err(expected));
-        assert!(machine.run(machine.registry.inner.blobs.open(&digest)).unwrap().is_none());
+        assert!(machine.run(machine.registry.local.blobs.open(&digest)).unwrap().is_none());
     }
     ledger.refuse(None);
     assert_eq!(machine.finish(&anyone(), "a", &upload.id, &digest), Ok(5), "the upload was not lost");
@@ -261,7 +261,10 @@ fn idle_uploads_expire() {
         machine.simulation.run_for(Duration::from_secs(5 * 3600));
         assert!(!known(&old) && known(&young), "the idle upload is removed automatically");
         assert_eq!(machine.metric("dockless_uploads_total{step=\"expired\"}"), 1);
-        assert_eq!(machine.run(machine.registry.inner.sweep_uploads()), Ok(0));
+        assert_eq!(
+            machine.run(sweep::sweep_uploads(&machine.registry.local, &machine.registry.quotas)),
+            Ok(0)
+        );
     }
 }
 

@@ -96,12 +96,12 @@ pub(super) async fn get_blob(
 pub(super) fn check_nothing_is_left(machine: &Machine) {
     // Dropped uploads are removed by a separate task.
     machine.simulation.run_for(std::time::Duration::from_secs(1));
-    assert_eq!(machine.run(machine.registry.inner.blobs.uploads()).unwrap(), []);
+    assert_eq!(machine.run(machine.registry.local.blobs.uploads()).unwrap(), []);
 }
 
 /// Whether the store has a file for this digest.
 pub(super) fn is_stored(machine: &Machine, digest: &Digest) -> bool {
-    machine.run(machine.registry.inner.blobs.open(digest)).unwrap().is_some()
+    machine.run(machine.registry.local.blobs.open(digest)).unwrap().is_some()
 }
 
 /// Whether the blob belongs to the repository according to the ledger.

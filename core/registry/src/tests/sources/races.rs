@@ -121,7 +121,7 @@ impl Scenario {
                 let linked = view.blob(&offer.repository, digest).unwrap();
                 assert!(linked.is_none_or(|size| size == bytes.len() as u64), "seed {seed}");
                 assert!(linked.is_none() || offer.repository.as_str() != "vault", "seed {seed}: published");
-                let file = self.machine.run(self.machine.registry.inner.blobs.open(digest)).unwrap();
+                let file = self.machine.run(self.machine.registry.local.blobs.open(digest)).unwrap();
                 assert!(linked.is_none() || file.is_some(), "seed {seed}: {digest} has no file");
                 let Some(file) = file else { continue };
                 assert_eq!(self.machine.run(read_all(&file)).as_ref(), Ok(bytes), "seed {seed}: {digest}");

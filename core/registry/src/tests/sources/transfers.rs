@@ -154,7 +154,7 @@ fn a_cancelled_transfer_leaves_nothing() {
     let machine = Machine::durable_with_sources(simulation, Settings::default(), sources);
     let (digest, _) = &app().1[1];
     let uploads = |registry: &Registry| {
-        let blobs = registry.inner.blobs.clone();
+        let blobs = registry.local.blobs.clone();
         async move { blobs.uploads().await.unwrap().len() }
     };
     for wait_ms in [0, 1, 1_000] {
@@ -163,7 +163,7 @@ fn a_cancelled_transfer_leaves_nothing() {
             let question = context("app");
             let mut pull = registry.blob(&question, digest).boxed();
             assert!((&mut pull).now_or_never().is_none());
-            let pause = registry.inner.runtime.clock.sleep(Duration::from_millis(wait_ms));
+            let pause = registry.local.runtime.clock.sleep(Duration::from_millis(wait_ms));
             let futures_util::future::Either::Right(_) = futures_util::future::select(pull, pause).await
             else {
                 panic!("the transfer stalls for longer");

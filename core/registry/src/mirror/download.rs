@@ -16,6 +16,8 @@ use dockless_runtime::Clock;
 use dockless_store::{Blob, BlobRead, BlobStore, Sent, StoreError, UploadId};
 use tokio::sync::watch;
 
+use super::lookup::TransferError;
+
 /// The number of bytes at the end of a blob that are held back until its digest is verified.
 pub(crate) const HELD_BACK_BYTES: u64 = 64 << 10;
 
@@ -35,13 +37,13 @@ type Key = (RepositoryName, Digest);
 
 /// The running transfers that can be read, and the digests for which wrong bytes were received.
 #[derive(Default)]
-pub(crate) struct Arrivals {
-    under_way: Mutex<HashMap<Key, Weak<Arrival>>>,
+pub(crate) struct Downloads {
+    under_way: Mutex<HashMap<Key, Weak<Download>>>,
     suspects: Mutex<HashMap<Digest, Duration>>,
 }
 
-/// A blob that is being received.
-pub(crate) struct Arrival {
+/// An in-flight download.
+pub(crate) struct Download {
     size: u64,
     /// The position of the source, and the node of it that sends the blob.
     pub(super) source: usize,
@@ -65,7 +67,7 @@ struct State {
     recent_from: u64,
     /// Whether all bytes are in the store and have the right digest.
     is_verified: bool,
-    end: Option<Result<Blob, String>>,
+    end: Option<Result<Blob, TransferError>>,
     /// Further repositories that get the blob; `None` once it is too late to join.
     joined: Option<BTreeSet<RepositoryName>>,
     readers: usize,
@@ -79,9 +81,9 @@ impl State {
     }
 }
 
-impl Arrivals {
+impl Downloads {
     /// The running transfer of a blob into a repository.
-    pub(crate) fn find(&self, repository: &RepositoryName, digest: &Digest) -> Option<Arc<Arrival>> {
+    pub(crate) fn find(&self, repository: &RepositoryName, digest: &Digest) -> Option<Arc<Download>> {
         lock(&self.under_way).get(&(repository.clone(), digest.clone()))?.upgrade()
     }
 
@@ -90,23 +92,23 @@ impl Arrivals {
         &self,
         digest: &Digest,
         among: impl Fn(&RepositoryName) -> bool,
-    ) -> Option<Arc<Arrival>> {
+    ) -> Option<Arc<Download>> {
         let under_way = lock(&self.under_way);
         let mut same =
             under_way.iter().filter(|((repository, other), _)| other == digest && among(repository));
-        same.find_map(|(_, arrival)| arrival.upgrade())
+        same.find_map(|(_, download)| download.upgrade())
     }
 
     /// How many bytes of a blob have been received for a repository.
     pub(crate) fn received(&self, repository: &RepositoryName, digest: &Digest) -> u64 {
-        self.find(repository, digest).map_or(0, |arrival| arrival.state().received())
+        self.find(repository, digest).map_or(0, |download| download.state().received())
     }
 
     /// Makes a running transfer available to other requests.
-    pub(super) fn add(&self, repository: &RepositoryName, digest: &Digest, arrival: &Arc<Arrival>) {
+    pub(super) fn add(&self, repository: &RepositoryName, digest: &Digest, download: &Arc<Download>) {
         let mut under_way = lock(&self.under_way);
-        under_way.retain(|_, arrival| arrival.strong_count() > 0);
-        under_way.insert((repository.clone(), digest.clone()), Arc::downgrade(arrival));
+        under_way.retain(|_, download| download.strong_count() > 0);
+        under_way.insert((repository.clone(), digest.clone()), Arc::downgrade(download));
     }
 
     /// Removes a transfer that has ended.
@@ -129,7 +131,7 @@ impl Arrivals {
     }
 }
 
-impl Arrival {
+impl Download {
     pub(super) fn new(
         size: u64,
         source: usize,
@@ -161,7 +163,7 @@ impl Arrival {
     }
 
     /// Waits until the blob is complete; returns its size, or why the transfer failed.
-    pub(super) async fn whole(self: &Arc<Self>) -> Result<u64, String> {
+    pub(super) async fn whole(self: &Arc<Self>) -> Result<u64, TransferError> {
         // Counts as a reader, so that the transfer is not abandoned.
         let _wanted = self.read();
         let mut changed = self.changed.subscribe();
@@ -225,7 +227,7 @@ impl Arrival {
     }
 
     /// Ends the transfer with the verified blob, or with the reason of its failure.
-    pub(super) fn ended(&self, end: Result<Blob, String>) {
+    pub(super) fn ended(&self, end: Result<Blob, TransferError>) {
         let mut state = self.state();
         state.recent.clear();
         state.end = Some(end);
@@ -278,7 +280,7 @@ impl Arrival {
 }
 
 /// A reader of a blob that is being received.
-struct Reader(Arc<Arrival>);
+struct Reader(Arc<Download>);
 
 impl Drop for Reader {
     fn drop(&mut self) {
@@ -332,7 +334,7 @@ impl BlobRead for Reader {
             };
             match end {
                 Some(Ok(blob)) => return blob.read(offset, max).await,
-                Some(Err(why)) => return Err(StoreError::Io(why)),
+                Some(Err(why)) => return Err(StoreError::Io(why.to_string())),
                 None => {}
             }
             let open = usize::try_from(open_until.saturating_sub(offset)).unwrap_or(usize::MAX).min(max);
@@ -384,17 +386,17 @@ mod tests {
                 resumable: false,
             };
             let upload = blobs.begin(new).await.unwrap();
-            let arrival = Arrival::new(size, 0, "peer".into(), None, blobs.clone(), clock);
-            arrival.began(&upload);
+            let download = Download::new(size, 0, "peer".into(), None, blobs.clone(), clock);
+            download.began(&upload);
             let mut writer = blobs.append(&upload, Some(0)).await.unwrap();
             writer.write(bytes.clone()).await.unwrap();
             writer.close().await.unwrap();
-            arrival.received(bytes, size);
-            let reader = arrival.read();
+            download.received(bytes, size);
+            let reader = download.read();
             let end = size - HELD_BACK_BYTES;
             assert!(reader.read(end - 1, 9).await.unwrap().len() == 1);
             assert!(reader.try_read(end, 9).is_none(), "the end is not verified yet");
-            arrival.verified();
+            download.verified();
             assert_eq!(reader.read(size - 1, 9).await.unwrap(), &[7][..]);
         });
     }

@@ -7,8 +7,8 @@ use dockless_meta::{Command, Keeper, UnusedCause, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName};
 
-use super::{due_ms, millis};
 use crate::error::Error;
+use crate::gc::{due_ms, millis};
 use crate::registry::Registry;
 
 /// Manifests that are read at once.
@@ -50,7 +50,7 @@ impl Registry {
                         break;
                     };
                     let used_ms =
-                        unused.since_ms.max(self.inner.use_log.last_recorded(view, repository, &root)?);
+                        unused.since_ms.max(self.gc.uses.log.last_recorded(view, repository, &root)?);
                     let is_deleted = unused.cause == UnusedCause::Released && used_ms == unused.since_ms;
                     let until_ms =
                         if is_deleted { Some(used_ms) } else { due_ms(self.settings(), &unused, used_ms) };
@@ -68,8 +68,8 @@ impl Registry {
         repository: &RepositoryName,
         idle: Duration,
     ) -> Result<BTreeSet<Digest>, Error> {
-        let view = self.inner.view()?;
-        let before_ms = self.inner.runtime.clock.unix_ms().saturating_sub(millis(idle));
+        let view = self.local.view()?;
+        let before_ms = self.local.runtime.clock.unix_ms().saturating_sub(millis(idle));
         let (mut idle, mut used, mut after) = (BTreeSet::new(), Vec::new(), None);
         loop {
             let page = view.manifests(repository, after.as_ref(), PAGE)?;
@@ -98,10 +98,10 @@ impl Registry {
         repository: &RepositoryName,
         manifests: BTreeSet<Digest>,
     ) -> Result<(), Error> {
-        self.inner.writable()?;
+        self.local.writable()?;
         for digest in manifests {
             // It may have been removed meanwhile.
-            let _ = self.inner.submit(Command::DropCopy { repository: repository.clone(), digest }).await?;
+            let _ = self.local.submit(Command::DropCopy { repository: repository.clone(), digest }).await?;
         }
         Ok(())
     }

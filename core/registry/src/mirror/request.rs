@@ -1,29 +1,30 @@
-//! Requests to one source, with the verification of its answers.
+//! Requests to one source, with the verification of its responses.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use dockless_oci::{Digest, Reference};
+use dockless_meta::Command;
+use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::BoxFuture;
 use dockless_store::Blob;
 use futures_util::FutureExt as _;
 
-use super::arrival::{Arrival, HELD_BACK_BYTES};
+use super::download::{Download, Downloads, HELD_BACK_BYTES};
 use super::in_place::InPlace;
-use super::question::Question;
-use super::reply::Reply;
-use super::reuse::{Reused, link_joined};
+use super::lookup::{LookupKey, Response, TransferError};
 use super::tracked_source::TrackedSource;
-use super::transfer::{
-    IN_PLACE_WITHIN, Incoming, PROGRESS_WITHIN, Transfer, TransferError, UPSTREAM_WITHIN, bytes_of,
-};
+use super::transfer::{IN_PLACE_WITHIN, Incoming, PROGRESS_WITHIN, Transfer, UPSTREAM_WITHIN, bytes_of};
 use super::verify;
 use crate::cache::ITEM_BYTES_MAX;
 use crate::content::{BlobBody, BlobContent, Manifest};
-use crate::inner::Inner;
+use crate::error::Error;
+use crate::local::LocalStorage;
 use crate::source::{RequestContext, SourceBlob, SourceError, SourceKind, StreamedBlob};
 
 /// Manifests up to this size are hashed and parsed without another thread: that takes less than 0.1 ms.
 const INLINE_BYTES_MAX: usize = 64 << 10;
+
+/// The maximum number of repositories with a blob that are searched. Finding none costs a download.
+const HOLDERS_MAX: usize = 1_000;
 
 /// The blob for all requests that share a lookup.
 #[derive(Clone)]
@@ -33,7 +34,7 @@ pub(super) enum Found {
     /// Only one of them can use it, because a reader in place verifies what is read in order. The others ask again.
     Once(Arc<Mutex<Option<BlobContent>>>),
     /// It is being received from another node, and all of them can follow.
-    Arriving(Arc<Arrival>),
+    Arriving(Arc<Download>),
 }
 
 impl Found {
@@ -45,10 +46,10 @@ impl Found {
             Self::Once(content) => {
                 Some((content.lock().unwrap_or_else(PoisonError::into_inner).take()?, None))
             }
-            Self::Arriving(arrival) => {
-                let blob = arrival.read();
+            Self::Arriving(download) => {
+                let blob = download.read();
                 let content = BlobContent { size: blob.size, body: BlobBody::File(blob) };
-                Some((content, Some(arrival.from.clone())))
+                Some((content, Some(download.from.clone())))
             }
         }
     }
@@ -56,7 +57,8 @@ impl Found {
 
 /// A request to one source.
 pub(super) struct SourceRequest {
-    pub(super) inner: Arc<Inner>,
+    pub(super) local: Arc<LocalStorage>,
+    pub(super) downloads: Arc<Downloads>,
     pub(super) tracked: Arc<TrackedSource>,
     /// The position of the source.
     pub(super) source: usize,
@@ -65,34 +67,34 @@ pub(super) struct SourceRequest {
 
 impl SourceRequest {
     /// Requests a manifest.
-    pub(super) async fn manifest(self, reference: Reference) -> Reply<Manifest> {
+    pub(super) async fn manifest(self, reference: Reference) -> Response<Manifest> {
         let given = match self.tracked.source.manifest(&self.context, &reference).await {
             Ok(Some(given)) => given,
-            Ok(None) => return Reply::No,
-            Err(error) => return Reply::Failed(error),
+            Ok(None) => return Response::No,
+            Err(error) => return Response::Failed(error),
         };
         let checked = if given.bytes.len() <= INLINE_BYTES_MAX {
             verify::manifest(given, &reference)
         } else {
             let check = move || verify::manifest(given, &reference);
-            match self.inner.runtime.blocking("source manifest check", check).await {
+            match self.local.runtime.blocking("source manifest check", check).await {
                 Ok(checked) => checked,
-                Err(lost) => return Reply::Broken(lost.into()),
+                Err(lost) => return Response::Broken(lost.into()),
             }
         };
-        checked.map_or_else(Reply::Failed, Reply::Good)
+        checked.map_or_else(Response::Failed, Response::Good)
     }
 
     /// Requests a blob, which is then read in place or from the store.
-    pub(super) async fn blob(self, digest: Digest) -> Reply<Found> {
+    pub(super) async fn blob(self, digest: Digest) -> Response<Found> {
         match self.reuse(&digest).await {
             Some(Reused::Stored(blob)) => return content(blob, &digest).await,
-            Some(Reused::Arriving(arrival)) => return Reply::Good(Found::Arriving(arrival)),
+            Some(Reused::Arriving(download)) => return Response::Good(Found::Arriving(download)),
             None => {}
         }
         match self.tracked.source.blob(&self.context, &digest).await {
-            Ok(None) => Reply::No,
-            Err(error) => Reply::Failed(error),
+            Ok(None) => Response::No,
+            Err(error) => Response::Failed(error),
             Ok(Some(SourceBlob::InPlace(blob))) => self.in_place(blob, digest).await,
             Ok(Some(SourceBlob::Foreign { size, bytes })) => {
                 let link = !self.tracked.traits.private;
@@ -103,16 +105,16 @@ impl SourceRequest {
                         Err(error) => error.into(),
                     }
                 };
-                Reply::Promise(taken.boxed())
+                Response::Promise(taken.boxed())
             }
             Ok(Some(SourceBlob::Streamed(blob))) => self.streamed(blob, digest),
         }
     }
 
     /// Receives a blob from another node. Clients can read it meanwhile, or after it was verified.
-    fn streamed(self, blob: StreamedBlob, digest: Digest) -> Reply<Found> {
+    fn streamed(self, blob: StreamedBlob, digest: Digest) -> Response<Found> {
         match self.arrive(blob, digest.clone()) {
-            Ok(Arriving::Readable(arrival)) => Reply::Good(Found::Arriving(arrival)),
+            Ok(Arriving::Readable(download)) => Response::Good(Found::Arriving(download)),
             Ok(Arriving::Unread(taken)) => {
                 let taken = async move {
                     match taken.await {
@@ -120,9 +122,9 @@ impl SourceRequest {
                         Err(error) => error.into(),
                     }
                 };
-                Reply::Promise(taken.boxed())
+                Response::Promise(taken.boxed())
             }
-            Err(reply) => reply.into(),
+            Err(response) => response.into(),
         }
     }
 
@@ -130,21 +132,21 @@ impl SourceRequest {
     /// not small, and no wrong bytes were received for its digest recently.
     fn arrive(self, blob: StreamedBlob, digest: Digest) -> Result<Arriving, TransferError> {
         let StreamedBlob { size, from, bytes, arrived, ahead, file, verdict } = blob;
-        let (inner, repository, source) = (self.inner.clone(), self.context.repository.clone(), self.source);
-        let stated = inner.stated_size(&repository, &digest)?;
+        let (local, repository, source) = (self.local.clone(), self.context.repository.clone(), self.source);
+        let stated = local.stated_size(&repository, &digest)?;
         if stated.is_some_and(|stated| stated != size) {
             verdict(false);
             let what = format!("{from} has another size of the blob {digest} than its manifest says");
             return Err(TransferError::Source(SourceError::Refused(what)));
         }
-        if let Some(arrival) = self.join_download(&digest) {
-            return Ok(Arriving::Readable(arrival));
+        if let Some(download) = self.join_download(&digest) {
+            return Ok(Arriving::Readable(download));
         }
-        let clock = inner.runtime.clock.clone();
+        let (clock, downloads) = (local.runtime.clock.clone(), self.downloads.clone());
         let is_small = size <= (ITEM_BYTES_MAX as u64).max(HELD_BACK_BYTES);
         let mut transfer =
             Transfer { arrived, file, ..self.transfer(digest.clone(), true, Some(size), bytes) };
-        if stated.is_none() || is_small || inner.arrivals.is_suspect(&digest, clock.monotonic()) {
+        if stated.is_none() || is_small || downloads.is_suspect(&digest, clock.monotonic()) {
             let taken = async move {
                 let taken = transfer.run().await;
                 verdict(!matches!(&taken, Err(TransferError::Source(SourceError::Damaged(_)))));
@@ -158,68 +160,66 @@ impl SourceRequest {
             };
             return Ok(Arriving::Unread(taken.boxed()));
         }
-        if let Some(arrival) = inner.arrivals.find(&repository, &digest) {
+        if let Some(download) = downloads.find(&repository, &digest) {
             // Another request began a transfer meanwhile.
-            return Ok(Arriving::Readable(arrival));
+            return Ok(Arriving::Readable(download));
         }
-        let arrival = Arrival::new(size, source, from, ahead, inner.blobs.clone(), clock);
-        inner.arrivals.add(&repository, &digest, &arrival);
-        transfer.arrival = Some(arrival.clone());
-        let (runtime, followed) = (inner.runtime.clone(), arrival.clone());
+        let download = Download::new(size, source, from, ahead, local.blobs.clone(), clock);
+        downloads.add(&repository, &digest, &download);
+        transfer.download = Some(download.clone());
+        let (runtime, followed) = (local.runtime.clone(), download.clone());
         runtime.spawn("blob from another node", async move {
             let mut taken = transfer.run().await;
             if taken.is_ok()
-                && let Err(error) = link_joined(&inner, &followed, &repository, &digest).await
+                && let Err(error) = link_joined(&local, &followed, &repository, &digest).await
             {
                 taken = Err(error.into());
             }
             let damaged = matches!(&taken, Err(TransferError::Source(SourceError::Damaged(_))));
             verdict(!damaged);
             if damaged {
-                inner.arrivals.suspect(&digest, inner.runtime.clock.monotonic());
+                downloads.suspect(&digest, local.runtime.clock.monotonic());
             }
-            inner.arrivals.remove(&repository, &digest);
-            followed.ended(taken.map_err(|error| {
-                let why = error.to_string();
+            downloads.remove(&repository, &digest);
+            followed.ended(taken.inspect_err(|why| {
                 let from = &followed.from;
                 tracing::warn!(%repository, %digest, %from, %why, "a blob of another node did not arrive");
-                why
             }));
         });
-        Ok(Arriving::Readable(arrival))
+        Ok(Arriving::Readable(download))
     }
 
     /// The size of a blob according to the source. If the source does not know it, the blob is copied.
-    pub(super) async fn size(self, digest: Digest) -> Reply<u64> {
+    pub(super) async fn size(self, digest: Digest) -> Response<u64> {
         // For upstream registries the manifest has the size, which saves a request.
         if self.tracked.source.upstream().is_some()
-            && let Ok(Some(size)) = self.inner.stated_size(&self.context.repository, &digest)
+            && let Ok(Some(size)) = self.local.stated_size(&self.context.repository, &digest)
         {
-            return Reply::Good(size);
+            return Response::Good(size);
         }
         match self.tracked.source.blob(&self.context, &digest).await {
-            Ok(None) => Reply::No,
-            Err(error) => Reply::Failed(error),
-            Ok(Some(SourceBlob::InPlace(blob))) => Reply::Good(blob.size),
-            Ok(Some(SourceBlob::Foreign { size: Some(size), .. })) => Reply::Good(size),
-            Ok(Some(SourceBlob::Streamed(blob))) => Reply::Good(blob.size),
+            Ok(None) => Response::No,
+            Err(error) => Response::Failed(error),
+            Ok(Some(SourceBlob::InPlace(blob))) => Response::Good(blob.size),
+            Ok(Some(SourceBlob::Foreign { size: Some(size), .. })) => Response::Good(size),
+            Ok(Some(SourceBlob::Streamed(blob))) => Response::Good(blob.size),
             Ok(Some(SourceBlob::Foreign { size: None, bytes })) => {
                 let link = !self.tracked.traits.private;
-                Reply::Promise(size_of(self.transfer(digest, link, None, bytes)))
+                Response::Promise(size_of(self.transfer(digest, link, None, bytes)))
             }
         }
     }
 
     /// Copies a blob into the repository; returns its size.
-    pub(super) async fn copy(self, digest: Digest) -> Reply<u64> {
+    pub(super) async fn copy(self, digest: Digest) -> Response<u64> {
         match self.reuse(&digest).await {
-            Some(Reused::Stored(blob)) => return Reply::Good(blob.size),
-            Some(Reused::Arriving(arrival)) => return Reply::Promise(size_once_whole(arrival)),
+            Some(Reused::Stored(blob)) => return Response::Good(blob.size),
+            Some(Reused::Arriving(download)) => return Response::Promise(size_once_whole(download)),
             None => {}
         }
         let transfer = match self.tracked.source.blob(&self.context, &digest).await {
-            Ok(None) => return Reply::No,
-            Err(error) => return Reply::Failed(error),
+            Ok(None) => return Response::No,
+            Err(error) => return Response::Failed(error),
             Ok(Some(SourceBlob::InPlace(blob))) => {
                 let (size, bytes) = (Some(blob.size), bytes_of(blob, digest.clone()));
                 Transfer { progress_within: IN_PLACE_WITHIN, ..self.transfer(digest, true, size, bytes) }
@@ -227,40 +227,40 @@ impl SourceRequest {
             Ok(Some(SourceBlob::Foreign { size, bytes })) => self.transfer(digest, true, size, bytes),
             Ok(Some(SourceBlob::Streamed(blob))) => {
                 return match self.arrive(blob, digest) {
-                    Ok(Arriving::Readable(arrival)) => Reply::Promise(size_once_whole(arrival)),
-                    Ok(Arriving::Unread(taken)) => Reply::Promise(
-                        async move { taken.await.map_or_else(Into::into, |blob| Reply::Good(blob.size)) }
+                    Ok(Arriving::Readable(download)) => Response::Promise(size_once_whole(download)),
+                    Ok(Arriving::Unread(taken)) => Response::Promise(
+                        async move { taken.await.map_or_else(Into::into, |blob| Response::Good(blob.size)) }
                             .boxed(),
                     ),
                     Err(error) => error.into(),
                 };
             }
         };
-        Reply::Promise(size_of(transfer))
+        Response::Promise(size_of(transfer))
     }
 
     /// A blob that is read in place. Small ones are verified first, so that another source can be asked if they are
     /// damaged.
-    async fn in_place(self, blob: Blob, digest: Digest) -> Reply<Found> {
+    async fn in_place(self, blob: Blob, digest: Digest) -> Response<Found> {
         if blob.size <= ITEM_BYTES_MAX as u64 {
             return content(blob, &digest).await;
         }
         let size = blob.size;
-        let clock = self.inner.runtime.clock.clone();
-        let question = Question::blob(&self.context, &digest);
-        let watched = InPlace { blob, digest, question, tracked: self.tracked, clock }.watched();
+        let clock = self.local.runtime.clock.clone();
+        let key = LookupKey::blob(&self.context, &digest);
+        let watched = InPlace { blob, digest, key, tracked: self.tracked, clock }.watched();
         let content = BlobContent { size, body: BlobBody::File(watched) };
-        Reply::Good(Found::Once(Arc::new(Mutex::new(Some(content)))))
+        Response::Good(Found::Once(Arc::new(Mutex::new(Some(content)))))
     }
 
     fn transfer(self, digest: Digest, link: bool, size: Option<u64>, bytes: Incoming) -> Transfer {
         let repository = self.context.repository;
-        let (inner, tracked) = (self.inner, self.tracked);
+        let (local, tracked) = (self.local, self.tracked);
         let progress_within =
             if tracked.source.upstream().is_some() { UPSTREAM_WITHIN } else { PROGRESS_WITHIN };
         let link = link && tracked.traits.kind != SourceKind::Cluster;
         Transfer {
-            inner,
+            local,
             tracked,
             repository,
             digest,
@@ -270,34 +270,64 @@ impl SourceRequest {
             arrived: None,
             file: None,
             progress_within,
-            arrival: None,
+            download: None,
         }
+    }
+
+    /// The blob from another repository of the same upstream registry; `None` if it must be downloaded.
+    ///
+    /// The registry must confirm that the repository has the blob. Otherwise anybody who can publish a manifest there
+    /// could read the private layers of other repositories through this node.
+    async fn reuse(&self, digest: &Digest) -> Option<Reused> {
+        let (upstream, repository) = (self.tracked.source.upstream()?, &self.context.repository);
+        let holder = || {
+            let holders = self.local.view().ok()?.blob_holders(digest, None, HOLDERS_MAX).ok()?;
+            holders.into_iter().find(|holder| upstream.owns(holder) && !self.local.is_missing(digest))
+        };
+        let is_arriving = self.downloads.find_among(digest, |other| upstream.owns(other)).is_some();
+        if !(is_arriving || holder().is_some()) || !upstream.has_blob(repository, digest).await {
+            return None;
+        }
+        if let Some(download) = self.join_download(digest) {
+            return Some(Reused::Arriving(download));
+        }
+        let from = holder()?;
+        let blob = self.local.blobs.open(digest).await.ok()??;
+        mount(&self.local, &from, repository.clone(), digest).await.ok()?;
+        Some(Reused::Stored(blob))
+    }
+
+    /// Joins a running download from the same upstream registry, which has confirmed the blob for this repository.
+    fn join_download(&self, digest: &Digest) -> Option<Arc<Download>> {
+        let upstream = self.tracked.source.upstream()?;
+        let download = self.downloads.find_among(digest, |other| upstream.owns(other))?;
+        download.join(&self.context.repository).then_some(download)
     }
 }
 
 /// A blob that is being received from another node.
 enum Arriving {
     /// Clients can read it meanwhile.
-    Readable(Arc<Arrival>),
+    Readable(Arc<Download>),
     /// It must be verified completely before it is served.
     Unread(BoxFuture<'static, Result<Blob, TransferError>>),
 }
 
 /// Waits until a blob is complete; returns its size.
-fn size_once_whole(arrival: Arc<Arrival>) -> BoxFuture<'static, Reply<u64>> {
+fn size_once_whole(download: Arc<Download>) -> BoxFuture<'static, Response<u64>> {
     async move {
-        match arrival.whole().await {
-            Ok(size) => Reply::Good(size),
-            Err(why) => Reply::Failed(SourceError::Refused(why)),
+        match download.whole().await {
+            Ok(size) => Response::Good(size),
+            Err(why) => Response::Failed(SourceError::Refused(why.to_string())),
         }
     }
     .boxed()
 }
 
-fn size_of(transfer: Transfer) -> BoxFuture<'static, Reply<u64>> {
+fn size_of(transfer: Transfer) -> BoxFuture<'static, Response<u64>> {
     async move {
         match transfer.run().await {
-            Ok(blob) => Reply::Good(blob.size),
+            Ok(blob) => Response::Good(blob.size),
             Err(error) => error.into(),
         }
     }
@@ -305,13 +335,46 @@ fn size_of(transfer: Transfer) -> BoxFuture<'static, Reply<u64>> {
 }
 
 /// Prepares a stored blob for clients. Small ones are read into memory.
-async fn content(blob: Blob, digest: &Digest) -> Reply<Found> {
+async fn content(blob: Blob, digest: &Digest) -> Response<Found> {
     let size = blob.size;
     if size > ITEM_BYTES_MAX as u64 {
-        return Reply::Good(Found::Shared(BlobContent { size, body: BlobBody::File(blob) }));
+        return Response::Good(Found::Shared(BlobContent { size, body: BlobBody::File(blob) }));
     }
     match verify::small_blob(&blob, digest).await {
-        Ok(bytes) => Reply::Good(Found::Shared(BlobContent { size, body: BlobBody::Cached(bytes) })),
-        Err(error) => Reply::Failed(error),
+        Ok(bytes) => Response::Good(Found::Shared(BlobContent { size, body: BlobBody::Cached(bytes) })),
+        Err(error) => Response::Failed(error),
     }
+}
+
+/// A blob that was downloaded for another repository.
+enum Reused {
+    /// It is stored, and was added to the repository.
+    Stored(Blob),
+    /// It is being downloaded, and will be added.
+    Arriving(Arc<Download>),
+}
+
+/// Adds a blob that has arrived in `from` to the repositories that joined its download.
+async fn link_joined(
+    local: &LocalStorage,
+    download: &Download,
+    from: &RepositoryName,
+    digest: &Digest,
+) -> Result<(), Error> {
+    for repository in download.close_joining() {
+        if repository != *from {
+            mount(local, from, repository, digest).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn mount(
+    local: &LocalStorage,
+    from: &RepositoryName,
+    repository: RepositoryName,
+    digest: &Digest,
+) -> Result<(), Error> {
+    local.submit(Command::MountBlob { from: from.clone(), repository, digest: digest.clone() }).await??;
+    Ok(())
 }

@@ -1,10 +1,12 @@
-//! The state that all handles of a registry share, and helpers of all operations.
+//! What this node stores: the ledger and the blobs, with their locks and their cache. It never asks a source.
+
+mod read;
+mod write;
 
 use std::collections::HashSet;
 use std::future::Future;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
-use std::time::Duration;
 
 use dockless_meta::command::{Command, Rejection};
 use dockless_meta::event::Event;
@@ -17,17 +19,6 @@ use tokio::sync::{MutexGuard, RwLock, oneshot};
 
 use crate::cache::Cache;
 use crate::error::Error;
-use crate::gc::forecast::Space;
-use crate::gc::pulled::RecentPulls;
-use crate::gc::use_log::UseLog;
-use crate::gc::uses::UseExchange;
-use crate::gc::wanted::Wanted;
-use crate::membership::Membership;
-use crate::mirror::arrival::Arrivals;
-use crate::objects::GatheredObjects;
-use crate::quota::Quotas;
-use crate::replica::PromisedBlobs;
-use crate::scrub::ScrubStatus;
 use crate::settings::Settings;
 use crate::statistics::Statistics;
 
@@ -41,38 +32,32 @@ pub(crate) const FILE_LOCKS: usize = 256;
 /// they are pulled.
 const MISSING_MAX: usize = 10_000;
 
-/// The parts of a registry and its state between requests.
-pub(crate) struct Inner {
+/// A node's place in a cluster.
+pub trait Membership: Send + Sync {
+    /// Whether all members are known to have this node's retention rules and immutable tags.
+    fn shares_retention(&self) -> bool;
+
+    /// Whether the cluster is known to go on without this node: it has not joined yet, is behind, or was removed.
+    fn is_left_behind(&self) -> bool;
+}
+
+/// The ledger and the blob store of this node. All other parts of the registry build on it.
+pub(crate) struct LocalStorage {
     pub(crate) ledger: Arc<dyn Ledger>,
     pub(crate) blobs: Arc<dyn BlobStore>,
     pub(crate) runtime: Runtime,
     pub(crate) settings: Settings,
-    pub(crate) cache: Cache,
+    cache: Cache,
     pub(crate) statistics: Statistics,
-    pub(crate) arrivals: Arrivals,
-    pub(crate) gathered: GatheredObjects,
-    pub(crate) promised: PromisedBlobs,
-    /// Content that unfinished pushes rely on, for garbage collection.
-    pub(crate) wanted: Wanted,
-    pub(crate) recent_pulls: RecentPulls,
-    pub(crate) use_log: UseLog,
-    pub(crate) use_exchange: UseExchange,
-    pub(crate) quotas: Quotas,
-    scrubbed: Mutex<ScrubStatus>,
     repository_locks: Vec<tokio::sync::Mutex<()>>,
     file_locks: Vec<RwLock<()>>,
-    /// Held by a run of garbage collection.
-    pub(crate) collecting: tokio::sync::Mutex<()>,
-    /// Held while [`Inner::known_space`] is calculated.
-    pub(crate) calculating_space: tokio::sync::Mutex<()>,
-    known_space: Mutex<Option<(Duration, Space)>>,
     missing: Mutex<HashSet<Digest>>,
-    pub(crate) membership: OnceLock<Weak<dyn Membership>>,
+    membership: OnceLock<Weak<dyn Membership>>,
     stop: ShutdownTrigger,
     stopping: Shutdown,
 }
 
-impl Inner {
+impl LocalStorage {
     pub(crate) fn new(
         ledger: Arc<dyn Ledger>,
         blobs: Arc<dyn BlobStore>,
@@ -81,26 +66,13 @@ impl Inner {
         statistics: Statistics,
     ) -> Self {
         let (stop, stopping) = shutdown();
-        let quotas = Quotas::new(settings.quotas.clone());
         Self {
             cache: Cache::new(settings.cache_bytes_max),
-            use_log: UseLog::new(&settings),
-            use_exchange: UseExchange::default(),
             ledger,
             blobs,
             runtime,
             settings,
             statistics,
-            arrivals: Arrivals::default(),
-            gathered: GatheredObjects::default(),
-            promised: PromisedBlobs::default(),
-            wanted: Wanted::default(),
-            recent_pulls: RecentPulls::default(),
-            quotas,
-            scrubbed: Mutex::default(),
-            collecting: tokio::sync::Mutex::default(),
-            calculating_space: tokio::sync::Mutex::default(),
-            known_space: Mutex::default(),
             file_locks: (0..FILE_LOCKS).map(|_| RwLock::default()).collect(),
             repository_locks: (0..REPOSITORY_LOCKS).map(|_| tokio::sync::Mutex::default()).collect(),
             missing: Mutex::default(),
@@ -115,13 +87,13 @@ impl Inner {
         self.stop.trigger();
     }
 
-    /// Requested by [`Inner::begin_stop`], and when this is dropped.
+    /// Requested by [`LocalStorage::begin_stop`], and when this is dropped.
     pub(crate) fn stopping(&self) -> Shutdown {
         self.stopping.clone()
     }
 
     /// Runs work to its end even if the client disconnects.
-    pub(crate) async fn to_its_end<T: Send + 'static>(
+    pub(crate) async fn detached<T: Send + 'static>(
         &self,
         name: &'static str,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
@@ -169,16 +141,6 @@ impl Inner {
         &self.file_locks[file_group(digest)]
     }
 
-    /// The space that will become free, and when that was calculated.
-    pub(crate) fn known_space(&self) -> std::sync::MutexGuard<'_, Option<(Duration, Space)>> {
-        self.known_space.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The progress of scrubbing.
-    pub(crate) fn scrubbed(&self) -> std::sync::MutexGuard<'_, ScrubStatus> {
-        self.scrubbed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Remembers that the file of a linked blob is missing or damaged. The blob then counts as unknown, so that clients
     /// push it again.
     pub(crate) fn note_missing(&self, digest: &Digest) {
@@ -203,6 +165,22 @@ impl Inner {
 
     pub(crate) fn is_missing(&self, digest: &Digest) -> bool {
         self.missing.lock().unwrap_or_else(PoisonError::into_inner).contains(digest)
+    }
+
+    pub(crate) fn set_membership(&self, membership: Weak<dyn Membership>) {
+        let _ = self.membership.set(membership);
+    }
+
+    pub(crate) fn membership(&self) -> Option<Arc<dyn Membership>> {
+        self.membership.get()?.upgrade()
+    }
+
+    /// Refuses on a cluster member whose ledger may lack acknowledged changes.
+    pub(crate) fn follows_cluster(&self) -> Result<(), Error> {
+        match self.ledger.is_replicated().then(|| self.ledger.check()) {
+            None | Some(Ok(()) | Err(LedgerError::Full)) => Ok(()),
+            Some(Err(error)) => Err(error.into()),
+        }
     }
 }
 

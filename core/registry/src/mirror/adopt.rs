@@ -4,6 +4,8 @@
 //! Clients ask for each blob before they upload it, and skip those that a source has. Without a copy, the pushed image
 //! would be incomplete once the source deletes them.
 
+use std::sync::Arc;
+
 use dockless_meta::command::{Command, PutManifest};
 use dockless_oci::manifest::{ManifestFacts, ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
@@ -11,9 +13,9 @@ use dockless_runtime::BoxFuture;
 use futures_util::FutureExt as _;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
+use super::Mirror;
 use crate::content::Manifest;
 use crate::error::Error;
-use crate::registry::Registry;
 use crate::source::RequestContext;
 
 /// The maximum number of references for which sources are asked because of one pushed manifest; images and indexes have
@@ -26,44 +28,50 @@ const AT_ONCE: usize = 4;
 /// The maximum depth of nested indexes.
 const DEPTH_MAX: usize = 3;
 
-impl Registry {
+impl Mirror {
     /// Copies what a manifest references, the repository does not have and a source has, for the user who pushes it.
     /// This includes sources that restrict access, because pushing a manifest means to publish what it references. What
     /// no source has stays missing.
     ///
     /// [`Error::Unavailable`] if sources that may have it do not answer: the client may have skipped its upload because
     /// of them.
-    pub(crate) async fn adopt(&self, context: &RequestContext, facts: &ManifestFacts) -> Result<(), Error> {
-        if self.mirror.is_empty() {
+    pub(crate) async fn adopt(
+        self: &Arc<Self>,
+        context: &RequestContext,
+        facts: &ManifestFacts,
+    ) -> Result<(), Error> {
+        if self.is_empty() {
             return Ok(());
         }
         self.adopt_references(context.clone(), facts.clone(), DEPTH_MAX, Purpose::Push).await
     }
 
-    /// Copies an image or index from other nodes, with everything that it references, but without a tag.
-    ///
-    /// [`Error::ManifestUnknown`] if no node has it, or it is known to be deleted.
-    pub async fn copy_image(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
+    pub(crate) async fn copy_image(
+        self: &Arc<Self>,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<(), Error> {
         let context = RequestContext::by_owner(repository);
         self.adopt_manifest(&context, digest, DEPTH_MAX, Purpose::Copy).await
     }
 
-    /// Copies a manifest from another node, without what it references. The caller has verified its digest.
-    pub async fn keep_copy(&self, repository: &RepositoryName, manifest: &Manifest) -> Result<(), Error> {
+    pub(crate) async fn keep_copy(
+        &self,
+        repository: &RepositoryName,
+        manifest: &Manifest,
+    ) -> Result<(), Error> {
         let put = self.copied(repository, manifest.clone())?;
         self.store_copy(put).await
     }
 
     async fn store_copy(&self, put: PutManifest) -> Result<(), Error> {
         let name = Reference::Digest(put.digest.clone());
-        let change = self.inner.view()?.change(&put.repository, &name)?;
-        if let Some(names) = &self.names
-            && change.is_some_and(|change| change.target.is_none())
-        {
+        let change = self.local.view()?.change(&put.repository, &name)?;
+        if change.is_some_and(|change| change.target.is_none()) {
             // Another node has a manifest that was deleted, so it may have been pushed again.
-            names.refresh(&put.repository, Some(&[name])).await;
+            self.names.refresh(&put.repository, Some(&[name])).await;
         }
-        self.inner.submit(Command::CopyManifest(put)).await??;
+        self.local.submit(Command::CopyManifest(put)).await??;
         Ok(())
     }
 
@@ -84,23 +92,23 @@ impl Registry {
     }
 
     fn adopt_references(
-        &self,
+        self: &Arc<Self>,
         context: RequestContext,
         facts: ManifestFacts,
         depth: usize,
         purpose: Purpose,
     ) -> BoxFuture<'static, Result<(), Error>> {
-        let registry = self.clone();
+        let mirror = self.clone();
         async move {
-            let missing = registry.missing_references(&context.repository, &facts).await?;
+            let missing = mirror.local.missing_references(&context.repository, &facts).await?;
             let adopting = missing.into_iter().take(ADOPTED_MAX).map(|(digest, kind)| {
-                let (registry, context) = (registry.clone(), context.clone());
+                let (mirror, context) = (mirror.clone(), context.clone());
                 async move {
                     let adopted = match kind {
-                        ReferenceKind::Blob => registry.mirror.copy(&context, &digest).await.map(drop),
+                        ReferenceKind::Blob => mirror.copy(&context, &digest).await.map(drop),
                         ReferenceKind::Manifest if depth == 0 => return Ok(()),
                         ReferenceKind::Manifest => {
-                            registry.adopt_manifest(&context, &digest, depth - 1, purpose).await
+                            mirror.adopt_manifest(&context, &digest, depth - 1, purpose).await
                         }
                     };
                     match adopted {
@@ -116,15 +124,15 @@ impl Registry {
 
     /// Copies a manifest and what it references.
     async fn adopt_manifest(
-        &self,
+        self: &Arc<Self>,
         context: &RequestContext,
         digest: &Digest,
         depth: usize,
         purpose: Purpose,
     ) -> Result<(), Error> {
         let reference = Reference::Digest(digest.clone());
-        let (manifest, held) = match self.manifest_here(&context.repository, &reference).await {
-            Err(Error::ManifestUnknown) => (self.mirror.manifest(context, &reference).await?.content, false),
+        let (manifest, held) = match self.local.manifest(&context.repository, &reference).await {
+            Err(Error::ManifestUnknown) => (self.manifest(context, &reference).await?.content, false),
             here => (here?.0, true),
         };
         let put = self.copied(&context.repository, manifest)?;
@@ -132,7 +140,7 @@ impl Registry {
         match purpose {
             Purpose::Push => {
                 self.adopt_references(context.clone(), facts, depth, purpose).await?;
-                self.commit(put).await
+                self.local.commit(put, self.is_mirrored(&context.repository)).await
             }
             // The manifest is stored first: it has the sizes of the blobs, so that clients can read them while they are
             // copied.

@@ -1,0 +1,161 @@
+//! Stores blobs and manifests on this node in an order that survives crashes, and enforces immutable tags.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use dockless_meta::command::{Command, PutManifest, TagCondition};
+use dockless_meta::view::View;
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_store::{ChainList, UploadId};
+use futures_util::future::join;
+
+use super::LocalStorage;
+use crate::error::Error;
+use crate::names::NameSync;
+use crate::statistics::Content;
+
+/// The maximum number of tags of one manifest that are checked for immutable ones. A manifest with more is not deleted
+/// if the repository has immutable tags.
+const TAGS_CHECKED_MAX: usize = 10_000;
+
+impl LocalStorage {
+    /// Turns an upload into a durable blob and links it to a repository; returns the size. Runs to its end even if the
+    /// client disconnects, so that garbage collection never sees an intermediate state.
+    ///
+    /// [`Error::DigestInvalid`] if the bytes have another digest; the caller then deletes the upload.
+    pub(crate) async fn store_upload(
+        self: &Arc<Self>,
+        id: &UploadId,
+        digest: &Digest,
+        repository: Option<&RepositoryName>,
+    ) -> Result<u64, Error> {
+        let (this, id, digest, repository) = (self.clone(), id.clone(), digest.clone(), repository.cloned());
+        let work = async move {
+            let _bringing = this.file_lock(&digest).read().await;
+            let expect = this.submit(Command::ExpectBlob { digest: digest.clone() });
+            let (sealed, expected) = join(this.blobs.seal(&id, &digest), expect).await;
+            let size = sealed?;
+            expected??;
+            this.blobs.publish(&id, &digest).await?;
+            this.note_present(&digest);
+            if let Some(repository) = repository {
+                this.submit(Command::LinkBlob { repository, digest, size }).await??;
+            }
+            Ok(size)
+        };
+        self.detached("blob", work).await
+    }
+
+    /// Turns a verified file into a durable blob and links it to a repository. Returns `false` if the store cannot take the
+    /// file. Otherwise as [`LocalStorage::store_upload`].
+    pub(crate) async fn store_file(
+        self: &Arc<Self>,
+        digest: &Digest,
+        path: PathBuf,
+        list: ChainList,
+        repository: Option<&RepositoryName>,
+    ) -> Result<bool, Error> {
+        let (this, digest, repository) = (self.clone(), digest.clone(), repository.cloned());
+        let work = async move {
+            let _bringing = this.file_lock(&digest).read().await;
+            this.submit(Command::ExpectBlob { digest: digest.clone() }).await??;
+            let size = list.size();
+            if !this.blobs.take_verified(&digest, &path, list).await? {
+                return Ok(false);
+            }
+            this.note_present(&digest);
+            if let Some(repository) = repository {
+                this.submit(Command::LinkBlob { repository, digest, size }).await??;
+            }
+            Ok(true)
+        };
+        self.detached("blob", work).await
+    }
+
+    /// Submits a manifest to the ledger. With immutable tags, pushes by digest are checked as well, because the same
+    /// bytes with another media type would change the manifest of a tag.
+    pub(crate) async fn commit(self: &Arc<Self>, put: PutManifest, is_mirrored: bool) -> Result<(), Error> {
+        if self.settings.has_immutable(&put.repository) {
+            return self.commit_immutable(put, is_mirrored).await;
+        }
+        self.submit(Command::PutManifest(put)).await??;
+        Ok(())
+    }
+
+    /// A command cannot express that only some of its tags are immutable. They are checked first, under the lock of the
+    /// repository.
+    async fn commit_immutable(self: &Arc<Self>, put: PutManifest, is_mirrored: bool) -> Result<(), Error> {
+        let (repository, digest, tags) = (put.repository.clone(), put.digest.clone(), put.tags.clone());
+        let media_type = put.media_type.clone();
+        let check = move |this: &Self, view: &View| {
+            let held = view.manifest_head(&repository, &digest)?;
+            if held.is_some_and(|held| held.media_type != media_type)
+                && this.has_immutable_tag(view, &repository, &digest, is_mirrored)?
+            {
+                return Err(Error::TagImmutable);
+            }
+            for tag in tags.iter().filter(|tag| this.settings.is_immutable(&repository, tag)) {
+                if view.tag(&repository, tag)?.is_some_and(|current| current != digest) {
+                    return Err(Error::TagImmutable);
+                }
+            }
+            Ok(())
+        };
+        let repository = put.repository.clone();
+        self.submit_checked("manifest put", repository, Command::PutManifest(put), check).await
+    }
+
+    /// Submits a command if `check` succeeds. The repository is locked meanwhile, and the command is completed
+    /// even if the client disconnects.
+    pub(crate) async fn submit_checked(
+        self: &Arc<Self>,
+        name: &'static str,
+        repository: RepositoryName,
+        command: Command,
+        check: impl FnOnce(&Self, &View) -> Result<(), Error> + Send + 'static,
+    ) -> Result<(), Error> {
+        let this = self.clone();
+        self.detached(name, async move {
+            let _changing = this.lock_repository(&repository).await;
+            check(&this, &this.view()?)?;
+            this.submit(command).await??;
+            Ok(())
+        })
+        .await
+    }
+
+    /// Whether an immutable tag points to the manifest. A mirror has none: its upstream registry decides about tags.
+    pub(crate) fn has_immutable_tag(
+        &self,
+        view: &View,
+        repository: &RepositoryName,
+        digest: &Digest,
+        is_mirrored: bool,
+    ) -> Result<bool, Error> {
+        let tags = view.tags_of(repository, digest, TAGS_CHECKED_MAX)?;
+        let full = tags.len() == TAGS_CHECKED_MAX;
+        Ok(full || (!is_mirrored && tags.iter().any(|tag| self.settings.is_immutable(repository, tag))))
+    }
+
+    /// Deletes a tag, and tells the other members.
+    pub(crate) async fn delete_tag(
+        &self,
+        names: &NameSync,
+        repository: &RepositoryName,
+        tag: &Tag,
+        only_if: Option<TagCondition>,
+        is_mirrored: bool,
+    ) -> Result<(), Error> {
+        self.writable()?;
+        names.before_change(repository, vec![Reference::Tag(tag.clone())], None).await?;
+        if !is_mirrored && self.settings.is_immutable(repository, tag) {
+            let exists = self.view()?.tag(repository, tag)?.is_some();
+            return Err(if exists { Error::TagImmutable } else { Error::ManifestUnknown });
+        }
+        let command = Command::DeleteTag { repository: repository.clone(), tag: tag.clone(), only_if };
+        self.submit(command).await??;
+        self.statistics.delete(Content::Tag);
+        names.deleted(repository).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,164 @@
+//! Maintenance while the registry works: garbage collection, retention, scrubbing, and moving blobs between stores.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_oci::{Digest, RepositoryName};
+use dockless_store::StoreError;
+use futures_util::{StreamExt as _, stream};
+
+use crate::error::Error;
+use crate::gc::forecast::Space;
+use crate::gc::plan::Planned;
+use crate::gc::retention::{Keep, Pruned, Retention};
+use crate::gc::uses::{UsePeers, Uses};
+use crate::gc::{Collected, Wait};
+use crate::registry::Registry;
+use crate::scrub::ScrubStatus;
+
+/// Blobs that are moved at the same time. Most are small, and each costs a few requests.
+const AT_ONCE: usize = 8;
+
+/// Blobs that are read from the ledger at once.
+const PAGE: usize = 64;
+
+/// What a run moved.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Settled {
+    /// Blobs that were moved.
+    pub blobs: u64,
+    /// Their bytes.
+    pub bytes: u64,
+    /// Blobs that are damaged and stay where they are.
+    pub damaged: u64,
+    /// The last blob that was looked at. The next run begins after it.
+    pub after: Option<Digest>,
+    /// Whether all blobs were looked at.
+    pub complete: bool,
+}
+
+impl Registry {
+    /// Protects a blob or manifest that a client asked for before a push, because the client will not upload it.
+    ///
+    /// [`Error::BlobUnknown`] if it is being removed.
+    pub fn want(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
+        self.gc.want(repository, digest)
+    }
+
+    /// Like [`Registry::want`], also for the other nodes of a cluster, whose garbage collection does not know of the push.
+    pub async fn want_everywhere(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
+        self.gc.want_everywhere(repository, digest).await
+    }
+
+    /// Runs garbage collection; stops after about `limit`.
+    pub async fn collect(&self, wait: Wait, limit: Duration) -> Result<Collected, Error> {
+        self.gc.collect(&self.mirror, wait, limit).await
+    }
+
+    /// When and why manifests of a repository will be removed or kept, for up to `limit` of them after `after`.
+    pub async fn plan(
+        &self,
+        repository: &RepositoryName,
+        after: Option<&Digest>,
+        limit: usize,
+    ) -> Result<Vec<Planned>, Error> {
+        self.gc.plan(&self.mirror, repository, after, limit).await
+    }
+
+    /// The disk space that will become free, and when.
+    pub async fn space(&self) -> Result<Space, Error> {
+        self.gc.space().await
+    }
+
+    /// As [`Registry::space`], at most a minute old. Waits for a new calculation no longer than `wait`, and then returns an
+    /// older one, or `None`: after a large import it can take seconds.
+    pub async fn recent_space(&self, wait: Duration) -> Result<Option<Space>, Error> {
+        self.gc.recent_space(wait).await
+    }
+
+    /// Evicts copies until they have at most `bytes_max` bytes and at least `wanted` bytes less than now; returns the
+    /// freed bytes. Pushed images are never evicted.
+    pub async fn evict_copies(&self, bytes_max: u64, wanted: u64) -> Result<u64, Error> {
+        self.gc.evict_copies(&self.mirror, bytes_max, wanted).await
+    }
+
+    /// Removes the tags of a repository that do not meet `keep`; with `dry_run` only lists them.
+    pub async fn prune(
+        &self,
+        repository: &RepositoryName,
+        keep: Keep,
+        dry_run: bool,
+    ) -> Result<Pruned, Error> {
+        self.gc.pruner(&self.mirror).prune(repository, keep, dry_run).await
+    }
+
+    /// The retention rule of a repository. A mirror follows only rules that name its upstream registry.
+    #[must_use]
+    pub fn retention(&self, repository: &RepositoryName) -> Option<&Retention> {
+        self.settings().retention_of(repository, self.is_mirrored(repository))
+    }
+
+    /// Connects the other members. Only the first call has an effect.
+    pub fn share_uses_with(&self, peers: &[Arc<dyn UsePeers>]) {
+        self.gc.uses.share_with(peers);
+    }
+
+    /// Why the latest collection kept content that may have expired.
+    pub fn retention_problem(&self) -> Option<String> {
+        self.gc.uses.problem()
+    }
+
+    /// The uses in a repository that this node knows.
+    pub async fn uses(&self, repository: &RepositoryName) -> Result<Uses, Error> {
+        self.gc.uses.list(repository).await
+    }
+
+    /// Records the uses that another member knows.
+    pub async fn merge_uses(&self, repository: &RepositoryName, uses: Uses) -> Result<(), Error> {
+        self.gc.uses.merge(repository, uses).await
+    }
+
+    /// Lets all images count as used now, because a member was removed without passing on what it knew.
+    pub async fn note_lost_uses(&self) -> Result<(), Error> {
+        self.gc.uses.note_lost().await
+    }
+
+    /// The progress of scrubbing, and the damaged blobs.
+    pub async fn scrub_status(&self) -> Result<ScrubStatus, Error> {
+        self.scrubber.status().await
+    }
+
+    /// Moves the blobs after `after` to where new ones are kept; stops after about `limit`.
+    pub async fn settle_blobs(&self, after: Option<Digest>, limit: Duration) -> Result<Settled, Error> {
+        let until = self.local.runtime.clock.monotonic() + limit;
+        let mut settled = Settled { after, ..Settled::default() };
+        while self.local.runtime.clock.monotonic() < until {
+            let page = self.local.view()?.blobs(settled.after.as_ref(), PAGE)?;
+            let Some((last, _)) = page.last().cloned() else {
+                settled.complete = true;
+                break;
+            };
+            let moving = page.into_iter().map(|(digest, _)| self.settle_blob(digest));
+            let mut moving = stream::iter(moving).buffer_unordered(AT_ONCE);
+            while let Some(moved) = moving.next().await {
+                match moved {
+                    Ok(Some(bytes)) => {
+                        settled.blobs += 1;
+                        settled.bytes += bytes;
+                    }
+                    Ok(None) => {}
+                    Err(StoreError::Damaged(_)) => settled.damaged += 1,
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            settled.after = Some(last);
+        }
+        Ok(settled)
+    }
+
+    async fn settle_blob(&self, digest: Digest) -> Result<Option<u64>, StoreError> {
+        // Garbage collection must not delete it in between.
+        let _moving = self.local.file_lock(&digest).read().await;
+        self.local.blobs.settle(&digest).await
+    }
+}

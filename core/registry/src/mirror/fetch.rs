@@ -1,0 +1,112 @@
+//! Finds content on this node or else at the sources, and decides when content that was not found counts as absent.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dockless_oci::{Digest, Reference, RepositoryName};
+
+use super::Mirror;
+use crate::content::{BlobBody, Manifest, ManifestHead, Origin};
+use crate::error::Error;
+use crate::source::RequestContext;
+
+impl Mirror {
+    pub(crate) async fn find_manifest(
+        self: &Arc<Self>,
+        context: &RequestContext,
+        reference: &Reference,
+    ) -> Result<(Manifest, Origin), Error> {
+        let successor = self.successor(&context.repository, reference);
+        let reference = successor.as_ref().unwrap_or(reference);
+        let found = match self.local.manifest(&context.repository, reference).await {
+            Err(Error::ManifestUnknown) if !self.is_empty() => {
+                let found = self.manifest_elsewhere(context, reference).await;
+                found.map(|(manifest, source)| (manifest, Origin::Source(source)))
+            }
+            here => here,
+        };
+        self.unless_unreachable(&context.repository, Some(reference), found).await
+    }
+
+    pub(crate) async fn find_head(
+        self: &Arc<Self>,
+        context: &RequestContext,
+        reference: &Reference,
+    ) -> Result<ManifestHead, Error> {
+        let successor = self.successor(&context.repository, reference);
+        let reference = successor.as_ref().unwrap_or(reference);
+        match self.local.manifest_head(&context.repository, reference) {
+            Err(Error::ManifestUnknown) if !self.is_empty() => {}
+            here => return here,
+        }
+        let (Manifest { digest, media_type, bytes }, _) = self.manifest_elsewhere(context, reference).await?;
+        Ok(ManifestHead { digest, media_type, size: bytes.len() as u64 })
+    }
+
+    /// A manifest from a source, with the position of the source.
+    pub(crate) async fn manifest_elsewhere(
+        self: &Arc<Self>,
+        context: &RequestContext,
+        reference: &Reference,
+    ) -> Result<(Manifest, usize), Error> {
+        // A tag that another node set can point to a manifest that only other nodes have.
+        let known = match reference {
+            Reference::Tag(tag) => self.local.view()?.tag(&context.repository, tag)?.map(Reference::Digest),
+            Reference::Digest(_) => None,
+        };
+        let won = self.manifest(context, known.as_ref().unwrap_or(reference)).await?;
+        let from_member = self.is_member(won.source) && !self.local.settings.read_only;
+        if from_member || self.is_mirrored(&context.repository) {
+            self.check_visibility(&context.repository, Some(&won.content.digest)).await;
+            self.keep_copy(&context.repository, &won.content).await?;
+        }
+        Ok((won.content, won.source))
+    }
+
+    pub(crate) async fn read_blob(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+        bytes_max: usize,
+    ) -> Result<Option<Bytes>, Error> {
+        let content = match self.local.blob(&context.repository, digest).await {
+            Err(Error::BlobUnknown) if !self.is_empty() => self.blob(context, digest).await?.content,
+            here => here?.0,
+        };
+        let size = usize::try_from(content.size).ok().filter(|size| *size <= bytes_max);
+        match (content.body, size) {
+            (_, None) => Ok(None),
+            (BlobBody::Cached(bytes), _) => Ok(Some(bytes)),
+            (BlobBody::File(blob), Some(size)) => self.local.load_blob(digest, &blob, size).await.map(Some),
+        }
+    }
+
+    pub(crate) async fn confirm_absent(
+        &self,
+        repository: &RepositoryName,
+        name: Option<&Reference>,
+    ) -> Result<(), Error> {
+        // An upstream registry decides what exists in its repositories.
+        if self.is_mirrored(repository) {
+            return Ok(());
+        }
+        self.local.follows_cluster()?;
+        match &self.names.0 {
+            Some(others) => others.confirm_absent(repository, name).await.map_err(Error::Unavailable),
+            None => Ok(()),
+        }
+    }
+
+    /// Passes on the result of a lookup, but "unknown" only after [`Mirror::confirm_absent`].
+    pub(crate) async fn unless_unreachable<T>(
+        &self,
+        repository: &RepositoryName,
+        name: Option<&Reference>,
+        found: Result<T, Error>,
+    ) -> Result<T, Error> {
+        if matches!(found, Err(Error::ManifestUnknown | Error::BlobUnknown | Error::NameUnknown)) {
+            self.confirm_absent(repository, name).await?;
+        }
+        found
+    }
+}
