@@ -4,7 +4,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::path::Path;
 
 use clap::Args;
-use dockless_oci::{Digest, RepositoryName, Tag};
+use dockless_oci::{Digest, Platform, RepositoryName, Tag};
 use futures_util::stream::{self, StreamExt as _};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -127,20 +127,10 @@ impl Prefetch {
     fn platforms(&self) -> Vec<String> {
         match (self.all_platforms, self.platform.as_slice()) {
             (true, _) => Vec::new(),
-            (false, []) => vec![own_platform()],
+            (false, []) => vec![format!("linux/{}", Platform::own_architecture())],
             (false, platforms) => platforms.to_vec(),
         }
     }
-}
-
-/// The platform of this machine, in the notation of images.
-fn own_platform() -> String {
-    let architecture = match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    };
-    format!("linux/{architecture}")
 }
 
 /// The progress of an image, as one line on the terminal.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dockless_engines::{Part, image_manifest};
 use dockless_oci::descriptor::Descriptor;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
-use dockless_oci::{Digest, Reference, media_type};
+use dockless_oci::{Digest, Index, Platform, Reference, media_type};
 use serde::{Deserialize, Serialize};
 
 use super::bundle::{Bundle, Image};
@@ -38,27 +38,12 @@ struct RootFs {
     diff_ids: Vec<Digest>,
 }
 
-/// The parts of a manifest or index that are used here.
+/// The parts of a manifest that are used here.
 #[derive(Deserialize)]
 struct Parts {
     config: Option<Descriptor>,
     #[serde(default)]
     layers: Vec<Descriptor>,
-    #[serde(default)]
-    manifests: Vec<Choice>,
-}
-
-/// An image in an index.
-#[derive(Deserialize)]
-struct Choice {
-    digest: Digest,
-    platform: Option<Platform>,
-}
-
-#[derive(Deserialize)]
-struct Platform {
-    os: String,
-    architecture: String,
 }
 
 impl Saved {
@@ -69,21 +54,9 @@ impl Saved {
         manifest: &'a [u8],
         find: impl Fn(&Digest) -> Option<&'a [u8]>,
     ) -> Option<Self> {
-        let architecture = match std::env::consts::ARCH {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => other,
-        };
-        let mut parts: Parts = serde_json::from_slice(manifest).ok()?;
-        let fits = |choice: &&Choice| {
-            choice
-                .platform
-                .as_ref()
-                .is_some_and(|platform| platform.os == "linux" && platform.architecture == architecture)
-        };
-        if let Some(choice) = parts.manifests.iter().find(fits) {
-            parts = serde_json::from_slice(find(&choice.digest)?).ok()?;
-        }
+        let index: Index = serde_json::from_slice(manifest).ok()?;
+        let image = index.find("linux", Platform::own_architecture()).map_or(Some(manifest), find)?;
+        let parts: Parts = serde_json::from_slice(image).ok()?;
         let config = parts.config?;
         [media_type::OCI_CONFIG, media_type::DOCKER_CONFIG].contains(&config.media_type.as_str()).then(|| {
             Self {

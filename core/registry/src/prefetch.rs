@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
-use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_oci::{Digest, Index, Platform, Reference, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, timeout};
 use dockless_store::Blob;
 use futures_util::FutureExt as _;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use serde::Deserialize;
 
 use crate::access::Pattern;
 use crate::error::Error;
@@ -69,28 +68,9 @@ pub struct Progress {
     pub done: bool,
 }
 
-#[derive(Deserialize)]
-struct Index {
-    #[serde(default)]
-    manifests: Vec<Entry>,
-}
-
-#[derive(Deserialize)]
-struct Entry {
-    digest: Digest,
-    platform: Option<Platform>,
-}
-
-#[derive(Deserialize)]
-struct Platform {
-    os: String,
-    architecture: String,
-    variant: Option<String>,
-}
-
 impl Selection {
     fn wants(&self, platform: Option<&Platform>) -> bool {
-        let Some(Platform { os, architecture, variant }) = platform else { return true };
+        let Some(Platform { os, architecture, variant, .. }) = platform else { return true };
         let short = format!("{os}/{architecture}");
         let full = variant.as_ref().map(|variant| format!("{short}/{variant}"));
         let is_this = |wanted: &String| *wanted == short || Some(wanted) == full.as_ref();
@@ -141,8 +121,7 @@ impl Registry {
             let manifest = self.manifest(context, &Reference::Digest(digest.clone())).await?;
             let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
                 .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
-            let index: Index =
-                serde_json::from_slice(&manifest.bytes).unwrap_or(Index { manifests: Vec::new() });
+            let index: Index = serde_json::from_slice(&manifest.bytes).unwrap_or_default();
             for reference in parsed.facts.references.iter().filter(|reference| !reference.foreign) {
                 let entry = index.manifests.iter().find(|entry| entry.digest == reference.digest);
                 let wanted = selection.wants(entry.and_then(|entry| entry.platform.as_ref()));

@@ -1,11 +1,9 @@
 //! Manifests for engines that keep none. The same image gets the same bytes, and so the same digest, on every machine.
 
 use bytes::Bytes;
-use dockless_oci::{Digest, media_type};
+use dockless_oci::{Digest, Platform, media_type};
 use dockless_registry::Manifest;
 use serde::Deserialize;
-
-use super::docker::libpod::Platform;
 
 /// A blob: digest and size in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use dockless_meta::view::View;
 use dockless_meta::{Ledger, ManifestRecord};
 use dockless_oci::descriptor::Descriptor;
 use dockless_oci::manifest::ReferenceKind;
-use dockless_oci::{Digest, RepositoryName, Tag, media_type};
+use dockless_oci::{Digest, Index, Platform, RepositoryName, Tag, media_type};
 use dockless_registry::{Manifest, RequestContext};
 use dockless_store::BlobStore;
 use serde::Deserialize;
@@ -26,24 +26,6 @@ const MANIFESTS_BYTES_MAX: usize = 64 << 20;
 struct Image {
     config: Descriptor,
     layers: Vec<Descriptor>,
-}
-
-/// The fields of an index that are used here.
-#[derive(Deserialize)]
-struct Index {
-    manifests: Vec<Entry>,
-}
-
-#[derive(Deserialize)]
-struct Entry {
-    digest: Digest,
-    platform: Option<Platform>,
-}
-
-#[derive(Deserialize)]
-struct Platform {
-    os: String,
-    architecture: String,
 }
 
 /// Why an image is not loaded.
@@ -146,21 +128,7 @@ fn image_in(target: &LoadManifest, listed: &[LoadManifest]) -> Result<Image, Fai
 /// The image in an index that engines of this machine can run.
 fn ours(index: &[u8]) -> Option<Digest> {
     let index: Index = serde_json::from_slice(index).ok()?;
-    let mut entries = index.manifests.into_iter();
-    entries.find(|entry| entry.platform.as_ref().is_some_and(is_ours)).map(|entry| entry.digest)
-}
-
-/// Whether engines of this machine can run it. Platforms are named as in Go.
-fn is_ours(platform: &Platform) -> bool {
-    let architecture = match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "x86" => "386",
-        "aarch64" => "arm64",
-        "loongarch64" => "loong64",
-        "powerpc64" if cfg!(target_endian = "little") => "ppc64le",
-        other => other,
-    };
-    platform.os == std::env::consts::OS && platform.architecture == architecture
+    index.find(std::env::consts::OS, Platform::own_architecture()).cloned()
 }
 
 fn broken(error: impl std::fmt::Display) -> Failed {

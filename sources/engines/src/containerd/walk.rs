@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dockless_oci::manifest::{ParsedManifest, ReferenceFact, ReferenceKind};
-use dockless_oci::{Digest, media_type};
+use dockless_oci::{Digest, Index, IndexEntry, media_type};
 use dockless_registry::{Manifest, SourceError};
 use dockless_runtime::Lru;
-use serde::Deserialize;
 
-use super::super::blobs::EngineBlobs;
+use crate::blobs::EngineBlobs;
 
 /// The most manifests of an image that are read. The largest real indexes have several dozen.
 const MANIFESTS_MAX: usize = 512;
@@ -45,20 +44,6 @@ impl Missing {
     fn blob(digest: &Digest) -> Self {
         Self(format!("the engine has no {digest}"))
     }
-}
-
-/// The fields of an index that are used.
-#[derive(Deserialize)]
-struct Index {
-    #[serde(default)]
-    manifests: Vec<Entry>,
-}
-
-#[derive(Deserialize)]
-struct Entry {
-    digest: Digest,
-    #[serde(default)]
-    annotations: Option<std::collections::BTreeMap<String, String>>,
 }
 
 impl Walk<'_> {
@@ -191,7 +176,7 @@ impl Facts {
         let mut attestations = BTreeSet::new();
         if media_type::is_index(&media_type) {
             let index: Index = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
-            let marked = |entry: &Entry| {
+            let marked = |entry: &IndexEntry| {
                 entry
                     .annotations
                     .as_ref()

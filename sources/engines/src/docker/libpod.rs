@@ -1,11 +1,11 @@
 //! podman's own API, for images with several platforms, which docker's API does not report.
 
-use dockless_oci::Digest;
+use dockless_oci::{Digest, Platform};
 use http::{Method, StatusCode};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
-use super::super::socket::{CALL_TIME_MAX, Socket, SocketError, empty};
 use super::api::{IMAGE_BYTES_MAX, LIST_BYTES_MAX, Row, Version};
+use crate::socket::{CALL_TIME_MAX, Socket, SocketError, empty};
 
 /// podman's own API.
 pub(crate) struct Libpod(Socket);
@@ -25,19 +25,6 @@ pub(crate) struct ListedImage {
     pub(crate) digest: Digest,
     #[serde(default)]
     pub(crate) platform: Platform,
-}
-
-/// The platform of an image, in the format of an index.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Platform {
-    architecture: String,
-    os: String,
-    #[serde(rename = "os.version", default, skip_serializing_if = "Option::is_none")]
-    os_version: Option<String>,
-    #[serde(rename = "os.features", default, skip_serializing_if = "Option::is_none")]
-    os_features: Option<Vec<String>>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    variant: Option<String>,
 }
 
 impl Libpod {

@@ -1,13 +1,12 @@
 //! podman's images for several platforms under one name. They are served as an index of generated manifests.
 
-use dockless_oci::Digest;
+use dockless_oci::{Digest, Platform};
 use dockless_registry::{Blob, Manifest, SourceError};
 
-use super::super::driver::{Driver as _, Image};
-use super::super::manifest::index;
-use super::super::name::EngineName;
 use super::Docker;
-use super::libpod::Platform;
+use crate::driver::{Driver as _, Image};
+use crate::manifest::index;
+use crate::name::EngineName;
 
 /// The images under one name, with their platforms.
 pub(super) struct Platforms(Vec<(Image, Platform)>);

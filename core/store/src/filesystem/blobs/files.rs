@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use dockless_oci::digest::Digest;
 use dockless_runtime::{OpenMode, Stat};
@@ -25,14 +25,14 @@ pub(crate) struct BlobFiles {
     context: Arc<Context>,
     open: Arc<OpenFiles>,
     buffers: Arc<Buffers>,
-    verified: Mutex<VerifiedFiles>,
+    verified: VerifiedFiles,
     locks: Vec<Arc<tokio::sync::Mutex<()>>>,
 }
 
 impl BlobFiles {
     pub(crate) fn new(context: Arc<Context>) -> Self {
         let locks = (0..DIGEST_LOCKS).map(|_| Arc::default()).collect();
-        Self { context, open: Arc::default(), buffers: Arc::default(), verified: Mutex::default(), locks }
+        Self { context, open: Arc::default(), buffers: Arc::default(), verified: VerifiedFiles::new(), locks }
     }
 
     pub(crate) fn context(&self) -> &Arc<Context> {
@@ -64,14 +64,14 @@ impl BlobFiles {
         if let Some(shared) = self.open.get(digest).filter(|shared| shared.identity() == identity) {
             return Ok(Some(shared));
         }
-        let mut verified = lock(&self.verified).has(digest, &identity);
+        let mut verified = self.verified.has(digest, &identity);
         let mut list = None;
         if !verified && let Some(known) = derived::read(disk, &self.context.layout, digest, identity.size) {
             verified = known.identity == identity;
             list = known.list;
         }
         if verified {
-            lock(&self.verified).insert(digest.clone(), identity);
+            self.verified.insert(digest.clone(), identity);
         }
         let file = OpenFile::new(
             digest.clone(),
@@ -94,7 +94,7 @@ impl BlobFiles {
 
     /// Stores that the file of `digest` was verified. Blocks.
     pub(crate) fn remember(&self, digest: &Digest, identity: Stat, list: Option<ChainList>) {
-        lock(&self.verified).insert(digest.clone(), identity);
+        self.verified.insert(digest.clone(), identity);
         // Without it, the blob is hashed again after a restart.
         if let Err(error) =
             derived::write(self.context.disk(), &self.context.layout, digest, &Derived { identity, list })
@@ -106,7 +106,7 @@ impl BlobFiles {
     /// Whether `digest` has a file that was verified and has not changed since. Blocks.
     pub(crate) fn has_verified(&self, digest: &Digest) -> io::Result<bool> {
         match self.context.disk().stat(&self.context.layout.blob(digest)) {
-            Ok(identity) => Ok(lock(&self.verified).has(digest, &identity)),
+            Ok(identity) => Ok(self.verified.has(digest, &identity)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),
         }
@@ -126,7 +126,7 @@ impl BlobFiles {
     pub(crate) fn remove(&self, digest: &Digest) -> io::Result<u64> {
         let (disk, layout) = (self.context.disk(), &self.context.layout);
         self.open.forget(digest);
-        lock(&self.verified).remove(digest);
+        self.verified.remove(digest);
         let remove =
             |path: &Path| match disk.stat(path).and_then(|stat| disk.remove(path).map(|()| stat.size)) {
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
@@ -151,16 +151,11 @@ impl BlobFiles {
         };
         tracing::error!(%digest, "a blob is damaged and was put into quarantine; a push of it heals it");
         self.open.forget(digest);
-        lock(&self.verified).remove(digest);
+        self.verified.remove(digest);
         disk.rename(&path, &layout.quarantined(digest))?;
         match disk.remove(&layout.chain(digest)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
     }
-}
-
-/// Every change is a single step, so the value is valid even after a panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,47 +1,30 @@
 //! A limited list of verified files and their identities.
 
-use std::collections::HashMap;
-
 use dockless_oci::digest::Digest;
-use dockless_runtime::Stat;
+use dockless_runtime::{Lru, Stat};
 
-/// Entries in each half: together 16,384 blobs, about 4 MiB. Others are read again from the blob's derived file.
-const HALF: usize = 8192;
+/// The maximum number of files, about 4 MiB. Others are read again from the blob's derived file.
+const FILES_MAX: usize = 16_384;
 
-/// Roughly forgets the least recently used files: when the young half is full, it replaces the old one.
-#[derive(Default)]
-pub(crate) struct VerifiedFiles {
-    young: HashMap<Digest, Stat>,
-    old: HashMap<Digest, Stat>,
-}
+/// An LRU cache of the identities that files had when they were verified.
+pub(crate) struct VerifiedFiles(Lru<Digest, Stat>);
 
 impl VerifiedFiles {
+    pub(crate) fn new() -> Self {
+        Self(Lru::new(FILES_MAX))
+    }
+
     /// Whether the file of `digest` had this `identity` when it was last verified.
-    pub(crate) fn has(&mut self, digest: &Digest, identity: &Stat) -> bool {
-        if let Some(known) = self.young.get(digest) {
-            return known == identity;
-        }
-        match self.old.remove(digest) {
-            Some(known) => {
-                self.insert(digest.clone(), known);
-                known == *identity
-            }
-            None => false,
-        }
+    pub(crate) fn has(&self, digest: &Digest, identity: &Stat) -> bool {
+        self.0.get(digest).as_ref() == Some(identity)
     }
 
-    pub(crate) fn insert(&mut self, digest: Digest, identity: Stat) {
-        if self.young.len() >= HALF && !self.young.contains_key(&digest) {
-            self.old = std::mem::take(&mut self.young);
-        }
-        self.old.remove(&digest);
-        self.young.insert(digest, identity);
-        assert!(self.young.len() <= HALF && self.old.len() <= HALF, "both halves are bounded");
+    pub(crate) fn insert(&self, digest: Digest, identity: Stat) {
+        self.0.insert(digest, identity);
     }
 
-    pub(crate) fn remove(&mut self, digest: &Digest) {
-        self.young.remove(digest);
-        self.old.remove(digest);
+    pub(crate) fn remove(&self, digest: &Digest) {
+        self.0.remove(digest);
     }
 }
 
@@ -59,7 +42,7 @@ mod tests {
 
     #[test]
     fn only_an_unchanged_file_is_known() {
-        let mut files = VerifiedFiles::default();
+        let files = VerifiedFiles::new();
         files.insert(digest(1), identity(1));
         assert!(files.has(&digest(1), &identity(1)));
         assert!(!files.has(&digest(2), &identity(1)));
@@ -72,13 +55,13 @@ mod tests {
 
     #[test]
     fn the_least_recently_used_files_are_forgotten() {
-        let mut files = VerifiedFiles::default();
+        let files = VerifiedFiles::new();
         files.insert(digest(0), identity(0));
-        for n in 1..5 * HALF as u64 {
+        for n in 1..3 * FILES_MAX as u64 {
             files.insert(digest(n), identity(n));
             assert!(files.has(&digest(0), &identity(0)), "after {n}");
         }
-        assert!(files.young.len() + files.old.len() <= 2 * HALF);
+        assert!(files.0.len() <= FILES_MAX);
         assert!(!files.has(&digest(1), &identity(1)), "it is the least recently used one");
     }
 }
