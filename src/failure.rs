@@ -2,6 +2,8 @@
 
 use std::process::ExitCode;
 
+use dockless_oci::target::NotARepository;
+
 use crate::config::ConfigError;
 
 /// The exit codes, which `dockless --help` documents.
@@ -54,5 +56,35 @@ impl Failure {
 impl From<ConfigError> for Failure {
     fn from(error: ConfigError) -> Self {
         Self { exit: Exit::Usage, message: error.to_string(), hint: error.hint() }
+    }
+}
+
+impl From<NotARepository> for Failure {
+    fn from(error: NotARepository) -> Self {
+        let hint = format!("write `{}`, or use `dockless inspect {}`", error.0.repository, error.0);
+        Self::usage(error.to_string()).hint(hint)
+    }
+}
+
+impl From<dockless_backup::Error> for Failure {
+    fn from(error: dockless_backup::Error) -> Self {
+        match error {
+            dockless_backup::Error::Usage { message, hint } => Self { exit: Exit::Usage, message, hint },
+            dockless_backup::Error::Failed { message, hint } => Self { exit: Exit::Failed, message, hint },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dockless_oci::target::Target;
+
+    use super::*;
+
+    #[test]
+    fn a_tag_is_not_a_whole_repository() {
+        let whole = |text: &str| text.parse::<Target>().unwrap().whole().cloned().map_err(Failure::from);
+        assert_eq!(whole("you/app").unwrap().as_str(), "you/app");
+        assert!(whole("you/app:1").unwrap_err().hint.unwrap().contains("write `you/app`"));
     }
 }

@@ -1,10 +1,8 @@
 //! `dockless`: a container registry without a dock, in one binary.
 
-mod backup;
 mod cli;
 mod config;
 mod failure;
-mod images;
 mod node;
 mod notify;
 mod output;

@@ -16,12 +16,10 @@ mod ndn;
 mod objects;
 mod openid;
 pub(crate) mod port_holder;
-mod scan;
 pub(crate) mod signals;
 mod swarm;
-mod sync;
 mod upstreams;
-mod webhooks;
+mod workers;
 
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -141,8 +139,7 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
     start.notifier.tell(State::Ready);
     engines::warn_of_problems(&runtime, &registry);
     upstreams::make_room(&runtime, settings, &registry, &data);
-    sync::start(&runtime, settings, &registry);
-    scan::start(&runtime, settings, &registry, cluster, &data);
+    workers::start(&runtime, settings, &registry, cluster, &data);
     let end = async {
         // An error means that the task is gone, and with it the sockets.
         let _ = served.await;
@@ -294,7 +291,7 @@ async fn open_registry(
     cluster.register(metrics);
     registry.share_uses_with(&[swarm.clone(), cluster.clone()]);
     cluster::share_logins(settings, &cluster, access.clone());
-    webhooks::start(runtime, settings, &cluster)?;
+    workers::start_webhooks(runtime, settings, &cluster)?;
     if !engines.is_empty() {
         let (registry, clock) = (registry.clone(), runtime.clock.clone());
         let comparison = comparison::Comparison { registry, ledger, blobs, clock, engines };

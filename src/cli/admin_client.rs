@@ -2,6 +2,7 @@
 //! (`/admin/v1`), or to another machine (`/api/v1`).
 
 mod answer;
+pub(in crate::cli) mod registry;
 pub(in crate::cli) mod remote;
 
 use std::io::ErrorKind;

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use dockless_backup::backup::{Copied, LeftOut, Origin, destination};
 use dockless_runtime::Disk as _;
 use dockless_runtime::disk::{RealDisk, remove_tree};
 use dockless_store::DataDirectory;
@@ -12,7 +13,7 @@ use serde_json::json;
 
 use super::NodeArgs;
 use super::admin_client::AdminClient;
-use crate::backup::{Copied, LeftOut, Origin, destination};
+use super::progress::Progress;
 use crate::failure::Failure;
 use crate::output;
 
@@ -96,7 +97,7 @@ impl Backup {
         let _left_behind = remove_tree(disk, &directory);
         let origin = origin?;
         let to = destination::open(disk, &self.to, &origin)?;
-        let copied = origin.copy(disk, &to, self.quick).map_err(not_written(&self.to))?;
+        let copied = copy(&origin, &to, self.quick).map_err(not_written(&self.to))?;
         origin.remove_earlier(disk, &to, &copied).map_err(not_written(&self.to))?;
         let hint = "if a blob was deleted or still arriving, run the command again; otherwise push its image again or delete it";
         report(&copied, &self.to, self.node.json, hint)
@@ -114,7 +115,13 @@ impl Restore {
                 .hint("name a new directory with --data, or move the old one away"));
         }
         let to = DataDirectory::open(disk, &data).map_err(|error| Failure::failed(error.to_string()))?;
-        let copied = origin.copy(disk, &to, false).map_err(not_written(&data))?;
+        let copied = copy(&origin, &to, false).map_err(not_written(&data))?;
         report(&copied, &data, self.node.json, "start the node, and push the images with these blobs again")
     }
+}
+
+/// Copies with a progress bar.
+fn copy(origin: &Origin, to: &DataDirectory, quick: bool) -> io::Result<Copied> {
+    let progress = Progress::of(origin.blobs.values().sum());
+    origin.copy(&RealDisk, to, quick, |bytes| progress.add(bytes))
 }

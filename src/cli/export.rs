@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
+use dockless_backup::images::{NamedImage, Output, Saved};
 use dockless_oci::descriptor::Descriptor;
 use dockless_oci::digest::Hasher;
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
@@ -17,9 +18,10 @@ use serde_json::json;
 
 use super::NodeArgs;
 use super::admin_client::AdminClient;
+use super::admin_client::registry::FoundManifest;
+use super::progress::Progress;
 use super::target::Target;
 use crate::failure::{Exit, Failure};
-use crate::images::{FoundManifest, NamedImage, Output, Progress, Saved};
 use crate::output;
 
 /// `dockless export [IMAGE]... --to PATH`.

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use clap::Args;
+use dockless_backup::backup::{Origin, blob_files, is_backup};
 use dockless_meta::{Command, Ledger as _, LedgerError, LocalLedger, Replica, View};
 use dockless_oci::digest::Hasher;
 use dockless_oci::{Digest, RepositoryName};
@@ -15,9 +16,8 @@ use dockless_store::{DataDirectory, DataDirectoryError, blob_path, quarantine_pa
 use serde::Serialize;
 
 use super::NodeArgs;
-use crate::backup::{Origin, blob_files, is_backup};
+use super::progress::Progress;
 use crate::failure::{Exit, Failure};
-use crate::images::Progress;
 use crate::output::{self, Table};
 
 /// The number of bytes that are read at once.

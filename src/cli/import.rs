@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clap::Args;
+use dockless_backup::images::{Bundle, Image};
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::signature_subject;
@@ -15,9 +16,9 @@ use serde_json::json;
 
 use super::NodeArgs;
 use super::admin_client::AdminClient;
+use super::progress::Progress;
 use super::target::Target;
 use crate::failure::{Exit, Failure};
-use crate::images::{Bundle, Image, Progress};
 use crate::output;
 
 /// `dockless import PATH`.
@@ -256,7 +257,7 @@ impl Parts {
         if !self.seen.insert(digest.clone()) {
             return Ok(());
         }
-        let found = bundle.manifest(digest).map_err(|failure| Defect::Damaged(failure.message))?;
+        let found = bundle.manifest(digest).map_err(|error| Defect::Damaged(error.to_string()))?;
         let (bytes, parsed) =
             found.ok_or_else(|| Defect::Absent(format!("its manifest {digest} is missing")))?;
         let (mut has_platform, mut omitted) = (false, Vec::new());

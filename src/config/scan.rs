@@ -23,6 +23,12 @@ pub(crate) struct Scan {
     pub(crate) time_max: Period,
 }
 
+impl From<Scan> for dockless_scan::Scan {
+    fn from(Scan { name, repositories, command, time_max }: Scan) -> Self {
+        Self { name, repositories, command, time_max: time_max.0 }
+    }
+}
+
 /// Scanners of packages take some minutes for large images.
 fn time_max() -> Period {
     Period(std::time::Duration::from_secs(15 * 60))

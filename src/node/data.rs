@@ -3,12 +3,12 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use dockless_backup::images;
 use dockless_runtime::Runtime;
 use dockless_store::{DataDirectory, DataDirectoryError};
 
 use super::failed;
 use crate::failure::Failure;
-use crate::images;
 
 /// Locks the data directory.
 ///

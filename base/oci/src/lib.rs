@@ -8,6 +8,7 @@ pub mod digest;
 pub mod endpoint;
 pub mod error_code;
 pub mod fuzz;
+pub mod generated;
 pub mod hex;
 pub mod index;
 pub mod manifest;
@@ -16,6 +17,7 @@ pub mod name;
 mod platform;
 pub mod range;
 pub mod reference;
+pub mod target;
 mod text;
 
 pub use descriptor::Descriptor;

@@ -1,5 +1,4 @@
-//! Rows of accounts: users, organisations, tokens, and how far webhooks have got. The ledger keeps them as text and does not
-//! read them.
+//! Rows of accounts: users, organisations and tokens. The ledger keeps them as text and does not read them.
 
 /// The maximum number of rows that one [`Command::ChangeAccounts`](crate::Command::ChangeAccounts) changes: an account
 /// with all its tokens.

@@ -11,6 +11,7 @@ mod change;
 pub mod command;
 #[cfg(any(test, feature = "conformance"))]
 pub mod conformance;
+mod cursor;
 mod error;
 pub mod event;
 pub mod fuzz;
@@ -29,6 +30,7 @@ pub use answer::{
 };
 pub use change::{CHANGES_MAX, Member, NameChange, NodeId, NodeIdError, SIGNATURE_BYTES, Stamp};
 pub use command::{Command, Entry, PutManifest, Rejection, TagCondition};
+pub use cursor::WebhookCursor;
 pub use error::LedgerError;
 pub use event::{Applied, Event, ImageChange, PastCommand, PastCommands, image_changes};
 pub use ledger::Ledger;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use dockless_access::{AccountStore, RowChange, Rows};
 use dockless_meta::command::{Command, Rejection};
-use dockless_meta::{AccountChange, Ledger};
+use dockless_meta::{AccountChange, Ledger, WebhookCursor};
 
 /// Rows read at once.
 const ROWS_AT_ONCE: usize = 1_000;
@@ -30,6 +30,7 @@ impl AccountStore for LedgerAccounts {
             let last = page.len() < ROWS_AT_ONCE;
             rows.rows.extend(page);
             if last {
+                rows.rows.retain(|key, _| !WebhookCursor::is_key(key));
                 return Ok(rows);
             }
         }

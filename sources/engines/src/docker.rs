@@ -20,6 +20,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_layers::LayerError;
 use dockless_oci::Digest;
+use dockless_oci::generated::Part;
 use dockless_registry::{Blob, Manifest, SourceError};
 
 use self::api::{DockerInfo, Version};
@@ -31,7 +32,7 @@ use super::blobs::EngineBlobs;
 use super::driver::{Driver, EngineTraits, Image};
 use super::exports::ExportedBlobs;
 use super::load::{self, Load, LoadError, archive};
-use super::manifest::{Part, check_config, manifest};
+use super::manifest::{check_config, manifest};
 use super::resources::Resources;
 use super::socket::Socket;
 

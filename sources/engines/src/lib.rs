@@ -27,6 +27,5 @@ mod tests;
 
 pub use engine::Engine;
 pub use load::{Load, LoadError, LoadManifest};
-pub use manifest::{Part, manifest as image_manifest};
 pub use settings::{EngineAddress, EngineAddressError, EngineSettings, Share};
 pub use statistics::EngineMetrics;

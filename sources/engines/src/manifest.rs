@@ -1,36 +1,14 @@
 //! Manifests for engines that keep none. The same image gets the same bytes, and so the same digest, on every machine.
 
 use bytes::Bytes;
+use dockless_oci::generated::{Part, image_manifest};
 use dockless_oci::{Digest, Platform, media_type};
 use dockless_registry::Manifest;
 use serde::Deserialize;
 
-/// A blob: digest and size in bytes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Part {
-    /// Its digest.
-    pub digest: Digest,
-    /// Its size.
-    pub size: u64,
-}
-
-/// The manifest of an image with uncompressed layers: the engine's config, and each layer under its diffID, lowest
-/// first.
-///
-/// These bytes must never change, or existing images would get new digests.
-#[must_use]
-pub fn manifest(config: &Part, layers: &[Part]) -> Manifest {
-    let descriptor = |media_type: &str, part: &Part| {
-        format!(r#"{{"mediaType":"{media_type}","digest":"{}","size":{}}}"#, part.digest, part.size)
-    };
-    let layers: Vec<_> = layers.iter().map(|layer| descriptor(media_type::OCI_LAYER, layer)).collect();
-    let text = format!(
-        r#"{{"schemaVersion":2,"mediaType":"{}","config":{},"layers":[{}]}}"#,
-        media_type::OCI_MANIFEST,
-        descriptor(media_type::OCI_CONFIG, config),
-        layers.join(",")
-    );
-    let bytes = Bytes::from(text);
+/// The generated manifest of an image.
+pub(crate) fn manifest(config: &Part, layers: &[Part]) -> Manifest {
+    let bytes = Bytes::from(image_manifest(config, layers));
     Manifest { digest: Digest::sha256(&bytes), media_type: media_type::OCI_MANIFEST.to_owned(), bytes }
 }
 

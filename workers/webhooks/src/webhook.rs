@@ -6,7 +6,7 @@ use std::time::Duration;
 use dockless_access::{Pattern, SecretSource};
 use dockless_http::ClientOptions;
 use dockless_meta::event::EVENTS_PAGE_MAX;
-use dockless_meta::{AccountChange, Command, Event, Ledger, LedgerError};
+use dockless_meta::{Event, Ledger, LedgerError, WebhookCursor};
 use dockless_runtime::{Runtime, timeout};
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use reqwest::{Client, Url};
@@ -53,6 +53,7 @@ pub struct Webhook {
     ledger: Arc<dyn Ledger>,
     settings: Settings,
     http: Client,
+    cursor: WebhookCursor,
     /// Whether this node delivers at present. In a cluster, one node does.
     is_active: Box<dyn Fn() -> bool + Send + Sync>,
 }
@@ -94,7 +95,7 @@ impl Webhook {
             .map_err(|error| SettingsError(error.to_string()))?
             .build()
             .map_err(|error| SettingsError(error.to_string()))?;
-        Ok(Self { runtime, ledger, settings, http, is_active })
+        Ok(Self { runtime, ledger, cursor: WebhookCursor::new(&settings.url), settings, http, is_active })
     }
 
     /// Delivers changes from now on, or from where it stopped, until the ledger ends.
@@ -203,20 +204,9 @@ impl Webhook {
         }
     }
 
-    /// The row of the ledger with the number of the last command that was told. Rows of accounts have other keys.
-    fn row(&self) -> String {
-        format!("webhook/{}", self.settings.url)
-    }
-
-    fn stored(&self) -> Result<Option<String>, Ended> {
-        let rows = self.ledger.view().and_then(|view| view.accounts(&self.row(), None, 10));
-        let rows = rows.map_err(|_| Ended::Stopped)?;
-        Ok(rows.into_iter().find(|(key, _)| *key == self.row()).map(|(_, value)| value))
-    }
-
     /// The last command that was told. A new webhook begins after `now`.
     async fn progress(&self, now: u64) -> Result<u64, Ended> {
-        match self.stored()?.and_then(|value| value.parse().ok()) {
+        match self.ledger.view().and_then(|view| self.cursor.position(&view)).map_err(|_| Ended::Stopped)? {
             Some(index) => Ok(index),
             None => {
                 self.note(now).await?;
@@ -227,9 +217,8 @@ impl Webhook {
 
     /// Remembers how far the webhook has got.
     async fn note(&self, index: u64) -> Result<(), Ended> {
-        let change =
-            AccountChange { key: self.row(), before: self.stored()?, after: Some(index.to_string()) };
-        match self.ledger.submit(Command::ChangeAccounts { changes: vec![change] }).await {
+        let command = self.ledger.view().and_then(|view| self.cursor.move_to(&view, index));
+        match self.ledger.submit(command.map_err(|_| Ended::Stopped)?).await {
             Err(LedgerError::Stopped) => Err(Ended::Stopped),
             Err(error) => {
                 tracing::debug!(%error, "the progress of a webhook is not stored: some changes may be told twice");

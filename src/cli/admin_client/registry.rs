@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
+use dockless_backup::images::FileSlice;
 use dockless_oci::descriptor::Descriptor;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Digest, Reference, RepositoryName, media_type};
@@ -15,8 +16,7 @@ use http_body_util::{BodyExt as _, Empty, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use serde::Deserialize;
 
-use super::files::FileSlice;
-use crate::cli::admin_client::{AdminClient, Body};
+use super::{AdminClient, Body};
 use crate::failure::{Exit, Failure};
 
 /// The maximum size of a response without content.

@@ -5,8 +5,8 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use dockless_engines::{Part, image_manifest};
 use dockless_oci::descriptor::Descriptor;
+use dockless_oci::generated::{Part, image_manifest};
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Digest, Index, Platform, Reference, media_type};
 use serde::{Deserialize, Serialize};
@@ -14,12 +14,12 @@ use serde::{Deserialize, Serialize};
 use super::bundle::{Bundle, Image};
 use super::files::{FileSlice, Files};
 use super::layout::{INDEX_BYTES_MAX, familiar, locate};
-use crate::failure::Failure;
+use crate::error::Error;
 
 /// An image in `manifest.json`.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Saved {
+pub struct Saved {
     config: String,
     #[serde(default)]
     repo_tags: Option<Vec<String>>,
@@ -49,7 +49,7 @@ struct Parts {
 impl Saved {
     /// The entry for `manifest.json`. For an index, describes the image for this machine. `None` if engines cannot run
     /// it.
-    pub(crate) fn of<'a>(
+    pub fn of<'a>(
         name: &str,
         manifest: &'a [u8],
         find: impl Fn(&Digest) -> Option<&'a [u8]>,
@@ -69,9 +69,9 @@ impl Saved {
 }
 
 /// Reads the images of an archive.
-pub(super) fn read(files: Files, path: &Path) -> Result<Bundle, Failure> {
+pub(super) fn read(files: Files, path: &Path) -> Result<Bundle, Error> {
     let broken =
-        |why: String| Failure::failed(format!("cannot read the images in `{}`: {why}", path.display()));
+        |why: String| Error::failed(format!("cannot read the images in `{}`: {why}", path.display()));
     let mut bundle = Bundle::new(files, "archive of docker", locate);
     let list = whole(&bundle, "manifest.json", INDEX_BYTES_MAX).map_err(broken)?;
     let list: Vec<Saved> =
@@ -113,13 +113,10 @@ fn add(bundle: &mut Bundle, saved: Saved) -> Result<(), String> {
     }
     let config = Part { digest: Digest::sha256(&config), size: config.len() as u64 };
     bundle.elsewhere.insert(config.digest.clone(), saved.config);
-    let manifest = image_manifest(&config, &layers);
-    let image = |repository, reference| Image {
-        repository,
-        reference,
-        manifest: manifest.digest.clone(),
-        pushed_ms: None,
-    };
+    let manifest = Bytes::from(image_manifest(&config, &layers));
+    let digest = Digest::sha256(&manifest);
+    let image =
+        |repository, reference| Image { repository, reference, manifest: digest.clone(), pushed_ms: None };
     let names = saved.repo_tags.unwrap_or_default();
     if names.iter().all(|name| familiar(name).is_none()) {
         bundle.images.push(image(None, None::<Reference>));
@@ -131,6 +128,6 @@ fn add(bundle: &mut Bundle, saved: Saved) -> Result<(), String> {
             }
         }
     }
-    bundle.made.insert(manifest.digest.clone(), manifest.bytes);
+    bundle.made.insert(digest.clone(), manifest);
     Ok(())
 }

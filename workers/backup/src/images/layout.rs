@@ -4,6 +4,7 @@ use std::path::Path;
 use std::str::FromStr as _;
 
 use dockless_oci::descriptor::Descriptor;
+use dockless_oci::target::Target;
 use dockless_oci::{Digest, Reference, media_type};
 use dockless_registry::signature_subject;
 use serde::{Deserialize, Serialize};
@@ -11,8 +12,7 @@ use serde_json::Value;
 
 use super::bundle::{Bundle, Image};
 use super::files::Files;
-use crate::cli::target::Target;
-use crate::failure::Failure;
+use crate::error::Error;
 
 /// The file that marks a directory as a layout, with its version.
 pub(super) const MARK: (&str, &str) = ("oci-layout", "{\"imageLayoutVersion\":\"1.0.0\"}");
@@ -30,7 +30,7 @@ const PUSHED_MS: &str = "dev.dockless.pushed-ms";
 /// `index.json`.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Layout {
+pub struct Layout {
     schema_version: u32,
     media_type: Option<String>,
     #[serde(default)]
@@ -39,16 +39,18 @@ pub(crate) struct Layout {
 
 /// An image in a layout.
 #[derive(Clone, Debug)]
-pub(crate) struct NamedImage {
-    pub(crate) target: Target,
-    pub(crate) manifest: Descriptor,
+pub struct NamedImage {
+    /// Its name.
+    pub target: Target,
+    /// Its manifest.
+    pub manifest: Descriptor,
     /// When its tag was pushed, in milliseconds since 1970.
-    pub(crate) pushed_ms: Option<u64>,
+    pub pushed_ms: Option<u64>,
 }
 
 impl NamedImage {
     /// Whether engines should load it: it has a tag, and that is not the tag of a signature.
-    pub(crate) fn is_for_engines(&self) -> bool {
+    pub fn is_for_engines(&self) -> bool {
         matches!(&self.target.reference, Some(Reference::Tag(tag)) if signature_subject(tag).is_none())
     }
 }
@@ -61,7 +63,7 @@ impl Default for Layout {
 
 impl Layout {
     /// Adds an image. If another image has the same name, that one loses it.
-    pub(crate) fn put(&mut self, named: &NamedImage) {
+    pub fn put(&mut self, named: &NamedImage) {
         let name = named.target.to_string();
         self.manifests.retain(|known| known["annotations"][REF_NAME] != *name);
         let mut manifest = named.manifest.clone();
@@ -83,9 +85,9 @@ pub(super) fn locate(digest: &Digest) -> String {
 }
 
 /// Reads the images of a layout.
-pub(super) fn read(files: Files, path: &Path) -> Result<Bundle, Failure> {
+pub(super) fn read(files: Files, path: &Path) -> Result<Bundle, Error> {
     let broken =
-        |why: String| Failure::failed(format!("cannot read `index.json` of `{}`: {why}", path.display()));
+        |why: String| Error::failed(format!("cannot read `index.json` of `{}`: {why}", path.display()));
     let mut bundle = Bundle::new(files, "OCI layout", locate);
     let index = bundle.file("index.json").map_err(|error| broken(error.to_string()))?;
     let index = index.ok_or_else(|| broken("it does not exist".to_owned()))?;

@@ -2,24 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_cluster::Cluster;
 use dockless_meta::LedgerError;
 use dockless_meta::event::Event;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, media_type};
-use dockless_registry::access::Caller;
+use dockless_registry::access::{Caller, Pattern};
 use dockless_registry::{Error, LayoutFile, PutRequest, Registry, RequestContext};
 use dockless_runtime::disk::{OpenMode, create_dir_durable, remove_tree, write_all_at};
 use dockless_runtime::{Runtime, timeout};
 use serde_json::json;
-
-use crate::config::Settings;
-use crate::config::scan::Scan;
 
 /// How often new pushes are looked for. It costs microseconds.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -40,46 +36,42 @@ const RESULT: &str = "application/vnd.dockless.scan.v1";
 const NAME: &str = "vnd.dockless.scan.name";
 const OUTCOME: &str = "vnd.dockless.scan.outcome";
 
-/// Runs scans one after another until the node ends. In a cluster, its leader scans.
-pub(super) fn start(
-    runtime: &Runtime,
-    settings: &Settings,
-    registry: &Registry,
-    cluster: Arc<Cluster>,
-    data: &Path,
-) {
-    if settings.scan.is_empty() {
-        return;
-    }
-    let scanner = Scanner {
-        runtime: runtime.clone(),
-        registry: registry.clone(),
-        cluster,
-        scans: settings.scan.clone(),
-        directory: data.join("scan"),
-    };
-    runtime.spawn("scan pushed images", async move { scanner.run().await });
+/// A program that runs after each push.
+#[derive(Clone, Debug)]
+pub struct Scan {
+    /// Each image is scanned once for each name.
+    pub name: String,
+    /// The repositories whose images are scanned.
+    pub repositories: Pattern,
+    /// The program with its arguments, in which `{directory}` stands for the OCI layout of the image.
+    pub command: Vec<String>,
+    /// How long the program may take.
+    pub time_max: Duration,
 }
 
-struct Scanner {
-    runtime: Runtime,
-    registry: Registry,
-    cluster: Arc<Cluster>,
-    scans: Vec<Scan>,
+/// Runs scans one after another.
+pub struct Scanner {
+    /// Clock, tasks and disk.
+    pub runtime: Runtime,
+    /// Has the images, and stores the results.
+    pub registry: Registry,
+    /// The scans.
+    pub scans: Vec<Scan>,
     /// For the files of the image that is being scanned.
-    directory: PathBuf,
+    pub directory: PathBuf,
 }
 
 impl Scanner {
-    async fn run(&self) {
+    /// Scans while this node `is_active`, which in a cluster is one node at a time. Ends with the registry.
+    pub async fn run(self, is_active: impl Fn() -> bool, is_in_cluster: impl Fn() -> bool) {
         // Pushes from before the start are in the journal, too. Those with a result are skipped.
         let mut after = 0;
         loop {
-            if self.cluster.delivers() {
+            if is_active() {
                 match self.look(after).await {
                     Ok(seen) => after = seen,
                     // A cluster may find a majority again.
-                    Err(Error::Unavailable(_)) if !self.cluster.is_joined() => return,
+                    Err(Error::Unavailable(_)) if !is_in_cluster() => return,
                     Err(error) => tracing::warn!(%error, "pushed images cannot be scanned"),
                 }
             }
@@ -237,7 +229,7 @@ impl Scanner {
             }
             Ok::<_, io::Error>(result)
         };
-        let limit = scan.time_max.0;
+        let limit = scan.time_max;
         let read = timeout(&*self.runtime.clock, limit, self.runtime.blocking("read a result", read)).await;
         let Ok(result) = read else {
             return Ok(("timeout", format!("{program} did not end within {limit:?}").into_bytes()));

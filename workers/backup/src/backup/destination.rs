@@ -10,7 +10,7 @@ use dockless_runtime::disk::read_file;
 use dockless_store::DataDirectory;
 
 use super::{Origin, SMALL_BYTES_MAX, is_node, snapshots_in, unreadable};
-use crate::failure::Failure;
+use crate::error::Error;
 
 /// Entries of a directory that counts as empty: that of a new file system, and those of an interrupted start.
 const IGNORED: [&str; 3] = ["lost+found", "lock", "format.new"];
@@ -19,10 +19,10 @@ const IGNORED: [&str; 3] = ["lost+found", "lock", "format.new"];
 const OWN_KEYS: [&str; 3] = ["keys/authority.key", "keys/token.key", "swarm/node.key"];
 
 /// Locks a directory that is empty, or holds an earlier backup of the same registry.
-pub(crate) fn open(disk: &dyn Disk, path: &Path, origin: &Origin) -> Result<DataDirectory, Failure> {
+pub fn open(disk: &dyn Disk, path: &Path, origin: &Origin) -> Result<DataDirectory, Error> {
     let refuse = |why: &str| {
         let message = format!("`{}` {why}; nothing was changed", path.display());
-        Failure::failed(message).hint("name an empty directory for the backup")
+        Error::failed(message).hint("name an empty directory for the backup")
     };
     let entries = match disk.list(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
@@ -35,7 +35,7 @@ pub(crate) fn open(disk: &dyn Disk, path: &Path, origin: &Origin) -> Result<Data
     if is_node(disk, path) {
         return Err(refuse("is the data directory of a node"));
     }
-    let directory = DataDirectory::open(disk, path).map_err(|error| Failure::failed(error.to_string()))?;
+    let directory = DataDirectory::open(disk, path).map_err(|error| Error::failed(error.to_string()))?;
     let newest = snapshot::list(disk, &snapshots_in(path)).map_err(unreadable)?.pop();
     let hint = "if this node has lost its data, stop it and run `dockless restore`; otherwise name an empty directory";
     if !is_own(disk, path, origin, newest)? {
@@ -47,7 +47,7 @@ pub(crate) fn open(disk: &dyn Disk, path: &Path, origin: &Origin) -> Result<Data
     Ok(directory)
 }
 
-fn is_own(disk: &dyn Disk, backup: &Path, origin: &Origin, newest: Option<u64>) -> Result<bool, Failure> {
+fn is_own(disk: &dyn Disk, backup: &Path, origin: &Origin, newest: Option<u64>) -> Result<bool, Error> {
     let read = |root: &Path, name: &str| read_file(disk, &root.join(name), SMALL_BYTES_MAX).ok();
     let is_same =
         |name: &str| read(backup, name).is_some_and(|bytes| read(&origin.data, name) == Some(bytes));

@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::bundle::{Bundle, Image};
 use super::files::{FileSlice, Files};
-use crate::failure::Failure;
+use crate::error::Error;
 
 /// The largest file of names, for some millions of tags.
 const EXPORT_BYTES_MAX: usize = 1 << 30;
@@ -41,15 +41,15 @@ fn path_of(kind: &str, digest: &Digest) -> String {
 }
 
 /// Reads the names of all images: tags, and manifests without a tag.
-pub(super) fn read(disk: &Arc<dyn Disk>, path: &Path, names: Option<&Path>) -> Result<Bundle, Failure> {
+pub(super) fn read(disk: &Arc<dyn Disk>, path: &Path, names: Option<&Path>) -> Result<Bundle, Error> {
     let Some(names) = names else {
         let message =
             format!("`{}` is the storage of distribd, which has no names of images", path.display());
-        return Err(Failure::usage(message).hint(
+        return Err(Error::usage(message).hint(
             "write them to a file with `distribd export > export.json`, and add `--names export.json`",
         ));
     };
-    let failed = |why: String| Failure::failed(format!("cannot read `{}`: {why}", names.display()));
+    let failed = |why: String| Error::failed(format!("cannot read `{}`: {why}", names.display()));
     let file = FileSlice::open(disk, names).map_err(|error| failed(error.to_string()))?;
     let bytes = file.whole(EXPORT_BYTES_MAX).map_err(|error| failed(error.to_string()))?;
     let export: Export = serde_json::from_slice(&bytes).map_err(|error| {

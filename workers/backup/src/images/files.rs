@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dockless_runtime::Disk;
 use dockless_runtime::disk::{DiskFile, OpenMode};
 
-use crate::failure::Failure;
+use crate::error::Error;
 
 /// The number of bytes that are read and sent at once.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -48,16 +48,17 @@ pub(crate) enum Entry {
 
 /// A range of bytes in a file: all of it, or one file in an archive.
 #[derive(Clone)]
-pub(crate) struct FileSlice {
+pub struct FileSlice {
     file: Arc<dyn DiskFile>,
     offset: u64,
-    pub(crate) size: u64,
+    /// Its size in bytes.
+    pub size: u64,
 }
 
 impl Files {
     /// Opens a directory or an archive.
-    pub(crate) fn open(disk: &Arc<dyn Disk>, path: &Path) -> Result<Self, Failure> {
-        let failed = |error: io::Error| Failure::failed(format!("cannot read `{}`: {error}", path.display()));
+    pub(crate) fn open(disk: &Arc<dyn Disk>, path: &Path) -> Result<Self, Error> {
+        let failed = |error: io::Error| Error::failed(format!("cannot read `{}`: {error}", path.display()));
         if disk.stat(path).map_err(failed)?.is_dir {
             return Ok(Self::Directory { disk: disk.clone(), root: path.to_owned() });
         }
@@ -65,7 +66,7 @@ impl Files {
         let file = whole.file.clone();
         let begin = whole.read(0, 8).map_err(failed)?;
         if let Some((_, tool)) = COMPRESSED.iter().find(|(magic, _)| begin.starts_with(magic)) {
-            return Err(Failure::failed(format!("`{}` is compressed", path.display()))
+            return Err(Error::failed(format!("`{}` is compressed", path.display()))
                 .hint(format!("unpack it first: {tool} {}", path.display())));
         }
         let entries = index(whole).map_err(|error| {
@@ -74,7 +75,7 @@ impl Files {
                 // The message of the library is not used, because it may quote arbitrary content.
                 _ => "is not a tar archive",
             };
-            Failure::failed(format!("`{}` {why}", path.display())).hint(
+            Error::failed(format!("`{}` {why}", path.display())).hint(
                 "images are read from OCI layouts, `docker save` and the storage directory of a registry",
             )
         })?;
@@ -155,7 +156,7 @@ impl FileSlice {
     }
 
     /// The content in pieces.
-    pub(crate) fn pieces(&self) -> impl Iterator<Item = io::Result<Bytes>> + Send + use<> {
+    pub fn pieces(&self) -> impl Iterator<Item = io::Result<Bytes>> + Send + use<> {
         let slice = self.clone();
         let mut at = 0;
         std::iter::from_fn(move || {

@@ -1,7 +1,7 @@
 //! Copies the state of a data directory at one moment: a snapshot of the ledger and the blobs that it refers to. A
 //! backup is also a data directory, so a node can be started with it.
 
-pub(crate) mod destination;
+pub mod destination;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -21,8 +21,7 @@ use dockless_runtime::{Disk, DiskFile, OpenMode};
 use dockless_store::{DataDirectory, blob_path};
 use serde::Serialize;
 
-use crate::failure::Failure;
-use crate::images::Progress;
+use crate::error::Error;
 
 /// The number of bytes that are copied at once.
 const PIECE_BYTES: usize = 1 << 20;
@@ -37,32 +36,36 @@ const PIECES: &str = "swarm/pieces";
 const SMALL_BYTES_MAX: usize = 16 << 20;
 
 /// The source of a copy.
-pub(crate) struct Origin {
+pub struct Origin {
     /// The data directory.
     data: PathBuf,
     /// Kept open, because a concurrent backup replaces the file.
     snapshot: Arc<dyn DiskFile>,
     index: u64,
     /// The blobs of the snapshot with their sizes.
-    pub(crate) blobs: BTreeMap<Digest, u64>,
+    pub blobs: BTreeMap<Digest, u64>,
 }
 
 /// The result of a copy.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Copied {
+pub struct Copied {
     /// The number of blobs in the copy.
-    pub(crate) blobs: u64,
-    pub(crate) bytes: u64,
+    pub blobs: u64,
+    /// Their size in bytes.
+    pub bytes: u64,
     /// The number of bytes that the destination did not have.
-    pub(crate) copied_bytes: u64,
-    pub(crate) left_out: Vec<LeftOut>,
+    pub copied_bytes: u64,
+    /// What is missing in the copy.
+    pub left_out: Vec<LeftOut>,
 }
 
 /// A blob or file that could not be read from the origin.
 #[derive(Debug, Serialize)]
-pub(crate) struct LeftOut {
-    pub(crate) item: String,
-    pub(crate) error: String,
+pub struct LeftOut {
+    /// The digest or the path.
+    pub item: String,
+    /// The reason.
+    pub error: String,
 }
 
 /// Why a file was not copied.
@@ -89,50 +92,55 @@ fn is_node(disk: &dyn Disk, data: &Path) -> bool {
 }
 
 /// Whether a directory holds a backup in which no node has run.
-pub(crate) fn is_backup(disk: &dyn Disk, data: &Path) -> bool {
+pub fn is_backup(disk: &dyn Disk, data: &Path) -> bool {
     !is_node(disk, data) && disk.stat(&snapshots_in(data)).is_ok()
 }
 
-fn unreadable(error: impl Display) -> Failure {
-    Failure::failed(error.to_string())
+fn unreadable(error: impl Display) -> Error {
+    Error::failed(error.to_string())
 }
 
 impl Origin {
     /// Uses the snapshot `index` in `snapshots`, after verifying it.
-    pub(crate) fn new(disk: &dyn Disk, data: &Path, snapshots: &Path, index: u64) -> Result<Self, Failure> {
+    pub fn new(disk: &dyn Disk, data: &Path, snapshots: &Path, index: u64) -> Result<Self, Error> {
         let blobs = snapshot::blobs(disk, snapshots, index).map_err(unreadable)?;
         let snapshot = disk.open(&snapshot::path_of(snapshots, index), OpenMode::Read).map_err(unreadable)?;
         Ok(Self { data: data.to_owned(), snapshot, index, blobs })
     }
 
     /// Uses the newest state of a backup, or the `previous` one that an incomplete backup has kept.
-    pub(crate) fn of_backup(disk: &dyn Disk, data: &Path, previous: bool) -> Result<Self, Failure> {
+    pub fn of_backup(disk: &dyn Disk, data: &Path, previous: bool) -> Result<Self, Error> {
         let (place, snapshots) = (data.display(), snapshots_in(data));
         if is_node(disk, data) {
-            return Err(Failure::failed(format!("`{place}` is the data directory of a node, not a backup"))
+            return Err(Error::failed(format!("`{place}` is the data directory of a node, not a backup"))
                 .hint("start the node there, then `dockless backup` copies it"));
         }
         match (&snapshot::list(disk, &snapshots).map_err(unreadable)?[..], previous) {
-            ([], _) => Err(Failure::failed(format!("there is no backup in `{place}`"))),
+            ([], _) => Err(Error::failed(format!("there is no backup in `{place}`"))),
             ([_], true) => {
-                Err(Failure::failed(format!("`{place}` holds only one state")).hint("leave out --previous"))
+                Err(Error::failed(format!("`{place}` holds only one state")).hint("leave out --previous"))
             }
             ([index, ..], true) | ([.., index], false) => Self::new(disk, data, &snapshots, *index),
         }
     }
 
     /// Adds everything to `to` and removes nothing. The new state takes effect last, with its snapshot. Blobs that `to`
-    /// has already are verified, or with `quick` only compared by size.
-    pub(crate) fn copy(&self, disk: &dyn Disk, to: &DataDirectory, quick: bool) -> io::Result<Copied> {
+    /// has already are verified, or with `quick` only compared by size. `progress` gets the bytes that are done.
+    pub fn copy(
+        &self,
+        disk: &dyn Disk,
+        to: &DataDirectory,
+        quick: bool,
+        progress: impl Fn(u64),
+    ) -> io::Result<Copied> {
         let mut copied = Copied::default();
         // First, so that an interrupted backup is recognised and continued.
         self.copy_small(disk, Path::new(REGISTRY_ID_FILE), to.path(), &mut copied)?;
-        let progress = Progress::of(self.blobs.values().sum());
         for (digest, size) in &self.blobs {
             let path = blob_path(&to.store(), digest);
             let has_size = disk.stat(&path).is_ok_and(|stat| stat.size == *size);
             if has_size && (quick || read_blob(disk, &path, digest, |_, _| Ok(())).is_ok()) {
-                progress.add(*size);
+                progress(*size);
             } else {
                 match self.copy_blob(disk, digest, &path, &progress) {
                     Ok(()) => copied.copied_bytes += size,
@@ -162,12 +170,7 @@ impl Origin {
 
     /// Removes earlier states from a backup after a copy. If the copy is incomplete, the oldest stays, which is the last
     /// complete one.
-    pub(crate) fn remove_earlier(
-        &self,
-        disk: &dyn Disk,
-        to: &DataDirectory,
-        copied: &Copied,
-    ) -> io::Result<()> {
+    pub fn remove_earlier(&self, disk: &dyn Disk, to: &DataDirectory, copied: &Copied) -> io::Result<()> {
         let snapshots = snapshots_in(to.path());
         let mut earlier = snapshot::list(disk, &snapshots).map_err(io::Error::other)?;
         earlier.retain(|index| *index != self.index);
@@ -198,11 +201,11 @@ impl Origin {
         disk: &dyn Disk,
         digest: &Digest,
         to: &Path,
-        progress: &Progress,
+        progress: impl Fn(u64),
     ) -> Result<(), CopyError> {
         write_atomically(disk, to, OpenMode::CreateNew, |file| {
             read_blob(disk, &blob_path(&self.data.join("store"), digest), digest, |piece, at| {
-                progress.add(piece.len() as u64);
+                progress(piece.len() as u64);
                 write_all_at(file, piece, at)
             })
         })
@@ -292,7 +295,7 @@ fn read_pieces(
 }
 
 /// The blobs with a file in a store.
-pub(crate) fn blob_files(disk: &dyn Disk, store: &Path) -> io::Result<Vec<Digest>> {
+pub fn blob_files(disk: &dyn Disk, store: &Path) -> io::Result<Vec<Digest>> {
     let list = |path: &Path| match disk.list(path) {
         // File managers leave files such as `.DS_Store` anywhere.
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {

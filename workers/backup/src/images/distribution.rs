@@ -19,7 +19,7 @@ const ROOT: &str = "docker/registry/v2";
 const LINK_BYTES_MAX: usize = 256;
 
 /// Finds the directory with `repositories`, if `path` is a storage directory or a part of it.
-pub(crate) fn find(disk: &Arc<dyn Disk>, path: &Path) -> io::Result<Option<PathBuf>> {
+pub fn find(disk: &Arc<dyn Disk>, path: &Path) -> io::Result<Option<PathBuf>> {
     for below in [ROOT, "registry/v2", "v2", ""] {
         let root = path.join(below);
         let has = |name: &str| disk.stat(&root.join(name)).is_ok_and(|stat| stat.is_dir);

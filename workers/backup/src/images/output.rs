@@ -8,7 +8,7 @@ use dockless_runtime::Disk;
 use dockless_runtime::disk::{DiskFile, OpenMode, read_file, write_all_at, write_file_durable};
 
 use super::layout::{INDEX_BYTES_MAX, Layout, MARK};
-use crate::failure::Failure;
+use crate::error::Error;
 
 /// The suffix of unfinished files.
 const UNFINISHED: &str = ".part";
@@ -17,7 +17,7 @@ const UNFINISHED: &str = ".part";
 const BLOCK_BYTES: u64 = 512;
 
 /// An image layout that is being written.
-pub(crate) struct Output {
+pub struct Output {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     /// The archive and its current length; `None` for a directory.
@@ -27,7 +27,7 @@ pub(crate) struct Output {
 }
 
 /// A file of known size that is being written.
-pub(crate) struct NewFile {
+pub struct NewFile {
     file: Arc<dyn DiskFile>,
     at: u64,
     /// The temporary and the final path, if it is written into a directory.
@@ -42,9 +42,8 @@ fn with_suffix(path: &Path) -> PathBuf {
 
 impl Output {
     /// Creates an archive if the name ends with `.tar`, otherwise a directory.
-    pub(crate) fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, Failure> {
-        let failed =
-            |error: io::Error| Failure::failed(format!("cannot write `{}`: {error}", path.display()));
+    pub fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, Error> {
+        let failed = |error: io::Error| Error::failed(format!("cannot write `{}`: {error}", path.display()));
         let mut output = Self { path: path.to_owned(), archive: None, layout: Layout::default(), disk };
         if path.extension().is_some_and(|extension| extension == "tar") {
             let unfinished = with_suffix(path);
@@ -55,7 +54,7 @@ impl Output {
         }
         match output.disk.stat(path) {
             Ok(stat) if !stat.is_dir => {
-                return Err(Failure::usage(format!("`{}` is a file", path.display()))
+                return Err(Error::usage(format!("`{}` is a file", path.display()))
                     .hint("name a directory, or an archive whose name ends in .tar"));
             }
             Ok(_) => output.read_layout().map_err(failed)?,
@@ -82,17 +81,17 @@ impl Output {
     }
 
     /// Whether the output is a single file.
-    pub(crate) fn is_archive(&self) -> bool {
+    pub fn is_archive(&self) -> bool {
         self.archive.is_some()
     }
 
     /// The images in the layout.
-    pub(crate) fn layout(&mut self) -> &mut Layout {
+    pub fn layout(&mut self) -> &mut Layout {
         &mut self.layout
     }
 
     /// Starts a file; `None` if it already exists.
-    pub(crate) fn begin(&mut self, name: &str, size: u64) -> io::Result<Option<NewFile>> {
+    pub fn begin(&mut self, name: &str, size: u64) -> io::Result<Option<NewFile>> {
         if let Some((file, length)) = &mut self.archive {
             let mut header = tar::Header::new_gnu();
             header.set_path(name)?;
@@ -119,7 +118,7 @@ impl Output {
     }
 
     /// Finishes a file.
-    pub(crate) fn end(&self, file: &NewFile) -> io::Result<()> {
+    pub fn end(&self, file: &NewFile) -> io::Result<()> {
         if let Some((unfinished, path)) = &file.names {
             file.file.sync_data()?;
             self.disk.rename(unfinished, path)?;
@@ -128,7 +127,7 @@ impl Output {
     }
 
     /// Writes a small file.
-    pub(crate) fn put(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
+    pub fn put(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
         if let Some(mut file) = self.begin(name, bytes.len() as u64)? {
             file.write(bytes)?;
             self.end(&file)?;
@@ -137,7 +136,7 @@ impl Output {
     }
 
     /// Writes the index and makes everything durable.
-    pub(crate) fn finish(mut self) -> io::Result<()> {
+    pub fn finish(mut self) -> io::Result<()> {
         let index = serde_json::to_vec(&self.layout)?;
         self.put(MARK.0, MARK.1.as_bytes())?;
         match &self.archive {
@@ -158,7 +157,7 @@ impl Output {
 
 impl NewFile {
     /// Writes the next bytes.
-    pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         write_all_at(&*self.file, bytes, self.at)?;
         self.at += bytes.len() as u64;
         Ok(())

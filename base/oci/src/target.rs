@@ -1,39 +1,41 @@
-//! The target of a command, as written by users: `REPOSITORY`, `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
+//! A name as users and engines write it: `REPOSITORY`, `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
 
 use std::str::FromStr;
 
-use dockless_oci::digest::Digest;
-use dockless_oci::name::{RepositoryName, Tag};
-use dockless_oci::reference::Reference;
-
-use crate::failure::Failure;
+use crate::digest::Digest;
+use crate::name::{RepositoryName, Tag};
+use crate::reference::Reference;
 
 /// A repository, and optionally a tag or digest.
 #[derive(Clone, Debug)]
-pub(crate) struct Target {
+pub struct Target {
     /// The repository.
-    pub(crate) repository: RepositoryName,
+    pub repository: RepositoryName,
     /// The tag or digest; absent if only a repository was given.
-    pub(crate) reference: Option<Reference>,
+    pub reference: Option<Reference>,
 }
+
+/// A target has a tag or digest where a repository is needed.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("`{0}` is not a whole repository")]
+pub struct NotARepository(pub Target);
 
 impl Target {
     /// The repository, for commands that use a whole one.
     ///
     /// # Errors
     /// If a tag or digest was given.
-    pub(crate) fn whole(&self) -> Result<&RepositoryName, Failure> {
+    pub fn whole(&self) -> Result<&RepositoryName, NotARepository> {
         match &self.reference {
             None => Ok(&self.repository),
-            Some(_) => Err(Failure::usage(format!("`{self}` is not a whole repository"))
-                .hint(format!("write `{}`, or use `dockless inspect {self}`", self.repository))),
+            Some(_) => Err(NotARepository(self.clone())),
         }
     }
 }
 
 /// A name without its first component if that contains a port, as in `127.0.0.1:5000/you/app`. Names of repositories
 /// cannot contain a colon.
-pub(crate) fn without_host(text: &str) -> &str {
+pub fn without_host(text: &str) -> &str {
     match text.split_once('/') {
         Some((host, rest)) if host.contains(':') => rest,
         _ => text,
@@ -79,13 +81,6 @@ impl std::fmt::Display for Target {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_tag_is_not_a_whole_repository() {
-        let whole = |text: &str| text.parse::<Target>().unwrap().whole().cloned();
-        assert_eq!(whole("you/app").unwrap().as_str(), "you/app");
-        assert!(whole("you/app:1").unwrap_err().hint.unwrap().contains("write `you/app`"));
-    }
 
     #[test]
     fn targets_of_all_forms_are_parsed() {

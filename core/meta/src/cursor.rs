@@ -1,0 +1,42 @@
+//! Cursors of webhooks: the number of the last command that each has delivered.
+//!
+//! The record format is frozen, so they are rows of the table that holds the accounts, under keys of their own.
+
+use crate::{AccountChange, Command, LedgerError, View};
+
+const PREFIX: &str = "webhook/";
+
+/// The cursor of one webhook.
+#[derive(Clone, Debug)]
+pub struct WebhookCursor(String);
+
+impl WebhookCursor {
+    /// The cursor of the webhook with this address.
+    #[must_use]
+    pub fn new(url: &str) -> Self {
+        Self(format!("{PREFIX}{url}"))
+    }
+
+    /// Whether a row is a cursor, and not part of an account.
+    #[must_use]
+    pub fn is_key(key: &str) -> bool {
+        key.starts_with(PREFIX)
+    }
+
+    /// The last command that was delivered; `None` for a new webhook.
+    pub fn position(&self, view: &View) -> Result<Option<u64>, LedgerError> {
+        Ok(self.row(view)?.and_then(|value| value.parse().ok()))
+    }
+
+    /// The command that moves the cursor. It is refused if the cursor has moved since `view`.
+    pub fn move_to(&self, view: &View, index: u64) -> Result<Command, LedgerError> {
+        let change =
+            AccountChange { key: self.0.clone(), before: self.row(view)?, after: Some(index.to_string()) };
+        Ok(Command::ChangeAccounts { changes: vec![change] })
+    }
+
+    fn row(&self, view: &View) -> Result<Option<String>, LedgerError> {
+        let first = view.accounts(&self.0, None, 1)?.pop();
+        Ok(first.filter(|(key, _)| *key == self.0).map(|(_, value)| value))
+    }
+}

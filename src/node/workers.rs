@@ -1,0 +1,57 @@
+//! Starts the background jobs of the settings. In a cluster, its leader delivers webhooks and scans.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use dockless_cluster::Cluster;
+use dockless_registry::{Registry, Selection};
+use dockless_runtime::Runtime;
+use dockless_scan::Scanner;
+use dockless_webhooks::Webhook;
+
+use crate::config::Settings;
+use crate::failure::Failure;
+
+/// Starts the webhooks; they end with the ledger.
+pub(super) fn start_webhooks(
+    runtime: &Runtime,
+    settings: &Settings,
+    cluster: &Arc<Cluster>,
+) -> Result<(), Failure> {
+    for settings in settings.webhooks(&*runtime.disk)? {
+        let leads = cluster.clone();
+        let is_active = Box::new(move || leads.delivers());
+        let webhook = Webhook::new(runtime.clone(), cluster.ledger(), settings, is_active)
+            .map_err(|error| Failure::usage(format!("`webhook`: {error}")))?;
+        runtime.spawn("webhook", webhook.run());
+    }
+    Ok(())
+}
+
+/// Starts the jobs that fetch and scan images; they end with the node.
+pub(super) fn start(
+    runtime: &Runtime,
+    settings: &Settings,
+    registry: &Registry,
+    cluster: Arc<Cluster>,
+    data: &Path,
+) {
+    for sync in &settings.sync {
+        let selection = Selection { platforms: sync.platforms.clone(), referrers: sync.referrers };
+        let images = sync.patterns().unwrap_or_default();
+        let syncing = dockless_sync::run(registry.clone(), runtime.clone(), images, selection, sync.every.0);
+        runtime.spawn("sync images", syncing);
+    }
+    if !settings.scan.is_empty() {
+        let scans = settings.scan.iter().cloned().map(Into::into).collect();
+        let scanner = Scanner {
+            runtime: runtime.clone(),
+            registry: registry.clone(),
+            scans,
+            directory: data.join("scan"),
+        };
+        runtime.spawn("scan pushed images", async move {
+            scanner.run(|| cluster.delivers(), || cluster.is_joined()).await
+        });
+    }
+}

@@ -1,0 +1,7 @@
+//! Moves a registry's content to and from files: backups of a data directory, and import and export of images.
+
+pub mod backup;
+mod error;
+pub mod images;
+
+pub use error::Error;
