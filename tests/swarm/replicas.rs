@@ -82,6 +82,50 @@ async fn a_replica_that_lost_a_layer_gets_it_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_manifest_left_by_a_deleted_image_is_no_missing_replica() {
+    let [a, b] = swarm_of(156, &[ONE_COPY]).await;
+    let (platform, kept) = (ImageBuilder::new(1).build(), ImageBuilder::new(2).build());
+    a.client().push_image("app", None, &platform).await;
+    a.client().push_manifest("app", "v1", &index(Algorithm::Sha256, &[&platform.manifest], &json!({}))).await;
+    a.client().push_image("app", Some("v2"), &kept).await;
+    // Without the index, b cannot learn that this manifest was deleted.
+    b.client().get(&format!("/v2/app/manifests/{}", platform.manifest.digest)).send().await.expect(200);
+    let directory = b.process.stop().1;
+    a.client().delete("/v2/app/manifests/v1").send().await.expect(202);
+    a.run(&["gc", "--now"]).expect(0);
+    assert!(!a.stores(&platform));
+
+    // While a member is away, the layers may be there.
+    let away = member(156, Some(a.port), &[ONE_COPY], &[]);
+    let b = again(directory, b.port, 156, &[ONE_COPY]);
+    b.knows(2).await;
+    b.remembers(2).await;
+    let (id, directory) = (away.id(), b.process.stop().1);
+    drop(away);
+    let b = again(directory, b.port, 156, &[TWO_COPIES]);
+    b.wait_for("the layers are reported", |status| status.to_string().contains("layers of")).await;
+    b.run(&["swarm", "forget", &id]).expect(0);
+    b.has_enough_copies().await;
+    pull(&b.client(), "app", "v2", &kept).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(clippy::disallowed_methods, reason = "removes files of real processes")]
+async fn a_layer_that_all_replicas_lost_is_reported() {
+    let [a, b] = swarm_of(157, &[TWO_COPIES, ACKNOWLEDGE]).await;
+    let image = ImageBuilder::new(1).build();
+    a.client().push_image("app", None, &image).await;
+    a.remembers(1).await;
+    let files = [&a, &b].map(|one| blob_path(&one.process.data().join("store"), &image.layers[0].digest));
+    let directories = [a.process.kill(), b.process.kill()];
+    files.iter().for_each(|file| std::fs::remove_file(file).unwrap());
+    let [first, second] = directories;
+    let (a, _b) = (again(first, a.port, 157, &[TWO_COPIES]), again(second, b.port, 157, &[TWO_COPIES]));
+    let problem = format!("layers of {} are missing", image.manifest.digest);
+    a.wait_for("the loss is reported", |status| status.to_string().contains(&problem)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_push_needs_the_layers_that_it_skipped() {
     let [a, b] = swarm_of(53, &[ONE_COPY]).await;
     let [platform, lost] = [1, 2].map(|seed| ImageBuilder::new(seed).build());

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_meta::{LedgerError, NameChange, View};
+use dockless_meta::{Keeper, LedgerError, NameChange, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::Error;
@@ -192,12 +192,33 @@ impl Running {
                     if self.registry.stores_blob(repository, blob).await? {
                         return Err(unconfirmed(blob, &receipt));
                     }
-                    if proof.incomplete.len() < BATCH {
+                    if proof.incomplete.len() < BATCH
+                        && !proof.incomplete.contains(&digest)
+                        && !self.was_collected(repository, &digest, blob).await?
+                    {
                         proof.incomplete.insert(digest.clone());
                     }
                 }
             }
         }
+    }
+
+    /// Whether a blob that a manifest lacks went with a deleted image. A node can receive a manifest, by a pull or an
+    /// offer, without ever learning of the tag or index whose deletion released it. No replica can be made of that.
+    async fn was_collected(
+        &self,
+        repository: &RepositoryName,
+        manifest: &Digest,
+        blob: &Digest,
+    ) -> Result<bool, CopyError> {
+        let view = self.registry.snapshot()?;
+        let is_tagged = matches!(view.keeper(repository, manifest)?, Some(Keeper::Tag { .. }));
+        // A link without a file means that this node had the blob and lost it.
+        if is_tagged || view.blob(repository, blob)?.is_some() {
+            return Ok(false);
+        }
+        drop(view);
+        Ok(self.confirm_absent(repository, Some(&Reference::Digest(blob.clone()))).await.is_ok())
     }
 
     async fn offer_names(
