@@ -101,6 +101,31 @@ async fn uses_on_a_member_without_the_rule_count_also_after_it_left() {
 }
 
 #[tokio::test]
+async fn expiry_does_not_override_a_push_beyond_a_partition() {
+    const NEWEST: &str = "[[gc.retention]]\nrepositories = '**'\nkeep_newest = 1\n";
+    let [first, second, remote] = [(); 3].map(|()| member(&binary(), "swarm", NEWEST));
+    connect("swarm", &first, &[&second, &remote]).await;
+    push_tags(&first).await;
+    let directories = [first, second].map(|node| node.stop().1);
+    let newer = ImageBuilder::new(3).build();
+    remote.client().push_image("app", Some("idle"), &newer).await;
+    let directory = remote.stop().1;
+
+    let [first, _second] = directories.map(|directory| Process::start_in(directory, &options()));
+    assert_eq!(tags_after_gc(&first, false).await, json!(["used"]));
+    let remote = Process::start_in(directory, &options());
+    for node in [&first, &remote] {
+        eventually(async || {
+            let response = node.client().get("/v2/app/manifests/idle").send().await;
+            let is_agreed =
+                response.body == newer.manifest.bytes && !response.headers.contains_key("warning");
+            if is_agreed { Ok(()) } else { Err(format!("status {}", response.status)) }
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
 async fn a_forgotten_member_may_have_used_every_image() {
     let [first, second] = [BY_USE, ""].map(|rules| member(&binary(), "swarm", rules));
     connect("swarm", &first, &[&second]).await;

@@ -137,7 +137,10 @@ pub enum Command {
 impl Command {
     /// Whether it only removes things, and so can help when the disk is full.
     #[must_use]
-    pub const fn is_removal(&self) -> bool {
+    pub fn is_removal(&self) -> bool {
+        if let Self::MergeChanges { changes } = self {
+            return changes.iter().all(|change| change.target.is_none());
+        }
         matches!(
             self,
             Self::DeleteTag { .. }

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_meta::{TagCondition, View, is_object_tag};
+use dockless_meta::{Command, Member, NameChange, Stamp, TagCondition, View, is_object_tag};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -18,6 +18,7 @@ use crate::mirror::Mirror;
 use crate::names::Freshness;
 use crate::signatures::signature_subject;
 use crate::source::RequestContext;
+use crate::statistics::Content;
 
 pub use crate::settings::{Keep, Retention};
 
@@ -26,6 +27,10 @@ const PAGE: usize = 1_000;
 
 /// Tags that are removed concurrently, and share syncs of the journal.
 const AT_ONCE: usize = 64;
+
+/// How far a member of a swarm dates back the expiry of a tag, so that a push on an unreachable member wins against it.
+/// Deletions are forgotten 90 days after their date.
+const BACKDATED_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// A tag and the reason to keep it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +41,8 @@ pub struct EvaluatedTag {
     pub digest: Digest,
     /// Why it is kept; `None` if it will be removed.
     pub kept: Option<&'static str>,
+    /// In a swarm, the time of the change that was evaluated.
+    changed_ms: u64,
 }
 
 /// The result of pruning a repository.
@@ -201,9 +208,15 @@ impl Pruner {
         going: Vec<EvaluatedTag>,
     ) -> Result<Vec<Tag>, Error> {
         let is_mirrored = self.mirror.is_mirrored(repository);
-        let removing = going.into_iter().map(|EvaluatedTag { tag, digest, .. }| async move {
-            let only_if = Some(TagCondition::MatchOneOf(vec![digest]));
-            match self.local.delete_tag(&self.mirror.names, repository, &tag, only_if, is_mirrored).await {
+        let member = self.local.view()?.member()?.filter(|_| !is_mirrored);
+        let removing = going.into_iter().map(|EvaluatedTag { tag, digest, changed_ms, .. }| async move {
+            let removed = if let Some(member) = member {
+                self.expire_in_swarm(member, repository, &tag, changed_ms).await
+            } else {
+                let only_if = Some(TagCondition::MatchOneOf(vec![digest]));
+                self.local.delete_tag(&self.mirror.names, repository, &tag, only_if, is_mirrored).await
+            };
+            match removed {
                 Ok(()) => Ok(Some(tag)),
                 // It was pushed again or removed meanwhile.
                 Err(Error::TagChanged | Error::ManifestUnknown) => Ok(None),
@@ -212,6 +225,35 @@ impl Pruner {
         });
         let removed: Vec<_> = stream::iter(removing).buffered(AT_ONCE).try_collect().await?;
         Ok(removed.into_iter().flatten().collect())
+    }
+
+    /// Deletes a tag as it was at `changed_ms`. Unlike a user's deletion, this overrides no later push.
+    async fn expire_in_swarm(
+        &self,
+        Member { node, accounts }: Member,
+        repository: &RepositoryName,
+        tag: &Tag,
+        changed_ms: u64,
+    ) -> Result<(), Error> {
+        self.local.writable()?;
+        let name = Reference::Tag(tag.clone());
+        self.mirror.names.before_change(repository, vec![name.clone()], None).await?;
+        let earliest_ms = self.local.runtime.clock.unix_ms().saturating_sub(millis(BACKDATED_MAX));
+        let stamp = Stamp { time_ms: earliest_ms.max(changed_ms + 1), node };
+        let change = NameChange {
+            repository: repository.clone(),
+            name,
+            target: None,
+            stamp,
+            accounts,
+            signature: None,
+        };
+        if self.local.submit(Command::MergeChanges { changes: vec![change] }).await??.is_empty() {
+            return Err(Error::TagChanged);
+        }
+        self.local.statistics.delete(Content::Tag);
+        self.mirror.names.deleted(repository).await;
+        Ok(())
     }
 }
 
@@ -241,11 +283,9 @@ fn evaluate(
             || (!collected.contains(image) && !view.manifest_holders(image, 1)?.is_empty()))
     };
     let reason = |one: &DatedTag| -> Result<Option<&'static str>, Error> {
-        let DatedTag { tag, digest, since_ms, subject } = one;
+        let DatedTag { tag, digest, since_ms, changed_ms, subject } = one;
         // A member of a swarm that missed a deletion keeps the old time when the same image is pushed again.
-        let changed_ms =
-            view.change(repository, &Reference::Tag(tag.clone()))?.map_or(0, |change| change.stamp.time_ms);
-        Ok(Some(match (since_ms.map(|at_ms| at_ms.max(changed_ms)), subject) {
+        Ok(Some(match (since_ms.map(|at_ms| at_ms.max(*changed_ms)), subject) {
             // Rules for images would delete the data of users.
             _ if is_object_tag(tag) => "an object of a bucket",
             _ if local.settings.is_immutable(repository, tag) => "immutable",
@@ -269,7 +309,14 @@ fn evaluate(
         }))
     };
     tags.into_iter()
-        .map(|one| Ok(EvaluatedTag { kept: reason(&one)?, tag: one.tag, digest: one.digest }))
+        .map(|one| {
+            Ok(EvaluatedTag {
+                kept: reason(&one)?,
+                tag: one.tag,
+                digest: one.digest,
+                changed_ms: one.changed_ms,
+            })
+        })
         .collect()
 }
 
@@ -277,6 +324,7 @@ struct DatedTag {
     tag: Tag,
     digest: Digest,
     since_ms: Option<u64>,
+    changed_ms: u64,
     /// The image that a signature tag belongs to.
     subject: Option<Digest>,
 }
@@ -290,6 +338,8 @@ fn dated_tags(view: &View, repository: &RepositoryName) -> Result<Vec<DatedTag>,
         }
         for (tag, digest) in page {
             let since_ms = view.tagged_since(repository, &tag, &digest)?;
+            let change = view.change(repository, &Reference::Tag(tag.clone()))?;
+            let changed_ms = change.map_or(0, |change| change.stamp.time_ms);
             let mut subject = signature_subject(&tag);
             if subject.is_some()
                 && !tag.as_str().contains('.')
@@ -298,7 +348,7 @@ fn dated_tags(view: &View, repository: &RepositoryName) -> Result<Vec<DatedTag>,
                 // Some build tools tag images with a hash in the same form.
                 subject = None;
             }
-            tags.push(DatedTag { tag, digest, since_ms, subject });
+            tags.push(DatedTag { tag, digest, since_ms, changed_ms, subject });
         }
     }
 }
