@@ -2,15 +2,12 @@
 //!
 //! Blobs are read from containerd's content directory if it is readable, otherwise through its socket.
 
-mod answers;
-pub(crate) mod changes;
+mod changes;
 pub(crate) mod directory;
-mod exchange;
-pub(crate) mod frames;
 mod grpc;
 pub(crate) mod incomplete;
 mod loading;
-pub(crate) mod message;
+pub(crate) mod messages;
 mod open_blob;
 mod read_bytes;
 pub(crate) mod services;

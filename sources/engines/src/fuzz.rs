@@ -2,12 +2,18 @@
 //!
 //! `tests/corpus.rs` replays the committed corpus and mutations of it; a fuzzer can be linked to the same list.
 
+use std::convert::Infallible;
+
 use bytes::Bytes;
+use dockless_grpc::{GrpcError, Responses};
 use dockless_registry::{Principal, RequestContext};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use prost::Message as _;
 
 use crate::archive::{Archive, ArchiveError, Event};
-use crate::containerd::changes;
-use crate::containerd::frames::{FrameError, Frames};
+use crate::containerd::messages::{One, Text, WriteResponse};
 use crate::containerd::services;
 use crate::name::{EngineName, candidates, listed};
 
@@ -63,24 +69,23 @@ pub fn call_frames(bytes: &[u8]) {
     assert_eq!(messages(bytes, bytes.len().max(1)), messages(bytes, 1));
 }
 
-fn messages(answer: &[u8], piece: usize) -> (Vec<Bytes>, Result<(), FrameError>) {
-    let (mut frames, mut messages) = (Frames::new(1 << 16), Vec::new());
-    for part in answer.chunks(piece) {
-        frames.push(part);
-        loop {
-            match frames.next() {
-                Ok(Some(message)) => messages.push(message),
-                Ok(None) => break,
-                Err(error) => return (messages, Err(error)),
-            }
+fn messages(response: &[u8], piece: usize) -> (Vec<Bytes>, Result<(), GrpcError>) {
+    let frames: Vec<_> =
+        response.chunks(piece).map(|part| Frame::data(Bytes::copy_from_slice(part))).collect();
+    let body = StreamBody::new(stream::iter(frames).map(Ok::<_, Infallible>));
+    let mut responses = Responses::new(http::Response::new(body), 1 << 16).expect("the head is valid");
+    let mut messages = Vec::new();
+    loop {
+        match responses.next().now_or_never().expect("the body is in memory") {
+            Ok(Some(message)) => messages.push(message),
+            end => return (messages, end.map(drop)),
         }
     }
-    (messages, frames.finish())
 }
 
 /// The names and targets that are parsed from a list of containerd occur in it.
 pub fn call_images(bytes: &[u8]) {
-    let Ok(Some(images)) = services::images(Bytes::copy_from_slice(bytes)) else { return };
+    let Ok(Some(images)) = services::images(bytes) else { return };
     for image in images {
         for text in [image.name.as_bytes(), image.target.as_str().as_bytes()] {
             assert!(text.is_empty() || bytes.windows(text.len()).any(|window| window == text));
@@ -88,12 +93,10 @@ pub fn call_images(bytes: &[u8]) {
     }
 }
 
-/// The id of a lease that is parsed from a response of containerd occurs in it, and the offset after a write can be
-/// parsed from every message that is valid.
+/// The id of a lease that is parsed from a response of containerd occurs in it.
 pub fn call_changes(bytes: &[u8]) {
-    let answer = Bytes::copy_from_slice(bytes);
-    if let Ok(id) = changes::lease_id(&answer) {
+    if let Ok(One { item: Text { text: id } }) = One::decode(bytes) {
         assert!(id.is_empty() || bytes.windows(id.len()).any(|window| window == id.as_bytes()));
-        assert!(changes::offset_after(&answer).is_ok());
     }
+    let _ = WriteResponse::decode(bytes).map(|response| response.offset);
 }

@@ -325,7 +325,7 @@ pub(crate) fn empty() -> OutgoingBody {
 }
 
 /// An error with its cause, which hyper's own message omits.
-pub(crate) fn causes(error: &hyper::Error) -> String {
+fn causes(error: &hyper::Error) -> String {
     match std::error::Error::source(error) {
         Some(source) => format!("{error} ({source})"),
         None => error.to_string(),

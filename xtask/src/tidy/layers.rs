@@ -12,6 +12,8 @@ const CORPUS: &str = "testkit/corpus";
 /// layer.
 const WITHIN_LAYER: &[(&str, &str)] = &[
     ("base/telemetry", "base/http"),
+    ("base/grpc", "base/runtime"),
+    ("base/http", "base/runtime"),
     ("base/telemetry", "base/runtime"),
     ("core/registry", "*"),
     ("sources/engines", "sources/layers"),

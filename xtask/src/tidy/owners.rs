@@ -26,6 +26,7 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
         &["hyper", "hyper-util"],
         &[
             "serve/api",
+            "base/grpc",
             "base/http",
             "serve/proxy",
             "sources/engines",
@@ -48,7 +49,8 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
         ],
         &["base/telemetry"],
     ),
-    (&["opentelemetry-proto", "prost"], &["tests"]),
+    (&["opentelemetry-proto"], &["tests"]),
+    (&["tonic"], &["base/grpc"]),
     (&["toml"], &["", "xtask"]),
     (&["prometheus-client", "getrandom"], &["base/runtime"]),
     (&["bcrypt", "hmac"], &["core/access"]),
@@ -70,7 +72,7 @@ const USES: &[(&str, &[&str], &str)] = &[
     ("hyper_util::server", &["serve/", "testkit/"], "only the servers in serve/ accept connections"),
     (
         "hyper::client",
-        &["sources/", "net/", "src/", "testkit/"],
+        &["base/grpc/", "base/http/", "sources/", "net/", "src/", "testkit/"],
         "only the crates in sources/ and net/ and the command line connect to others",
     ),
     (

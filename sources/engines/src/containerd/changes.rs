@@ -5,17 +5,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use dockless_oci::Digest;
 use dockless_registry::Manifest;
+use futures_util::stream::{self, StreamExt as _};
+use prost::Message as _;
+use tokio::sync::mpsc;
 
 use super::super::socket::STALL_TIME_MAX;
-use super::exchange::Exchange;
-use super::grpc::{ANSWER_BYTES_MAX, CallError, Channel, Scope};
-use super::message::{Message, MessageError, bytes_in, number_in, text_in};
+use super::grpc::{CallError, RESPONSE_BYTES_MAX, ResponseStream, Scope};
+use super::messages::{
+    Change, CreateLease, DeleteLease, Descriptor, FieldMask, Image, Info, One, Text, WriteRequest,
+    WriteResponse,
+};
 use super::services::Services;
 
 /// The actions of a write message.
-const STAT: u64 = 0;
-const WRITE: u64 = 1;
-const COMMIT: u64 = 2;
+const STAT: i32 = 0;
+const WRITE: i32 = 1;
+const COMMIT: i32 = 2;
 
 /// The label with a lease's expiry time.
 const EXPIRE_LABEL: &str = "containerd.io/gc.expire";
@@ -26,8 +31,8 @@ const LABELS_BYTES_MAX: usize = 4 << 20;
 
 /// A blob that is being written. If it is dropped, the written bytes stay until the lease ends.
 pub(crate) struct Writing {
-    exchange: Exchange,
-    channel: Channel,
+    requests: mpsc::Sender<Vec<u8>>,
+    responses: ResponseStream,
     /// Bytes written so far.
     offset: u64,
 }
@@ -39,9 +44,8 @@ impl Services {
     /// [`CallError`].
     pub(crate) async fn begin_lease(&self, namespace: &str, until: &str) -> Result<String, CallError> {
         let path = "/containerd.services.leases.v1.Leases/Create";
-        let request = Message::default().entry(3, EXPIRE_LABEL, until);
-        let answer = self.0.call(namespace.into(), path, &request, ANSWER_BYTES_MAX).await?;
-        let id = self.read(lease_id(&answer))?;
+        let request = CreateLease { labels: [(EXPIRE_LABEL.to_owned(), until.to_owned())].into() };
+        let id = self.0.call::<One<Text>>(namespace.into(), path, &request).await?.item.text;
         if id.is_empty() { Err(self.0.broken("made a lease without an id")) } else { Ok(id) }
     }
 
@@ -52,8 +56,7 @@ impl Services {
     /// [`CallError`].
     pub(crate) async fn end_lease(&self, namespace: &str, id: &str, collect: bool) -> Result<(), CallError> {
         let path = "/containerd.services.leases.v1.Leases/Delete";
-        let request = Message::default().bytes(1, id).number(2, collect.into());
-        self.0.call(namespace.into(), path, &request, ANSWER_BYTES_MAX).await.map(drop)
+        self.0.call(namespace.into(), path, &DeleteLease { id: id.to_owned(), sync: collect }).await
     }
 
     /// Starts writing a blob. `None` if it exists; the lease then includes it. `reference` must be unique among all
@@ -69,17 +72,24 @@ impl Services {
         size: u64,
     ) -> Result<Option<Writing>, CallError> {
         let path = "/containerd.services.content.v1.Content/Write";
-        let begin = Message::default().number(1, STAT).bytes(2, reference).number(3, size);
-        let begun = self.0.exchange(scope, path, &begin.bytes(4, digest.as_str())).await;
-        let (exchange, answer) = match begun {
-            Err(CallError::Exists(_)) => return Ok(None),
-            begun => begun?,
+        let (reference, expected) = (reference.to_owned(), digest.to_string());
+        let first = WriteRequest { action: STAT, reference, total: size, expected, ..Default::default() };
+        let (requests, mut queue) = mpsc::channel(1);
+        let later = stream::poll_fn(move |context| queue.poll_recv(context));
+        let all = stream::iter([first.encode_to_vec()]).chain(later).boxed();
+        let begun = async {
+            let responses = self.0.stream(scope, path, all, RESPONSE_BYTES_MAX).await?;
+            let mut writing = Writing { requests, responses, offset: 0 };
+            writing.offset = writing.receive(STALL_TIME_MAX).await?;
+            Ok(writing)
         };
-        let offset = self.read(offset_after(&answer))?;
-        if offset > size {
-            return Err(self.0.broken(&format!("has {offset} bytes of {digest}, which has {size}")));
+        match begun.await {
+            Err(CallError::Exists(_)) => Ok(None),
+            Ok(Writing { offset, .. }) if offset > size => {
+                Err(self.0.broken(&format!("has {offset} bytes of {digest}, which has {size}")))
+            }
+            begun => begun.map(Some),
         }
-        Ok(Some(Writing { exchange, channel: self.0.clone(), offset }))
     }
 
     /// Adds labels to a blob.
@@ -93,13 +103,11 @@ impl Services {
         labels: &[(String, &Digest)],
     ) -> Result<(), CallError> {
         let path = "/containerd.services.content.v1.Content/Update";
-        let (mut info, mut fields) = (Message::default().bytes(1, digest.as_str()), Message::default());
-        for (key, value) in labels {
-            info = info.entry(5, key, value.as_str());
-            fields = fields.bytes(1, format!("labels.{key}"));
-        }
-        let request = Message::default().bytes(1, info).bytes(2, fields);
-        self.0.call(scope, path, &request, LABELS_BYTES_MAX).await.map(drop)
+        let paths = labels.iter().map(|(key, _)| format!("labels.{key}")).collect();
+        let labels = labels.iter().map(|(key, value)| (key.clone(), value.to_string())).collect();
+        let item = Info { digest: digest.to_string(), size: 0, labels };
+        let request = Change { item, mask: Some(FieldMask { paths }) };
+        self.0.call_undecoded(scope, path, &request, LABELS_BYTES_MAX).await.map(drop)
     }
 
     /// Points a name to this manifest, replacing an existing one.
@@ -112,19 +120,19 @@ impl Services {
         name: &str,
         target: &Manifest,
     ) -> Result<(), CallError> {
-        let descriptor = Message::default().bytes(1, &target.media_type).bytes(2, target.digest.as_str());
-        let descriptor = descriptor.number(3, target.bytes.len() as u64);
-        let request = Message::default().bytes(1, Message::default().bytes(1, name).bytes(3, descriptor));
-        let path = "/containerd.services.images.v1.Images/Create";
-        let created = match self.0.call(scope, path, &request, ANSWER_BYTES_MAX).await {
+        let target = Descriptor {
+            media_type: target.media_type.to_string(),
+            digest: target.digest.to_string(),
+            size: target.bytes.len() as u64,
+        };
+        let mut request = Change { item: Image { name: name.to_owned(), target }, mask: None };
+        match self.0.call(scope, "/containerd.services.images.v1.Images/Create", &request).await {
             Err(CallError::Exists(_)) => {
-                let path = "/containerd.services.images.v1.Images/Update";
-                let request = request.bytes(2, Message::default().bytes(1, "target"));
-                self.0.call(scope, path, &request, ANSWER_BYTES_MAX).await
+                request.mask = Some(FieldMask { paths: vec!["target".to_owned()] });
+                self.0.call(scope, "/containerd.services.images.v1.Images/Update", &request).await
             }
             created => created,
-        };
-        created.map(drop)
+        }
     }
 }
 
@@ -139,12 +147,11 @@ impl Writing {
     /// # Errors
     /// [`CallError`]; the write has then ended.
     pub(crate) async fn write(&mut self, data: &Bytes) -> Result<(), CallError> {
-        let message = Message::default().number(1, WRITE).number(5, self.offset).bytes(6, data);
-        let answer = self.exchange.ask(&message, STALL_TIME_MAX).await?;
-        let after = offset_after(&answer).map_err(|error| self.channel.unreadable(error))?;
+        let after = self.exchange(WRITE, data.clone(), STALL_TIME_MAX).await?;
         self.offset += data.len() as u64;
         if after != self.offset {
             return Err(self
+                .responses
                 .channel
                 .broken(&format!("wrote up to {after} bytes of a blob and not to {}", self.offset)));
         }
@@ -156,40 +163,27 @@ impl Writing {
     /// # Errors
     /// [`CallError`].
     pub(crate) async fn commit(mut self) -> Result<(), CallError> {
-        let message = Message::default().number(1, COMMIT).number(5, self.offset);
-        match self.exchange.ask(&message, COMMIT_TIME_MAX).await {
-            Ok(_) => self.exchange.end().await,
+        match self.exchange(COMMIT, Bytes::new(), COMMIT_TIME_MAX).await {
             // Another client was faster.
-            Err(CallError::Exists(_)) => Ok(()),
-            Err(error) => Err(error),
-        }
+            Err(CallError::Exists(_)) => return Ok(()),
+            committed => committed?,
+        };
+        drop(self.requests);
+        while self.responses.next::<()>(STALL_TIME_MAX).await?.is_some() {}
+        Ok(())
     }
-}
 
-/// The id of a new lease.
-pub(crate) fn lease_id(answer: &Bytes) -> Result<String, MessageError> {
-    text_in(&bytes_in(answer, 1)?, 1)
-}
+    /// Sends a message, and waits at most `limit` for the response. Returns the bytes written so far.
+    async fn exchange(&mut self, action: i32, data: Bytes, limit: Duration) -> Result<u64, CallError> {
+        let request = WriteRequest { action, offset: self.offset, data, ..Default::default() };
+        // If the call does not accept messages any more, its response has the reason.
+        let send = async { self.requests.send(request.encode_to_vec()).await.or(Ok(())) };
+        self.responses.channel.within(STALL_TIME_MAX, "took nothing for", send).await?;
+        self.receive(limit).await
+    }
 
-/// How many bytes of a blob are written, according to the response to a write.
-pub(crate) fn offset_after(answer: &Bytes) -> Result<u64, MessageError> {
-    number_in(answer, 4)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Recorded responses of containerd 1.6.20 to the messages of a write.
-    const STATED: &[u8] = b"\x12\x0c\x08\xb6\xf2\x87\xd8\x06\x10\xa6\xa4\xff\xb2\x01\x1a\x0c\x08\xb6\xf2\x87\xd8\x06\x10\xa6\xa4\xff\xb2\x01(\xa7\x022Gsha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
-    const COMMITTED: &[u8] = b"\x08\x02\x12\x0c\x08\xb6\xf2\x87\xd8\x06\x10\xa6\xa4\xff\xb2\x01\x1a\x0c\x08\xb6\xf2\x87\xd8\x06\x10\xa6\xa4\xff\xb2\x01 \xa7\x02(\xa7\x022Gsha256:04ff794d596556bf83776f19d915d0a12fbf1adeebab878e7a594fe5d8bb1417";
-    /// The recorded response to a new lease.
-    const LEASED: &[u8] = b"\nR\n\x0e371497534-gSW1\x12\x0c\x08\xb6\xf2\x87\xd8\x06\x10\xb5\xa6\x95\xb1\x01\x1a2\n\x17containerd.io/gc.expire\x12\x172026-11-21T21:04:06.37Z";
-
-    #[test]
-    fn answers_to_changes_are_parsed() {
-        assert_eq!(lease_id(&Bytes::from_static(LEASED)).as_deref(), Ok("371497534-gSW1"));
-        assert_eq!(offset_after(&Bytes::from_static(STATED)), Ok(0));
-        assert_eq!(offset_after(&Bytes::from_static(COMMITTED)), Ok(295));
+    async fn receive(&mut self, limit: Duration) -> Result<u64, CallError> {
+        let response: Option<WriteResponse> = self.responses.next(limit).await?;
+        Ok(response.ok_or_else(|| self.responses.channel.broken("ended a call too early"))?.offset)
     }
 }

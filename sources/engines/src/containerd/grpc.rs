@@ -1,47 +1,25 @@
-//! gRPC over containerd's unix socket: HTTP/2 by hyper. Each call has its own connection, which closes when the
-//! response is dropped.
+//! gRPC calls to containerd over its unix socket, with time limits.
 
-use std::future::Future;
+use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::Bytes;
+use dockless_grpc::{Call, Code, GrpcError, Responses};
 use dockless_registry::SourceError;
-use dockless_runtime::Runtime;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
-use http_body_util::{BodyExt as _, Full};
-use hyper::body::Incoming;
-use hyper::client::conn::http2;
-use hyper::rt::Executor;
-use hyper_util::rt::TokioIo;
+use dockless_runtime::{Runtime, timeout};
+use futures_util::stream::BoxStream;
+use prost::Message;
 
 use super::super::load::LoadError;
-use super::super::socket::{MESSAGE_BYTES_MAX, OutgoingBody, Socket, SocketError, causes};
-use super::frames::framed;
-use super::message::{Message, MessageError};
+use super::super::socket::{CALL_TIME_MAX, MESSAGE_BYTES_MAX, Socket, SocketError};
 
-/// The flow-control window of a call. More than the largest message that containerd sends (1 MiB) gains nothing.
-const WINDOW_BYTES: u32 = 1 << 20;
-/// The longest response head, in bytes.
-const HEAD_BYTES_MAX: u32 = 16 << 10;
 /// The longest response message, unless a call has its own limit.
-pub(crate) const ANSWER_BYTES_MAX: usize = 1 << 20;
-
-/// The gRPC status codes that are handled.
-const OK: u32 = 0;
-const INVALID_ARGUMENT: u32 = 3;
-const NOT_FOUND: u32 = 5;
-const ALREADY_EXISTS: u32 = 6;
-const UNAVAILABLE: u32 = 14;
-
-const STATUS: HeaderName = HeaderName::from_static("grpc-status");
-const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
-const NAMESPACE: HeaderName = HeaderName::from_static("containerd-namespace");
-const LEASE: HeaderName = HeaderName::from_static("containerd-lease");
+pub(crate) const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// The connection to one containerd.
 #[derive(Clone, Debug)]
 pub(crate) struct Channel {
-    pub(super) runtime: Runtime,
-    pub(super) socket: Socket,
+    runtime: Runtime,
+    socket: Socket,
 }
 
 /// The context of a call.
@@ -71,9 +49,11 @@ pub(crate) enum CallError {
     Broken(String),
 }
 
-/// Runs hyper's HTTP/2 tasks. They end when the call is dropped.
-#[derive(Clone)]
-struct Tasks(Runtime);
+/// The response messages of a call. Dropping it cancels the call.
+pub(crate) struct ResponseStream {
+    pub(super) channel: Channel,
+    responses: Responses,
+}
 
 impl<'a> From<&'a str> for Scope<'a> {
     fn from(namespace: &'a str) -> Self {
@@ -109,143 +89,116 @@ impl From<SocketError> for CallError {
     }
 }
 
+impl Scope<'_> {
+    fn metadata(&self) -> Vec<(&'static str, &str)> {
+        let headers = [("containerd-namespace", self.namespace), ("containerd-lease", self.lease)];
+        headers.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+    }
+}
+
 impl Channel {
     pub(crate) fn new(runtime: Runtime, socket: Socket) -> Self {
         Self { runtime, socket }
     }
 
-    /// Starts a call, and returns its response once it begins.
+    /// Calls a method with a single response. `path` is `/package.Service/Method`.
     ///
     /// # Errors
-    /// [`CallError`].
-    pub(super) async fn open(
-        &self,
-        scope: Scope<'_>,
-        path: &'static str,
-        body: OutgoingBody,
-    ) -> Result<Incoming, CallError> {
-        let request = self.request(scope, path, body)?;
-        let stream = self.socket.connect().await?;
-        let handshake = http2::Builder::new(Tasks(self.runtime.clone()))
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(WINDOW_BYTES)
-            .max_header_list_size(HEAD_BYTES_MAX)
-            .handshake(TokioIo::new(stream));
-        let (mut sender, connection) = handshake.await.map_err(|error| self.foreign(&error))?;
-        self.runtime.spawn("a call of containerd", async move {
-            // Errors of the connection also end the call, which reports them.
-            let _: hyper::Result<()> = connection.await;
-        });
-        let response = sender.send_request(request).await.map_err(|error| self.foreign(&error))?;
-        let (head, incoming) = response.into_parts();
-        if head.status != StatusCode::OK {
-            return Err(self.broken(&format!("answered {} to a call", head.status.as_u16())));
-        }
-        // A response that consists only of an error has the status in its head.
-        if head.headers.contains_key(STATUS) {
-            self.check_status(&head.headers)?;
-        }
-        Ok(incoming)
-    }
-
-    fn request(
+    /// [`CallError`], after [`CALL_TIME_MAX`] at the latest.
+    pub(crate) async fn call<R: Message + Default>(
         &self,
         scope: Scope<'_>,
         path: &str,
-        body: OutgoingBody,
-    ) -> Result<Request<OutgoingBody>, CallError> {
-        let mut request = Request::new(body);
-        *request.method_mut() = Method::POST;
-        let unfit = || self.broken(&format!("cannot be asked {path}"));
-        *request.uri_mut() = format!("http://engine{path}").parse().map_err(|_| unfit())?;
-        let headers = request.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        headers.insert(header::TE, HeaderValue::from_static("trailers"));
-        for (name, value) in [(NAMESPACE, scope.namespace), (LEASE, scope.lease)] {
-            if let Some(value) = value {
-                headers.insert(name, HeaderValue::from_str(value).map_err(|_| unfit())?);
+        request: &impl Message,
+    ) -> Result<R, CallError> {
+        let response = self.call_undecoded(scope, path, request, RESPONSE_BYTES_MAX).await?;
+        R::decode(response).map_err(|error| self.failed(error))
+    }
+
+    /// As [`Channel::call`], with another size limit.
+    pub(crate) async fn call_undecoded(
+        &self,
+        scope: Scope<'_>,
+        path: &str,
+        request: &impl Message,
+        response_bytes_max: usize,
+    ) -> Result<Bytes, CallError> {
+        self.within(CALL_TIME_MAX, "did not answer within", async {
+            let _permit = self.socket.permit().await;
+            let call = Call { authority: "engine", path, metadata: &scope.metadata(), response_bytes_max };
+            let response = call.unary(&self.runtime, self.socket.connect().await?, request).await;
+            response.map_err(|error| self.failed(error))
+        })
+        .await
+    }
+
+    /// Calls a method that returns a stream of messages. Waits until the response begins.
+    ///
+    /// # Errors
+    /// [`CallError`], after [`CALL_TIME_MAX`] at the latest.
+    pub(crate) async fn stream(
+        &self,
+        scope: Scope<'_>,
+        path: &str,
+        requests: BoxStream<'static, Vec<u8>>,
+        response_bytes_max: usize,
+    ) -> Result<ResponseStream, CallError> {
+        self.within(CALL_TIME_MAX, "did not answer within", async {
+            let call = Call { authority: "engine", path, metadata: &scope.metadata(), response_bytes_max };
+            let responses = call.streaming(&self.runtime, self.socket.connect().await?, requests).await;
+            let responses = responses.map_err(|error| self.failed(error))?;
+            Ok(ResponseStream { channel: self.clone(), responses })
+        })
+        .await
+    }
+
+    /// Limits the time of `work`. The error says that the engine did `what` for so long.
+    pub(super) async fn within<T>(
+        &self,
+        limit: Duration,
+        what: &str,
+        work: impl Future<Output = Result<T, CallError>>,
+    ) -> Result<T, CallError> {
+        let result = timeout(&*self.runtime.clock, limit, work).await;
+        result.map_err(|_| self.broken(&format!("{what} {} s: does it hang?", limit.as_secs())))?
+    }
+
+    pub(super) fn failed(&self, error: impl Into<GrpcError>) -> CallError {
+        let mut error = error.into();
+        let (code, message) = match &mut error {
+            GrpcError::Status { code, message } => (code, message),
+            GrpcError::Connection(why) => {
+                return self.broken(&format!("did not respond like containerd: {why}"));
             }
-        }
-        Ok(request)
-    }
-
-    /// The result of a call, from the headers that end it.
-    pub(super) fn check_status(&self, headers: &HeaderMap) -> Result<(), CallError> {
-        let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
-        let Some(code) = text(STATUS).and_then(|code| code.parse().ok()) else {
-            return Err(self.broken("ended a call without a status"));
+            error => return self.broken(&error.to_string()),
         };
-        let said = plain(text(MESSAGE).unwrap_or_default());
-        let said = &said[..said.floor_char_boundary(MESSAGE_BYTES_MAX)];
-        let words = format!("the engine at {} answered {code}: {said}", self.socket.address());
-        match code {
-            OK => Ok(()),
-            NOT_FOUND | INVALID_ARGUMENT => Err(CallError::NotFound(words)),
-            ALREADY_EXISTS => Err(CallError::Exists(words)),
-            UNAVAILABLE => Err(CallError::Broken(words)),
-            _ => Err(CallError::Refused(words)),
-        }
-    }
-
-    /// The error for invalid data.
-    pub(crate) fn unreadable(&self, error: MessageError) -> CallError {
-        self.broken(&format!("sent invalid data: {error}"))
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        let variant = match code {
+            Code::NotFound | Code::InvalidArgument => CallError::NotFound,
+            Code::AlreadyExists => CallError::Exists,
+            Code::Unavailable => CallError::Broken,
+            _ => CallError::Refused,
+        };
+        variant(format!("the engine at {} {error}", self.socket.address()))
     }
 
     pub(crate) fn broken(&self, what: &str) -> CallError {
         CallError::Broken(format!("the engine at {} {what}", self.socket.address()))
     }
-
-    pub(super) fn hangs(&self, what: &str, seconds: u64) -> CallError {
-        self.broken(&format!("{what} {seconds} s: does it hang?"))
-    }
-
-    fn foreign(&self, error: &hyper::Error) -> CallError {
-        self.broken(&format!("did not respond like containerd: {}", causes(error)))
-    }
 }
 
-impl<F> Executor<F> for Tasks
-where
-    F: Future<Output = ()> + Send + 'static,
-{
-    fn execute(&self, task: F) {
-        self.0.spawn("http2 of a call", task);
-    }
-}
-
-/// The body of a call with one request message.
-pub(crate) fn whole(request: &Message) -> OutgoingBody {
-    Full::new(framed(request.as_ref())).map_err(|never| match never {}).boxed_unsync()
-}
-
-/// Decodes an error message, in which gRPC percent-encodes bytes that a header cannot hold.
-fn plain(message: &str) -> String {
-    let (mut bytes, mut rest) = (BytesMut::with_capacity(message.len()), message.as_bytes());
-    while let Some((byte, after)) = rest.split_first() {
-        let digits = after.first_chunk::<2>().and_then(|digits| std::str::from_utf8(digits).ok());
-        let escaped = digits.filter(|_| *byte == b'%').and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        bytes.extend_from_slice(&[escaped.unwrap_or(*byte)]);
-        rest = if escaped.is_some() { &after[2..] } else { after };
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn error_messages_are_decoded() {
-        for (sent, words) in [
-            ("image \"a\": not found", "image \"a\": not found"),
-            ("50%25 of %C3%A9", "50% of é"),
-            ("%", "%"),
-            ("%2", "%2"),
-            ("%zz%41", "%zzA"),
-            ("%FF", "\u{fffd}"),
-        ] {
-            assert_eq!(plain(sent), words);
-        }
+impl ResponseStream {
+    /// The next message; `None` after a successful end.
+    ///
+    /// # Errors
+    /// [`CallError`], also if none arrives within `limit`.
+    pub(crate) async fn next<R: Message + Default>(
+        &mut self,
+        limit: Duration,
+    ) -> Result<Option<R>, CallError> {
+        let Self { channel, responses } = self;
+        let next = async { responses.next().await.map_err(|error| channel.failed(error)) };
+        let message = channel.within(limit, "sent nothing for", next).await?;
+        message.map(R::decode).transpose().map_err(|error| channel.failed(error))
     }
 }

@@ -1,13 +1,16 @@
 //! The services of containerd that are used, and the parts of their responses that matter.
 
+use std::fmt::Debug;
 use std::path::PathBuf;
 
 use bytes::Bytes;
 use dockless_oci::Digest;
+use futures_util::stream::{self, StreamExt as _};
+use prost::{DecodeError, Message};
 
-use super::answers::Answers;
-use super::grpc::{ANSWER_BYTES_MAX, CallError, Channel, Scope, whole};
-use super::message::{Fields, Message, MessageError, Value, bytes_in, number_in, text_in};
+use super::super::socket::STALL_TIME_MAX;
+use super::grpc::{CallError, Channel, ResponseStream, Scope};
+use super::messages::{Image, Info, List, One, Plugin, ReadResponse, Text};
 use super::{BUILDS, FIRST_NAMESPACES};
 
 /// The longest list of images. containerd's own default limit is 16 MiB.
@@ -27,7 +30,7 @@ pub(crate) struct Named {
 }
 
 /// The bytes of a blob, in order and not verified.
-pub(crate) struct Pieces(Answers, Channel);
+pub(crate) struct Pieces(ResponseStream);
 
 /// The services of one containerd.
 #[derive(Clone, Debug)]
@@ -44,8 +47,7 @@ impl Services {
     /// [`CallError`].
     pub(crate) async fn version(&self) -> Result<String, CallError> {
         let path = "/containerd.services.version.v1.Version/Version";
-        let answer = self.0.call(Scope::default(), path, &Message::default(), ANSWER_BYTES_MAX).await?;
-        self.read(text_in(&answer, 1))
+        Ok(self.0.call::<Text>(Scope::default(), path, &()).await?.text)
     }
 
     /// Its content directory, as a path on its own machine.
@@ -54,9 +56,9 @@ impl Services {
     /// [`CallError`].
     pub(crate) async fn content_directory(&self) -> Result<Option<PathBuf>, CallError> {
         let path = "/containerd.services.introspection.v1.Introspection/Plugins";
-        let request = Message::default().bytes(1, "type==io.containerd.content.v1");
-        let answer = self.0.call(Scope::default(), path, &request, ANSWER_BYTES_MAX).await?;
-        self.read(content_directory(answer))
+        let filter = Text::from("type==io.containerd.content.v1");
+        let mut plugins: List<Plugin> = self.0.call(Scope::default(), path, &filter).await?;
+        Ok(plugins.items.pop().and_then(|mut plugin| plugin.exports.remove("root")).map(PathBuf::from))
     }
 
     /// The namespaces to search, in order.
@@ -65,8 +67,8 @@ impl Services {
     /// [`CallError`].
     pub(crate) async fn namespaces(&self) -> Result<Vec<String>, CallError> {
         let path = "/containerd.services.namespaces.v1.Namespaces/List";
-        let answer = self.0.call(Scope::default(), path, &Message::default(), ANSWER_BYTES_MAX).await?;
-        let mut namespaces = self.read(namespaces(answer))?;
+        let list: List<Text> = self.0.call(Scope::default(), path, &()).await?;
+        let mut namespaces: Vec<_> = list.items.into_iter().map(|namespace| namespace.text).collect();
         namespaces.retain(|name| name != BUILDS);
         let place = |name: &str| FIRST_NAMESPACES.iter().position(|first| *first == name);
         namespaces.sort_by_cached_key(|name| (place(name).unwrap_or(FIRST_NAMESPACES.len()), name.clone()));
@@ -79,8 +81,8 @@ impl Services {
     /// [`CallError`].
     pub(crate) async fn images(&self, namespace: &str) -> Result<Vec<Named>, CallError> {
         let path = "/containerd.services.images.v1.Images/List";
-        let answer = self.0.call(namespace.into(), path, &Message::default(), LIST_BYTES_MAX).await?;
-        let images = self.read(images(answer))?;
+        let list = self.0.call_undecoded(namespace.into(), path, &(), LIST_BYTES_MAX).await?;
+        let images = images(&list).map_err(|error| self.0.failed(error))?;
         images.ok_or_else(|| self.0.broken(&format!("has more than {IMAGES_MAX} images in {namespace}")))
     }
 
@@ -90,10 +92,7 @@ impl Services {
     /// [`CallError`].
     pub(crate) async fn image(&self, namespace: &str, name: &str) -> Result<Option<Named>, CallError> {
         let path = "/containerd.services.images.v1.Images/Get";
-        let request = Message::default().bytes(1, name);
-        let answer = self.0.call(namespace.into(), path, &request, ANSWER_BYTES_MAX).await;
-        let Some(answer) = found(answer)? else { return Ok(None) };
-        self.read(bytes_in(&answer, 1).and_then(|image| named(&image)))
+        Ok(found(self.0.call(namespace.into(), path, &Text::from(name)).await)?.and_then(named))
     }
 
     /// The size of a blob; `None` if the namespace does not have it.
@@ -102,10 +101,8 @@ impl Services {
     /// [`CallError`].
     pub(crate) async fn size(&self, namespace: &str, digest: &Digest) -> Result<Option<u64>, CallError> {
         let path = "/containerd.services.content.v1.Content/Info";
-        let request = Message::default().bytes(1, digest.as_str());
-        let answer = self.0.call(namespace.into(), path, &request, ANSWER_BYTES_MAX).await;
-        let Some(answer) = found(answer)? else { return Ok(None) };
-        self.read(bytes_in(&answer, 1).and_then(|info| number_in(&info, 2))).map(Some)
+        let response = self.0.call(namespace.into(), path, &Text::from(digest.as_str())).await;
+        Ok(found(response)?.map(|info: Info| info.size))
     }
 
     /// The bytes of a blob, from its start.
@@ -114,13 +111,8 @@ impl Services {
     /// [`CallError`].
     pub(crate) async fn pieces(&self, namespace: &str, digest: &Digest) -> Result<Pieces, CallError> {
         let path = "/containerd.services.content.v1.Content/Read";
-        let request = whole(&Message::default().bytes(1, digest.as_str()));
-        let answers = self.0.stream(namespace.into(), path, request, PIECE_BYTES_MAX).await?;
-        Ok(Pieces(answers, self.0.clone()))
-    }
-
-    pub(super) fn read<T>(&self, read: Result<T, MessageError>) -> Result<T, CallError> {
-        read.map_err(|error| self.0.unreadable(error))
+        let request = stream::iter([Text::from(digest.as_str()).encode_to_vec()]).boxed();
+        self.0.stream(namespace.into(), path, request, PIECE_BYTES_MAX).await.map(Pieces)
     }
 }
 
@@ -130,58 +122,40 @@ impl Pieces {
     /// # Errors
     /// [`CallError`].
     pub(crate) async fn next(&mut self) -> Option<Result<Bytes, CallError>> {
-        let answer = self.0.next().await?;
-        Some(answer.and_then(|answer| bytes_in(&answer, 2).map_err(|error| self.1.unreadable(error))))
+        let response = self.0.next(STALL_TIME_MAX).await.transpose()?;
+        Some(response.map(|response: ReadResponse| response.data))
     }
 }
 
 /// `None` for "not found".
-fn found(answer: Result<Bytes, CallError>) -> Result<Option<Bytes>, CallError> {
-    match answer {
+fn found<T: Message + Default + Debug>(response: Result<One<T>, CallError>) -> Result<Option<T>, CallError> {
+    match response {
         Err(CallError::NotFound(_)) => Ok(None),
-        answer => answer.map(Some),
+        response => Ok(Some(response?.item)),
     }
 }
 
 /// An image, if its target has a supported digest.
-fn named(image: &Bytes) -> Result<Option<Named>, MessageError> {
-    let name = text_in(image, 1)?;
-    let target = text_in(&bytes_in(image, 3)?, 2)?;
-    Ok(Digest::parse(&target).ok().map(|target| Named { name, target }))
+fn named(Image { name, target }: Image) -> Option<Named> {
+    Digest::parse(&target.digest).ok().map(|target| Named { name, target })
 }
 
-/// The images of a list; `None` if there are too many.
-pub(crate) fn images(list: Bytes) -> Result<Option<Vec<Named>>, MessageError> {
-    let mut images = Vec::new();
-    for field in Fields::new(list) {
-        let (1, Value::Bytes(image)) = field? else { continue };
-        if images.len() == IMAGES_MAX {
-            return Ok(None);
-        }
-        images.extend(named(&image)?);
+/// The images of a list; `None` if there are too many. They are counted first, because an entry of two bytes takes
+/// eighty in memory.
+pub(crate) fn images(list: &[u8]) -> Result<Option<Vec<Named>>, DecodeError> {
+    if List::<()>::decode(list)?.items.len() > IMAGES_MAX {
+        return Ok(None);
     }
-    Ok(Some(images))
+    Ok(Some(List::decode(list)?.items.into_iter().filter_map(named).collect()))
 }
 
-/// The names of namespaces.
-fn namespaces(list: Bytes) -> Result<Vec<String>, MessageError> {
-    let mut names = Vec::new();
-    for field in Fields::new(list) {
-        if let (1, Value::Bytes(namespace)) = field? {
-            names.push(text_in(&namespace, 1)?);
-        }
-    }
-    Ok(names)
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// The content directory that the first plugin reports.
-fn content_directory(plugins: Bytes) -> Result<Option<PathBuf>, MessageError> {
-    let plugin = bytes_in(&plugins, 1)?;
-    for field in Fields::new(plugin) {
-        let (5, Value::Bytes(export)) = field? else { continue };
-        if text_in(&export, 1)? == "root" {
-            return text_in(&export, 2).map(|path| Some(path.into()));
-        }
+    #[test]
+    fn a_list_with_too_many_images_is_refused() {
+        assert_eq!(images(&[0x0a, 0].repeat(IMAGES_MAX)), Ok(Some(Vec::new())));
+        assert_eq!(images(&[0x0a, 0].repeat(IMAGES_MAX + 1)), Ok(None));
     }
-    Ok(None)
 }

@@ -306,9 +306,9 @@ async fn containerd_errors_are_reported() {
         (Behaviour::Fails("Version"), "answered 13: the disk is on fire: 50%"),
         (Behaviour::Fails("Images/Get"), "answered 13: the disk is on fire: 50%"),
         (Behaviour::Fails("Content/Info"), "answered 13: the disk is on fire: 50%"),
-        (Behaviour::Oversize, "sent invalid data: a message of 1073741824 bytes exceeds the limit"),
-        (Behaviour::Compresses, "sent invalid data: a message is compressed"),
-        (Behaviour::Garbage, "sent invalid data: the message was cut short"),
+        (Behaviour::Oversize, "too large: found 1073741824 bytes, the limit is: 1048576 bytes"),
+        (Behaviour::Compresses, "compressed-flag but no grpc-encoding was specified"),
+        (Behaviour::Garbage, "Text.text: buffer underflow"),
         (Behaviour::Silent, "ended a call without a status"),
         (Behaviour::Plain, "answered 403 to a call"),
     ] {

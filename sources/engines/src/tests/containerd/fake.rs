@@ -1,6 +1,7 @@
 //! A fake containerd with the recorded behaviour of 1.6.20, and configurable faults.
 
 mod changes;
+mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -21,10 +22,9 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::UnixListener;
 use tokio::sync::Notify;
 
-use super::super::super::containerd::frames::framed;
-use super::super::super::containerd::message::{Message, text_in};
 use super::super::fake::Running;
 pub(super) use changes::Given;
+use wire::{Message, framed, text_in};
 
 /// The behaviour of the fake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,7 +183,7 @@ impl Containerd {
     /// The messages of a response; `None` if the content does not exist.
     fn answer(&self, method: &str, namespace: &str, request: &Bytes) -> Option<Vec<Message>> {
         let names = self.names.lock().unwrap();
-        let asked = text_in(request, 1).unwrap();
+        let asked = text_in(request, 1);
         let image = |(_, name, target): &Name| {
             let target =
                 Message::default().bytes(1, "application/json").bytes(2, target.as_str()).number(3, 5);

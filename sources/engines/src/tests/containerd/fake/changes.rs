@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dockless_grpc::Responses;
 use dockless_oci::Digest;
 use futures_util::stream;
 use http::Response;
@@ -12,8 +13,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
 use tokio::sync::mpsc;
 
-use super::super::super::super::containerd::frames::{Frames, framed};
-use super::super::super::super::containerd::message::{Fields, Message, Value, bytes_in, number_in, text_in};
+use super::wire::{Message, bytes_in, framed, number_in, text_in, values_in};
 use super::{Behaviour, Body, Containerd, Piece, answered, failed, status};
 
 /// A gRPC status code and message.
@@ -46,20 +46,14 @@ pub(in super::super) struct Lease {
 struct Write {
     fake: Arc<Containerd>,
     lease: String,
-    incoming: Incoming,
-    frames: Frames,
+    messages: Responses,
     reference: String,
     expected: Option<Digest>,
     total: u64,
 }
 
-fn map_in(message: &Bytes, number: u64) -> BTreeMap<String, String> {
-    let entries = Fields::new(message.clone()).map(Result::unwrap).filter(|(at, _)| *at == number);
-    let entry = |value| match value {
-        Value::Bytes(entry) => (text_in(&entry, 1).unwrap(), text_in(&entry, 2).unwrap()),
-        other => panic!("{other:?}"),
-    };
-    entries.map(|(_, value)| entry(value)).collect()
+fn map_in(message: &Bytes, tag: u32) -> BTreeMap<String, String> {
+    values_in(message, tag).iter().map(|(_, entry)| (text_in(entry, 1), text_in(entry, 2))).collect()
 }
 
 impl Containerd {
@@ -71,13 +65,13 @@ impl Containerd {
         lease: &str,
         request: &Bytes,
     ) -> Option<Result<Message, Refusal>> {
-        let text = |number| text_in(request, number).unwrap();
+        let text = |number| text_in(request, number);
         Some(match method {
             "leases.v1.Leases/Create" => Ok(self.begin_lease(namespace, &map_in(request, 3))),
             "leases.v1.Leases/Delete" => {
                 let known = self.given.lock().unwrap().leases.remove(&text(1));
                 assert_eq!(known.unwrap().namespace, namespace);
-                if number_in(request, 2).unwrap() == 1 {
+                if number_in(request, 2) == 1 {
                     self.collect();
                 }
                 self.ended.notify_one();
@@ -103,16 +97,14 @@ impl Containerd {
     }
 
     fn label(&self, request: &Bytes) -> Result<Message, Refusal> {
-        let info = bytes_in(request, 1).unwrap();
-        let digest = Digest::parse(&text_in(&info, 1).unwrap()).unwrap();
+        let info = bytes_in(request, 1);
+        let digest = Digest::parse(&text_in(&info, 1)).unwrap();
         if !self.blobs.lock().unwrap().contains_key(&digest) {
             return Err((5, format!("{digest}: not found")));
         }
         let labels = map_in(&info, 5);
-        let fields = Fields::new(bytes_in(request, 2).unwrap()).map(|field| match field.unwrap() {
-            (1, Value::Bytes(path)) => String::from_utf8(path.to_vec()).unwrap(),
-            other => panic!("{other:?}"),
-        });
+        let paths = values_in(&bytes_in(request, 2), 1);
+        let fields = paths.into_iter().map(|(_, path)| String::from_utf8(path.into()).unwrap());
         let named: BTreeSet<_> = labels.keys().map(|key| format!("labels.{key}")).collect();
         assert_eq!(fields.collect::<BTreeSet<_>>(), named, "all changed fields must be in the field mask");
         self.given.lock().unwrap().labels.entry(digest).or_default().extend(labels);
@@ -120,19 +112,19 @@ impl Containerd {
     }
 
     fn set_name(&self, update: bool, namespace: &str, request: &Bytes) -> Result<Message, Refusal> {
-        let image = bytes_in(request, 1).unwrap();
-        let (name, target) = (text_in(&image, 1).unwrap(), bytes_in(&image, 3).unwrap());
-        let digest = Digest::parse(&text_in(&target, 2).unwrap()).unwrap();
+        let image = bytes_in(request, 1);
+        let (name, target) = (text_in(&image, 1), bytes_in(&image, 3));
+        let digest = Digest::parse(&text_in(&target, 2)).unwrap();
         let size = self.blobs.lock().unwrap()[&digest].len() as u64;
-        assert!(text_in(&target, 1).unwrap().starts_with("application/vnd.oci.image."));
-        assert_eq!(number_in(&target, 3).unwrap(), size);
+        assert!(text_in(&target, 1).starts_with("application/vnd.oci.image."));
+        assert_eq!(number_in(&target, 3), size);
         let namespace = NAMESPACES.into_iter().find(|known| *known == namespace).unwrap();
         let mut names = self.names.lock().unwrap();
         let known = names.iter_mut().find(|(of, held, _)| *of == namespace && *held == name);
         match (known, update) {
             (Some((_, _, held)), true) => {
-                let mask = bytes_in(request, 2).unwrap();
-                assert_eq!(text_in(&mask, 1).unwrap(), "target", "other fields belong to the user");
+                let mask = bytes_in(request, 2);
+                assert_eq!(text_in(&mask, 1), "target", "other fields belong to the user");
                 *held = digest;
             }
             (Some(_), false) => return Err((6, format!("image {name:?}: already exists"))),
@@ -169,8 +161,8 @@ impl Containerd {
         let mut write = Write {
             fake: self.clone(),
             lease: lease.to_owned(),
-            incoming,
-            frames: Frames::new((1 << 20) + 1000),
+            // Requests are framed like responses.
+            messages: Responses::new(Response::new(incoming), (1 << 20) + 1000).unwrap(),
             reference: String::new(),
             expected: None,
             total: 0,
@@ -190,18 +182,13 @@ impl Containerd {
 impl Write {
     /// The next message; `None` if there are no more or the client has disconnected.
     async fn receive(&mut self) -> Option<Bytes> {
-        loop {
-            if let Some(message) = self.frames.next().unwrap() {
-                return Some(message);
-            }
-            self.frames.push(&self.incoming.frame().await?.ok()?.into_data().ok()?);
-        }
+        self.messages.next().await.ok()?
     }
 
     fn begin(&mut self, first: &Bytes) -> Result<Message, Refusal> {
-        assert_eq!(number_in(first, 1).unwrap(), 0, "STAT");
-        let expected = Digest::parse(&text_in(first, 4).unwrap()).unwrap();
-        (self.reference, self.total) = (text_in(first, 2).unwrap(), number_in(first, 3).unwrap());
+        assert_eq!(number_in(first, 1), 0, "STAT");
+        let expected = Digest::parse(&text_in(first, 4)).unwrap();
+        (self.reference, self.total) = (text_in(first, 2), number_in(first, 3));
         let mut given = self.fake.given.lock().unwrap();
         let lease = given.leases.get_mut(&self.lease).expect("all is written under a lease");
         if self.fake.blobs.lock().unwrap().contains_key(&expected) {
@@ -221,7 +208,7 @@ impl Write {
         loop {
             let _ = pieces.send(Ok(Frame::data(framed(next.as_ref())))).await;
             let Some(message) = self.receive().await else { return };
-            let action = number_in(&message, 1).unwrap();
+            let action = number_in(&message, 1);
             let behaviour = *self.fake.behaviour.lock().unwrap();
             match behaviour {
                 Behaviour::HangsAt(at) if at == action => {
@@ -263,7 +250,7 @@ impl Write {
         let mut given = self.fake.given.lock().unwrap();
         let Given { ingests, leases, sent, .. } = &mut *given;
         let (_, held) = ingests.get_mut(&self.reference).ok_or((5, "gone".to_owned()))?;
-        let (offset, data) = (number_in(message, 5).unwrap() as usize, bytes_in(message, 6).unwrap());
+        let (offset, data) = (number_in(message, 5) as usize, bytes_in(message, 6));
         match offset {
             0 => held.clear(),
             offset if offset != held.len() => return Err((11, "must occur at current offset".to_owned())),
