@@ -268,7 +268,7 @@ async fn open_registry(
     if settings.engine.load {
         for engine in &engines {
             let (ledger, blobs, engine) = (ledger.clone(), blobs.clone(), engine.clone());
-            let loader = load::Loader { ledger, blobs, clock: runtime.clock.clone(), engine };
+            let loader = load::Loader { ledger, blobs, runtime: runtime.clone(), engine };
             runtime.spawn("load into an engine", loader.run());
         }
     }

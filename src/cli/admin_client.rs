@@ -16,8 +16,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::http1::SendRequest;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -69,11 +68,7 @@ impl AdminClient {
         (place, api, headers): (String, &'static str, HeaderMap),
     ) -> Result<Self, Failure> {
         let broken = |error: hyper::Error| unreachable(&place, &error.to_string());
-        let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        runtime.spawn("admin connection", async move {
-            // An error of the connection also ends the request, which reports it.
-            let _ = connection.await;
-        });
+        let sender = dockless_http::handshake(&runtime, stream).await.map_err(broken)?;
         Ok(Self { runtime, place, api, headers, sender })
     }
 

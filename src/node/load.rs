@@ -10,15 +10,14 @@ use dockless_meta::event::{EVENTS_PAGE_MAX, Event};
 use dockless_meta::{Ledger, LedgerError};
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_registry::Source as _;
-use dockless_runtime::Clock;
+use dockless_runtime::{Backoff, Runtime};
 use dockless_store::BlobStore;
 
 use image::Failed;
 pub(super) use image::image;
 
-/// The first and the longest pause after an engine failed to load an image; it doubles each time.
-const REST_MIN: Duration = Duration::from_secs(1);
-const REST_MAX: Duration = Duration::from_secs(30);
+/// The delays after an engine failed to load an image.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 /// How often loading is tried if the engine answers but fails each time.
 const TRIES_MAX: usize = 3;
@@ -27,7 +26,7 @@ const TRIES_MAX: usize = 3;
 pub(super) struct Loader {
     pub(super) ledger: Arc<dyn Ledger>,
     pub(super) blobs: Arc<dyn BlobStore>,
-    pub(super) clock: Arc<dyn Clock>,
+    pub(super) runtime: Runtime,
     pub(super) engine: Arc<Engine>,
 }
 
@@ -68,7 +67,7 @@ impl Loader {
     /// Loads an image, and waits while the engine is down, unless the tag is changed or deleted meanwhile.
     async fn load(&self, repository: &RepositoryName, tag: &Tag, digest: &Digest) {
         let engine = &self.engine.traits().label;
-        let (mut rest, mut tries) = (REST_MIN, 1);
+        let (mut backoff, mut tries) = (RETRY, 1);
         loop {
             let load = match image(&*self.ledger, &self.blobs, repository, tag, digest) {
                 Ok(load) => load,
@@ -87,8 +86,7 @@ impl Loader {
                 }
                 Err(error) => return tracing::warn!(%repository, %tag, %engine, %error, "not loaded"),
             }
-            self.clock.sleep(rest).await;
-            rest = (rest * 2).min(REST_MAX);
+            self.runtime.clock.sleep(backoff.next_delay(&*self.runtime.entropy)).await;
             if self.engine.status().await.problem.is_none() {
                 tries += 1;
             }

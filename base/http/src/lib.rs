@@ -1,14 +1,21 @@
-//! The set-up of all outgoing HTTP clients: trusted certificates and proxies.
+//! The set-up of all outgoing HTTP clients: trusted certificates, proxies and resumed downloads.
 
+mod download;
 mod proxy;
 mod tls;
 mod tunnel;
 
+use dockless_runtime::Runtime;
+use hyper::body::Body;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
 use reqwest::redirect::Policy;
 use reqwest::{ClientBuilder, Proxy};
+use tokio::io::{AsyncRead, AsyncWrite};
 
+pub use self::download::{DownloadError, ResumedBody, range_from};
 use self::proxy::Proxies;
-pub use self::tls::{Identity, also_trusting, trusting};
+pub use self::tls::{Identity, also_trusting, trusting, trusting_any};
 pub use self::tunnel::connect;
 
 /// The settings in which clients differ.
@@ -53,6 +60,25 @@ pub fn client(options: ClientOptions<'_>) -> Result<ClientBuilder, SetupError> {
         .redirect(Policy::none())
         .tls_backend_preconfigured(also_trusting(options.ca, options.identity)?)
         .proxy(proxy))
+}
+
+/// Starts HTTP/1.1 on a connection that the caller opened. It closes when the sender and the last response are dropped.
+///
+/// # Errors
+/// If the connection fails.
+pub async fn handshake<B>(
+    runtime: &Runtime,
+    connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+) -> hyper::Result<SendRequest<B>>
+where
+    B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
+{
+    let (sender, connection) = http1::handshake(TokioIo::new(connection)).await?;
+    runtime.spawn("HTTP connection", async move {
+        // An error of the connection also ends the request, which reports it.
+        let _ = connection.await;
+    });
+    Ok(sender)
 }
 
 /// The innermost cause of an error. It is the most specific one, and lacks the URL, which may contain a signature.

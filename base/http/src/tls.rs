@@ -31,7 +31,10 @@ impl std::fmt::Debug for Identity {
 /// # Errors
 /// If the file contains no certificate.
 pub fn trusting(pem: &[u8]) -> Result<Arc<ClientConfig>, SetupError> {
-    certificates(pem).and_then(|given| config(given, Vec::new(), None)).map(Arc::new).map_err(SetupError::Tls)
+    certificates(pem)
+        .and_then(|given| config(Some(given), Vec::new(), None))
+        .map(Arc::new)
+        .map_err(SetupError::Tls)
 }
 
 /// Additionally trusts the authorities of this machine, or the built-in ones if it has none.
@@ -41,7 +44,15 @@ pub fn trusting(pem: &[u8]) -> Result<Arc<ClientConfig>, SetupError> {
 pub fn also_trusting(pem: Option<&[u8]>, identity: Option<&Identity>) -> Result<ClientConfig, SetupError> {
     let authorities = or_built_in(rustls_native_certs::load_native_certs().certs);
     let given = pem.map_or(Ok(Vec::new()), certificates);
-    given.and_then(|given| config(given, authorities, identity)).map_err(SetupError::Tls)
+    given.and_then(|given| config(Some(given), authorities, identity)).map_err(SetupError::Tls)
+}
+
+/// Accepts every certificate whose key the server holds. Only for showing a certificate to the user.
+///
+/// # Errors
+/// If the cryptography provider supports no version of TLS.
+pub fn trusting_any() -> Result<ClientConfig, SetupError> {
+    config(None, or_built_in(Vec::new()), None).map_err(SetupError::Tls)
 }
 
 /// Falls back to Mozilla's authorities, for minimal containers. They are never added to the list of a system, whose
@@ -58,12 +69,12 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
 }
 
 fn config(
-    given: Vec<CertificateDer<'static>>,
+    given: Option<Vec<CertificateDer<'static>>>,
     known: Vec<CertificateDer<'static>>,
     identity: Option<&Identity>,
 ) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(given.iter().cloned().chain(known));
+    roots.add_parsable_certificates(given.iter().flatten().cloned().chain(known));
     let provider: Arc<CryptoProvider> = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
     let signed = signed.build().map_err(|error| error.to_string())?;
@@ -77,7 +88,8 @@ fn config(
 
 #[derive(Debug)]
 struct Verifier {
-    given: Vec<CertificateDer<'static>>,
+    /// The certificates that are accepted without a signature; `None` for all.
+    given: Option<Vec<CertificateDer<'static>>>,
     signed: Arc<WebPkiServerVerifier>,
 }
 
@@ -90,7 +102,7 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self.given.contains(own) {
+        if self.given.as_ref().is_none_or(|given| given.contains(own)) {
             return Ok(ServerCertVerified::assertion());
         }
         self.signed.verify_server_cert(own, between, name, ocsp, now)

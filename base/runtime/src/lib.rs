@@ -4,6 +4,7 @@
 //! traits. With the feature `simulation` there is a deterministic implementation of each. Both must pass the same
 //! conformance suites.
 
+mod backoff;
 pub mod clock;
 #[cfg(any(test, feature = "simulation"))]
 pub mod conformance;
@@ -18,6 +19,7 @@ pub mod simulation;
 mod single_flight;
 pub mod spawn;
 
+pub use backoff::Backoff;
 pub use clock::{Clock, Elapsed, timeout};
 pub use disk::{Disk, DiskEntry, DiskFile, OpenMode, Stat};
 pub use entropy::Entropy;

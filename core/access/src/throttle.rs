@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_runtime::{Clock, Lru, timeout};
+use dockless_runtime::{Backoff, Clock, Lru, timeout};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
@@ -20,9 +20,8 @@ const FREE_PER_USER: u32 = 5;
 /// Failures without a delay for all users at one address, which may be that of a whole office.
 const FREE_PER_ADDRESS: u32 = 30;
 
-/// The first delay. It doubles with each failure, up to a pause that users at the same address can bear.
-const DELAY_MIN: Duration = Duration::from_millis(250);
-const DELAY_MAX: Duration = Duration::from_secs(2);
+/// The delays after further failures, up to one that users at the same address can bear.
+const DELAYS: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 
 /// How long an attempt waits in a queue before it is told to come back. docker gives up after 15 s.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -98,8 +97,8 @@ impl Throttle {
         let (before, now) = (*history, self.clock.monotonic());
         history.failures =
             if now < before.next + FORGET_AFTER { before.failures.saturating_add(1) } else { 1 };
-        let doubled = |times| DELAY_MIN.saturating_mul(2_u32.saturating_pow(times)).min(DELAY_MAX);
-        history.next = now + history.failures.checked_sub(free).map_or(Duration::ZERO, doubled);
+        history.next =
+            now + history.failures.checked_sub(free).map_or(Duration::ZERO, |earlier| DELAYS.delay(earlier));
         (history, before)
     }
 }
@@ -158,7 +157,7 @@ mod tests {
         assert_eq!(fixture.delay("2001:db8::1", "bob", true), 0);
         let here = |right| fixture.delay("2001:db8::1", "alice", right);
         assert_eq!([true, true, false, false].map(here), [2000, 0, 0, 2000]);
-        fixture.0.run_for(FORGET_AFTER + DELAY_MAX);
+        fixture.0.run_for(FORGET_AFTER + DELAYS.delay(u32::MAX));
         assert_eq!([false, false].map(here), [0, 0]);
     }
 

@@ -11,8 +11,7 @@ use dockless_transport::{Discovery, PeerStream};
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::http1::SendRequest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -80,19 +79,10 @@ impl MemberClient {
         }
         let stream = self.discovery.connect(node).await;
         let stream = stream.map_err(|error| PeerError::Unreachable(error.to_string()))?;
-        let mut sender = self.handshake(stream).await?;
+        let mut sender = dockless_http::handshake(&self.runtime, stream).await.map_err(broken)?;
         let response = sender.send_request(request).await.map_err(broken)?;
         self.keep(*node, sender);
         Ok(response)
-    }
-
-    async fn handshake(&self, stream: PeerStream) -> Result<SendRequest<Full<Bytes>>, PeerError> {
-        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        self.runtime.spawn("requests to a member", async move {
-            // An error of the connection also ends the request, which reports it.
-            let _ = connection.await;
-        });
-        Ok(sender)
     }
 
     /// Like [`MemberClient::ask`], over a given connection, which is not reused.
@@ -103,7 +93,7 @@ impl MemberClient {
         limit: Duration,
     ) -> Result<Option<(Response<()>, Bytes)>, PeerError> {
         let whole = async {
-            let mut sender = self.handshake(stream).await?;
+            let mut sender = dockless_http::handshake(&self.runtime, stream).await.map_err(broken)?;
             read(sender.send_request(request).await.map_err(broken)?).await
         };
         timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::TooLate(limit)))

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dockless_http::{DownloadError, ResumedBody};
 use dockless_meta::NodeId;
 use dockless_oci::{Algorithm, Digest, RepositoryName};
 use dockless_registry::{ArrivingFile, SourceBlob, SourceError, StreamedBlob};
@@ -13,7 +14,6 @@ use dockless_transport::Member;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, FuturesUnordered};
 use http::{Method, StatusCode, header};
-use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 
 use crate::client::request;
@@ -73,7 +73,7 @@ pub(crate) struct Download {
     sender: Member,
     /// The exchange of a large blob. `None` if one member sends the blob or its remaining bytes.
     pieces: Option<Arc<PieceDownload>>,
-    body: Option<Incoming>,
+    body: Option<ResumedBody<Incoming>>,
     /// Members that failed during this download, until all of them have.
     failed: Vec<NodeId>,
     /// When the last bytes arrived.
@@ -216,11 +216,7 @@ impl Download {
             Some(body) => body,
             None => {
                 let mut request = request(Method::GET, &path(&self.repository, &self.digest), Bytes::new());
-                if self.offset > 0 {
-                    let range = format!("bytes={}-", self.offset);
-                    let range = range.parse().map_err(|_| "no range".to_owned())?;
-                    request.headers_mut().insert(header::RANGE, range);
-                }
+                request.headers_mut().extend(dockless_http::range_from(self.offset));
                 let sent = self.running.client.send(&self.sender.node, request, ANSWER_MAX).await;
                 let response = sent.map_err(|error| error.to_string())?;
                 let expected = if self.offset > 0 { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
@@ -228,23 +224,12 @@ impl Download {
                     return Err(format!("status {}", response.status()));
                 }
                 self.senders.lock().unwrap_or_else(PoisonError::into_inner).push(self.sender.node);
-                self.body.insert(response.into_body())
+                let body = ResumedBody::new(response, self.offset, self.size);
+                self.body.insert(body.map_err(|error| error.to_string())?)
             }
         };
-        let left = usize::try_from(self.size - self.offset).unwrap_or(usize::MAX);
-        loop {
-            let frame = timeout(&*clock, STALL_MAX, body.frame()).await;
-            let frame = frame.map_err(|_| format!("it sent nothing for {STALL_MAX:?}"))?;
-            let frame = frame.ok_or("the response was incomplete")?.map_err(|error| error.to_string())?;
-            match frame.into_data() {
-                Ok(bytes) if bytes.is_empty() => {}
-                Ok(bytes) if bytes.len() > left => {
-                    return Err("it sent more bytes than the blob has".to_owned());
-                }
-                Ok(bytes) => return Ok(bytes),
-                Err(_) => {}
-            }
-        }
+        let next = body.next(&*clock, STALL_MAX).await;
+        next.and_then(|bytes| bytes.ok_or(DownloadError::Incomplete)).map_err(|error| format!("it {error}"))
     }
 }
 

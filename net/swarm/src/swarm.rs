@@ -10,7 +10,7 @@ use dockless_meta::{Member as Identity, NodeId};
 use dockless_oci::RepositoryName;
 use dockless_registry::{Access, Registry, Source};
 use dockless_runtime::metric::{Counter, Family};
-use dockless_runtime::{Lru, MetricRegistry, Runtime, Shutdown, ShutdownTrigger, shutdown, timeout};
+use dockless_runtime::{Backoff, Lru, MetricRegistry, Runtime, Shutdown, ShutdownTrigger, shutdown, timeout};
 use dockless_transport::{
     Discovery, IncomingStream, LookupCounters, Member, NodeKey, PeerStream, SECRET_BYTES, Secret, StartError,
 };
@@ -43,8 +43,7 @@ const FORMER_KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
 const ROTATED_WITHIN: Duration = Duration::from_secs(10);
 
 /// How soon after its start, and how often later, a node asks lost members whether the secret was replaced.
-const SUCCESSOR_ASKED_FIRST: Duration = Duration::from_secs(3);
-const SUCCESSOR_ASKED_EVERY: Duration = Duration::from_secs(300);
+const SUCCESSOR_BACKOFF: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(300));
 
 /// How long the port may stay in use after leaving a swarm: until its last request ends.
 const PORT_FREE_WITHIN: Duration = Duration::from_secs(30);
@@ -585,10 +584,9 @@ impl Swarm {
     /// Asks members that refuse the secret of this node whether it was replaced. This also happens while others are
     /// connected, because they may have the old secret too.
     async fn look_for_successor(self: Arc<Self>) {
-        let mut wait = SUCCESSOR_ASKED_FIRST;
+        let mut backoff = SUCCESSOR_BACKOFF;
         loop {
-            self.runtime.clock.sleep(wait).await;
-            wait = (wait * 2).min(SUCCESSOR_ASKED_EVERY);
+            self.runtime.clock.sleep(backoff.next_delay(&*self.runtime.entropy)).await;
             let Some(running) = self.running() else { continue };
             let successor = running.until_stopped(Box::pin(running.discovery.successor())).await;
             if let Some(token) = successor.flatten() {

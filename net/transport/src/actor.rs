@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use dockless_meta::NodeId;
-use dockless_runtime::{Runtime, Spawn};
+use dockless_runtime::{Backoff, Runtime, Spawn};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use libp2p::core::muxing::StreamMuxerBox;
@@ -178,20 +178,19 @@ pub(crate) fn behaviour(
 /// Schedules attempts with exponential back-off.
 struct Retry {
     at: Duration,
-    wait: Duration,
+    backoff: Backoff,
 }
 
 impl Retry {
     fn at_once() -> Self {
-        Self { at: Duration::ZERO, wait: RETRY_MIN }
+        Self { at: Duration::ZERO, backoff: Backoff::new(RETRY_MIN * 2, RETRY_MAX) }
     }
 
     /// Whether the next attempt is due. If so, doubles the time until the following one.
-    fn is_due(&mut self, now: Duration) -> bool {
+    fn is_due(&mut self, now: Duration, runtime: &Runtime) -> bool {
         let due = self.at <= now;
         if due {
-            self.wait = (self.wait * 2).min(RETRY_MAX);
-            self.at = now + self.wait;
+            self.at = now + self.backoff.next_delay(&*runtime.entropy);
         }
         due
     }
@@ -513,7 +512,7 @@ impl Actor {
             self.shared.forget_route(&node);
             tracing::info!(member = ?node, "a member of the swarm disconnected");
             let at = self.runtime.clock.monotonic() + RETRY_MIN;
-            self.retries.insert(node, Retry { at, wait: RETRY_MIN });
+            self.retries.insert(node, Retry { at, ..Retry::at_once() });
         }
         self.shared.tell();
     }
@@ -625,12 +624,12 @@ impl Actor {
         let neighbours = self.missing_neighbours();
         self.retries.retain(|node, _| neighbours.contains(node) || lost.iter().any(|(lost, _)| lost == node));
         for (node, addresses) in lost {
-            if self.retries.entry(node).or_insert_with(Retry::at_once).is_due(now) {
+            if self.retries.entry(node).or_insert_with(Retry::at_once).is_due(now, &self.runtime) {
                 self.dial(&peer_of(&node), addresses.into_iter().map(multiaddr).collect());
             }
         }
         for node in neighbours {
-            if self.retries.entry(node).or_insert_with(Retry::at_once).is_due(now) {
+            if self.retries.entry(node).or_insert_with(Retry::at_once).is_due(now, &self.runtime) {
                 self.dial_neighbour(&peer_of(&node));
             }
         }
@@ -644,7 +643,9 @@ impl Actor {
         self.close_needless_circuits(now);
         // Two members that joined at the same time may have missed each other in the first search.
         let has_few = self.swarm.connected_peers().take(FEW).count() < FEW;
-        if std::mem::take(&mut self.has_new_relay) || (has_few && !nobody && self.acquaintance.is_due(now)) {
+        if std::mem::take(&mut self.has_new_relay)
+            || (has_few && !nobody && self.acquaintance.is_due(now, &self.runtime))
+        {
             // An error means that no other member is known.
             let _ = self.swarm.behaviour_mut().kademlia.bootstrap();
         }
@@ -661,7 +662,7 @@ impl Actor {
             links.iter().any(is_settled) && !self.relays.values().any(|relay| relay == *peer)
         });
         let mut candidates: Vec<PeerId> = candidates.map(|(peer, _)| *peer).collect();
-        if !candidates.is_empty() && self.dial_back.is_due(now) {
+        if !candidates.is_empty() && self.dial_back.is_due(now, &self.runtime) {
             // Asks different members each time, because those on the same LAN can always connect.
             let first = self.ticks as usize % candidates.len();
             candidates.rotate_left(first);

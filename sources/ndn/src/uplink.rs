@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::protocol::command::{self, Command, Scope};
 use crate::protocol::{Data, InterestFields, LpPacket, Name, Signer};
-use dockless_runtime::{Runtime, Shutdown};
+use dockless_runtime::{Backoff, Runtime, Shutdown};
 
 use crate::address::FaceAddress;
 use crate::face::{Batch, Face, FaceSender, connect};
@@ -26,8 +26,8 @@ const REPETITION: Duration = Duration::from_secs(2);
 /// After this number of registrations without an answer, the log says so.
 const UNANSWERED_MAX: u32 = 3;
 
-/// The pause before the first new attempt to connect, and the longest one.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// The delays between attempts to connect.
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// How a producer reaches its forwarder.
 #[derive(Debug)]
@@ -66,12 +66,12 @@ impl Uplink {
     }
 
     async fn keep_connected(&self) {
-        let (mut pause, mut complained) = (PAUSES.0, false);
+        let (mut backoff, mut complained) = (RECONNECT, false);
         loop {
             match self.connect().await {
                 Ok((face, address)) => {
                     tracing::info!(%address, prefix = %self.producer.prefix(), "connected to the NDN forwarder");
-                    (pause, complained) = (PAUSES.0, false);
+                    (backoff, complained) = (RECONNECT, false);
                     let is_udp = matches!(address, FaceAddress::Udp(_));
                     self.serve(face, if is_udp { RENEWAL_OVER_UDP } else { RENEWAL }).await;
                     tracing::warn!(%address, "the connection to the NDN forwarder ended");
@@ -82,8 +82,7 @@ impl Uplink {
                 }
                 Err(_) => {}
             }
-            self.runtime.clock.sleep(pause).await;
-            pause = (pause * 2).min(PAUSES.1);
+            self.runtime.clock.sleep(backoff.next_delay(&*self.runtime.entropy)).await;
         }
     }
 

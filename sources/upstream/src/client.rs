@@ -272,11 +272,14 @@ impl UpstreamClient {
         let next = timeout(&*self.runtime.clock, limit, answer.chunk()).await;
         let next = next.map_err(|_| format!("sent nothing for {limit:?}"))?;
         let next = next.map_err(|error| plain(&error))?;
-        if let Some(bytes) = &next {
-            let labels = [("upstream", self.address.name().to_owned())];
-            self.metrics.received_bytes.get_or_create(&labels).inc_by(bytes.len() as u64);
-        }
+        self.count_received(next.as_ref().map_or(0, Bytes::len) as u64);
         Ok(next)
+    }
+
+    /// Adds to the metric of received bytes.
+    pub(crate) fn count_received(&self, bytes: u64) {
+        let labels = [("upstream", self.address.name().to_owned())];
+        self.metrics.received_bytes.get_or_create(&labels).inc_by(bytes);
     }
 
     /// The complete body of a response, if it has at most `bytes_max` bytes.

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_runtime::Runtime;
+use rustls::RootCertStore;
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::client::danger::ServerCertVerifier as _;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use tokio_rustls::TlsConnector;
 
 use super::host::Host;
@@ -23,14 +23,7 @@ pub(super) async fn certificates(
     runtime: &Runtime,
     host: &Host,
 ) -> Result<Vec<CertificateDer<'static>>, Failure> {
-    let provider = provider()?;
-    let verifier = Arc::new(AcceptAny { provider: Arc::clone(&provider) });
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| Failure::failed(error.to_string()))?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_no_client_auth();
+    let config = dockless_http::trusting_any().map_err(|error| Failure::failed(error.to_string()))?;
     let unreachable = |message: String| Failure { exit: Exit::Unreachable, message, hint: None };
     let shake = async {
         let connection = dockless_http::connect(&format!("https://{host}")).await.map_err(|error| {
@@ -93,55 +86,4 @@ fn server_name(host: &Host) -> Result<ServerName<'static>, Failure> {
 /// The cryptography provider installed by `main`.
 fn provider() -> Result<Arc<CryptoProvider>, Failure> {
     CryptoProvider::get_default().cloned().ok_or_else(|| Failure::failed("no cryptography is installed"))
-}
-
-/// Accepts all certificates, which are only shown to the user.
-#[derive(Debug)]
-struct AcceptAny {
-    provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for AcceptAny {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(
-            message,
-            certificate,
-            signature,
-            &self.provider.signature_verification_algorithms,
-        )
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(
-            message,
-            certificate,
-            signature,
-            &self.provider.signature_verification_algorithms,
-        )
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
 }

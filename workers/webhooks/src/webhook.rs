@@ -7,7 +7,7 @@ use dockless_access::{Pattern, SecretSource};
 use dockless_http::ClientOptions;
 use dockless_meta::event::EVENTS_PAGE_MAX;
 use dockless_meta::{Event, Ledger, LedgerError, WebhookCursor};
-use dockless_runtime::{Runtime, timeout};
+use dockless_runtime::{Backoff, Runtime, timeout};
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use reqwest::{Client, Url};
 
@@ -16,9 +16,8 @@ use crate::notification::{Change, Envelope, changes};
 /// How long a program may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
-/// The first and the longest pause after a request that failed; it doubles each time.
-const RETRY_MIN: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(300);
+/// The delays after a request that failed.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
 /// How often a node that does not deliver looks whether it has to.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -182,7 +181,7 @@ impl Webhook {
 
     /// Sends a notification until it is accepted.
     async fn send(&self, body: &[u8]) -> Result<(), Ended> {
-        let mut pause = RETRY_MIN;
+        let mut backoff = RETRY;
         loop {
             let mut request = self.http.post(&self.settings.url).timeout(ANSWER_MAX).body(body.to_vec());
             request = request.header(CONTENT_TYPE, MEDIA_TYPE);
@@ -194,9 +193,9 @@ impl Webhook {
                 Ok(answer) => answer.status().to_string(),
                 Err(error) => error.without_url().to_string(),
             };
+            let pause = backoff.next_delay(&*self.runtime.entropy);
             tracing::warn!(url = self.settings.url, problem, again_in = ?pause, "a webhook was not accepted");
             self.runtime.clock.sleep(pause).await;
-            pause = (pause * 2).min(RETRY_MAX);
             self.check_running()?;
             if !(self.is_active)() {
                 return Err(Ended::Inactive);

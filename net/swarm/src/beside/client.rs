@@ -4,16 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use dockless_http::ResumedBody;
 use dockless_registry::SourceError;
 use dockless_runtime::{Runtime, timeout};
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt as _, Empty};
+use http_body_util::Empty;
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
-use hyper::rt::{Read, Write};
-use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -40,7 +39,7 @@ pub(super) struct BesideClient {
 /// The body of a response.
 pub(super) struct Body {
     client: BesideClient,
-    incoming: Incoming,
+    incoming: ResumedBody<Incoming>,
 }
 
 impl BesideClient {
@@ -55,11 +54,23 @@ impl BesideClient {
         path: &str,
         headers: &[(HeaderName, &str)],
     ) -> Result<Option<(Response<()>, Body)>, SourceError> {
+        self.send_from(method, path, headers, 0).await
+    }
+
+    /// As [`BesideClient::send`], for the content from `offset` on.
+    pub(super) async fn send_from(
+        &self,
+        method: Method,
+        path: &str,
+        headers: &[(HeaderName, &str)],
+        offset: u64,
+    ) -> Result<Option<(Response<()>, Body)>, SourceError> {
         let mut request = Request::new(Empty::<Bytes>::new());
         *request.method_mut() = method;
         let invalid = || SourceError::Refused(format!("{path} is not a valid path"));
         *request.uri_mut() = path.parse().map_err(|_| invalid())?;
         let own = request.headers_mut();
+        own.extend(dockless_http::range_from(offset));
         own.insert(header::VIA, HeaderValue::from_static(VIA));
         let host = HeaderValue::from_str(&self.address.socket.to_string()).map_err(|_| invalid())?;
         own.insert(header::HOST, host);
@@ -72,7 +83,10 @@ impl BesideClient {
         match head.status {
             StatusCode::NOT_FOUND => Ok(None),
             status if status.is_success() => {
-                let body = Body { client: self.clone(), incoming };
+                let incoming =
+                    ResumedBody::new(Response::from_parts(head.clone(), incoming), offset, u64::MAX);
+                let body =
+                    Body { client: self.clone(), incoming: incoming.map_err(|error| self.failed(error))? };
                 Ok(Some((Response::from_parts(head, ()), body)))
             }
             status => Err(self.failed(refusal(status))),
@@ -85,28 +99,24 @@ impl BesideClient {
         // An error only means that small requests are sent slightly later.
         let _ = stream.set_nodelay(true);
         match &self.tls {
-            None => self.exchange_over(TokioIo::new(stream), request).await,
+            None => self.exchange_over(stream, request).await,
             Some(config) => {
                 let name = ServerName::from(self.address.socket.ip());
                 let stream = TlsConnector::from(config.clone()).connect(name, stream).await;
                 let stream =
                     stream.map_err(|error| format!("is not trusted by `swarm.beside_ca`: {error}"))?;
-                self.exchange_over(TokioIo::new(stream), request).await
+                self.exchange_over(stream, request).await
             }
         }
     }
 
     async fn exchange_over(
         &self,
-        stream: impl Read + Write + Unpin + Send + 'static,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         request: Request<Empty<Bytes>>,
     ) -> Result<Response<Incoming>, String> {
         let broken = |error: hyper::Error| format!("does not answer like a registry: {error}");
-        let (mut sender, connection) = http1::handshake(stream).await.map_err(broken)?;
-        self.runtime.spawn("request to the registry beside", async move {
-            // An error of the connection also ends the response, which reports it.
-            let _ = connection.await;
-        });
+        let mut sender = dockless_http::handshake(&self.runtime, stream).await.map_err(broken)?;
         sender.send_request(request).await.map_err(broken)
     }
 
@@ -136,17 +146,10 @@ fn refusal(status: StatusCode) -> String {
 impl Body {
     /// The next bytes; `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, SourceError> {
-        loop {
-            let frame = timeout(&*self.client.runtime.clock, STALL_MAX, self.incoming.frame()).await;
-            let frame = frame.map_err(|_| self.client.failed(format!("sent nothing for {STALL_MAX:?}")))?;
-            let Some(frame) = frame else { return Ok(None) };
-            let frame = frame.map_err(|error| self.client.failed(format!("broke off: {error}")))?;
-            if let Ok(bytes) = frame.into_data()
-                && !bytes.is_empty()
-            {
-                return Ok(Some(bytes));
-            }
-        }
+        self.incoming
+            .next(&*self.client.runtime.clock, STALL_MAX)
+            .await
+            .map_err(|error| self.client.failed(error))
     }
 
     /// The complete body, if it has at most `bytes_max` bytes.

@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use aws_lc_rs::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
+use dockless_http::DownloadError;
 use dockless_oci::Digest;
 use dockless_oci::digest::Hasher;
 use dockless_registry::SourceError;
 use dockless_store::{Blob, BlobRead, READ_BYTES_MAX, StoreError};
-use http::{Method, StatusCode, header};
+use http::Method;
 use tokio::sync::Mutex;
 
 use super::client::{BesideClient, Body};
@@ -123,31 +124,21 @@ impl Reader {
         while transfer.at < end {
             if transfer.left.is_empty() {
                 let next = transfer.body.next().await.map_err(failed)?;
-                transfer.left =
-                    next.ok_or_else(|| failed(self.client.failed("returned an incomplete blob")))?;
+                transfer.left = next.ok_or_else(|| failed(self.client.failed(DownloadError::Incomplete)))?;
             }
-            let wanted = if transfer.at < start { start } else { end } - transfer.at;
-            let taken = transfer.left.len().min(usize::try_from(wanted).unwrap_or(usize::MAX));
-            if transfer.at < start {
-                transfer.left.advance(taken);
-            } else {
-                window.extend_from_slice(&transfer.left.split_to(taken));
-            }
+            let taken = transfer.left.len().min(usize::try_from(end - transfer.at).unwrap_or(usize::MAX));
+            window.extend_from_slice(&transfer.left.split_to(taken));
             transfer.at += taken as u64;
         }
         state.transfer = Some(transfer).filter(|transfer| transfer.at < self.size);
         Ok(window.freeze())
     }
 
-    /// Requests the blob beginning at `start`. A registry without support for ranges sends all of it.
+    /// Requests the blob beginning at `start`.
     async fn begin(&self, start: u64) -> Result<Transfer, SourceError> {
-        let range = format!("bytes={start}-");
-        let headers = [(header::RANGE, range.as_str())];
-        let headers = &headers[..usize::from(start > 0)];
-        let answer = self.client.send(Method::GET, &self.path, headers).await?;
-        let (head, body) = answer.ok_or_else(|| self.client.failed("has deleted the blob meanwhile"))?;
-        let at = if head.status() == StatusCode::PARTIAL_CONTENT { start } else { 0 };
-        Ok(Transfer { body, at, left: Bytes::new() })
+        let response = self.client.send_from(Method::GET, &self.path, &[], start).await?;
+        let (_, body) = response.ok_or_else(|| self.client.failed("has deleted the blob meanwhile"))?;
+        Ok(Transfer { body, at: start, left: Bytes::new() })
     }
 }
 

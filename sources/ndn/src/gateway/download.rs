@@ -14,7 +14,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-use super::forward::Rest;
+use super::forward::{self, Rest};
 use super::{Body, BodyError, Gateway};
 use crate::consumer::ObjectReader;
 
@@ -134,8 +134,10 @@ impl Download {
     }
 
     async fn over_http(&mut self) -> Result<(), BodyError> {
-        let mut rest = self.rest.after(self.passed + self.held_bytes as u64).await?;
-        while let Some(bytes) = rest.next().await? {
+        let Some(mut rest) = self.rest.after(self.passed + self.held_bytes as u64).await? else {
+            return Ok(());
+        };
+        while let Some(bytes) = rest.next(&*self.gateway.runtime.clock, forward::STALL_MAX).await? {
             self.take(bytes).await?;
         }
         Ok(())

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
+use dockless_http::{ResumedBody, range_from};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use reqwest::Url;
@@ -14,7 +15,7 @@ use super::{Body, BodyError, unreachable};
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 
 /// How long an answer may stand still.
-const STALL_MAX: Duration = Duration::from_secs(60);
+pub(super) const STALL_MAX: Duration = Duration::from_secs(60);
 
 /// Headers that belong to one connection (RFC 9110, section 7.6.1), and the name of the host.
 const OF_CONNECTION: [HeaderName; 8] = [
@@ -124,51 +125,17 @@ impl Forward {
 }
 
 impl Rest {
-    /// The bytes from `offset` on. The first ones may be missing from the answer's end only.
-    pub(super) async fn after(&self, offset: u64) -> Result<RestReader, BodyError> {
-        let mut headers = self.headers.clone();
-        if offset > 0 {
-            headers.insert(header::RANGE, HeaderValue::from_str(&format!("bytes={offset}-"))?);
-        }
-        let answer = self.client.get(self.url.clone()).headers(headers).send().await;
-        let answer = answer.map_err(|error| plain(&error))?;
-        let skip = match answer.status() {
-            StatusCode::PARTIAL_CONTENT => {
-                let range = answer.headers().get(header::CONTENT_RANGE).and_then(|range| range.to_str().ok());
-                let start =
-                    range.and_then(|range| range.strip_prefix("bytes ")?.split('-').next()?.parse().ok());
-                offset.checked_sub(start.unwrap_or(u64::MAX)).ok_or("the registry sends another part")?
+    /// The bytes from `offset` on; `None` if there are none.
+    pub(super) async fn after(&self, offset: u64) -> Result<Option<ResumedBody<reqwest::Body>>, BodyError> {
+        let request =
+            self.client.get(self.url.clone()).headers(self.headers.clone()).headers(range_from(offset));
+        let response = request.send().await.map_err(|error| plain(&error))?;
+        match response.status() {
+            StatusCode::OK | StatusCode::PARTIAL_CONTENT => {
+                Ok(Some(ResumedBody::new(response.into(), offset, u64::MAX)?))
             }
-            // Nothing is missing.
-            StatusCode::RANGE_NOT_SATISFIABLE => return Ok(RestReader { answer: None, skip: 0 }),
-            // Some registries do not know ranges.
-            StatusCode::OK => offset,
-            status => return Err(format!("the registry answers {status}").into()),
-        };
-        Ok(RestReader { answer: Some(answer), skip })
-    }
-}
-
-/// Reads the rest of a blob.
-pub(super) struct RestReader {
-    answer: Option<reqwest::Response>,
-    skip: u64,
-}
-
-impl RestReader {
-    /// The next bytes; `None` after the last.
-    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, BodyError> {
-        let Some(answer) = &mut self.answer else { return Ok(None) };
-        loop {
-            let Some(mut bytes) = answer.chunk().await.map_err(|error| plain(&error))? else {
-                return Ok(None);
-            };
-            let skipped = usize::try_from(self.skip).unwrap_or(usize::MAX).min(bytes.len());
-            self.skip -= skipped as u64;
-            bytes.advance(skipped);
-            if !bytes.is_empty() {
-                return Ok(Some(bytes));
-            }
+            StatusCode::RANGE_NOT_SATISFIABLE => Ok(None),
+            status => Err(format!("the registry answers {status}").into()),
         }
     }
 }
