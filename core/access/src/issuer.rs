@@ -14,6 +14,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Refusal;
+use crate::jwt::{self, Audience, Jwt};
 use crate::scope::ScopeClaim;
 use crate::token::TOKEN_BYTES_MAX;
 
@@ -85,23 +86,6 @@ pub(crate) struct SharedClaims {
     pub(crate) access: Vec<ScopeClaim>,
 }
 
-/// One service, or a list.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(untagged)]
-pub(crate) enum Audience {
-    One(String),
-    Many(Vec<String>),
-}
-
-impl Audience {
-    fn has(&self, service: &str) -> bool {
-        match self {
-            Self::One(one) => one == service,
-            Self::Many(many) => many.iter().any(|one| one == service),
-        }
-    }
-}
-
 /// Servers written in Go send `null` for an empty list.
 fn list_or_null<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<ScopeClaim>, D::Error> {
     Ok(Option::deserialize(from)?.unwrap_or_default())
@@ -129,20 +113,13 @@ impl TokenServer {
         service: &str,
         now: u64,
     ) -> Result<(SharedClaims, bool), Refusal> {
-        if token.len() > TOKEN_BYTES_MAX {
+        let jwt = Jwt::split(token).filter(|_| token.len() <= TOKEN_BYTES_MAX).ok_or(Refusal::Invalid)?;
+        let (header, signature) =
+            jwt::decode::<Header>(jwt.header).zip(jwt.signature()).ok_or(Refusal::Invalid)?;
+        if !self.keys.iter().any(|key| key.verifies(&header.alg, jwt.signed, &signature)) {
             return Err(Refusal::Invalid);
         }
-        let invalid = |_| Refusal::Invalid;
-        let (signed, signature) = token.rsplit_once('.').ok_or(Refusal::Invalid)?;
-        let (header, claims) = signed.split_once('.').ok_or(Refusal::Invalid)?;
-        let signature = URL_SAFE_NO_PAD.decode(signature).map_err(invalid)?;
-        let header = URL_SAFE_NO_PAD.decode(header).map_err(invalid)?;
-        let header: Header = serde_json::from_slice(&header).map_err(|_| Refusal::Invalid)?;
-        if !self.keys.iter().any(|key| key.verifies(&header.alg, signed, &signature)) {
-            return Err(Refusal::Invalid);
-        }
-        let claims = URL_SAFE_NO_PAD.decode(claims).map_err(invalid)?;
-        let claims: SharedClaims = serde_json::from_slice(&claims).map_err(|_| Refusal::Invalid)?;
+        let claims: SharedClaims = jwt::decode(jwt.claims).ok_or(Refusal::Invalid)?;
         if claims.iss != self.issuer || !claims.aud.has(service) || claims.nbf > now + LEEWAY {
             tracing::debug!(issuer = claims.iss, audience = ?claims.aud, "a token is for another registry, or of another server");
             return Err(Refusal::Invalid);
@@ -187,9 +164,8 @@ impl TokenSigner {
     /// A signed token; `None` if it would be longer than [`TOKEN_BYTES_MAX`].
     pub(crate) fn sign(&self, claims: &SharedClaims) -> Option<String> {
         let claims = serde_json::to_vec(claims).expect("claims have only string keys");
-        let signed = format!("{}.{}", self.header, URL_SAFE_NO_PAD.encode(claims));
-        let signature = self.key.sign(&SystemRandom::new(), signed.as_bytes()).ok()?;
-        let token = format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature.as_ref()));
+        let token =
+            jwt::encode(&self.header, &claims, |signed| self.key.sign(&SystemRandom::new(), signed).ok())?;
         (token.len() <= TOKEN_BYTES_MAX).then_some(token)
     }
 

@@ -10,6 +10,7 @@ pub mod fuzz;
 mod guard;
 mod htpasswd;
 mod issuer;
+mod jwt;
 mod key;
 mod login;
 mod logouts;

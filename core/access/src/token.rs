@@ -1,17 +1,16 @@
-//! JSON Web Tokens (RFC 7519), signed with HMAC-SHA256 (`HS256`, RFC 7518, section 3.2).
+//! The node's own JSON Web Tokens, signed with HMAC-SHA256 (`HS256`, RFC 7518, section 3.2).
 //!
 //! Only tokens in the exact format written here are accepted: a fixed header, so that a token cannot choose how it is
-//! verified, and base64url without padding (RFC 7515, section 2). The signature is checked before anything is parsed.
+//! verified. The signature is checked before anything is parsed.
 
 use std::sync::{PoisonError, RwLock};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dockless_oci::hex;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
+use super::jwt::{self, Jwt};
 use super::scope::ScopeClaim;
 
 /// The longest token in bytes. Most proxies and servers accept header lines of 8 KiB. 32 scopes with the longest names
@@ -107,30 +106,19 @@ impl Signer {
 
     /// A signed token with arbitrary content.
     pub(super) fn sign_bytes(&self, claims: &[u8]) -> String {
-        let mut token = String::with_capacity(HEADER.len() + claims.len() * 4 / 3 + 64);
-        token.push_str(HEADER);
-        token.push('.');
-        URL_SAFE_NO_PAD.encode_string(claims, &mut token);
-        let signature = self.signature(token.as_bytes());
-        token.push('.');
-        URL_SAFE_NO_PAD.encode_string(signature, &mut token);
-        token
+        jwt::encode(HEADER, claims, |signed| Some(self.signature(signed))).expect("HMAC cannot fail")
     }
 
     /// The claims of a token that was signed with this key. Does not check its validity period.
     pub(super) fn verify(&self, token: &str) -> Result<Claims, InvalidToken> {
-        if token.len() > TOKEN_BYTES_MAX {
+        let jwt = Jwt::split(token)
+            .filter(|jwt| token.len() <= TOKEN_BYTES_MAX && jwt.header == HEADER)
+            .ok_or(InvalidToken)?;
+        let signature = jwt.signature().ok_or(InvalidToken)?;
+        if !self.accepted().any(|mac| mac.chain_update(jwt.signed).verify_slice(&signature).is_ok()) {
             return Err(InvalidToken);
         }
-        let (signed, signature) = token.rsplit_once('.').ok_or(InvalidToken)?;
-        let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| InvalidToken)?;
-        if !self.accepted().any(|mac| mac.chain_update(signed).verify_slice(&signature).is_ok()) {
-            return Err(InvalidToken);
-        }
-        let claims =
-            signed.strip_prefix(HEADER).and_then(|rest| rest.strip_prefix('.')).ok_or(InvalidToken)?;
-        let claims = URL_SAFE_NO_PAD.decode(claims).map_err(|_| InvalidToken)?;
-        serde_json::from_slice(&claims).map_err(|_| InvalidToken)
+        jwt::decode(jwt.claims).ok_or(InvalidToken)
     }
 
     /// A fingerprint of a secret (such as a password hash) that does not reveal it: 128 bits in hexadecimal.
@@ -176,6 +164,9 @@ impl std::fmt::Debug for Signer {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
     use super::*;
     use crate::scope::Scope;
     use proptest::prelude::*;

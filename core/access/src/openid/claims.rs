@@ -1,9 +1,9 @@
 //! The claims of an ID token.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
 use serde_json::{Map, Value};
+
+use crate::jwt::{self, Audience, Jwt};
 
 /// How far the clocks of provider and node may differ.
 const CLOCK_SKEW_S: u64 = 60;
@@ -21,13 +21,6 @@ pub(crate) struct Claims {
     others: Map<String, Value>,
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(untagged)]
-enum Audience {
-    One(String),
-    Several(Vec<String>),
-}
-
 /// What the claims must say.
 pub(crate) struct Expected<'a> {
     pub(crate) issuer: &'a str,
@@ -39,27 +32,16 @@ pub(crate) struct Expected<'a> {
 impl Claims {
     /// Reads the claims of a token and checks them.
     pub(crate) fn read(token: &str, expected: &Expected<'_>) -> Result<Self, String> {
-        let malformed = || "the provider sent an ID token that cannot be read".to_owned();
-        let mut parts = token.split('.');
-        let (Some(_header), Some(payload), Some(_signature), None) =
-            (parts.next(), parts.next(), parts.next(), parts.next())
-        else {
-            return Err(malformed());
-        };
-        let payload = URL_SAFE_NO_PAD.decode(payload.trim_end_matches('=')).map_err(|_| malformed())?;
-        let claims: Self = serde_json::from_slice(&payload).map_err(|_| malformed())?;
+        // Some providers pad the claims.
+        let claims = Jwt::split(token).and_then(|jwt| jwt::decode(jwt.claims.trim_end_matches('=')));
+        let claims: Self = claims.ok_or("the provider sent an ID token that cannot be read")?;
         claims.check(expected)?;
         Ok(claims)
     }
 
     fn check(&self, expected: &Expected<'_>) -> Result<(), String> {
-        let is_for_us = match &self.aud {
-            Audience::One(audience) => audience == expected.client_id,
-            Audience::Several(audiences) => {
-                audiences.iter().any(|audience| audience == expected.client_id)
-                    && (audiences.len() == 1 || self.azp.as_deref() == Some(expected.client_id))
-            }
-        };
+        let has_others = matches!(&self.aud, Audience::Many(audiences) if audiences.len() > 1);
+        let is_for_us = self.aud.has(expected.client_id) && (!has_others || self.azp.as_deref() == Some(expected.client_id));
         let refused = |why: &str| Err(format!("the provider sent an ID token {why}"));
         if self.iss != expected.issuer {
             return refused("of another issuer");
@@ -118,6 +100,8 @@ pub(crate) struct UserInfo {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
     use serde_json::json;
 
     use super::*;

@@ -1,0 +1,61 @@
+//! The compact form of JSON Web Tokens (RFC 7519): header, claims and signature in base64url without padding (RFC 7515,
+//! section 2), separated by dots. Keys and the checks of claims belong to the callers.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// The parts of a token, still encoded and not verified.
+pub(crate) struct Jwt<'a> {
+    pub(crate) header: &'a str,
+    pub(crate) claims: &'a str,
+    /// The header and the claims, which the signature covers.
+    pub(crate) signed: &'a str,
+    signature: &'a str,
+}
+
+/// The claim `aud`: one recipient, or a list.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum Audience {
+    One(String),
+    Many(Vec<String>),
+}
+
+impl<'a> Jwt<'a> {
+    /// `None` unless the token has exactly three parts.
+    pub(crate) fn split(token: &'a str) -> Option<Self> {
+        let (signed, signature) = token.rsplit_once('.')?;
+        let (header, claims) = signed.split_once('.').filter(|(_, claims)| !claims.contains('.'))?;
+        Some(Self { header, claims, signed, signature })
+    }
+
+    pub(crate) fn signature(&self) -> Option<Vec<u8>> {
+        URL_SAFE_NO_PAD.decode(self.signature).ok()
+    }
+}
+
+impl Audience {
+    pub(crate) fn has(&self, name: &str) -> bool {
+        match self {
+            Self::One(one) => one == name,
+            Self::Many(many) => many.iter().any(|one| one == name),
+        }
+    }
+}
+
+/// Parses the header or the claims.
+pub(crate) fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
+}
+
+/// A token with an encoded header and the JSON of its claims; `None` if `sign` fails.
+pub(crate) fn encode<S: AsRef<[u8]>>(
+    header: &str,
+    claims: &[u8],
+    sign: impl FnOnce(&[u8]) -> Option<S>,
+) -> Option<String> {
+    let signed = format!("{header}.{}", URL_SAFE_NO_PAD.encode(claims));
+    Some(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(sign(signed.as_bytes())?)))
+}
