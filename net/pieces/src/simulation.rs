@@ -219,13 +219,13 @@ impl Run {
             }
             Event::Heard { to, from, lacks, inbound, next } if self.nodes[from].present => {
                 let lacks = PieceSet::from_bytes(self.network.pieces, &lacks).unwrap();
-                assert!(self.nodes[to].exchange.heard(from, Status { lacks, inbound, next }));
+                assert!(self.nodes[to].exchange.on_status(from, Status { lacks, inbound, next }));
                 self.tell_due(to);
                 self.send_from(to);
             }
             Event::Asked { to, from, asks } if self.nodes[from].present => {
                 let asks = PieceSet::from_bytes(self.network.pieces, &asks).unwrap();
-                self.nodes[to].exchange.asked(from, asks);
+                self.nodes[to].exchange.on_request(from, asks);
                 self.send_from(to);
             }
             Event::Heard { .. } | Event::Asked { .. } => {}

@@ -122,7 +122,7 @@ impl Connection {
             match message {
                 Message::Status(status) => {
                     let finished = status.lacks.is_empty() && status.inbound == 0 && self.blob.is_complete();
-                    if !self.blob.heard(self.node, status) {
+                    if !self.blob.on_status(self.node, status) {
                         return Err(io::Error::from(ErrorKind::InvalidData).into());
                     }
                     if finished {
@@ -188,7 +188,7 @@ impl Connection {
                 Message::Done(piece) => self.confirmed(piece),
                 Message::Asks(pieces) => {
                     // Without a status before, they are ignored: then all pieces may be sent.
-                    self.blob.asked(self.node, pieces);
+                    self.blob.on_request(self.node, pieces);
                     self.running.pieces.send_more();
                 }
             }

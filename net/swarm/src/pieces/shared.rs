@@ -315,9 +315,9 @@ impl SharedBlob {
     }
 
     /// Records the status of another node.
-    pub(super) fn heard(&self, node: NodeId, status: Status) -> bool {
+    pub(super) fn on_status(&self, node: NodeId, status: Status) -> bool {
         let mut state = self.state();
-        let is_valid = state.exchange.heard(node, status);
+        let is_valid = state.exchange.on_status(node, status);
         state.announce_news();
         is_valid
     }
@@ -335,8 +335,8 @@ impl SharedBlob {
     }
 
     /// Records which pieces another node asks this one for.
-    pub(super) fn asked(&self, node: NodeId, pieces: PieceSet) -> bool {
-        self.state().exchange.asked(node, pieces)
+    pub(super) fn on_request(&self, node: NodeId, pieces: PieceSet) -> bool {
+        self.state().exchange.on_request(node, pieces)
     }
 
     /// Asks all other nodes for all missing pieces, because some do not send what they are asked for.
@@ -556,7 +556,7 @@ impl SharedBlob {
             if !matches!(is_right, Ok(false)) {
                 state.unchecked = PieceSet::empty(state.exchange.have().length());
             }
-            state.exchange.tell_all();
+            state.exchange.notify_all();
             state.announce_news();
             drop(state);
             is_right?;
@@ -662,7 +662,7 @@ mod tests {
         let (blob, node) = (half_a_blob(), NodeId([5; 32]));
         let status = Status { lacks: PieceSet::full(PIECES), inbound: 0, next: 0 };
         let (old, _waiting, _) = blob.join(node, NodeId([5; 32]), true).unwrap();
-        assert!(blob.heard(node, status) && blob.send_next());
+        assert!(blob.on_status(node, status) && blob.send_next());
         assert!(blob.join(node, NodeId([6; 32]), true).is_none(), "the lower id decides");
         let (_new, _waiting, replaced) = blob.join(node, NodeId([4; 32]), true).unwrap();
         assert_eq!(replaced, 1);
@@ -674,7 +674,7 @@ mod tests {
         let (blob, node) = (half_a_blob(), NodeId([5; 32]));
         let (commands, mut waiting, _) = blob.join(node, node, true).unwrap();
         while waiting.try_recv().is_ok() {}
-        assert!(blob.heard(node, Status { lacks: PieceSet::empty(PIECES), inbound: 0, next: 0 }));
+        assert!(blob.on_status(node, Status { lacks: PieceSet::empty(PIECES), inbound: 0, next: 0 }));
         (PIECES / 2..PIECES).for_each(|piece| blob.want(piece as u64 * piece_bytes(blob.size)));
         assert!(matches!(waiting.try_recv(), Ok(Command::News)) && waiting.try_recv().is_err());
         let news = blob.news(&node, &commands);

@@ -1,0 +1,53 @@
+//! Tracks the pieces that are being received, and which neighbours must learn of them.
+
+use super::{Exchange, INBOUND_MAX};
+
+impl<P: Copy + Ord> Exchange<P> {
+    /// A neighbour begins to send a piece. Returns `false` if it must stop, because this node has the piece or already
+    /// receives it.
+    pub fn begun(&mut self, from: P, piece: usize) -> bool {
+        let wanted =
+            piece < self.have.length() && !self.have.contains(piece) && !self.arriving.contains_key(&piece);
+        if wanted {
+            self.arriving.insert(piece, from);
+            let (asked, has_low_latency) = (self.asked[piece], self.has_low_latency());
+            for (other, neighbour) in self.neighbours.iter().filter(|(other, _)| **other != from) {
+                // The others have the piece, and do not send it without being asked unless messages are quick.
+                let may_send =
+                    has_low_latency || neighbour.asks.is_none() || asked.is_none_or(|asked| asked == *other);
+                if may_send || !neighbour.holds(piece) {
+                    self.due.entry(*other).or_default().status = true;
+                }
+            }
+        }
+        wanted
+    }
+
+    /// A piece was received and verified.
+    pub fn arrived(&mut self, piece: usize) {
+        let was_busy = self.arriving.len() > INBOUND_MAX / 2;
+        let from = self.arriving.remove(&piece);
+        self.have.insert(piece);
+        match from {
+            // The others were told that it was arriving. Older versions of the sender count each piece until they get a
+            // status, and would stop.
+            Some(from) if !was_busy && !self.has_low_latency() && !self.is_complete() => {
+                self.due.entry(from).or_default().status = true;
+            }
+            // This node has room for another piece, which any of them may send.
+            _ => self.notify_all(),
+        }
+        if let Some(from) = from {
+            if std::mem::take(&mut self.asks_all) {
+                self.ask_only(from);
+            }
+            self.keep_busy(from);
+        }
+    }
+
+    /// A piece was not received completely, or was wrong.
+    pub fn failed(&mut self, piece: usize) {
+        self.arriving.remove(&piece);
+        self.notify_all();
+    }
+}

@@ -1,0 +1,131 @@
+//! Decides which neighbour is asked for each missing piece.
+
+use std::collections::BTreeMap;
+
+use super::Exchange;
+use crate::piece_set::PieceSet;
+
+impl<P: Copy + Ord> Exchange<P> {
+    /// A client waits for a piece out of turn. Returns `false` if the status stays as it was.
+    pub fn want(&mut self, piece: usize) -> bool {
+        let is_new = piece < self.have.length() && self.wanted.replace(piece) != Some(piece);
+        if is_new {
+            self.ask(piece, None);
+            self.notify_all();
+        }
+        is_new
+    }
+
+    /// The pieces that a neighbour is asked for.
+    #[must_use]
+    pub fn asks(&self, neighbour: P) -> PieceSet {
+        let mut asks = PieceSet::empty(self.have.length());
+        for (piece, asked) in self.asked.iter().enumerate() {
+            if asked.is_none_or(|asked| asked == neighbour) && !self.have.contains(piece) {
+                asks.insert(piece);
+            }
+        }
+        asks
+    }
+
+    /// Asks all neighbours for everything until the next piece arrives, because some do not send what they are asked for.
+    pub fn ask_all(&mut self) {
+        self.notify_all();
+        if !std::mem::replace(&mut self.asks_all, true) {
+            (0..self.have.length()).for_each(|piece| self.ask(piece, None));
+        }
+    }
+
+    fn ask(&mut self, piece: usize, neighbour: Option<P>) {
+        let before = std::mem::replace(&mut self.asked[piece], neighbour);
+        if before != neighbour {
+            let concerns = |other: &&P| {
+                before.zip(neighbour).is_none_or(|(before, now)| before == **other || now == **other)
+            };
+            for other in self.neighbours.keys().filter(concerns) {
+                self.due.entry(*other).or_default().asks = true;
+            }
+        }
+    }
+
+    /// The number of pieces that each neighbour is asked for and has not begun to send.
+    pub(super) fn backlogs(&self) -> BTreeMap<P, usize> {
+        let mut counts = BTreeMap::new();
+        for (piece, asked) in self.asked.iter().enumerate() {
+            if let Some(asked) = asked.filter(|_| self.is_missing(piece)) {
+                *counts.entry(asked).or_default() += 1;
+            }
+        }
+        counts
+    }
+
+    /// Decides whether to ask `holder` for a piece that it has as of now. Whoever was asked first stays if it has little else
+    /// to send, because another choice would arrive when it has already begun. Neighbours that had the whole blob from the
+    /// beginning are only asked if there are no others, and share the work. `backlogs`: see [`Exchange::backlogs`].
+    pub(super) fn consider(&mut self, piece: usize, holder: P, backlogs: &mut BTreeMap<P, usize>) {
+        let sources = |exchange: &Self| exchange.neighbours.values().filter(|other| other.is_source).count();
+        let is_source = |other: P| self.neighbours.get(&other).is_some_and(|other| other.is_source);
+        let is_better = match self.asked[piece] {
+            None => true,
+            Some(current) if is_source(current) => {
+                !is_source(holder) || self.random.usize(0..sources(self).max(1)) == 0
+            }
+            Some(current) => {
+                let count = |neighbour| backlogs.get(&neighbour).copied().unwrap_or(0);
+                current != holder && !is_source(holder) && count(current) > count(holder) + 1
+            }
+        };
+        if is_better {
+            if let Some(before) = self.asked[piece].and_then(|before| backlogs.get_mut(&before)) {
+                *before = before.saturating_sub(1);
+            }
+            *backlogs.entry(holder).or_default() += 1;
+            self.ask(piece, Some(holder));
+        }
+    }
+
+    /// Asks others for the pieces that a neighbour was asked for but does not have.
+    pub(super) fn ask_others(&mut self, instead_of: P) {
+        let has = |piece: usize| self.neighbours.get(&instead_of).is_some_and(|other| other.holds(piece));
+        let lost = |piece: &usize| {
+            self.asked[*piece] == Some(instead_of) && !self.have.contains(*piece) && !has(*piece)
+        };
+        let lost: Vec<usize> = (0..self.asked.len()).filter(lost).collect();
+        let mut backlogs = if lost.is_empty() { BTreeMap::new() } else { self.backlogs() };
+        for piece in lost {
+            self.ask(piece, None);
+            let holders = self.neighbours.iter().filter(|(_, other)| other.holds(piece));
+            let holders: Vec<P> = holders.map(|(holder, _)| *holder).collect();
+            holders.into_iter().for_each(|holder| self.consider(piece, holder, &mut backlogs));
+        }
+    }
+
+    /// Asks only a neighbour that does send for what all were asked for. Otherwise they would all send the same pieces.
+    pub(super) fn ask_only(&mut self, sender: P) {
+        let Some(neighbour) = self.neighbours.get(&sender) else { return };
+        let is_asked_of_all = |piece: &usize| {
+            self.asked[*piece].is_none()
+                && self.wanted != Some(*piece)
+                && self.is_missing(*piece)
+                && neighbour.holds(*piece)
+        };
+        let pieces: Vec<usize> = (0..self.have.length()).filter(is_asked_of_all).collect();
+        pieces.into_iter().for_each(|piece| self.ask(piece, Some(sender)));
+    }
+
+    /// Asks a neighbour that has sent everything for half of what others are asked for.
+    pub(super) fn keep_busy(&mut self, idle: P) {
+        let Some(neighbour) = self.neighbours.get(&idle) else { return };
+        let missing: Vec<usize> = (0..self.have.length()).filter(|piece| self.is_missing(*piece)).collect();
+        if missing.iter().any(|piece| self.asked[*piece].is_none_or(|asked| asked == idle)) {
+            return;
+        }
+        // A source is spared as long as others have the pieces.
+        let may_ask = |piece: &usize| {
+            let asked = self.asked[*piece].and_then(|asked| self.neighbours.get(&asked));
+            neighbour.holds(*piece) && (!neighbour.is_source || asked.is_some_and(|asked| asked.is_source))
+        };
+        let of_others: Vec<usize> = missing.into_iter().filter(may_ask).collect();
+        of_others.into_iter().step_by(2).for_each(|piece| self.ask(piece, Some(idle)));
+    }
+}

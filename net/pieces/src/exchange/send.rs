@@ -1,0 +1,163 @@
+//! Chooses the next piece to send and its receiver, and tracks it until it is confirmed.
+
+use super::{Exchange, INBOUND_MAX, Neighbour};
+use crate::piece_set::PieceSet;
+
+/// The number of pieces that are on their way to one neighbour. The second one keeps the link busy until the first one is
+/// confirmed.
+const UNCONFIRMED_MAX: usize = 2;
+
+/// Pieces are sent in groups of so many, the first ones first. So a receiver stores the beginning of the blob, and serves
+/// it, while the rest arrives. Within a group they are in random order, because nodes with different pieces can exchange
+/// more.
+pub(super) const GROUP_PIECES: usize = 16;
+
+/// Neighbours that have little get pieces first, because they can then pass them on. Their progress counts in so many steps:
+/// with finer ones, all senders would choose the same neighbour.
+const PROGRESS_STEPS: usize = 32;
+
+/// A neighbour that only claims to have little gets at most so many more pieces than others.
+pub(super) const AHEAD_PIECES: usize = 8;
+
+/// Messages are quick compared with pieces as long as no more of the sent pieces are unconfirmed. Then the status of a node is
+/// still true when it arrives.
+pub(super) const LOW_LATENCY_UNCONFIRMED_MAX: usize = 3;
+
+/// A neighbour that receives fewer pieces than this also gets pieces that it asked other nodes for, because those are busy.
+pub(super) const IDLE_INBOUND_MAX: usize = 2;
+
+/// A neighbour that declined so many pieces gets only those that it asks for. It excludes nodes that send it too many others.
+pub(super) const DECLINED_MAX: usize = 2;
+
+/// The rank of a piece for a receiver. Fields are compared in order, and the lowest rank is sent first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// The pieces in flight from this node to the receiver.
+    unconfirmed: usize,
+    /// Zero on a source, which sends each piece once before it repeats any, also to busy neighbours.
+    load_if_relaying: Load,
+    /// The receiver asked another node for the piece.
+    is_unrequested: bool,
+    /// How often this node sent the piece.
+    times_sent: u32,
+    load: Load,
+    /// How much of the blob the receiver has, in [`PROGRESS_STEPS`].
+    progress: usize,
+    /// No client of the receiver waits for the piece.
+    is_not_awaited: bool,
+    /// The position of the piece, in groups of [`GROUP_PIECES`].
+    group: usize,
+}
+
+/// How busy a receiver is.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Load {
+    /// The pieces that it got from this node, in steps of [`AHEAD_PIECES`].
+    ahead: usize,
+    /// The pieces in flight to it from all nodes; zero if its status may be stale.
+    inbound: usize,
+}
+
+impl<P: Copy + Ord> Exchange<P> {
+    /// Records which pieces a neighbour asks this node for. Returns `false`, and ignores it, if it is about another number of
+    /// pieces, or if the neighbour has no status yet.
+    pub fn on_request(&mut self, from: P, asks: PieceSet) -> bool {
+        let neighbour = self.neighbours.get_mut(&from).filter(|_| asks.length() == self.have.length());
+        neighbour.map(|neighbour| neighbour.asks = Some(asks)).is_some()
+    }
+
+    /// Whether only one neighbour lacks pieces.
+    #[must_use]
+    pub fn has_one_receiver(&self) -> bool {
+        self.neighbours.values().filter(|other| !other.status.lacks.is_empty()).count() == 1
+    }
+
+    /// Whether messages are quick compared with pieces.
+    pub(super) fn has_low_latency(&self) -> bool {
+        let unconfirmed: usize = self.neighbours.values().map(|neighbour| neighbour.unconfirmed).sum();
+        unconfirmed <= LOW_LATENCY_UNCONFIRMED_MAX
+    }
+
+    /// Chooses the next piece to send, and to whom. The caller must then send it and call [`Exchange::confirmed`].
+    pub fn choose(&mut self) -> Option<(P, usize)> {
+        let waiting = |neighbour: &Neighbour| {
+            neighbour.unconfirmed < UNCONFIRMED_MAX && neighbour.status.inbound < INBOUND_MAX
+        };
+        let alone = self.has_one_receiver();
+        let has_low_latency = self.has_low_latency();
+        let mut best: Option<(Rank, P, usize)> = None;
+        let mut ties = 0;
+        for (to, neighbour) in self.neighbours.iter().filter(|(_, neighbour)| waiting(neighbour)) {
+            let held = self.have.length() - neighbour.status.lacks.count();
+            let progress = held * PROGRESS_STEPS / self.have.length().max(1);
+            let inbound = if has_low_latency { neighbour.status.inbound } else { 0 };
+            let load = Load { ahead: neighbour.sent / AHEAD_PIECES, inbound };
+            // A source is spared: others can send most of what its neighbours lack.
+            let may_send_unasked = has_low_latency
+                && !self.is_source
+                && neighbour.unconfirmed == 0
+                && inbound < IDLE_INBOUND_MAX
+                && neighbour.declined < DECLINED_MAX;
+            for piece in neighbour.status.lacks.intersection(&self.have).iter() {
+                let is_asked = neighbour.asks.as_ref().is_none_or(|asks| asks.contains(piece));
+                if !is_asked && !may_send_unasked {
+                    continue;
+                }
+                let rank = Rank {
+                    unconfirmed: neighbour.unconfirmed,
+                    load_if_relaying: if self.is_source { Load::default() } else { load },
+                    is_unrequested: !is_asked,
+                    times_sent: self.sent[piece],
+                    load,
+                    progress,
+                    is_not_awaited: piece != neighbour.status.next,
+                    group: piece / GROUP_PIECES,
+                };
+                match best {
+                    Some((least, ..)) if least < rank => continue,
+                    Some((least, ..)) if least == rank => ties += 1,
+                    _ => ties = 1,
+                }
+                // One of equal choices at random, so that other senders choose others. A single receiver gets the pieces
+                // in their order, which its clients can read at once.
+                if ties == 1 || !alone && self.random.u32(0..ties) == 0 {
+                    best = Some((rank, *to, piece));
+                }
+            }
+        }
+        let (_, to, piece) = best?;
+        self.sent[piece] = self.sent[piece].saturating_add(1);
+        if let Some(neighbour) = self.neighbours.get_mut(&to) {
+            neighbour.sent += 1;
+            neighbour.unconfirmed += 1;
+            neighbour.on_way.insert(piece);
+            neighbour.status.lacks.remove(piece);
+            neighbour.status.inbound += 1;
+        }
+        Some((to, piece))
+    }
+
+    /// All bytes of a piece were written, and another one may follow before it is confirmed.
+    pub fn written(&mut self, to: P) {
+        if let Some(neighbour) = self.neighbours.get_mut(&to) {
+            neighbour.unconfirmed = neighbour.unconfirmed.saturating_sub(1);
+        }
+    }
+
+    /// A neighbour does not want a piece. The caller must also call [`Exchange::confirmed`] once the transfer has ended.
+    pub fn declined(&mut self, to: P) {
+        if let Some(neighbour) = self.neighbours.get_mut(&to) {
+            neighbour.declined += 1;
+        }
+    }
+
+    /// A neighbour has confirmed a piece, or the transfer was given up.
+    pub fn confirmed(&mut self, to: P, piece: usize) {
+        self.written(to);
+        if let Some(neighbour) = self.neighbours.get_mut(&to)
+            && neighbour.on_way.remove(&piece)
+        {
+            neighbour.status.inbound = neighbour.status.inbound.saturating_sub(1);
+        }
+    }
+}
