@@ -28,7 +28,7 @@ use crate::profile::{Profile, Versions};
 use crate::roster::Exclusion;
 use crate::server;
 use crate::settings::Settings;
-use crate::token::{Token, TokenError};
+use crate::{Token, TokenError};
 
 /// The name of the protocol between the nodes (ALPN).
 pub(crate) const PROTOCOL: &[u8] = b"dockless-cluster/1";

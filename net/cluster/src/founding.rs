@@ -12,10 +12,10 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::Token;
 use crate::cluster::{Cluster, ClusterError, PROTOCOL, bind, is_empty};
 use crate::identity::Identity;
 use crate::message::{self, Answer, Request};
-use crate::token::Token;
 
 /// How long another founder may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(2);

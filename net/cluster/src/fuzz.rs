@@ -7,11 +7,11 @@ use futures_util::FutureExt as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::Token;
 use crate::entry::{Progress, decode_entry, encode_entry, from_json, to_json};
 use crate::identity::Identity;
 use crate::message::{Answer, Request, receive};
 use crate::roster::Roster;
-use crate::token::Token;
 
 /// A function that takes any bytes and panics only when an invariant of ours is broken.
 pub type Target = fn(&[u8]);

@@ -9,7 +9,7 @@ use dockless_runtime::{Disk, Runtime};
 use dockless_transport::{NodeKey, SECRET_BYTES, Secret};
 use serde::{Deserialize, Serialize};
 
-use crate::token::Token;
+use crate::Token;
 
 const FILE: &str = "member.json";
 

@@ -35,17 +35,16 @@ mod source;
 mod survey;
 #[cfg(test)]
 mod tests;
-mod token;
 mod uploads;
 mod uses;
 mod visible;
 
 pub use cluster::{Cluster, ClusterError, MemberStatus, Status};
+pub use dockless_transport::{ClusterToken as Token, TokenError};
 pub use identity::is_member;
 pub use node_ledger::NodeLedger;
 pub use profile::Policy;
 pub use providers::Provider;
 pub use settings::{Acknowledge, Settings};
 pub use source::ClusterSource;
-pub use token::{Token, TokenError};
 pub use uploads::ClusterStore;

@@ -6,10 +6,10 @@ use std::time::Duration;
 use dockless_transport::{SECRET_BYTES, Secret};
 use serde::{Deserialize, Serialize};
 
+use crate::Token;
 use crate::cluster::{Cluster, ClusterError};
 use crate::member::Member;
 use crate::message::{Answer, Request};
-use crate::token::Token;
 
 /// Secrets of interrupted rotations that a member keeps. Each costs a handshake when it dials.
 const STAGED_MAX: usize = 16;

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
+use crate::Token;
 use crate::profile::Policy;
-use crate::token::Token;
 
 /// When a push is acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -27,17 +27,16 @@ mod source;
 mod state;
 mod status;
 mod swarm;
-mod token;
 mod upload_limit;
 mod uses;
 mod wire;
 
 pub use beside::{Beside, BesideAddress, BesideAddressError};
+pub use dockless_transport::{SwarmToken as Token, TokenError, with_port as address};
 pub use requests::{Request, Response};
 pub use settings::{Private, Settings};
 pub use source::SwarmSource;
 pub use swarm::{Swarm, SwarmError};
-pub use token::{Token, TokenError, with_port as address};
 
 /// Locks state that is valid after each step, even after a panic.
 fn lock<T>(state: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

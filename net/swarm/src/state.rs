@@ -11,8 +11,8 @@ use dockless_transport::{Former, Member, NodeKey};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::Token;
 use crate::lock;
-use crate::token::Token;
 
 /// The maximum size of a file. A thousand members take some 300 KiB.
 const FILE_BYTES_MAX: usize = 4 << 20;

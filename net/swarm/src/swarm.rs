@@ -32,9 +32,9 @@ use crate::positions::Positions;
 use crate::settings::Settings;
 use crate::sharing::Sharing;
 use crate::state::State;
-use crate::token::{Token, TokenError};
 use crate::upload_limit::UploadLimit;
 use crate::wire::Rotation;
+use crate::{Token, TokenError};
 
 /// How long nodes with a replaced secret can still get the new one.
 const FORMER_KEPT: Duration = Duration::from_secs(30 * 24 * 3600);

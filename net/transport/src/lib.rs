@@ -21,6 +21,7 @@ mod secret;
 mod simulation;
 #[cfg(test)]
 mod tests;
+mod token;
 mod transport;
 
 pub use channel::SecureChannel;
@@ -28,4 +29,5 @@ pub use discovery::{Discovery, LookupCounters, Settings, StartError};
 pub use identity::{NodeKey, verify};
 pub use member::{Member, PROTOCOL};
 pub use secret::{Former, SECRET_BYTES, Secret};
+pub use token::{ClusterToken, JoinToken, SwarmToken, TokenError, TokenKind, with_port};
 pub use transport::{Incoming, IncomingStream, PeerStream};

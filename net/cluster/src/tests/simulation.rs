@@ -24,6 +24,7 @@ use futures_util::future::{AbortHandle, abortable, join_all};
 use futures_util::stream::{self, StreamExt as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, split};
 
+use crate::Token;
 use crate::entry::{Members, Node, Position, Progress, to_json};
 use crate::identity::Identity;
 use crate::keyring::Keyring;
@@ -33,7 +34,6 @@ use crate::peers::{Dial, Peers};
 use crate::profile::{Policy, Profile};
 use crate::server;
 use crate::settings::Acknowledge;
-use crate::token::Token;
 
 const NODES: u64 = 3;
 
