@@ -9,6 +9,7 @@ mod client_files;
 mod cluster;
 mod completion;
 mod du;
+mod encryption;
 mod engines;
 mod export;
 mod fsck;
@@ -114,6 +115,12 @@ enum Commands {
     Export(export::Export),
     /// Import images from a directory, an archive or the storage of another registry
     Import(import::Import),
+    /// Encrypt the layers of an image, or add recipients to an encrypted one
+    Encrypt(encryption::Encrypt),
+    /// Decrypt the layers of an image
+    Decrypt(encryption::Decrypt),
+    /// List for whom the layers of an image are encrypted
+    Recipients(encryption::Recipients),
     /// Back up a running node to a directory
     Backup(backup::Backup),
     /// Create the data directory of a new node from a backup
@@ -281,6 +288,9 @@ pub(crate) fn run() -> ExitCode {
         Commands::Du(du) => block_on(du.run()),
         Commands::Export(export) => block_on(export.run()),
         Commands::Import(import) => block_on(import.run()),
+        Commands::Encrypt(encrypt) => block_on(encrypt.run()),
+        Commands::Decrypt(decrypt) => block_on(decrypt.run()),
+        Commands::Recipients(recipients) => block_on(recipients.run()),
         Commands::Backup(backup) => block_on(backup.run()),
         Commands::Restore(restore) => restore.run(),
         Commands::Fsck(fsck) => block_on(fsck.run()),

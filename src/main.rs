@@ -2,6 +2,7 @@
 
 mod cli;
 mod config;
+mod encryption;
 mod failure;
 mod node;
 mod notify;

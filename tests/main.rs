@@ -11,6 +11,8 @@ mod cluster;
 #[cfg(test)]
 mod conformance;
 #[cfg(test)]
+mod encryption;
+#[cfg(test)]
 mod formats;
 #[cfg(test)]
 mod kill;

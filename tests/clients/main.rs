@@ -21,6 +21,7 @@ mod containerd;
 mod crane;
 mod disk;
 mod docker;
+mod encryption;
 mod engines;
 mod extra;
 mod image;

@@ -1,5 +1,7 @@
 //! Signatures and encryption of images. Everything here is pure: no network, no disk, no clock.
 
 pub mod der;
+pub mod encryption;
 pub mod keys;
+pub mod openpgp;
 pub mod text;

@@ -7,5 +7,4 @@ pub mod docker_v1;
 pub mod files;
 pub mod fuzz;
 pub mod image;
-pub mod openpgp;
 pub mod torrent;

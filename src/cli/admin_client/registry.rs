@@ -11,10 +11,11 @@ use dockless_oci::{Digest, Reference, RepositoryName, media_type};
 use dockless_runtime::Disk as _;
 use dockless_runtime::disk::{RealDisk, link_file};
 use dockless_store::incoming_path;
-use http::{Method, Request, StatusCode, header};
+use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Empty, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use serde::Deserialize;
+use tokio::sync::mpsc::Receiver;
 
 use super::{AdminClient, Body};
 use crate::failure::{Exit, Failure};
@@ -39,7 +40,16 @@ pub(crate) struct FoundManifest {
 }
 
 /// The URL of an open upload.
+#[derive(Clone)]
 pub(crate) struct Upload(String);
+
+impl Upload {
+    /// The URL that finishes it.
+    fn with_digest(&self, digest: &Digest) -> String {
+        let and = if self.0.contains('?') { '&' } else { '?' };
+        format!("{}{and}digest={digest}", self.0)
+    }
+}
 
 #[derive(Deserialize)]
 struct Referrers {
@@ -121,18 +131,63 @@ impl AdminClient {
             self.whole(answer.into_body(), 0).await?;
             return Ok(None);
         }
+        self.next_location(answer).await.map(Some)
+    }
+
+    /// Starts an upload.
+    pub(crate) async fn begin_upload(&mut self, repository: &RepositoryName) -> Result<Upload, Failure> {
+        let post = request(Method::POST, &format!("/v2/{repository}/blobs/uploads/"));
+        let answer = self.exchange(post.header(header::CONTENT_LENGTH, 0).body(empty())).await?;
+        self.next_location(answer).await
+    }
+
+    /// Appends pieces to an upload until their sender is gone.
+    pub(crate) async fn append(
+        &mut self,
+        upload: &Upload,
+        mut pieces: Receiver<Bytes>,
+    ) -> Result<Upload, Failure> {
+        let frames = futures_util::stream::poll_fn(move |context| {
+            pieces.poll_recv(context).map(|piece| piece.map(|piece| Ok(Frame::data(piece))))
+        });
+        let patch =
+            request(Method::PATCH, &upload.0).header(header::CONTENT_TYPE, "application/octet-stream");
+        let answer = self.exchange(patch.body(StreamBody::new(frames).boxed_unsync())).await?;
+        self.next_location(answer).await
+    }
+
+    /// Finishes an upload that has all its bytes.
+    pub(crate) async fn finish_upload(&mut self, upload: &Upload, digest: &Digest) -> Result<(), Failure> {
+        let put = request(Method::PUT, &upload.with_digest(digest)).header(header::CONTENT_LENGTH, 0);
+        let answer = self.exchange(put.body(empty())).await?;
+        self.whole(answer.into_body(), 0).await.map(drop)
+    }
+
+    /// Deletes `blobs/DIGEST` or `manifests/DIGEST`.
+    pub(crate) async fn delete_content(
+        &mut self,
+        repository: &RepositoryName,
+        path: &str,
+    ) -> Result<(), Failure> {
+        let answer =
+            self.exchange(request(Method::DELETE, &format!("/v2/{repository}/{path}")).body(empty())).await?;
+        self.whole(answer.into_body(), 0).await.map(drop)
+    }
+
+    /// The URL at which an upload continues.
+    async fn next_location(&self, answer: Response<Incoming>) -> Result<Upload, Failure> {
         let location = answer.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
         let location = location
             .ok_or_else(|| Failure::failed("the node did not return a URL for the upload"))?
             .to_owned();
         self.whole(answer.into_body(), 0).await?;
-        Ok(Some(Upload(location)))
+        Ok(Upload(location))
     }
 
     /// Sends the content of an upload and finishes it.
     pub(crate) async fn upload(
         &mut self,
-        Upload(location): Upload,
+        upload: Upload,
         digest: &Digest,
         content: &FileSlice,
         copied: impl Fn(u64) + Send + 'static,
@@ -143,8 +198,7 @@ impl AdminClient {
                 Frame::data(piece)
             })
         });
-        let and = if location.contains('?') { '&' } else { '?' };
-        let put = request(Method::PUT, &format!("{location}{and}digest={digest}"))
+        let put = request(Method::PUT, &upload.with_digest(digest))
             .header(header::CONTENT_LENGTH, content.size)
             .header(header::CONTENT_TYPE, "application/octet-stream")
             .body(StreamBody::new(futures_util::stream::iter(pieces)).boxed_unsync());

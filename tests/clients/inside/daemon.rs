@@ -263,12 +263,18 @@ pub(crate) struct Containerd {
 impl Containerd {
     #[track_caller]
     pub(crate) fn start(sandbox: &Sandbox) -> Self {
+        Self::with(sandbox, "")
+    }
+
+    /// One with more sections in its configuration.
+    #[track_caller]
+    pub(crate) fn with(sandbox: &Sandbox, sections: &str) -> Self {
         let folder = sandbox.path("containerd");
         fs::create_dir_all(&folder).unwrap();
         let socket = folder.join("containerd.sock");
         let config = format!(
             "version = 2\nroot = \"{0}/root\"\nstate = \"{0}/state\"\ndisabled_plugins = [\"io.containerd.grpc.v1.cri\"]\n\
-             [grpc]\naddress = \"{1}\"\n[ttrpc]\naddress = \"{1}.ttrpc\"\n",
+             [grpc]\naddress = \"{1}\"\n[ttrpc]\naddress = \"{1}.ttrpc\"\n{sections}",
             folder.display(),
             socket.display()
         );

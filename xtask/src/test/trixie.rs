@@ -8,11 +8,13 @@ use crate::program::Program;
 /// The name of the folder among the tools, and of the release.
 const NAME: &str = "trixie";
 /// The packages that the tests want, with what these depend on.
-const PACKAGES: &str = "containerd,docker-cli,docker.io,podman,runc";
+const PACKAGES: &str = "containerd,docker-cli,docker.io,imgcrypt,podman,runc";
 /// What the tests start of them.
-const STARTED: [&str; 6] = [
+const STARTED: [&str; 8] = [
     "usr/bin/containerd",
+    "usr/bin/ctd-decoder",
     "usr/bin/ctr",
+    "usr/bin/ctr-imgcrypt",
     "usr/bin/docker",
     "usr/sbin/dockerd",
     "usr/bin/podman",

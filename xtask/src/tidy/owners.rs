@@ -59,7 +59,7 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
     (&["libp2p", "libp2p-stream"], &["net/transport"]),
     (&["fuser"], &["serve/mount"]),
     (&["s3s"], &["serve/s3"]),
-    (&["pgp"], &["serve/legacy"]),
+    (&["pgp"], &["core/trust"]),
 ];
 
 /// Paths in code that only files with these prefixes may use. Tests may use all.

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use dockless_legacy::formats::archive::{BLOCK_BYTES, END_BYTES, Entry, Kind, write_head};
-use dockless_legacy::formats::openpgp::{Keyring, SigningKey, Verifier};
 use dockless_oci::Digest;
+use dockless_trust::openpgp::{Keyring, SigningKey, Verifier};
 use serde_json::{Value, json};
 
 use super::fixture::{Node, OCI_MANIFEST};

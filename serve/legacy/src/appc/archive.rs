@@ -7,11 +7,11 @@ use dockless_common::body::response::StreamSender;
 use dockless_oci::Digest;
 use dockless_registry::{Error, Registry, RequestContext};
 use dockless_runtime::Runtime;
+use dockless_trust::openpgp::Signer;
 
 use crate::formats::archive::{
     ArchiveError, END_BYTES, Entry, FlatFiles, FlatTree, Kind, LayerCopy, Unpacker, padding, write_head,
 };
-use crate::formats::openpgp::Signer;
 use crate::image::StoredImage;
 use crate::input::LayerInput;
 

@@ -11,6 +11,7 @@ use dockless_registry::access::Action;
 use dockless_registry::{Error, PutRequest, RequestContext};
 use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
 use dockless_runtime::{Lru, Runtime};
+use dockless_trust::openpgp::{Keyring, SigningKey};
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::json;
@@ -18,7 +19,6 @@ use tokio::sync::OnceCell;
 
 use super::Answer;
 use super::archive::{Archive, Output, Stopped};
-use crate::formats::openpgp::{Keyring, SigningKey};
 use crate::store::store;
 use crate::{Legacy, malformed};
 

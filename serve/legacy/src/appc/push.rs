@@ -12,6 +12,7 @@ use dockless_common::reply;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::access::Action;
 use dockless_registry::{Error, PutRequest};
+use dockless_trust::openpgp::{SIGNATURE_BYTES_MAX, Verifier};
 use dockless_v2::check_not_mirrored;
 use http::{Method, StatusCode};
 use serde::Deserialize;
@@ -23,7 +24,6 @@ use crate::formats::appc::{
     dependencies,
 };
 use crate::formats::archive::ArchiveError;
-use crate::formats::openpgp::{SIGNATURE_BYTES_MAX, Verifier};
 use crate::image::{self, Platform};
 use crate::store::{NewBlob, store};
 use crate::{Address, Legacy, malformed};

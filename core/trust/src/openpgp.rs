@@ -1,17 +1,25 @@
 //! Detached OpenPGP signatures over content that arrives in pieces.
 
+mod rsa;
+
 use std::io::{self, Write};
 
 use digest::DynDigest;
 use pgp::composed::{
-    ArmorOptions, Deserializable as _, DetachedSignature, KeyType, SecretKeyParamsBuilder, SignedPublicKey,
+    ArmorOptions, Deserializable as _, DetachedSignature, KeyDetails, KeyType, SignedPublicKey,
     SignedPublicSubKey, SignedSecretKey,
 };
 use pgp::crypto::hash::HashAlgorithm;
-use pgp::packet::{Signature, SignatureConfig, SignatureHasher, SignatureType, Subpacket, SubpacketData};
-use pgp::types::{KeyDetails as _, Password, Timestamp, VerifyingKey as _};
+use pgp::packet::{
+    self, Features, KeyFlags, PubKeyInner, Signature, SignatureConfig, SignatureHasher, SignatureType,
+    Subpacket, SubpacketData, UserId,
+};
+use pgp::types::{KeyDetails as _, KeyVersion, Password, Timestamp, VerifyingKey as _};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+
+use self::rsa::RsaSigner;
+pub(crate) use self::rsa::key_pair as rsa_key_pair;
 
 /// The size of the registry's key: what rkt's library reads, and considered safe until 2030.
 const KEY_BITS: u32 = 2048;
@@ -47,18 +55,33 @@ pub struct SigningKey(SignedSecretKey);
 impl SigningKey {
     /// A new RSA key. `seed` must be secret and random; `now` is in seconds since 1970.
     pub fn generate(seed: [u8; 32], user: &str, now: u32) -> Result<Self, SignatureError> {
-        let failed =
-            |error: &dyn std::fmt::Display| SignatureError::Unreadable("the new key", error.to_string());
-        let mut parameters = SecretKeyParamsBuilder::default();
-        parameters
-            .key_type(KeyType::Rsa(KEY_BITS))
-            .can_certify(true)
-            .can_sign(true)
-            .created_at(Timestamp::from_secs(now))
-            .primary_user_id(user.to_owned());
-        let parameters = parameters.build().map_err(|error| failed(&error))?;
-        let key = parameters.generate(StdRng::from_seed(seed)).map_err(|error| failed(&error))?;
-        Ok(Self(key))
+        // The builder of `pgp` would sign the user's name with the `rsa` crate.
+        let generate = || {
+            let (mut random, kind) = (StdRng::from_seed(seed), KeyType::Rsa(KEY_BITS));
+            let (public, secret) = kind.generate(&mut random)?;
+            let public =
+                PubKeyInner::new(KeyVersion::V4, kind.to_alg(), Timestamp::from_secs(now), None, public)?;
+            let key = packet::SecretKey::new(packet::PublicKey::from_inner(public)?, secret)?;
+            let mut flags = KeyFlags::default();
+            flags.set_certify(true);
+            flags.set_sign(true);
+            let user = Some(UserId::from_str(Default::default(), user)?);
+            let (ciphers, hashes, compressions, modes) = Default::default();
+            let details = KeyDetails::new(
+                user,
+                vec![],
+                vec![],
+                flags,
+                Features::default(),
+                ciphers,
+                hashes,
+                compressions,
+                modes,
+            );
+            let details = details.sign(random, &RsaSigner(&key), key.public_key(), &Password::empty())?;
+            Ok(Self(SignedSecretKey::new(key, details, vec![], vec![])))
+        };
+        generate().map_err(unreadable::<pgp::errors::Error>("the new key"))
     }
 
     /// Reads a key that [`SigningKey::armored`] wrote.
@@ -105,7 +128,7 @@ impl Signer {
 
     /// The armoured signature.
     pub fn finish(self) -> Result<String, SignatureError> {
-        let signature = self.hasher.sign(&self.key.0.primary_key, &Password::empty());
+        let signature = self.hasher.sign(&RsaSigner(&self.key.0.primary_key), &Password::empty());
         let signature = DetachedSignature::new(signature.map_err(unreadable("the signature"))?);
         signature.to_armored_string(ArmorOptions::default()).map_err(unreadable("the signature"))
     }
@@ -174,7 +197,7 @@ impl Verifier {
             return Err(SignatureError::Kind);
         }
         // Only signatures of version 4 need no salt in front.
-        if config.version() != pgp::packet::SignatureVersion::V4 {
+        if config.version() != packet::SignatureVersion::V4 {
             return Err(SignatureError::Kind);
         }
         let hasher = config.hash_alg.new_hasher().map_err(unreadable("the signature"))?;
@@ -207,7 +230,7 @@ impl Verifier {
             is_valid(key, now)
                 && (may_sign
                     || key.public_subkeys.iter().any(|subkey| {
-                        is_valid_subkey(subkey, now)
+                        current_binding(subkey, now).is_some_and(|own| own.key_flags().sign())
                             && verifies(&|hash, data| subkey.key.verify(hash, data, bytes).is_ok())
                     }))
         });
@@ -222,7 +245,7 @@ fn is_over(created: Timestamp, age: pgp::types::Duration, now: u32) -> bool {
 }
 
 /// The signatures of a key over itself.
-fn own_signatures(key: &SignedPublicKey) -> impl Iterator<Item = &Signature> {
+pub(crate) fn own_signatures(key: &SignedPublicKey) -> impl Iterator<Item = &Signature> {
     let details = &key.details;
     details.users.iter().flat_map(|user| &user.signatures).chain(&details.direct_signatures)
 }
@@ -231,21 +254,20 @@ fn may_sign(key: &SignedPublicKey) -> bool {
     own_signatures(key).any(|signature| signature.key_flags().sign())
 }
 
-fn is_valid(key: &SignedPublicKey, now: u32) -> bool {
+/// Whether a key is neither revoked nor expired.
+pub(crate) fn is_valid(key: &SignedPublicKey, now: u32) -> bool {
     let created = key.primary_key.created_at();
     let latest = own_signatures(key).max_by_key(|signature| signature.created());
     let age = latest.and_then(Signature::key_expiration_time);
     key.details.revocation_signatures.is_empty() && !age.is_some_and(|age| is_over(created, age, now))
 }
 
-fn is_valid_subkey(subkey: &SignedPublicSubKey, now: u32) -> bool {
+/// The signature that says what a subkey is for, unless the subkey is revoked or expired.
+pub(crate) fn current_binding(subkey: &SignedPublicSubKey, now: u32) -> Option<&Signature> {
     let revoked = subkey.signatures.iter().any(|own| own.typ() == Some(SignatureType::SubkeyRevocation));
     let latest = subkey.signatures.iter().max_by_key(|signature| signature.created());
     let created = subkey.key.created_at();
-    let is_current = |own: &Signature| {
-        own.key_flags().sign() && !own.key_expiration_time().is_some_and(|age| is_over(created, age, now))
-    };
-    !revoked && latest.is_some_and(is_current)
+    latest.filter(|own| !revoked && !own.key_expiration_time().is_some_and(|age| is_over(created, age, now)))
 }
 
 #[cfg(test)]

@@ -1,0 +1,149 @@
+//! Writes manifests and indexes again with other layers or other entries.
+
+use dockless_oci::manifest::MANIFEST_BYTES_MAX;
+use dockless_oci::{Descriptor, Digest, media_type};
+use serde::Deserialize;
+
+use super::EncryptionError;
+use super::json_edit::{get, map, remove, set, string};
+
+/// The largest image configuration that is read; the limit of podman and skopeo.
+pub const CONFIG_BYTES_MAX: usize = 4 << 20;
+
+/// The most layers of an image or entries of an index. Engines run images of up to 500 layers.
+const CHILDREN_MAX: usize = 512;
+
+/// An image manifest or an index.
+#[derive(Clone, Debug)]
+pub struct Manifest {
+    text: String,
+    media_type: String,
+    /// The configuration; `None` for an index.
+    pub config: Option<Descriptor>,
+    /// The layers of an image, or the entries of an index.
+    pub children: Vec<Descriptor>,
+}
+
+#[derive(Deserialize)]
+struct Members {
+    config: Option<Descriptor>,
+    layers: Option<Vec<Descriptor>>,
+    manifests: Option<Vec<Descriptor>>,
+}
+
+impl Manifest {
+    /// Reads a manifest of this media type.
+    pub fn parse(bytes: &[u8], media_type: &str) -> Result<Self, EncryptionError> {
+        let invalid = |why: String| EncryptionError::Invalid(format!("the manifest {why}"));
+        let text = String::from_utf8(bytes.to_vec()).map_err(|_| invalid("is not UTF-8".to_owned()))?;
+        let members: Members =
+            serde_json::from_str(&text).map_err(|error| invalid(format!("cannot be read: {error}")))?;
+        let (config, children) = match (media_type, members.config) {
+            (media_type::OCI_INDEX | media_type::DOCKER_LIST, _) => (None, members.manifests),
+            (media_type::OCI_MANIFEST | media_type::DOCKER_MANIFEST, Some(config)) => {
+                (Some(config), members.layers)
+            }
+            _ => return Err(invalid(format!("of type {media_type} is neither an image nor an index"))),
+        };
+        let children = children.unwrap_or_default();
+        if children.len() > CHILDREN_MAX {
+            return Err(invalid(format!("has more than {CHILDREN_MAX} layers or entries")));
+        }
+        Ok(Self { text, media_type: media_type.to_owned(), config, children })
+    }
+
+    /// Converts docker's media types, which have no form for encrypted layers, to those of OCI.
+    pub fn convert_to_oci(&mut self) -> Result<(), EncryptionError> {
+        let oci = match self.media_type.as_str() {
+            media_type::DOCKER_MANIFEST => media_type::OCI_MANIFEST,
+            media_type::DOCKER_LIST => media_type::OCI_INDEX,
+            _ => return Ok(()),
+        };
+        let convert = || {
+            let text = set(&self.text, "mediaType", &string(oci))?;
+            if self.config.as_ref().is_none_or(|config| config.media_type != media_type::DOCKER_CONFIG) {
+                return Some(text);
+            }
+            set(&text, "config", &set(get(&text, "config")?, "mediaType", &string(media_type::OCI_CONFIG))?)
+        };
+        *self = Self::parse(convert().ok_or_else(unwritable)?.as_bytes(), oci)?;
+        Ok(())
+    }
+
+    /// The descriptor and the bytes of the manifest with other children, one for each. `None` removes a child.
+    pub fn with_children(
+        &self,
+        children: &[Option<Descriptor>],
+    ) -> Result<(Descriptor, Vec<u8>), EncryptionError> {
+        let name = if self.config.is_some() { "layers" } else { "manifests" };
+        let edit = |at: usize, text: &str| match children.get(at)? {
+            Some(new) => replace(text, self.children.get(at)?, new).map(Some),
+            None => Some(None),
+        };
+        let text = match get(&self.text, name) {
+            Some(array) if !self.children.is_empty() => {
+                map(array, edit).and_then(|array| set(&self.text, name, &array)).ok_or_else(unwritable)?
+            }
+            _ => self.text.clone(),
+        };
+        if text.len() > MANIFEST_BYTES_MAX {
+            let why =
+                format!("the manifest would be larger than {MANIFEST_BYTES_MAX} bytes; use fewer recipients");
+            return Err(EncryptionError::Invalid(why));
+        }
+        let descriptor =
+            Descriptor::new(&self.media_type, Digest::sha256(text.as_bytes()), text.len() as u64);
+        Ok((descriptor, text.into_bytes()))
+    }
+}
+
+/// Changes the text of the descriptor `old` to say what `new` says. Other members, such as the platform, stay.
+fn replace(text: &str, old: &Descriptor, new: &Descriptor) -> Option<String> {
+    let mut text = text.to_owned();
+    if new.media_type != old.media_type {
+        text = set(&text, "mediaType", &string(&new.media_type))?;
+    }
+    if new.digest != old.digest {
+        text = set(&set(&text, "digest", &string(new.digest.as_str()))?, "size", &new.size.to_string())?;
+        // They hold the former content, or point to it.
+        text = remove(&text, |name| name == "data" || name == "urls")?;
+    }
+    let Some(annotations) = new.annotations.as_ref().filter(|_| new.annotations != old.annotations) else {
+        return if new.annotations == old.annotations {
+            Some(text)
+        } else {
+            remove(&text, |name| name == "annotations")
+        };
+    };
+    let object = get(&text, "annotations").filter(|object| *object != "null").unwrap_or("{}");
+    let mut object = remove(object, |name| !annotations.contains_key(name))?;
+    for (name, value) in annotations {
+        if old.annotations.as_ref().and_then(|old| old.get(name)) != Some(value) {
+            object = set(&object, name, &string(value))?;
+        }
+    }
+    set(&text, "annotations", &object)
+}
+
+fn unwritable() -> EncryptionError {
+    EncryptionError::Invalid("the manifest has a descriptor that is not a JSON object".to_owned())
+}
+
+/// Whether an entry of an index is BuildKit's provenance or SBOM of another entry.
+pub fn is_attestation(entry: &Descriptor) -> bool {
+    let kind = entry.annotations.as_ref().and_then(|all| all.get("vnd.docker.reference.type"));
+    kind.is_some_and(|kind| kind == "attestation-manifest")
+}
+
+/// The digests of the uncompressed layers in an image's configuration; none if it is something else.
+pub fn diff_ids(config: &[u8]) -> Vec<Digest> {
+    #[derive(Deserialize)]
+    struct Config {
+        rootfs: RootFs,
+    }
+    #[derive(Deserialize)]
+    struct RootFs {
+        diff_ids: Vec<Digest>,
+    }
+    serde_json::from_slice::<Config>(config).map(|config| config.rootfs.diff_ids).unwrap_or_default()
+}

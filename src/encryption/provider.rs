@@ -1,0 +1,97 @@
+//! Carries requests to key providers: programs, and gRPC servers.
+
+use std::io::{self, Read, Write as _};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
+
+use dockless_runtime::{Runtime, timeout};
+use dockless_trust::encryption::{Operation, ProviderAddress, ProviderTransport};
+use futures_util::future::join3;
+
+/// The time limit of a request. A provider may attest the machine and ask a distant service.
+const TIME_MAX: Duration = Duration::from_secs(60);
+
+/// The longest response. It holds one key or one key packet.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+/// How often a program that has closed its output is checked for its end.
+const POLL: Duration = Duration::from_millis(2);
+
+#[derive(Clone)]
+pub(super) struct Transport {
+    pub(super) runtime: Runtime,
+    pub(super) address: ProviderAddress,
+}
+
+impl ProviderTransport for Transport {
+    fn exchange(&self, operation: Operation, request: Vec<u8>) -> Result<Vec<u8>, String> {
+        let ((done, result), Self { runtime, address }) = (sync_channel(1), self.clone());
+        self.runtime.spawn("key provider", async move {
+            let ask = async {
+                match &address {
+                    ProviderAddress::Command { path, arguments } => {
+                        run(&runtime, path, arguments, request).await
+                    }
+                    ProviderAddress::Grpc(address) => call(address, operation, request).await,
+                }
+            };
+            let late = |_| Err(format!("no response within {} s", TIME_MAX.as_secs()));
+            // The caller waits until this is sent or dropped.
+            let _ = done.send(timeout(&*runtime.clock, TIME_MAX, ask).await.unwrap_or_else(late));
+        });
+        result.recv().unwrap_or_else(|_| Err("the request was cancelled".to_owned()))
+    }
+}
+
+async fn call(_address: &str, _operation: Operation, _request: Vec<u8>) -> Result<Vec<u8>, String> {
+    std::future::ready(Err("gRPC is not supported; use \"cmd\"".to_owned())).await
+}
+
+async fn run(
+    runtime: &Runtime,
+    path: &str,
+    arguments: &[String],
+    request: Vec<u8>,
+) -> Result<Vec<u8>, String> {
+    let failed = |error: io::Error| format!("cannot run `{path}`: {error}");
+    let mut command = Command::new(path);
+    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = Running(command.spawn().map_err(failed)?);
+    let (input, output, errors) = (child.0.stdin.take(), child.0.stdout.take(), child.0.stderr.take());
+    // A program that does not read its input tells the reason in its exit code.
+    let (_, output, errors) = join3(
+        runtime.blocking("key provider input", move || input.map(|mut input| input.write_all(&request))),
+        runtime.blocking("key provider output", move || read(output)),
+        runtime.blocking("key provider errors", move || read(errors)),
+    )
+    .await;
+    let status = loop {
+        match child.0.try_wait().map_err(failed)? {
+            Some(status) => break status,
+            None => runtime.clock.sleep(POLL).await,
+        }
+    };
+    if !status.success() {
+        let errors = errors.ok().and_then(Result::ok).unwrap_or_default();
+        return Err(format!("`{path}` ended with {status}: {}", String::from_utf8_lossy(&errors)));
+    }
+    output.map_err(|lost| lost.to_string())?.map_err(failed)
+}
+
+fn read(pipe: Option<impl Read>) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    pipe.map(|pipe| pipe.take(RESPONSE_BYTES_MAX as u64).read_to_end(&mut bytes)).transpose()?;
+    Ok(bytes)
+}
+
+/// Killed when dropped, as after the time limit.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // An error means that it ended by itself.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}

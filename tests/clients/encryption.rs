@@ -1,0 +1,184 @@
+//! Encrypted images in both directions with skopeo, podman and containerd.
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::inside::layout::GREETING;
+use crate::inside::tool::{Tool, contains_all};
+use crate::inside::{Containerd, Flavour, Layout, Node, Sandbox, Stored};
+
+/// A node with the runnable image `plain/app:1`, and a sandbox with keys.
+struct Site {
+    node: Node,
+    sandbox: Sandbox,
+    layout: Layout,
+    image: Stored,
+}
+
+impl Site {
+    fn new(node: Node, sandbox: Sandbox, flavour: Flavour) -> Self {
+        let keys = Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/trust/fixtures");
+        for name in ["keys/rsa.key", "keys/rsa.pub", "keys/p384.key", "keys/p384.pub", "encryption/rsa.crt"] {
+            fs::copy(keys.join(name), sandbox.path(name.split_once('/').unwrap().1)).unwrap();
+        }
+        let mut layout = Layout::new(sandbox.path("layout"));
+        let image = layout.runnable("1", flavour, 1);
+        node.push("plain/app", "1", &layout, &image);
+        Self { node, sandbox, layout, image }
+    }
+
+    fn dockless(&self, words: &str) -> Tool {
+        self.node
+            .command(words)
+            .within(self.sandbox.path(""))
+            .env("OCICRYPT_KEYPROVIDER_CONFIG", "providers.json")
+    }
+
+    fn skopeo(&self, options: &str, from: &str, to: &str) -> Tool {
+        let copy =
+            self.sandbox.tool("skopeo").words("copy --all --src-tls-verify=false --dest-tls-verify=false");
+        let copy = copy.words(options);
+        copy.arg(format!("docker://{}", self.node.image(from)))
+            .arg(format!("docker://{}", self.node.image(to)))
+    }
+
+    /// Checks that a repository has the plain layers, and that its tag `1` lists them.
+    #[track_caller]
+    fn assert_plain(&self, repository: &str) {
+        self.node.holds_pushed(repository, "1");
+        let manifest = String::from_utf8(self.node.manifest(repository, "1").1.to_vec()).unwrap();
+        assert!(!manifest.contains("encrypted"), "{manifest}");
+        self.image.children.iter().for_each(|blob| contains_all(&manifest, &[blob.digest.as_str()]));
+    }
+
+    /// Lets skopeo decrypt what dockless encrypted, and the other way round. Each recipient and key is `[ours, theirs]`.
+    fn both_ways(&self, name: &str, recipient: [&str; 2], key: [&str; 2]) {
+        self.dockless(&format!("encrypt plain/app:1 {name}/ours:1 --recipient {}", recipient[0])).ok();
+        self.skopeo(
+            &format!("--decryption-key {}", key[1]),
+            &format!("{name}/ours:1"),
+            &format!("{name}/a:1"),
+        )
+        .ok();
+        self.assert_plain(&format!("{name}/a"));
+        self.skopeo(
+            &format!("--encryption-key {}", recipient[1]),
+            "plain/app:1",
+            &format!("{name}/theirs:1"),
+        )
+        .ok();
+        self.dockless(&format!("decrypt {name}/theirs:1 {name}/b:1 --key {}", key[0])).ok();
+        self.assert_plain(&format!("{name}/b"));
+    }
+}
+
+#[test]
+fn skopeo_reads_and_writes_jwe_and_pkcs7() {
+    let site = Site::new(Node::start(), Sandbox::new(), Flavour::Oci);
+    site.both_ways("rsa", ["jwe:rsa.pub"; 2], ["rsa.key"; 2]);
+    site.both_ways("ec", ["jwe:p384.pub"; 2], ["p384.key"; 2]);
+    site.both_ways("pkcs7", ["pkcs7:rsa.crt"; 2], ["rsa.key", "rsa.key --decryption-key rsa.crt"]);
+    let two = ["jwe:rsa.pub --recipient jwe:p384.pub", "jwe:rsa.pub --encryption-key jwe:p384.pub"];
+    site.both_ways("two", two, ["p384.key"; 2]);
+    site.skopeo("--decryption-key p384.key", "rsa/theirs:1", "added/plain:1").fails();
+    site.dockless("encrypt rsa/theirs:1 added/app:1 --recipient jwe:p384.pub --key rsa.key").ok();
+    site.skopeo("--decryption-key p384.key", "added/app:1", "added/plain:1").ok();
+    site.assert_plain("added/plain");
+}
+
+#[test]
+fn skopeo_reads_and_writes_packets_for_a_key_of_gpg() {
+    let site = Site::new(Node::start(), Sandbox::new(), Flavour::Oci);
+    let gpg = |words: &str| site.sandbox.tool("gpg").words("--batch --passphrase=").words(words).ok();
+    gpg("--quick-generate-key you@example.org default default never");
+    gpg("--output public.gpg --export");
+    gpg("--output secret.gpg --export-secret-keys");
+    site.both_ways("pgp", ["pgp:public.gpg", "pgp:you@example.org"], ["secret.gpg"; 2]);
+    site.sandbox.tool("gpgconf").words("--kill all").ok();
+}
+
+#[test]
+fn skopeo_reads_and_writes_an_index_of_three_platforms() {
+    let mut site = Site::new(Node::start(), Sandbox::new(), Flavour::Oci);
+    let index = crate::multi_arch(&mut site.layout);
+    site.node.push("plain/multi", "1", &site.layout, &index);
+    site.dockless("encrypt plain/multi:1 ours:1 --recipient jwe:p384.pub").ok();
+    site.skopeo("--decryption-key p384.key", "ours:1", "a:1").ok();
+    site.skopeo("--encryption-key jwe:p384.pub", "plain/multi:1", "theirs:1").ok();
+    site.dockless("decrypt theirs:1 b:1 --key p384.key").ok();
+    for blob in index.children.iter().flat_map(|image| &image.children) {
+        for repository in ["a", "b"] {
+            site.node.get(&format!("/v2/{repository}/blobs/{}", blob.digest)).expect(200);
+        }
+    }
+}
+
+/// Lets podman run what dockless encrypted, and dockless decrypt what podman pushed. Debian 12's cannot decrypt.
+fn both_ways_with_podman(site: &Site, recipient: &str, key: &str) {
+    let podman = |words: &str, image: &str| {
+        let podman = site.sandbox.podman().env("OCICRYPT_KEYPROVIDER_CONFIG", "providers.json");
+        podman.words(words).arg(site.node.image(image))
+    };
+    let runs = |image: &str| assert_eq!(podman("run --rm --network=none", image).ok().trim(), GREETING);
+    site.dockless(&format!("encrypt plain/app:1 ours:1 --recipient {recipient}")).ok();
+    podman("pull --tls-verify=false --retry=0", "ours:1").fails();
+    podman(&format!("pull --tls-verify=false --decryption-key {key}"), "ours:1").ok();
+    runs("ours:1");
+    // podman compresses while it encrypts, so its key packets state the digests of the uncompressed layers.
+    podman(&format!("push --tls-verify=false --encryption-key {recipient}"), "ours:1")
+        .arg(site.node.image("theirs:1"))
+        .ok();
+    site.dockless(&format!("decrypt theirs:1 again:1 --key {key}")).ok();
+    site.sandbox.podman().words("rmi --all --force").ok();
+    podman("pull --tls-verify=false", "again:1").ok();
+    runs("again:1");
+}
+
+#[test]
+fn podman_reads_and_writes_jwe_for_an_image_of_docker() {
+    both_ways_with_podman(
+        &Site::new(Node::start(), Sandbox::trixie(), Flavour::Docker),
+        "jwe:rsa.pub",
+        "rsa.key",
+    );
+}
+
+#[test]
+fn podman_reads_and_writes_packets_of_a_provider_that_is_a_program() {
+    let site = Site::new(Node::start(), Sandbox::trixie(), Flavour::Oci);
+    let script = site.sandbox.write("provider.sh", include_str!("../encryption/provider.sh"));
+    let provider = json!({ "cmd": { "path": "/bin/sh", "args": [script] } });
+    site.sandbox.write("providers.json", &json!({ "key-providers": { "kms": provider } }).to_string());
+    both_ways_with_podman(&site, "provider:kms:alpha", "provider:kms:alpha");
+}
+
+#[test]
+fn containerd_runs_what_was_encrypted_and_its_images_are_decrypted() {
+    let site = Site::new(Node::start(), Sandbox::trixie(), Flavour::Oci);
+    let decoder = "[stream_processors.\"io.containerd.ocicrypt.decoder.v1.tar.gzip\"]\n\
+                   accepts = [\"application/vnd.oci.image.layer.v1.tar+gzip+encrypted\"]\n\
+                   returns = \"application/vnd.oci.image.layer.v1.tar+gzip\"\npath = \"ctd-decoder\"\n";
+    let engine = Containerd::with(&site.sandbox, &decoder);
+    let ctr = |words: &str, image: &str| {
+        site.sandbox
+            .tool("ctr-imgcrypt")
+            .arg("--address")
+            .arg(engine.address())
+            .words(words)
+            .arg(site.node.image(image))
+    };
+    site.dockless("encrypt plain/app:1 ours:1 --recipient jwe:rsa.pub").ok();
+    ctr("images pull --plain-http", "ours:1").fails();
+    ctr("images pull --plain-http --key rsa.key", "ours:1").ok();
+    let run = format!("run --rm --key rsa.key --fifo-dir {}", site.sandbox.path("fifos").display());
+    assert_eq!(ctr(&run, "ours:1").arg("decrypted").ok().trim(), GREETING);
+    ctr("images decrypt --key rsa.key", "ours:1").arg(site.node.image("a:1")).ok();
+    ctr("images push --plain-http", "a:1").ok();
+    site.assert_plain("a");
+    ctr("images encrypt --recipient jwe:p384.pub", "a:1").arg(site.node.image("theirs:1")).ok();
+    ctr("images push --plain-http", "theirs:1").ok();
+    site.dockless("decrypt theirs:1 b:1 --key p384.key").ok();
+    site.assert_plain("b");
+}
