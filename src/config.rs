@@ -2,6 +2,7 @@
 
 mod bucket;
 mod cluster;
+pub(crate) mod decryption;
 pub(crate) mod engine;
 mod environment;
 mod file;

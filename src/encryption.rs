@@ -75,7 +75,7 @@ impl KeyLoader<'_> {
     pub(crate) fn keys(&self, names: &[String]) -> Result<DecryptionKeys, Failure> {
         let password = self.password_file.map(|path| self.read(path)).transpose()?;
         let password = password.as_deref().map(dockless_trust::text::decode);
-        let password = password.as_deref().map(|text| text.trim_end_matches(['\r', '\n']).as_bytes());
+        let password = password.as_deref().map(|text| text.lines().next().unwrap_or_default().as_bytes());
         let (mut keys, mut certificate) = (DecryptionKeys::default(), None);
         for name in names {
             if let Some(name) = name.strip_prefix("provider:") {

@@ -257,6 +257,9 @@ async fn open_registry(
     metrics: &MetricRegistry,
     own_hosts: &[String],
 ) -> Result<(Registry, Vec<Arc<dyn Source>>, Arc<Cluster>), Failure> {
+    let (within, rules) = (runtime.clone(), settings.decryption.clone());
+    let load = move || rules.iter().map(|rule| rule.load(&within)).collect::<Result<Vec<_>, Failure>>();
+    let decryption = runtime.blocking("read keys", load).await.map_err(failed("cannot read the keys"))??;
     let blobs = blobs::open(runtime, settings, directory);
     let (cluster, blobs) = tokio::join!(cluster::open(runtime, settings, directory), blobs);
     let cluster = cluster?;
@@ -277,7 +280,7 @@ async fn open_registry(
         ledger: ledger.clone(),
         blobs: blobs.clone(),
         runtime: runtime.clone(),
-        settings: settings.registry(directory.path()),
+        settings: dockless_registry::Settings { decryption, ..settings.registry(directory.path()) },
         sources: sources
             .iter()
             .cloned()

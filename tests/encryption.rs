@@ -2,18 +2,20 @@
 #![expect(clippy::disallowed_methods, reason = "writes key files, and searches the node's files")]
 
 mod commands;
+mod node;
 
 use std::path::{Path, PathBuf};
 
 use dockless_oci::digest::Algorithm;
 use dockless_oci::media_type;
+use dockless_testkit::process::Options;
 use dockless_testkit::{Client, Content, Image, Process};
 use serde_json::Value;
 
 use crate::cli::{CommandResult, on};
 
 /// The path of a key of the unit tests.
-fn key(name: &str) -> String {
+pub(crate) fn key(name: &str) -> String {
     format!("{}/../core/trust/fixtures/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
@@ -28,7 +30,7 @@ async fn manifest(client: &Client, repository: &str, reference: &str) -> Value {
 }
 
 /// Checks that a name is `image`, byte for byte.
-async fn assert_image(client: &Client, repository: &str, reference: &str, image: &Image) {
+pub(crate) async fn assert_image(client: &Client, repository: &str, reference: &str, image: &Image) {
     let found = client.get(&format!("/v2/{repository}/manifests/{reference}")).send().await.expect(200);
     assert_eq!(found.body, image.manifest.bytes);
     assert_eq!(found.header("docker-content-digest"), Some(image.manifest.digest.as_str()));
@@ -52,12 +54,12 @@ async fn push_changed(client: &Client, repository: &str, layer: usize) {
 }
 
 /// Whether `bytes` contain a part of a layer of `image`.
-fn has_plain_text(bytes: &[u8], image: &Image) -> bool {
+pub(crate) fn has_plain_text(bytes: &[u8], image: &Image) -> bool {
     image.layers.iter().any(|layer| bytes.windows(32).any(|window| window == &layer.bytes[100..132]))
 }
 
 /// The files below `folder` that contain a part of a layer of `image`.
-fn files_with_plain_text(folder: &Path, image: &Image) -> Vec<PathBuf> {
+pub(crate) fn files_with_plain_text(folder: &Path, image: &Image) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for path in std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() {
@@ -78,10 +80,13 @@ fn provider(folder: &Path) -> String {
     path.to_str().unwrap().to_owned()
 }
 
-/// Copies an image to another node, which thus never sees the plain one.
-fn transfer(from: &Process, to: &Process, image: &str) {
-    let folder = tempfile::tempdir().unwrap();
-    let archive = folder.path().join("image.tar");
-    command(from, &format!("export {image} --to {}", archive.display())).expect(0);
-    command(to, &format!("import {}", archive.display())).expect(0);
+/// Adds `image` to a node, encrypted for the key `rsa`. Another node encrypts, so this one never has the plain layers.
+pub(crate) async fn add_encrypted(node: &Process, name: &str, image: &Image) {
+    let other = Process::start(&Options::default());
+    other.client().push_image("plain", Some("1"), image).await;
+    command(&other, &format!("encrypt plain:1 {name} --recipient jwe:%keys/rsa.pub")).expect(0);
+    assert!(!files_with_plain_text(&other.data(), image).is_empty(), "the search finds plain layers");
+    let archive = other.directory().path().join("image.tar");
+    command(&other, &format!("export {name} --to {}", archive.display())).expect(0);
+    command(node, &format!("import {}", archive.display())).expect(0);
 }

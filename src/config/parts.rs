@@ -59,6 +59,7 @@ impl Settings {
             gc_untagged_after: self.gc.untagged_after.0,
             scrub_every: self.storage.scrub_every.0,
             quotas: self.storage.quotas.iter().map(quota_of).collect(),
+            decryption: Vec::new(),
             retention: self.gc.retention.iter().map(retention_of).collect(),
             cache_bytes_max: in_memory(self.limits.cache_bytes_max),
             data_directory: Some(data.to_owned()),

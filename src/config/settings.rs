@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::bucket::{self, Driver};
 use super::cluster::Cluster;
+use super::decryption::Decryption;
 use super::engine::Engine;
 use super::ndn::Ndn;
 use super::openid::OpenId;
@@ -90,6 +91,9 @@ pub(crate) struct Settings {
     pub(crate) webhook: Vec<Webhook>,
     /// Programs that run after each push. Their results are stored as referrers of the images.
     pub(crate) scan: Vec<Scan>,
+    /// Keys for encrypted images, which the node then serves decrypted as `decrypted/REPOSITORY`, for docker. The first
+    /// rule that matches a repository counts.
+    pub(crate) decryption: Vec<Decryption>,
 }
 
 /// Logs, written to standard error.

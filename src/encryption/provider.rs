@@ -5,9 +5,11 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
+use dockless_grpc::Call;
 use dockless_runtime::{Runtime, timeout};
 use dockless_trust::encryption::{Operation, ProviderAddress, ProviderTransport};
 use futures_util::future::join3;
+use tokio::net::{TcpStream, UnixStream};
 
 /// The time limit of a request. A provider may attest the machine and ask a distant service.
 const TIME_MAX: Duration = Duration::from_secs(60);
@@ -33,7 +35,7 @@ impl ProviderTransport for Transport {
                     ProviderAddress::Command { path, arguments } => {
                         run(&runtime, path, arguments, request).await
                     }
-                    ProviderAddress::Grpc(address) => call(address, operation, request).await,
+                    ProviderAddress::Grpc(address) => call(&runtime, address, operation, request).await,
                 }
             };
             let late = |_| Err(format!("no response within {} s", TIME_MAX.as_secs()));
@@ -44,8 +46,30 @@ impl ProviderTransport for Transport {
     }
 }
 
-async fn call(_address: &str, _operation: Operation, _request: Vec<u8>) -> Result<Vec<u8>, String> {
-    std::future::ready(Err("gRPC is not supported; use \"cmd\"".to_owned())).await
+async fn call(
+    runtime: &Runtime,
+    address: &str,
+    operation: Operation,
+    request: Vec<u8>,
+) -> Result<Vec<u8>, String> {
+    let path = match operation {
+        Operation::Wrap => "/keyprovider.KeyProviderService/WrapKey",
+        Operation::Unwrap => "/keyprovider.KeyProviderService/UnWrapKey",
+    };
+    let socket = address.strip_prefix("unix://").or(address.strip_prefix("unix:"));
+    let authority = if socket.is_some() { "localhost" } else { address };
+    let call = Call { authority, path, metadata: &[], response_bytes_max: RESPONSE_BYTES_MAX };
+    let unreachable = |error: io::Error| format!("cannot connect to `{address}`: {error}");
+    // Both messages have only bytes, in field 1, which is how prost encodes a `Vec<u8>`. No proxy is used, because
+    // they hold keys.
+    let response = match socket {
+        Some(socket) => {
+            call.unary(runtime, UnixStream::connect(socket).await.map_err(unreachable)?, &request).await
+        }
+        None => call.unary(runtime, TcpStream::connect(address).await.map_err(unreachable)?, &request).await,
+    };
+    let response = response.and_then(|message| Ok(<Vec<u8> as prost::Message>::decode(message)?));
+    response.map_err(|error| format!("`{address}` {error}"))
 }
 
 async fn run(

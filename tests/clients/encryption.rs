@@ -2,12 +2,14 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
+use dockless_testkit::process::{Options, free_port};
 use serde_json::json;
 
 use crate::inside::layout::GREETING;
 use crate::inside::tool::{Tool, contains_all};
-use crate::inside::{Containerd, Flavour, Layout, Node, Sandbox, Stored};
+use crate::inside::{Containerd, Daemon, Dockerd, Flavour, Layout, Node, Sandbox, Stored};
 
 /// A node with the runnable image `plain/app:1`, and a sandbox with keys.
 struct Site {
@@ -155,6 +157,29 @@ fn podman_reads_and_writes_packets_of_a_provider_that_is_a_program() {
 }
 
 #[test]
+fn podman_reads_and_writes_packets_of_a_provider_that_speaks_grpc() {
+    let site = Site::new(Node::start(), Sandbox::trixie(), Flavour::Oci);
+    let (port, socket) = (format!("127.0.0.1:{}", free_port()), site.sandbox.path("provider.sock"));
+    let unix = format!("unix://{}", socket.display());
+    let mut server = Command::new("/usr/bin/python3");
+    server
+        .arg(site.sandbox.write("provider.py", include_str!("encryption/provider.py")))
+        .args([&port, &unix]);
+    let _server = Daemon::start(server, site.sandbox.path("provider.log"), || socket.exists());
+    let provide_at = |address: &str| {
+        site.sandbox
+            .write("providers.json", &json!({ "key-providers": { "kms": { "grpc": address } } }).to_string());
+    };
+    provide_at(&port);
+    both_ways_with_podman(&site, "provider:kms:alpha", "provider:kms:alpha");
+    provide_at(&unix);
+    contains_all(
+        &site.dockless("decrypt theirs:1 no:1 --key provider:kms:beta").fails(),
+        &["`kms`", "no such key"],
+    );
+}
+
+#[test]
 fn containerd_runs_what_was_encrypted_and_its_images_are_decrypted() {
     let site = Site::new(Node::start(), Sandbox::trixie(), Flavour::Oci);
     let decoder = "[stream_processors.\"io.containerd.ocicrypt.decoder.v1.tar.gzip\"]\n\
@@ -181,4 +206,52 @@ fn containerd_runs_what_was_encrypted_and_its_images_are_decrypted() {
     ctr("images push --plain-http", "theirs:1").ok();
     site.dockless("decrypt theirs:1 b:1 --key p384.key").ok();
     site.assert_plain("b");
+}
+
+#[test]
+fn docker_runs_what_its_node_decrypts_and_the_engine_is_no_source_of_it() {
+    let sandbox = Sandbox::new();
+    let users = sandbox.write("users", &sandbox.tool("htpasswd").words("-nbB you secret").ok());
+    let key = Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/trust/fixtures/keys/rsa.key");
+    let environment = [
+        ("DOCKLESS_DECRYPTION", format!("[{{ repositories = 'secret/*', keys = ['{}'] }}]", key.display())),
+        ("DOCKLESS_ACCESS_HTPASSWD", users.display().to_string()),
+    ];
+    let environment = environment.map(|(name, value)| (name.to_owned(), value)).into();
+    let node = Node::with(&Options { environment, ..Options::default() }).asked_by("you", "secret");
+    let site = Site::new(node, sandbox, Flavour::Oci);
+    let engine = Dockerd::start(&site.sandbox, None);
+    let docker =
+        |words: &str, image: &str| engine.docker(&site.sandbox).words(words).arg(site.node.image(image));
+    site.dockless("encrypt plain/app:1 secret/app:1 --recipient jwe:rsa.pub").ok();
+    site.dockless("encrypt plain/app:1 secret/other:1 --recipient jwe:p384.pub").ok();
+    docker("pull", "decrypted/secret/app:1").fails();
+    engine
+        .docker(&site.sandbox)
+        .words("login --username you --password-stdin")
+        .arg(site.node.host())
+        .input("secret")
+        .ok();
+    docker("pull", "secret/app:1").fails();
+    contains_all(&docker("pull", "decrypted/secret/other:1").fails(), &["no key fits layer", "EC P-384"]);
+    assert_eq!(docker("run --rm --network none", "decrypted/secret/app:1").ok().trim(), GREETING);
+
+    let arguments = vec!["--engine".to_owned(), engine.host().to_owned()];
+    let beside = Node::with(&Options { arguments, ..Options::default() });
+    docker("tag", "decrypted/secret/app:1").arg(site.node.image("retagged:1")).ok();
+    let host = site.node.host().replace(':', "_");
+    beside.get(&format!("/v2/{host}/retagged/manifests/1")).expect(200);
+    beside.get(&format!("/v2/{host}/decrypted/secret/app/manifests/1")).expect(404);
+    assert_eq!(beside.get("/v2/_catalog").json()["repositories"], json!([format!("{host}/retagged")]));
+
+    // skopeo compresses these layers while it encrypts them, as podman does.
+    engine.empty(&site.sandbox);
+    let copy = |from: &str, to: &str| {
+        let copy = site.sandbox.tool("skopeo").words("copy --dest-tls-verify=false --dest-creds you:secret");
+        copy.arg(from).arg(to)
+    };
+    copy(&site.layout.name("1"), "dir:uncompressed").arg("--dest-decompress").ok();
+    let target = format!("docker://{}", site.node.image("secret/theirs:1"));
+    copy("dir:uncompressed", &target).words("--encryption-key jwe:rsa.pub").ok();
+    assert_eq!(docker("run --rm --network none", "decrypted/secret/theirs:1").ok().trim(), GREETING);
 }

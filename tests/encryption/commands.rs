@@ -2,7 +2,6 @@
 
 use dockless_testkit::ImageBuilder;
 use dockless_testkit::image::index;
-use dockless_testkit::process::Options;
 use serde_json::json;
 
 use super::*;
@@ -102,11 +101,9 @@ async fn an_index_keeps_its_platforms_and_shared_layers_and_loses_attestations()
 
 #[tokio::test]
 async fn a_wrong_key_or_a_changed_byte_leaves_nothing_behind() {
-    let (first, image) = node_with_image().await;
-    command(&first, "encrypt plain/app:1 secret/app:1 --recipient jwe:%keys/rsa.pub").expect(0);
-    assert!(!files_with_plain_text(&first.data(), &image).is_empty());
-    let node = Process::start(&Options::default());
-    transfer(&first, &node, "secret/app:1");
+    let (node, image) =
+        (Process::start(&Options::default()), ImageBuilder::new(1).layers(2, 700_001).build());
+    add_encrypted(&node, "secret/app:1", &image).await;
     let wrong = command(&node, "decrypt secret/app:1 again/app:1 --key %keys/p256.key").expect(1);
     wrong.assert_stderr("no key fits layer sha256:");
     wrong.assert_stderr("encrypted for jwe (RSA 2048); tried EC P-256");

@@ -202,6 +202,15 @@ impl Caller {
             || (limit.is_none_or(granted) && own())
     }
 
+    /// As [`Caller::is_entitled`], without what everybody may do.
+    pub fn has_own_right(&self, repository: &RepositoryName, action: Action) -> bool {
+        let (Some(user), repository) = (self.user(), repository.as_str()) else { return false };
+        let granted = |policy: &Policy| policy.allows_login(user, repository, action);
+        let limit = self.login.as_ref().and_then(|login| login.grants.as_deref());
+        let own = self.administrator || granted(&self.policy) || self.account.as_deref().is_some_and(granted);
+        self.owner || (own && limit.is_none_or(|limit| limit.allows(Some(user), repository, action)))
+    }
+
     /// As [`Caller::is_entitled`], for listing repositories.
     pub fn is_entitled_to_list(&self) -> bool {
         let lists = |policy: &Policy| policy.allows_somewhere(self.user(), Action::Catalog);

@@ -137,6 +137,14 @@ impl Policy {
         self.of(user, action).any(|rule| rule.repositories.iter().any(|pattern| pattern.matches(repository)))
     }
 
+    /// As [`Policy::allows`], by a rule that names `user` or all who have logged in.
+    pub(super) fn allows_login(&self, user: &str, repository: &str, action: Action) -> bool {
+        self.of(Some(user), action).any(|rule| {
+            rule.users.iter().any(|name| name == user || name == AUTHENTICATED)
+                && rule.repositories.iter().any(|pattern| pattern.matches(repository))
+        })
+    }
+
     /// Whether `user` may do `action` in any repository.
     pub fn allows_somewhere(&self, user: Option<&str>, action: Action) -> bool {
         self.of(user, action).next().is_some()

@@ -9,6 +9,7 @@ use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::{Lru, MetricRegistry, Runtime};
 use dockless_store::BlobStore;
 
+use crate::decryption::DecryptionCache;
 use crate::error::Error;
 use crate::gc::{self, GarbageCollector};
 use crate::local::LocalStorage;
@@ -60,6 +61,7 @@ pub struct Registry {
     pub(crate) gc: Arc<GarbageCollector>,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) scrubber: Arc<Scrubber>,
+    pub(crate) decryption: Arc<DecryptionCache>,
     /// Blobs that only a source had when a client was told that they exist. The client does not upload them.
     pub(crate) promised: Arc<Lru<(RepositoryName, Digest), ()>>,
     /// For each repository, the number of the newest command up to which its objects are complete.
@@ -97,7 +99,18 @@ impl Registry {
             .spawn("garbage collector", gc::run(Arc::downgrade(&gc), sources(), runtime.clone(), stopping()));
         runtime.spawn("scrub", scrub::run(Arc::downgrade(&scrubber), sources(), runtime.clone(), stopping()));
         let (promised, gathered) = (Arc::new(Lru::new(PROMISED_MAX)), Arc::new(Lru::new(GATHERED_MAX)));
-        Self { local, mirror, pulls, gc, quotas, scrubber, promised, gathered, serves_clients: true }
+        Self {
+            local,
+            mirror,
+            pulls,
+            gc,
+            quotas,
+            scrubber,
+            decryption: Arc::default(),
+            promised,
+            gathered,
+            serves_clients: true,
+        }
     }
 
     /// The same registry with other sources, or none. Requests of other nodes are served this way, so that two nodes do

@@ -145,8 +145,14 @@ impl Registry {
         self.mirror.upstream_names()
     }
 
-    /// [`Error::Denied`] if this node or another member mirrors the repository, so that nothing can be pushed to it.
+    /// [`Error::Denied`] if this node or another member mirrors the repository, or it is the decrypted form of another,
+    /// so that nothing can be pushed to it.
     pub fn check_not_mirrored(&self, repository: &RepositoryName) -> Result<(), Error> {
+        if let Some(encrypted) = self.encrypted_repository(repository) {
+            return Err(Error::Denied(format!(
+                "{repository} is read-only: push to {encrypted}, or delete there"
+            )));
+        }
         let place = match self.other_mirrors(repository).first() {
             _ if self.is_mirrored(repository) => String::new(),
             Some(member) => format!(", mirrored by the member {:.8}", member.to_string()),

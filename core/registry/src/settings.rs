@@ -7,6 +7,7 @@ use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{RepositoryName, Tag};
 
 use crate::access::Pattern;
+use crate::decryption::DecryptionRule;
 
 /// Settings of a [`Registry`](crate::Registry). The limits of uploads are settings of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +31,8 @@ pub struct Settings {
     pub retention: Vec<Retention>,
     /// `storage.quotas`: the maximum size of repositories.
     pub quotas: Vec<Quota>,
+    /// `decryption`: the keys of repositories that are served decrypted too. The first matching rule applies.
+    pub decryption: Vec<DecryptionRule>,
     /// `storage.scrub_every`: how often all blobs are verified; `None` means never.
     pub scrub_every: Option<Duration>,
     /// `limits.cache_bytes_max`: the size of the cache for manifests and small blobs; 0 disables it.
@@ -53,6 +56,7 @@ impl Default for Settings {
             scrub_every: Some(Duration::from_secs(30 * 24 * 3600)),
             retention: Vec::new(),
             quotas: Vec::new(),
+            decryption: Vec::new(),
             cache_bytes_max: 64 << 20,
             data_directory: None,
             disk_free_min: dockless_store::Settings::default().free_bytes_min,

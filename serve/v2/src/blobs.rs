@@ -30,16 +30,7 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, digest: &s
             Box::pin(async move { registry.blob_size(&context, wanted).await })
         };
         let size = meant::look_for(call, repository, &digest, read).await?;
-        let mut response = match conditions::not_modified(call, &digest) {
-            Some(response) => response,
-            None => reply::empty(StatusCode::OK),
-        };
-        describe(call, response.headers_mut(), &digest);
-        if response.status() == StatusCode::OK {
-            response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(size));
-            response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE));
-        }
-        return Ok(response);
+        return Ok(head(call, &digest, size));
     }
     let read = |context: RequestContext| -> BoxFuture<'_, _> {
         Box::pin(async move { registry.pull_blob(&context, wanted, call.client()).await })
@@ -48,6 +39,20 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, digest: &s
     let mut response = send(call, &digest, &content)?;
     response.body_mut().track(delivery);
     Ok(response)
+}
+
+/// The response to a `HEAD`.
+pub(super) fn head(call: &Call<'_>, digest: &Digest, size: u64) -> Response<ResponseBody> {
+    let mut response = match conditions::not_modified(call, digest) {
+        Some(response) => response,
+        None => reply::empty(StatusCode::OK),
+    };
+    describe(call, response.headers_mut(), digest);
+    if response.status() == StatusCode::OK {
+        response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(size));
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE));
+    }
+    response
 }
 
 /// Sends content whole or in ranges, as the request asks.

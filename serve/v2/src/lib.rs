@@ -2,6 +2,7 @@
 
 mod blobs;
 mod conditions;
+mod decrypted;
 mod lists;
 mod manifests;
 pub mod meant;
@@ -90,13 +91,17 @@ pub async fn answer(call: &mut Call<'_>, endpoint: &Endpoint) -> Answer {
     if !reading && matches!(endpoint, Endpoint::Uploads { .. } | Endpoint::Upload { .. }) {
         conditions::check_match(call, None)?;
     }
+    let decrypted = endpoint.repository().filter(|name| call.registry.encrypted_repository(name).is_some());
     if !reading
-        && *call.method != Method::DELETE
+        && (*call.method != Method::DELETE || decrypted.is_some())
         && let Some(repository) = endpoint.repository()
     {
         check_not_mirrored(call, repository)?;
     }
-    let response = dispatch(call, endpoint, reading).await?;
+    let response = match decrypted {
+        Some(name) => Box::pin(decrypted::answer(call, endpoint, name)).await?,
+        None => dispatch(call, endpoint, reading).await?,
+    };
     if reading {
         conditions::check_match(call, response.headers().get(header::ETAG))?;
     }

@@ -3,9 +3,9 @@
 use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::reply;
-use dockless_oci::RepositoryName;
-use dockless_registry::RequestContext;
+use dockless_oci::{RepositoryName, Tag};
 use dockless_registry::access::Action;
+use dockless_registry::{Page, RequestContext};
 use dockless_runtime::BoxFuture;
 use http::{Response, StatusCode, header};
 use serde::Serialize;
@@ -31,9 +31,18 @@ pub(super) async fn tags(call: &Call<'_>, repository: &RepositoryName) -> Answer
         Box::pin(async move { registry.all_tags(&context, n, last).await })
     };
     let page = meant::read(call, repository, None, read).await?;
+    Ok(tag_page(call, repository, &page))
+}
+
+/// The response with a page of tags.
+pub(super) fn tag_page(
+    call: &Call<'_>,
+    repository: &RepositoryName,
+    page: &Page<Tag>,
+) -> Response<ResponseBody> {
     let tags: Vec<String> = page.items.iter().map(ToString::to_string).collect();
     let body = json(&TagList { name: repository.as_str(), tags: &tags });
-    Ok(page_response(call, &format!("/v2/{repository}/tags/list"), body, page.next.as_deref()))
+    page_response(call, &format!("/v2/{repository}/tags/list"), body, page.next.as_deref())
 }
 
 /// `GET /v2/_catalog`

@@ -84,7 +84,7 @@ fn precedes_push(call: &Call<'_>, repository: &RepositoryName, reference: &Refer
 }
 
 /// Adds a warning if nobody could be asked for a newer version of a tag (RFC 7234, section 5.5).
-fn warned(mut response: Response<ResponseBody>, freshness: Freshness) -> Response<ResponseBody> {
+pub(super) fn warned(mut response: Response<ResponseBody>, freshness: Freshness) -> Response<ResponseBody> {
     let text = match freshness {
         Freshness::Current => return response,
         Freshness::Unconfirmed => {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dockless_oci::RepositoryName;
-use dockless_registry::{Principal, SourceError};
+use dockless_registry::{DECRYPTED_PREFIX, Principal, SourceError};
 
 use super::Engine;
 use super::driver::{Driver, Image};
@@ -46,6 +46,12 @@ fn ruled_either_way(repository: &str, local: bool) -> [String; 2] {
     })
 }
 
+/// Whether the engine pulled a repository from a node that decrypted it. Serving it would pass its plain text on.
+fn is_decrypted(repository: &str) -> bool {
+    let (host, path) = repository.split_once('/').unwrap_or_default();
+    host != "docker.io" && path.starts_with(DECRYPTED_PREFIX)
+}
+
 impl Engine {
     /// Filters repositories of the engine by sharing patterns and the caller's rights.
     pub(super) async fn allowed(
@@ -61,7 +67,7 @@ impl Engine {
             may(&one) != may(&other)
         };
         let tagged = self.tagged_if(repositories.iter().any(is_unclear), driver).await?;
-        repositories.retain(|repository| may(&tagged.ruled(repository)));
+        repositories.retain(|repository| !is_decrypted(repository) && may(&tagged.ruled(repository)));
         Ok(repositories)
     }
 
@@ -77,7 +83,8 @@ impl Engine {
             let host = repository.split_once('/').map_or("", |(host, _)| host);
             self.own_hosts.iter().any(|own| own == host)
         };
-        let others = tagged.repositories.iter().filter(|repository| !is_own(repository));
+        let others =
+            tagged.repositories.iter().filter(|repository| !is_own(repository) && !is_decrypted(repository));
         let listed = others.filter_map(|repository| tagged.listed(repository));
         let listed: BTreeSet<_> = listed.filter(|name| self.may_pull(principal, name.as_str())).collect();
         listed.into_iter().collect()

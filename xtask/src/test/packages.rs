@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::program::Program;
 
 /// What the tests start, by the file that shows it is there, and the package that brings it.
-const PACKAGES: [(&str, &str); 33] = [
+const PACKAGES: [(&str, &str); 35] = [
     ("/usr/bin/docker", "docker.io"),
     ("/usr/sbin/dockerd", "docker.io"),
     ("/usr/bin/podman", "podman"),
@@ -27,6 +27,8 @@ const PACKAGES: [(&str, &str); 33] = [
     ("/usr/bin/aria2c", "aria2"),
     ("/usr/lib/python3/dist-packages/libtorrent.egg-info", "python3-libtorrent"),
     ("/usr/bin/gpg", "gnupg"),
+    ("/usr/lib/python3/dist-packages/grpc", "python3-grpcio"),
+    ("/usr/lib/python3/dist-packages/google/protobuf", "python3-protobuf"),
     ("/usr/bin/aws", "awscli"),
     ("/usr/bin/rclone", "rclone"),
     ("/usr/bin/restic", "restic"),

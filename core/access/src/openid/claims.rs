@@ -41,7 +41,8 @@ impl Claims {
 
     fn check(&self, expected: &Expected<'_>) -> Result<(), String> {
         let has_others = matches!(&self.aud, Audience::Many(audiences) if audiences.len() > 1);
-        let is_for_us = self.aud.has(expected.client_id) && (!has_others || self.azp.as_deref() == Some(expected.client_id));
+        let is_for_us = self.aud.has(expected.client_id)
+            && (!has_others || self.azp.as_deref() == Some(expected.client_id));
         let refused = |why: &str| Err(format!("the provider sent an ID token {why}"));
         if self.iss != expected.issuer {
             return refused("of another issuer");

@@ -270,6 +270,7 @@ impl Handler {
         record.route = "token";
         let request = TokenRequest {
             access: &self.access,
+            registry: &self.registry,
             method: &parts.method,
             headers: &parts.headers,
             query,

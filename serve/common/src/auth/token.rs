@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use dockless_oci::ErrorCode;
-use dockless_registry::Credentials;
-use dockless_registry::access::{Access, Caller, Refusal, Scope};
+use dockless_registry::access::{Access, Action, Actions, Caller, Refusal, Resource, Scope};
+use dockless_registry::{Credentials, Registry};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use serde::Serialize;
 
@@ -40,6 +40,8 @@ struct TokenAnswer {
 pub struct TokenRequest<'a> {
     /// Authentication and authorisation.
     pub access: &'a Access,
+    /// Knows which names are those of decrypted repositories.
+    pub registry: &'a Registry,
     /// The method of the request.
     pub method: &'a Method,
     /// The headers of the request.
@@ -123,7 +125,18 @@ impl TokenRequest<'_> {
         }
         let unreadable =
             |error: &dyn std::fmt::Display| ApiError::bad(ErrorCode::Unsupported, error.to_string());
-        let scopes = Scope::parse_all(asked.all("scope")).map_err(|error| unreadable(&error))?;
+        let mut scopes = Scope::parse_all(asked.all("scope")).map_err(|error| unreadable(&error))?;
+        // A decrypted repository has the permissions of the encrypted one, but clients ask for the name that they pull.
+        for scope in scopes.iter_mut().filter(|scope| scope.actions.contains(Action::Pull)) {
+            if let Resource::Repository(name) = &scope.resource
+                && let Some(encrypted) = self.registry.encrypted_repository(name)
+            {
+                *scope = Scope {
+                    resource: Resource::Repository(encrypted),
+                    actions: Actions::NONE.with(Action::Pull),
+                };
+            }
+        }
         let issued =
             self.access.issue(caller, &scopes, asked.get("service")).map_err(|error| unreadable(&error))?;
         let refresh_token = if offline { self.access.issue_refresh(caller) } else { None };

@@ -1,0 +1,149 @@
+//! Verifies an encrypted layer once, and decrypts any part of it while it is sent.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::{Bytes, BytesMut};
+use dockless_oci::Digest;
+use dockless_oci::digest::{Algorithm, Hasher};
+use dockless_runtime::Runtime;
+use dockless_store::{Blob, BlobRead, StoreError};
+use dockless_trust::encryption::{EncryptedLayer, LayerKey};
+use futures_util::FutureExt as _;
+use futures_util::future::join;
+
+use super::Decrypted;
+use crate::content::{BlobBody, BlobContent};
+use crate::error::Error;
+
+/// The bytes that are hashed in one step; enough to make the change of threads cheap.
+const BATCH_BYTES: usize = 2 << 20;
+
+/// An encrypted layer with its key.
+pub(super) struct Layer {
+    pub(super) encrypted: EncryptedLayer,
+    pub(super) key: LayerKey,
+    /// Its digest after decryption, if the key tells it.
+    pub(super) expected: Option<Digest>,
+}
+
+/// All that the result of a verification depends on: ciphertext, HMAC, key and expected digest.
+pub(super) type LayerId = (Digest, [u8; 32], LayerKey, Option<Digest>);
+
+impl Decrypted<'_> {
+    /// Checks the HMAC and the digest of a layer, and returns that digest. Clients get nothing before: the cipher alone
+    /// would decrypt changed bytes too, and a response that has begun cannot name the cause of a refusal.
+    pub(super) async fn verify(&self, layer: &Arc<Layer>) -> Result<Digest, Error> {
+        let id = (
+            layer.encrypted_digest().clone(),
+            layer.encrypted.hmac(),
+            layer.key.clone(),
+            layer.expected.clone(),
+        );
+        if let Some(known) = self.cache().verified.get(&id) {
+            return known;
+        }
+        let content = self.registry.blob(&self.context, layer.encrypted_digest()).await?;
+        let (runtime, cache) = (self.registry.local.runtime.clone(), self.registry.decryption.clone());
+        let layer = layer.clone();
+        let verifying = self.cache().verifying.join(id.clone(), || {
+            Box::pin(async move {
+                let verdict = layer.read_all(&runtime, &content).await?;
+                cache.verified.insert(id, verdict.clone());
+                verdict
+            })
+        });
+        // It goes on if the client gives up, so that a retry finds the result.
+        self.registry.local.runtime.spawn("verify an encrypted layer", verifying.clone().map(drop));
+        verifying.await
+    }
+}
+
+impl Layer {
+    pub(super) fn encrypted_digest(&self) -> &Digest {
+        &self.encrypted.descriptor().digest
+    }
+
+    /// The outer error is one of reading, the inner one the verdict.
+    async fn read_all(
+        &self,
+        runtime: &Runtime,
+        content: &BlobContent,
+    ) -> Result<Result<Digest, Error>, Error> {
+        let algorithm = self.expected.as_ref().map_or(Algorithm::Sha256, Digest::algorithm);
+        let (mut mac, mut hasher, mut offset) = (self.key.mac(), Hasher::new(algorithm), 0);
+        if let BlobBody::File(blob) = &content.body {
+            blob.will_read(0..content.size);
+        }
+        while offset < content.size {
+            let (start, mut pieces) = (offset, Vec::new());
+            while offset < content.size && offset - start < BATCH_BYTES as u64 {
+                let piece = content.read(offset).await?;
+                offset += piece.len() as u64;
+                pieces.push(piece);
+            }
+            let (ciphertext, key) = (pieces.clone(), self.key.clone());
+            let authenticate = move || {
+                ciphertext.iter().for_each(|piece| mac.update(piece));
+                mac
+            };
+            let hash = move || {
+                pieces.iter().fold(start, |at, piece| {
+                    hasher.update(&decrypt(&key, at, piece));
+                    at + piece.len() as u64
+                });
+                hasher
+            };
+            let both = join(
+                runtime.blocking("HMAC of a layer", authenticate),
+                runtime.blocking("digest of a layer", hash),
+            )
+            .await;
+            (mac, hasher) = (both.0?, both.1?);
+        }
+        let digest = hasher.finish();
+        Ok(self.encrypted.verify(mac, &digest, self.expected.as_ref()).map(|()| digest).map_err(Error::from))
+    }
+
+    /// The plain form of this layer's ciphertext.
+    pub(super) fn decrypt(&self, content: BlobContent) -> BlobContent {
+        let ciphertext = match content.body {
+            BlobBody::Cached(bytes) => bytes.into(),
+            BlobBody::File(blob) => blob,
+        };
+        let reader = Arc::new(Decrypting { ciphertext, key: self.key.clone() });
+        BlobContent { size: content.size, body: BlobBody::File(Blob::new(content.size, reader)) }
+    }
+}
+
+fn decrypt(key: &LayerKey, offset: u64, ciphertext: &[u8]) -> Bytes {
+    let mut bytes = BytesMut::from(ciphertext);
+    key.apply(offset, &mut bytes);
+    bytes.freeze()
+}
+
+/// The ciphertext is checked against its digest while it is read, like any blob.
+struct Decrypting {
+    ciphertext: Blob,
+    key: LayerKey,
+}
+
+#[async_trait]
+impl BlobRead for Decrypting {
+    fn try_read(&self, offset: u64, max: usize) -> Option<Result<Bytes, StoreError>> {
+        Some(self.ciphertext.try_read(offset, max)?.map(|bytes| decrypt(&self.key, offset, &bytes)))
+    }
+
+    fn will_read(&self, range: Range<u64>) {
+        self.ciphertext.will_read(range);
+    }
+
+    fn verifies_ranges(&self) -> bool {
+        self.ciphertext.verifies_ranges()
+    }
+
+    async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
+        Ok(decrypt(&self.key, offset, &self.ciphertext.read(offset, max).await?))
+    }
+}

@@ -1,0 +1,43 @@
+//! The section `decryption` of the configuration.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use dockless_registry::DecryptionRule;
+use dockless_registry::access::Pattern;
+use dockless_runtime::Runtime;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::encryption::KeyLoader;
+use crate::failure::Failure;
+
+/// Keys with which the node decrypts the images of some repositories.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Decryption {
+    /// A pattern of the encrypted repositories. Who may push to one of them and pull from it can decrypt any image that
+    /// is encrypted for these keys, so give each team a key and a pattern of its own.
+    #[schemars(with = "String")]
+    pub(crate) repositories: Pattern,
+    /// Files with private keys (PEM, DER, JWK or OpenPGP), or `provider:NAME[:PARAMETERS]`. They are read at the start.
+    pub(crate) keys: Vec<String>,
+    /// A file with the password of the private keys.
+    pub(crate) password_file: Option<PathBuf>,
+    /// The file that says where key providers are. By default, the one that `OCICRYPT_KEYPROVIDER_CONFIG` names.
+    pub(crate) providers: Option<PathBuf>,
+}
+
+impl Decryption {
+    /// Reads the keys. Blocks.
+    pub(crate) fn load(&self, runtime: &Runtime) -> Result<DecryptionRule, Failure> {
+        let about = |cause: &str| format!("[[decryption]] for `{}`: {cause}", self.repositories.as_str());
+        if self.keys.is_empty() {
+            return Err(Failure::usage(about("`keys` is empty")));
+        }
+        let (password_file, providers) = (self.password_file.as_deref(), self.providers.as_deref());
+        let keys = KeyLoader { runtime, password_file, providers }.keys(&self.keys);
+        let keys = keys.map_err(|failure| Failure { message: about(&failure.message), ..failure })?;
+        Ok(DecryptionRule { repositories: self.repositories.clone(), keys: Arc::new(keys) })
+    }
+}
