@@ -14,7 +14,7 @@ mod reader;
 mod split;
 mod state;
 pub mod storage;
-pub mod tar;
+mod tar;
 #[cfg(test)]
 mod tests;
 

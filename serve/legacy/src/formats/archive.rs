@@ -7,8 +7,9 @@ mod reader;
 mod tests;
 mod unpack;
 
+pub use dockless_tar::{BLOCK_BYTES, END_BYTES, padding};
 pub use flatten::{FlatFiles, FlatTree, LayerCopy, TREE_BYTES_MAX};
-pub use head::{BLOCK_BYTES, END_BYTES, padding, write_head};
+pub use head::write_head;
 pub use reader::{ArchiveReader, Visitor};
 pub use unpack::Unpacker;
 

@@ -1,11 +1,10 @@
 //! Archives as written by engines, and malformed ones.
 
 use bytes::Bytes;
+use dockless_tar::{BLOCK_BYTES, CHECKSUM, SIZE, TYPE, TarError};
 use proptest::prelude::*;
 
-use super::{
-    Archive, ArchiveError, BLOCK_BYTES, CHECKSUM, EXTENSION_BYTES_MAX, Event, HEADERS_MAX, SIZE, TYPE,
-};
+use super::{Archive, ArchiveError, EXTENSION_BYTES_MAX, Event, HEADERS_MAX};
 
 /// A header with a size (as text or raw bytes) and a type.
 fn header(size: &[u8], kind: u8) -> Vec<u8> {
@@ -107,22 +106,22 @@ fn malformed_archives_are_refused() {
         archive
     };
     let rows = [
-        (damaged(0), ArchiveError::Header),
-        (damaged(CHECKSUM.start), ArchiveError::Header),
-        (header(b"00000000009\0", b'0'), ArchiveError::Header),
-        (header(b"+0000000001\0", b'0'), ArchiveError::Header),
-        (header(&[0x80, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0], b'0'), ArchiveError::Header),
-        (header(&[0xff; 12], b'0'), ArchiveError::Header),
+        (damaged(0), TarError::Checksum.into()),
+        (damaged(CHECKSUM.start), TarError::Checksum.into()),
+        (header(b"00000000009\0", b'0'), TarError::Size.into()),
+        (header(b"+0000000001\0", b'0'), TarError::Size.into()),
+        (header(&[0x80, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0], b'0'), TarError::Size.into()),
+        (header(&[0xff; 12], b'0'), TarError::Size.into()),
         (header(b"00000000000\0", b'S'), ArchiveError::Sparse),
-        (pax(b"21 GNU.sparse.major=1\n"), ArchiveError::Extension),
+        (pax(b"21 GNU.sparse.major=1\n"), TarError::Record.into()),
         (pax(b"22 GNU.sparse.major=1\n"), ArchiveError::Sparse),
-        (pax(b"x"), ArchiveError::Extension),
-        (pax(b"0 "), ArchiveError::Extension),
-        (pax(b"3 a"), ArchiveError::Extension),
-        (pax(b"5 a=\n99 b=\n"), ArchiveError::Extension),
-        (pax(b"11 size=-1\n"), ArchiveError::Extension),
-        (pax(b"29 size=99999999999999999999\n"), ArchiveError::Extension),
-        (pax(&vec![b'0'; EXTENSION_BYTES_MAX as usize + 1]), ArchiveError::TooLarge),
+        (pax(b"x"), TarError::Record.into()),
+        (pax(b"0 "), TarError::Record.into()),
+        (pax(b"3 a"), TarError::Record.into()),
+        (pax(b"5 a=\n99 b=\n"), TarError::Record.into()),
+        (pax(b"11 size=-1\n"), TarError::RecordSize.into()),
+        (pax(b"29 size=99999999999999999999\n"), TarError::RecordSize.into()),
+        (pax(&vec![b'0'; EXTENSION_BYTES_MAX as usize + 1]), TarError::TooLarge.into()),
         (entry(b'0', b"x"), ArchiveError::Cut),
         (entry(b'0', b"x")[..BLOCK_BYTES + 1].to_vec(), ArchiveError::Cut),
         (vec![0; BLOCK_BYTES - 1], ArchiveError::Cut),
@@ -140,7 +139,7 @@ fn the_number_of_headers_is_bounded() {
     for _ in 0..HEADERS_MAX {
         assert_eq!(reader.next(&mut one.clone()), Ok(None));
     }
-    assert_eq!(reader.next(&mut one.clone()), Err(ArchiveError::TooLarge));
+    assert_eq!(reader.next(&mut one.clone()), Err(TarError::TooLarge.into()));
 }
 
 proptest! {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use dockless_oci::manifest::{ReferenceFact, ReferenceKind};
 use dockless_oci::{Digest, media_type};
 use dockless_store::{Blob, BlobStore};
+use dockless_tar::{BLOCK_BYTES, END_BYTES};
 use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
@@ -18,12 +19,8 @@ use super::{Load, open};
 
 /// The annotation with an image's name in the index of an archive.
 const NAME_KEY: &str = "io.containerd.image.name";
-/// The block size of tar.
-const BLOCK_BYTES: usize = 512;
 /// The longest name in a header with a terminating NUL, in bytes.
 const NAME_BYTES_MAX: usize = 99;
-/// The largest size that fits into a header in octal digits.
-const OCTAL_MAX: u64 = 0o777_7777_7777;
 
 /// A file of an archive.
 struct File {
@@ -96,7 +93,7 @@ impl File {
 /// Streams the files, reading each when the engine is ready for it.
 fn body(files: Vec<File>, blobs: Arc<dyn BlobStore>) -> OutgoingBody {
     let entries = stream::iter(files).then(move |file| entry(file, blobs.clone()));
-    let end = stream::iter([Ok(Bytes::from_static(&[0; 2 * BLOCK_BYTES]))]);
+    let end = stream::iter([Ok(Bytes::from_static(&[0; END_BYTES]))]);
     OutgoingBody::new(StreamBody::new(entries.try_flatten().chain(end).map_ok(Frame::data)))
 }
 
@@ -107,7 +104,7 @@ async fn entry(
 ) -> io::Result<impl Stream<Item = io::Result<Bytes>> + Send> {
     let blob = file.open(&*blobs).await?;
     Ok(stream::iter(blob).flat_map(move |blob| {
-        let (before, after) = (header(&file.name, blob.size), filling(blob.size));
+        let (before, after) = (header(&file.name, blob.size), padding(blob.size));
         stream::iter([Ok(before)]).chain(read(blob)).chain(stream::iter([Ok(after)]))
     }))
 }
@@ -123,32 +120,37 @@ fn read(blob: Blob) -> impl Stream<Item = io::Result<Bytes>> + Send {
     })
 }
 
-/// The tar header of a regular file (POSIX.1-2017, pax, "ustar Interchange Format"). Sizes over 8 GiB are in base 256,
-/// as in GNU tar.
+/// The ustar header of a regular file. Sizes over 8 GiB are in base 256, as in GNU tar.
 fn header(name: &str, size: u64) -> Bytes {
-    let mut header = [0; BLOCK_BYTES];
-    let mut put = |at: usize, bytes: &[u8]| header[at..at + bytes.len()].copy_from_slice(bytes);
-    put(0, name.as_bytes());
-    put(100, b"0000644\0");
-    put(108, b"0000000\0");
-    put(116, b"0000000\0");
-    if size <= OCTAL_MAX {
-        put(124, format!("{size:011o}\0").as_bytes());
-    } else {
-        put(124, &[0x80, 0, 0, 0]);
-        put(128, &size.to_be_bytes());
-    }
-    put(136, b"00000000000\0");
-    put(148, b"        ");
-    put(156, b"0");
-    put(257, b"ustar\x0000");
-    let sum: u32 = header.iter().map(|byte| u32::from(*byte)).sum();
-    header[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
-    Bytes::copy_from_slice(&header)
+    let mut header = tar::Header::new_ustar();
+    header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+    header.set_entry_type(tar::EntryType::Regular);
+    header.set_mode(0o644);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_size(size);
+    header.set_cksum();
+    // Six digits, a NUL and a space, as Go writes the checksum.
+    let checksum = &mut header.as_old_mut().cksum;
+    checksum[0] = b' ';
+    checksum.rotate_left(1);
+    Bytes::copy_from_slice(header.as_bytes())
 }
 
-fn filling(size: u64) -> Bytes {
-    const ZEROS: &[u8] = &[0; BLOCK_BYTES];
-    let length = usize::try_from(size.wrapping_neg() % BLOCK_BYTES as u64).unwrap_or_default();
-    Bytes::from_static(&ZEROS[..length])
+fn padding(size: u64) -> Bytes {
+    Bytes::from_static(&[0; BLOCK_BYTES]).slice(..dockless_tar::padding(size) as usize)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bytes_of_headers_are_stable() {
+        let headers = [0, (1 << 33) - 1, 1 << 33].map(|size| header("blobs/a", size)).concat();
+        assert_eq!(
+            Digest::sha256(&headers).hex(),
+            "13dcf1109f5c528a80dd85e8edceabcc8d7b7466d215b36ea85bfe510ae71dd1"
+        );
+    }
 }

@@ -1,5 +1,7 @@
 //! Valid and invalid headers of tar archives.
 
+use dockless_tar::BLOCK_BYTES;
+
 use super::*;
 use crate::tests::archive::{header, pax};
 
@@ -12,7 +14,7 @@ fn special(kind: u8, body: &[u8]) -> Vec<u8> {
     [&block(kind, body.len() as u64)[..], body, &vec![0; body.len().wrapping_neg() % BLOCK_BYTES]].concat()
 }
 
-fn content(headers: &[Vec<u8>], name: &[u8]) -> Result<EntryContent, TarError> {
+fn content(headers: &[Vec<u8>], name: &[u8]) -> Result<EntryContent, HeaderError> {
     let mut walk = HeaderParser::new();
     walk.bytes(&headers.concat())?;
     walk.file(name)
@@ -84,21 +86,4 @@ fn malformed_headers_are_refused() {
     assert_eq!(lost(&[vec![0; 1024]]), "a file without its header");
     assert_eq!(lost(&[vec![0; 511]]), "a file without its header");
     assert_eq!(lost(&[]), "a file without its header");
-}
-
-#[test]
-fn numeric_fields_are_read_as_common_tar_tools_do() {
-    let number = |field: &[u8; 12]| number(field);
-    assert_eq!(number(b"00000000017\0"), Some(15));
-    assert_eq!(number(b"         17 "), Some(15));
-    assert_eq!(number(b"17\0\0\0\0\0\0\0\0\0\0"), Some(15));
-    assert_eq!(number(&[0; 12]), Some(0));
-    assert_eq!(number(b"777777777777"), Some(0o777_777_777_777));
-    assert_eq!(number(b"00000000018\0"), None);
-    assert_eq!(number(b"-0000000001\0"), None);
-    assert_eq!(number(b"1 1\0\0\0\0\0\0\0\0\0"), None);
-    assert_eq!(number(&[0x80, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 1]), Some((2 << 32) + 1));
-    assert_eq!(number(&[0x80, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0]), Some(1 << 48));
-    assert_eq!(number(&[0xff; 12]), None);
-    assert_eq!(number(&[0x80, 0xff, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]), None);
 }

@@ -6,9 +6,9 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::head::{padding, write_head};
+use super::head::write_head;
 use super::reader::Visitor;
-use super::{ArchiveError, Entry, Kind};
+use super::{ArchiveError, Entry, Kind, padding};
 
 /// The memory for the names of one image: a million files of usual length.
 pub const TREE_BYTES_MAX: usize = 256 << 20;

@@ -1,23 +1,12 @@
 //! Writes the headers of tar entries. The same entry always gives the same bytes.
 
+use dockless_tar::BLOCK_BYTES;
 use tar::{EntryType, Header};
 
 use super::{Entry, Kind};
 
-/// The size of a header; content is padded to it.
-pub const BLOCK_BYTES: usize = 512;
-
-/// The zeros at the end of an archive.
-pub const END_BYTES: usize = 2 * BLOCK_BYTES;
-
 /// The longest path and link target that a header holds. Longer ones need an extended header.
 const NAME_BYTES_MAX: usize = 100;
-
-/// The bytes between content of `size` and the next header.
-#[must_use]
-pub fn padding(size: u64) -> u64 {
-    size.wrapping_neg() % BLOCK_BYTES as u64
-}
 
 /// Appends the header of an entry below `prefix`, with an extended one if needed.
 pub fn write_head(entry: &Entry, prefix: &str, to: &mut Vec<u8>) {

@@ -2,13 +2,13 @@
 
 use std::io;
 
+use dockless_tar::{Event, Limits, Reader, records};
 use tar::{EntryType, Header};
 
-use super::head::{BLOCK_BYTES, padding};
 use super::{ArchiveError, Entry, Kind};
 
 /// The longest extended header: names have at most 4 KiB, and extended attributes 64 KiB together on Linux.
-const EXTENSION_BYTES_MAX: u64 = 1 << 20;
+const LIMITS: Limits = Limits { extension_bytes_max: 1 << 20, headers_max: u64::MAX, verify_checksums: true };
 
 /// Receives an archive.
 pub trait Visitor {
@@ -25,27 +25,9 @@ pub trait Visitor {
 /// Reads an archive and tells a visitor. Memory does not grow with the archive.
 pub struct ArchiveReader<V> {
     visitor: V,
-    block: Vec<u8>,
-    state: State,
+    reader: Reader,
     extensions: Extensions,
     error: Option<ArchiveError>,
-}
-
-enum State {
-    Head,
-    /// Content of an entry, then padding.
-    Content {
-        left: u64,
-        padding: u64,
-    },
-    /// An extended header, then padding.
-    Extension {
-        kind: EntryType,
-        bytes: Vec<u8>,
-        left: u64,
-        padding: u64,
-    },
-    End,
 }
 
 /// What extended headers say about the next entry.
@@ -53,23 +35,17 @@ enum State {
 struct Extensions {
     path: Option<Vec<u8>>,
     link: Option<Vec<u8>>,
-    numbers: [Option<u64>; 4],
+    numbers: [Option<u64>; 3],
     attributes: Vec<(String, Vec<u8>)>,
 }
 
 /// The PAX records with numbers.
-const NUMBERS: [&str; 4] = ["size", "uid", "gid", "mtime"];
+const NUMBERS: [&str; 3] = ["uid", "gid", "mtime"];
 
 impl<V: Visitor> ArchiveReader<V> {
     /// Begins an archive.
     pub fn new(visitor: V) -> Self {
-        Self {
-            visitor,
-            block: Vec::new(),
-            state: State::Head,
-            extensions: Extensions::default(),
-            error: None,
-        }
+        Self { visitor, reader: Reader::new(LIMITS), extensions: Extensions::default(), error: None }
     }
 
     /// The visitor.
@@ -84,95 +60,31 @@ impl<V: Visitor> ArchiveReader<V> {
 
     /// The visitor, after the last byte. An archive may lack its end marks, but not a part of an entry.
     pub fn finish(self) -> Result<V, ArchiveError> {
-        match self.state {
-            State::End => Ok(self.visitor),
-            State::Head if self.block.is_empty() => Ok(self.visitor),
-            _ => Err(ArchiveError::Damaged("it ends within an entry".to_owned())),
-        }
+        let is_complete = self.reader.has_ended() || self.reader.is_between_entries();
+        is_complete
+            .then_some(self.visitor)
+            .ok_or_else(|| ArchiveError::Damaged("it ends within an entry".to_owned()))
     }
 
     fn take(&mut self, mut bytes: &[u8]) -> Result<(), ArchiveError> {
-        while !bytes.is_empty() {
-            let used = match &mut self.state {
-                State::End => return Ok(()),
-                State::Head => {
-                    let used = bytes.len().min(BLOCK_BYTES - self.block.len());
-                    self.block.extend_from_slice(&bytes[..used]);
-                    if self.block.len() == BLOCK_BYTES {
-                        let block = std::mem::take(&mut self.block);
-                        self.state = self.head(&block)?;
-                    }
-                    used
-                }
-                State::Content { left, padding } if *left > 0 => {
-                    let used = within(bytes, *left);
-                    self.visitor.data(&bytes[..used])?;
-                    *left -= used as u64;
-                    if *left == 0 {
+        while let Some(event) = self.reader.next(&mut bytes).map_err(damaged)? {
+            match event {
+                Event::Extension { kind, body } => self.extensions.read(kind, body)?,
+                Event::Begin { header, size } => {
+                    let entry =
+                        std::mem::take(&mut self.extensions).apply(Header::from_byte_slice(&header), size)?;
+                    let has_content = entry.kind == Kind::File;
+                    self.visitor.entry(entry)?;
+                    if !has_content {
+                        self.reader.omit_content(0);
                         self.visitor.end_of_entry()?;
-                        if *padding == 0 {
-                            self.state = State::Head;
-                        }
                     }
-                    used
                 }
-                State::Extension { bytes: read, left, .. } if *left > 0 => {
-                    let used = within(bytes, *left);
-                    read.extend_from_slice(&bytes[..used]);
-                    *left -= used as u64;
-                    used
-                }
-                State::Content { padding, .. } | State::Extension { padding, .. } => {
-                    let used = within(bytes, *padding);
-                    *padding -= used as u64;
-                    used
-                }
-            };
-            bytes = &bytes[used..];
-            self.go_on()?;
+                Event::Data(data) => self.visitor.data(data)?,
+                Event::End => self.visitor.end_of_entry()?,
+            }
         }
         Ok(())
-    }
-
-    /// Leaves a state whose bytes are used up.
-    fn go_on(&mut self) -> Result<(), ArchiveError> {
-        match &mut self.state {
-            State::Content { left: 0, padding: 0 } => self.state = State::Head,
-            State::Extension { kind, bytes, left: 0, padding: 0 } => {
-                let (kind, bytes) = (*kind, std::mem::take(bytes));
-                self.state = State::Head;
-                self.extensions.read(kind, bytes)?;
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    fn head(&mut self, block: &[u8]) -> Result<State, ArchiveError> {
-        if block.iter().all(|byte| *byte == 0) {
-            return Ok(State::End);
-        }
-        let header = Header::from_byte_slice(block);
-        check_sum(header, block)?;
-        let kind = header.entry_type();
-        let size = self.extensions.numbers[0].filter(|_| !is_extension(kind));
-        let size = size.map_or_else(|| header.entry_size().map_err(damaged), Ok)?;
-        let padding = padding(size);
-        if is_extension(kind) {
-            if size > EXTENSION_BYTES_MAX {
-                return Err(ArchiveError::Damaged("an extended header is too long".to_owned()));
-            }
-            return Ok(State::Extension { kind, bytes: Vec::new(), left: size, padding });
-        }
-        let extensions = std::mem::take(&mut self.extensions);
-        let entry = extensions.apply(header, size)?;
-        let has_content = entry.kind == Kind::File;
-        self.visitor.entry(entry)?;
-        if !has_content || size == 0 {
-            self.visitor.end_of_entry()?;
-            return Ok(State::Head);
-        }
-        Ok(State::Content { left: size, padding })
     }
 }
 
@@ -193,61 +105,26 @@ impl<V: Visitor> io::Write for ArchiveReader<V> {
     }
 }
 
-/// How many of the bytes belong to a part with `left` bytes.
-fn within(bytes: &[u8], left: u64) -> usize {
-    usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len())
-}
-
-fn is_extension(kind: EntryType) -> bool {
-    kind.is_gnu_longname()
-        || kind.is_gnu_longlink()
-        || kind.is_pax_local_extensions()
-        || kind.is_pax_global_extensions()
-}
-
-fn damaged(error: io::Error) -> ArchiveError {
+fn damaged(error: impl std::fmt::Display) -> ArchiveError {
     ArchiveError::Damaged(error.to_string())
 }
 
-fn check_sum(header: &Header, block: &[u8]) -> Result<(), ArchiveError> {
-    let sum = |bytes: &[u8]| bytes.iter().map(|byte| u32::from(*byte)).sum::<u32>();
-    let computed = sum(&block[..148]) + 8 * u32::from(b' ') + sum(&block[156..]);
-    if header.cksum().is_ok_and(|own| own == computed) {
-        return Ok(());
-    }
-    Err(ArchiveError::Damaged("the checksum of an entry is wrong: it is no tar archive".to_owned()))
-}
-
 impl Extensions {
-    fn read(&mut self, kind: EntryType, mut bytes: Vec<u8>) -> Result<(), ArchiveError> {
-        if kind.is_pax_global_extensions() {
-            return Ok(());
-        }
-        if kind.is_pax_local_extensions() {
-            return self.read_records(&bytes);
-        }
-        while bytes.last() == Some(&0) {
-            bytes.pop();
-        }
-        let name = if kind.is_gnu_longname() { &mut self.path } else { &mut self.link };
-        *name = Some(bytes);
-        Ok(())
-    }
-
-    /// Reads PAX records: `LENGTH NAME=VALUE` and a line feed.
-    fn read_records(&mut self, mut bytes: &[u8]) -> Result<(), ArchiveError> {
-        let malformed = || ArchiveError::Damaged("an extended header is malformed".to_owned());
-        while !bytes.is_empty() {
-            let space = bytes.iter().position(|byte| *byte == b' ').ok_or_else(malformed)?;
-            let length =
-                std::str::from_utf8(&bytes[..space]).ok().and_then(|text| text.parse::<usize>().ok());
-            let length =
-                length.filter(|length| (space + 2..=bytes.len()).contains(length)).ok_or_else(malformed)?;
-            let record = &bytes[space + 1..length - 1];
-            let equals = record.iter().position(|byte| *byte == b'=').ok_or_else(malformed)?;
-            let (name, value) = (std::str::from_utf8(&record[..equals]), &record[equals + 1..]);
-            self.record(name.map_err(|_| malformed())?, value);
-            bytes = &bytes[length..];
+    fn read(&mut self, kind: u8, mut body: Vec<u8>) -> Result<(), ArchiveError> {
+        match kind {
+            b'x' => {
+                for (name, value) in records(&body) {
+                    self.record(
+                        std::str::from_utf8(name).map_err(|_| damaged("an extended header is malformed"))?,
+                        value,
+                    );
+                }
+            }
+            b'L' | b'K' => {
+                while body.pop_if(|byte| *byte == 0).is_some() {}
+                *(if kind == b'L' { &mut self.path } else { &mut self.link }) = Some(body);
+            }
+            _ => {}
         }
         Ok(())
     }
@@ -287,7 +164,7 @@ impl Extensions {
         if kind == Kind::HardLink {
             link = normal(&link)?;
         }
-        let [_, uid, gid, mtime] = self.numbers;
+        let [uid, gid, mtime] = self.numbers;
         Ok(Entry {
             path: normal(&raw)?,
             kind,
