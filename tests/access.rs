@@ -1,6 +1,7 @@
 //! Access control of the real binary: permissions and revocation on all protocols, the audit log, and secret files.
 
 mod credentials;
+mod decryption;
 mod matrix;
 mod routes;
 mod signature;

@@ -116,7 +116,7 @@ async fn ask(site: &Site, route: &Route, credential: &Credential, serial: u32) -
 }
 
 /// Whether an Interest for the layer is answered with its data.
-async fn sends_segment(site: &Site, repository: &str) -> bool {
+pub(super) async fn sends_segment(site: &Site, repository: &str) -> bool {
     let tlv = |kind: u8, value: &[u8]| [&[kind, value.len().try_into().unwrap()], value].concat();
     let layer = &site.image.layers[0];
     let digest = hex::decode(layer.digest.hex()).unwrap();
