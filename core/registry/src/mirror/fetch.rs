@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dockless_oci::{Digest, Reference, RepositoryName};
 
 use super::Mirror;
-use crate::content::{BlobBody, Manifest, ManifestHead, Origin};
+use crate::content::{BlobBody, BlobContent, Manifest, ManifestHead, Origin};
 use crate::error::Error;
 use crate::source::RequestContext;
 
@@ -63,16 +63,25 @@ impl Mirror {
         Ok((won.content, won.source))
     }
 
+    /// A blob of this node or of a source, without recording a pull.
+    pub(crate) async fn open_blob(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+    ) -> Result<BlobContent, Error> {
+        match self.local.blob(&context.repository, digest).await {
+            Err(Error::BlobUnknown) if !self.is_empty() => Ok(self.blob(context, digest).await?.content),
+            here => Ok(here?.0),
+        }
+    }
+
     pub(crate) async fn read_blob(
         &self,
         context: &RequestContext,
         digest: &Digest,
         bytes_max: usize,
     ) -> Result<Option<Bytes>, Error> {
-        let content = match self.local.blob(&context.repository, digest).await {
-            Err(Error::BlobUnknown) if !self.is_empty() => self.blob(context, digest).await?.content,
-            here => here?.0,
-        };
+        let content = self.open_blob(context, digest).await?;
         let size = usize::try_from(content.size).ok().filter(|size| *size <= bytes_max);
         match (content.body, size) {
             (_, None) => Ok(None),
