@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dockless_meta::{NameChange, NodeId};
-use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_oci::{Digest, Index, Reference, RepositoryName};
 use dockless_registry::{Error, Freshness, Names};
 use dockless_runtime::timeout;
 use dockless_transport::Member;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use serde::Deserialize;
 
 use crate::absence::Coverage;
 use crate::client::PeerError;
@@ -376,16 +375,6 @@ impl Running {
     }
 }
 
-#[derive(Deserialize)]
-struct ReferrersIndex {
-    manifests: Vec<Referrer>,
-}
-
-#[derive(Deserialize)]
-struct Referrer {
-    digest: Digest,
-}
-
 #[async_trait]
 impl Names for Swarm {
     async fn refresh(&self, repository: &RepositoryName, names: Option<&[Reference]>) -> Freshness {
@@ -459,7 +448,7 @@ impl Names for Swarm {
         let mut asking: FuturesUnordered<_> = asking.collect();
         let mut found: Vec<Digest> = Vec::new();
         while let Some(answer) = asking.next().await {
-            let index: Option<ReferrersIndex> = answer.ok().flatten();
+            let index: Option<Index> = answer.ok().flatten();
             let listed = index.into_iter().flat_map(|index| index.manifests);
             found.extend(listed.map(|referrer| referrer.digest).take(REFERRERS_MAX));
         }

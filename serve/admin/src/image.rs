@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use dockless_oci::Digest;
+use dockless_oci::{Digest, Platform};
 use dockless_registry::{Registry, RequestContext};
 use serde::{Deserialize, Serialize};
-
-use super::inspect::Platform;
 
 /// The largest configuration that is read. Those of images with hundreds of steps have 100 KiB.
 const CONFIGURATION_BYTES_MAX: usize = 1 << 20;

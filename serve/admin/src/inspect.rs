@@ -1,20 +1,19 @@
 //! Details of one manifest: type, size, references and referrers.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use bytes::Bytes;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_meta::View;
 use dockless_oci::manifest::{ManifestFacts, ParsedManifest, ReferenceFact, ReferenceKind};
-use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
+use dockless_oci::{Descriptor, Digest, Index, Reference, RepositoryName, Tag};
 use dockless_registry::{Error, Manifest, Registry, RequestContext};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::Value;
 
-use super::image::{self, ImageConfiguration};
-use super::image_size::image_size;
+use crate::image::{self, ImageConfiguration};
+use crate::image_size::image_size;
 
 /// The most entries of each list. `..._total` has the full number, where it is known.
 const ROWS_MAX: usize = 200;
@@ -195,36 +194,6 @@ fn platforms(index: &[u8]) -> BTreeMap<Digest, String> {
     let named =
         index.manifests.into_iter().filter_map(|entry| Some((entry.digest, entry.platform?.to_string())));
     named.collect()
-}
-
-/// The fields of an index that are read here (image-spec, image-index.md).
-#[derive(Deserialize)]
-struct Index {
-    manifests: Vec<IndexEntry>,
-}
-
-#[derive(Deserialize)]
-struct IndexEntry {
-    digest: Digest,
-    platform: Option<Platform>,
-}
-
-#[derive(Deserialize)]
-pub(super) struct Platform {
-    os: String,
-    architecture: String,
-    variant: Option<String>,
-    /// Distinguishes images for different versions of Windows.
-    #[serde(rename = "os.version")]
-    os_version: Option<String>,
-}
-
-impl fmt::Display for Platform {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.os, self.architecture)?;
-        self.variant.iter().try_for_each(|variant| write!(f, "/{variant}"))?;
-        self.os_version.iter().try_for_each(|version| write!(f, " {version}"))
-    }
 }
 
 fn reference_row(

@@ -2,7 +2,7 @@
 
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
-use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, media_type};
+use dockless_oci::{Digest, ErrorCode, Platform, Reference, RepositoryName, media_type};
 use dockless_registry::access::Action;
 use dockless_registry::{Error, Manifest, Registry, RequestContext};
 use dockless_runtime::BoxFuture;
@@ -25,19 +25,12 @@ pub(super) struct StoredImage {
     pub(super) image: Image,
 }
 
-/// The operating system and architecture that a client means.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Platform<'a> {
-    pub(super) os: &'a str,
-    pub(super) architecture: &'a str,
-}
-
 /// The image that a caller may pull by a tag or digest. Of an index, the one for `platform`.
 pub(super) async fn find(
     call: &Call<'_>,
     repository: &RepositoryName,
     reference: &Reference,
-    platform: Platform<'_>,
+    platform: &Platform,
 ) -> Result<StoredImage, ApiError> {
     call.require(repository, Action::Pull)?;
     let registry = call.registry;
@@ -57,10 +50,10 @@ pub(super) async fn read_image(
     registry: &Registry,
     context: RequestContext,
     manifest: Manifest,
-    platform: Platform<'_>,
+    platform: &Platform,
 ) -> Result<StoredImage, ApiError> {
     let manifest = if media_type::is_index(&manifest.media_type) {
-        let Platform { os, architecture } = platform;
+        let Platform { os, architecture, .. } = platform;
         let digest = choose(&manifest.bytes, os, architecture).ok_or_else(|| {
             let message = format!("the image has no version for {os}/{architecture}");
             ApiError::new(StatusCode::NOT_FOUND, ErrorCode::ManifestUnknown, message)
@@ -85,4 +78,9 @@ impl From<NotAnImage> for ApiError {
 /// Whether an error only means that something is not there.
 pub(super) fn is_absence(error: &Error) -> bool {
     matches!(error, Error::BlobUnknown | Error::ManifestUnknown | Error::NameUnknown)
+}
+
+/// The platform that a client means.
+pub(super) fn platform(os: &str, architecture: &str) -> Platform {
+    Platform { os: os.to_owned(), architecture: architecture.to_owned(), ..Platform::default() }
 }

@@ -12,8 +12,7 @@ use http::{Response, StatusCode, header};
 use super::archive::{Archive, Output, Stopped};
 use super::{Answer, keys};
 use crate::formats::appc::{AciName, FileName, architecture_of_appc, architecture_of_oci, manifest};
-use crate::image::{self, Platform};
-use crate::{Address, Legacy};
+use crate::{Address, Legacy, image};
 
 /// The media type of images (appc/spec, discovery.md, names none).
 const ACI: &str = "application/octet-stream";
@@ -55,7 +54,7 @@ pub(super) async fn answer(
     })?;
     let tag = Tag::parse(&file.version).map_err(|_| Error::ManifestUnknown)?;
     let architecture = architecture_of_oci(&file.architecture);
-    let platform = Platform { os: &file.os, architecture };
+    let platform = &image::platform(&file.os, architecture);
     let found = image::find(call, repository, &Reference::Tag(tag), platform).await?;
     let own = |name: &str, default| found.image.text(name).unwrap_or(default).to_owned();
     let (os, own_architecture) = (own("os", "linux"), own("architecture", "amd64"));

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::reply;
-use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag, media_type};
+use dockless_oci::{Descriptor, Digest, Platform, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::access::Action;
 use dockless_registry::{Error, PutRequest};
 use dockless_trust::openpgp::{SIGNATURE_BYTES_MAX, Verifier};
@@ -24,9 +24,8 @@ use crate::formats::appc::{
     dependencies,
 };
 use crate::formats::archive::ArchiveError;
-use crate::image::{self, Platform};
 use crate::store::{NewBlob, store};
-use crate::{Address, Legacy, malformed};
+use crate::{Address, Legacy, image, malformed};
 
 /// Unfinished pushes of a node. Each takes some KiB, and a signature.
 const UPLOADS_MAX: usize = 1_000;
@@ -274,7 +273,7 @@ async fn add(
         .ok_or_else(|| malformed("AppC does not allow the name of this repository"))?;
     let mut layers: Vec<(Descriptor, Digest)> = Vec::new();
     let architecture = crate::formats::appc::architecture_of_oci(&file.architecture);
-    let platform = Platform { os: &file.os, architecture };
+    let platform = &image::platform(&file.os, architecture);
     for dependency in dependencies(&facts.manifest).map_err(|error| malformed(error.to_string()))? {
         layers.extend(
             layers_of(call, address, repository, &dependency.name, &dependency.version, platform).await?,
@@ -311,10 +310,10 @@ async fn layers_of(
     repository: &RepositoryName,
     name: &str,
     version: &str,
-    platform: Platform<'_>,
+    platform: &Platform,
 ) -> Result<Vec<(Descriptor, Digest)>, ApiError> {
     let refused = |reason: &str| {
-        let architecture = architecture_of_appc(platform.architecture);
+        let architecture = architecture_of_appc(&platform.architecture);
         let image = format!("{name}:{version} for {}/{architecture}", platform.os);
         malformed(format!("the dependency {image} {reason}: push it to this registry first"))
     };

@@ -1,7 +1,7 @@
 //! An image as its manifest and configuration describe it, and the choice of a platform in an index.
 
 use bytes::Bytes;
-use dockless_oci::{Descriptor, Digest, media_type};
+use dockless_oci::{Descriptor, Digest, Index, media_type};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -25,23 +25,6 @@ struct Manifest {
     layers: Vec<Descriptor>,
 }
 
-#[derive(Deserialize)]
-struct Index {
-    manifests: Vec<IndexEntry>,
-}
-
-#[derive(Deserialize)]
-struct IndexEntry {
-    digest: Digest,
-    platform: Option<Platform>,
-}
-
-#[derive(Deserialize)]
-struct Platform {
-    os: String,
-    architecture: String,
-}
-
 /// The digest and size of the configuration that a manifest names.
 pub fn configuration_of(manifest: &[u8]) -> Result<Descriptor, NotAnImage> {
     let manifest: Manifest =
@@ -52,11 +35,7 @@ pub fn configuration_of(manifest: &[u8]) -> Result<Descriptor, NotAnImage> {
 /// The manifest of an index for a platform; `None` if the index has none for it.
 #[must_use]
 pub fn choose(index: &[u8], os: &str, architecture: &str) -> Option<Digest> {
-    let index: Index = serde_json::from_slice(index).ok()?;
-    let fits = |entry: &IndexEntry| {
-        entry.platform.as_ref().is_some_and(|own| own.os == os && own.architecture == architecture)
-    };
-    index.manifests.into_iter().find(fits).map(|entry| entry.digest)
+    serde_json::from_slice::<Index>(index).ok()?.find(os, architecture).cloned()
 }
 
 impl Image {

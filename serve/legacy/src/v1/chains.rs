@@ -1,10 +1,10 @@
 //! Finds images by their V1 ids, which only the images of a repository give.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
-use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
+use dockless_oci::{Digest, ErrorCode, Platform, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
 use dockless_registry::{Error, PAGE_ITEMS_MAX, RequestContext};
 use dockless_runtime::{BoxFuture, Lru};
@@ -13,10 +13,10 @@ use http::StatusCode;
 
 use crate::Legacy;
 use crate::formats::docker_v1::{ImageId, LayerImage, Progress, Session, describe, ids};
-use crate::image::{self, Platform, StoredImage, is_absence};
+use crate::image::{self, StoredImage, is_absence};
 
 /// V1 knows no platforms: there was only this one.
-pub(super) const PLATFORM: Platform<'static> = Platform { os: "linux", architecture: "amd64" };
+pub(super) static PLATFORM: LazyLock<Platform> = LazyLock::new(|| image::platform("linux", "amd64"));
 
 /// Manifests whose ids are remembered. An image of 20 layers takes 700 bytes.
 const CHAINS_MAX: usize = 20_000;
@@ -115,7 +115,7 @@ async fn chain_of(
         return Ok((digest, ids));
     }
     let ids: Arc<[ImageId]> =
-        match image::read_image(call.registry, context.clone(), manifest, PLATFORM).await {
+        match image::read_image(call.registry, context.clone(), manifest, &PLATFORM).await {
             Ok(found) => ids(&describe(&found.image)).into(),
             // Not an image, or not for this platform.
             Err(error) if error.status == StatusCode::NOT_FOUND => Arc::new([]),
@@ -133,7 +133,7 @@ pub(super) async fn read(call: &Call<'_>, tagged: &Tagged) -> Result<Vec<LayerIm
     let reference = Reference::Digest(tagged.digest.clone());
     let manifest = call.registry.manifest(&tagged.context, &reference).await?;
     let found: StoredImage =
-        image::read_image(call.registry, tagged.context.clone(), manifest, PLATFORM).await?;
+        image::read_image(call.registry, tagged.context.clone(), manifest, &PLATFORM).await?;
     Ok(describe(&found.image))
 }
 

@@ -51,14 +51,14 @@ pub(super) async fn tags(legacy: &Legacy, call: &Call<'_>, repository: &Reposito
 
 /// `GET repositories/<name>/tags/<tag>`
 pub(super) async fn tag(call: &Call<'_>, repository: &RepositoryName, tag: &str) -> Answer {
-    let found = image::find(call, repository, &Reference::Tag(parse(tag)?), chains::PLATFORM).await?;
+    let found = image::find(call, repository, &Reference::Tag(parse(tag)?), &chains::PLATFORM).await?;
     let top = describe(&found.image).last().map(|image| image.id);
     Ok(json_reply(StatusCode::OK, &json!(top)))
 }
 
 /// `GET repositories/<name>/json` and `repositories/<name>/tags/<tag>/json`: what the image was made with.
 pub(super) async fn details(call: &Call<'_>, repository: &RepositoryName, tag: &str) -> Answer {
-    let found = image::find(call, repository, &Reference::Tag(parse(tag)?), chains::PLATFORM).await?;
+    let found = image::find(call, repository, &Reference::Tag(parse(tag)?), &chains::PLATFORM).await?;
     let text = |name: &str| found.image.text(name);
     let details = json!({
         "last_update": text("created"),
