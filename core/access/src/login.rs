@@ -1,19 +1,18 @@
 //! Password checks: a limited number at once, with a cache of successful logins.
 
-use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dockless_runtime::Runtime;
+use dockless_runtime::{Lru, Runtime};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 use tokio::sync::Semaphore;
 
-use super::error::Refusal;
-use super::settings::Settings;
+use crate::error::Refusal;
+use crate::settings::Settings;
 
-/// The most successful logins in the cache, at 40 bytes each. Larger than the number of users in a password file.
+/// The most successful logins in the cache, at about 80 bytes each. Larger than the number of users in a password file.
 const REMEMBERED_MAX: usize = 16_384;
 
 /// The most logins that may wait. At a tenth of a second each and four at once, the last one waits about six seconds.
@@ -28,7 +27,7 @@ pub(super) struct Logins {
     runtime: Runtime,
     permits: Arc<Semaphore>,
     waiting: AtomicUsize,
-    remembered: Mutex<HashMap<Key, Duration>>,
+    remembered: Lru<Key, Duration>,
     remember_for: Duration,
     salt: Hmac<Sha256>,
 }
@@ -41,7 +40,7 @@ impl Logins {
             runtime,
             permits: Arc::new(Semaphore::new(settings.logins_at_once.max(1))),
             waiting: AtomicUsize::new(0),
-            remembered: Mutex::new(HashMap::new()),
+            remembered: Lru::new(REMEMBERED_MAX),
             remember_for: settings.login_remembered,
             salt: Hmac::new_from_slice(&salt).expect("HMAC takes keys of any length"),
         }
@@ -92,24 +91,11 @@ impl Logins {
 
     fn remembers(&self, key: &Key) -> bool {
         let now = self.runtime.clock.monotonic();
-        self.lock().get(key).is_some_and(|until| now < *until)
+        self.remembered.get(key).is_some_and(|until| now < until)
     }
 
     fn remember(&self, key: Key) {
-        let now = self.runtime.clock.monotonic();
-        let mut remembered = self.lock();
-        if remembered.len() >= REMEMBERED_MAX {
-            remembered.retain(|_, until| now < *until);
-        }
-        if remembered.len() >= REMEMBERED_MAX {
-            remembered.clear();
-        }
-        remembered.insert(key, now + self.remember_for);
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<Key, Duration>> {
-        // Entries are independent, so a poisoned lock holds a valid map.
-        self.remembered.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.remembered.insert(key, self.runtime.clock.monotonic() + self.remember_for);
     }
 }
 

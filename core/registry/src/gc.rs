@@ -33,6 +33,7 @@ use self::wanted::Wanted;
 use crate::error::Error;
 use crate::local::{FILE_LOCKS, LocalStorage, file_group};
 use crate::mirror::Mirror;
+use crate::page::scan;
 use crate::settings::{Settings, is_bucket};
 use crate::signatures::signature_tags;
 
@@ -480,13 +481,13 @@ impl<'a> Run<'a> {
 
     /// Deletes the files of blobs that no repository has.
     async fn remove_files(&mut self) -> Result<(), Error> {
-        let mut after = None;
         let mut groups: Vec<Vec<Digest>> = vec![Vec::new(); FILE_LOCKS];
-        loop {
-            let page = self.local.view()?.orphans(after.as_ref(), PAGE)?;
-            let Some(last) = page.last() else { break };
-            after = Some(last.digest.clone());
-            for loose in page.into_iter().filter(|loose| self.is_loose(loose)) {
+        let ledger = &self.local.ledger;
+        for loose in scan(|after: Option<&OrphanBlob>, limit| {
+            ledger.view()?.orphans(after.map(|last| &last.digest), limit)
+        }) {
+            let loose = loose?;
+            if self.is_loose(&loose) {
                 groups[file_group(&loose.digest)].push(loose.digest);
             }
         }

@@ -24,7 +24,7 @@ mod transfer;
 mod verify;
 mod visibility;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::{BoxFuture, MetricRegistry};
@@ -234,4 +234,8 @@ impl Mirror {
         let (local, sources) = (self.local.clone(), self.sources.clone());
         Box::pin(RunningLookup::run(local, self.downloads.clone(), sources, key.clone(), ask.clone()))
     }
+}
+
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -4,15 +4,13 @@ use std::collections::BTreeSet;
 
 use dockless_meta::is_object_tag;
 use dockless_meta::view::View;
-use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
 use crate::error::Error;
+use crate::page::scan;
 use crate::registry::Registry;
 use crate::source::RequestContext;
-
-/// Tags that are read at once.
-const PAGE: usize = 1_000;
 
 /// With more events since the last time, all tags are looked at again.
 const EVENTS_MAX: usize = 20_000;
@@ -67,17 +65,16 @@ impl Registry {
 
 /// The manifests of objects that this node lacks or does not list, of all tags.
 fn missing_objects(view: &View, repository: &RepositoryName) -> Result<BTreeSet<Digest>, Error> {
-    let (mut missing, mut after) = (BTreeSet::new(), None::<String>);
-    loop {
-        let page = view.tags(repository, after.as_deref(), PAGE)?;
-        let Some((last, _)) = page.last() else { return Ok(missing) };
-        after = Some(last.to_string());
-        for (tag, digest) in page {
-            if is_object_tag(&tag) && !view.lists_object(repository, &tag, &digest)? {
-                missing.insert(digest);
-            }
+    let mut missing = BTreeSet::new();
+    for row in scan(|after: Option<&(Tag, _)>, limit| {
+        view.tags(repository, after.map(|(tag, _)| tag.as_str()), limit)
+    }) {
+        let (tag, digest) = row?;
+        if is_object_tag(&tag) && !view.lists_object(repository, &tag, &digest)? {
+            missing.insert(digest);
         }
     }
+    Ok(missing)
 }
 
 /// Like [`missing_objects`], but only of names that changed after a command. `None` if there are too many.

@@ -1,5 +1,9 @@
 //! Pages of long lists.
 
+use std::iter::successors;
+
+use dockless_meta::LedgerError;
+
 /// The maximum number of items of a page: 10,000 of the longest names are 2.6 MB of JSON. It is also the default, for
 /// clients that do not follow links to the next page.
 pub const PAGE_ITEMS_MAX: usize = 10_000;
@@ -48,6 +52,21 @@ impl<T: Ord + AsRef<str>> Page<T> {
         }
         Self { items, next: end }
     }
+}
+
+/// Rows that [`scan`] reads at once.
+const SCANNED_AT_ONCE: usize = 1_000;
+
+/// All rows of a list of the ledger. `read` returns at most so many rows after a given one. Ends after an error.
+pub(crate) fn scan<T>(
+    read: impl Fn(Option<&T>, usize) -> Result<Vec<T>, LedgerError>,
+) -> impl Iterator<Item = Result<T, LedgerError>> {
+    let pages = successors(Some(read(None, SCANNED_AT_ONCE)), move |page| {
+        Some(read(Some(page.as_ref().ok()?.last()?), SCANNED_AT_ONCE))
+    });
+    pages.flat_map(|page| {
+        page.map_or_else(|error| vec![Err(error)], |rows| rows.into_iter().map(Ok).collect())
+    })
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use dockless_store::{Blob, ChainList};
 use crate::content::{BlobContent, Manifest, ManifestHead, Origin};
 use crate::error::Error;
 use crate::names::Freshness;
-use crate::pulls::{ClientInfo, Delivery, Lookup, PulledContent};
+use crate::pulls::{ClientInfo, Delivery, PulledContent};
 use crate::registry::Registry;
 use crate::source::{RequestContext, UpstreamName};
 use crate::statistics::Content;
@@ -155,8 +155,7 @@ impl Registry {
         // An engine that has the image already pulls it with one HEAD request.
         self.note_use(&context.repository, reference, &head.digest).await;
         if let Reference::Tag(tag) = reference {
-            let (repository, tag, digest) = (context.repository.clone(), tag.clone(), head.digest.clone());
-            self.pulls.looked_up(Lookup { repository, tag, digest });
+            self.pulls.lookups.insert((context.repository.clone(), head.digest.clone()), tag.clone());
         }
         Ok(head)
     }

@@ -45,7 +45,7 @@ impl Registry {
             let facts = view.facts(&pull.repository, &pull.digest)?;
             Ok(facts.map(|facts| facts.references.into_iter().map(|reference| reference.digest).collect()))
         };
-        let tag_of = |pull: &Pull| self.pulls.tag_of(&pull.repository, &pull.digest);
+        let tag_of = |pull: &Pull| self.pulls.lookups.get(&(pull.repository.clone(), pull.digest.clone()));
         images(&self.pulls(), references, tag_of)
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_runtime::metric::{Counter, Family};
-use dockless_runtime::{Clock, MetricRegistry, Runtime};
+use dockless_runtime::{Clock, Lru, MetricRegistry, Runtime};
 
 use crate::content::Origin;
 use crate::source::{Principal, RequestContext};
@@ -84,13 +84,6 @@ impl Drop for Delivery {
     }
 }
 
-/// A tag that a client looked up, and its manifest. Many clients do this before they pull by digest.
-pub(crate) struct Lookup {
-    pub(crate) repository: RepositoryName,
-    pub(crate) tag: Tag,
-    pub(crate) digest: Digest,
-}
-
 /// Whether a pull was of a manifest or a blob.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PulledContent {
@@ -103,7 +96,8 @@ pub enum PulledContent {
 /// The latest pulls, and counters by origin.
 pub(crate) struct Pulls {
     latest: Mutex<VecDeque<(Pull, Arc<Progress>)>>,
-    lookups: Mutex<VecDeque<Lookup>>,
+    /// The tag by which a manifest was last looked up. Many clients do that before they pull by digest.
+    pub(crate) lookups: Lru<(RepositoryName, Digest), Tag>,
     memory: Place,
     store: Place,
     sources: Vec<Place>,
@@ -137,7 +131,7 @@ impl Pulls {
         };
         Self {
             latest: Mutex::new(VecDeque::with_capacity(PULLS_MAX)),
-            lookups: Mutex::default(),
+            lookups: Lru::new(LOOKUPS_MAX),
             memory: place("memory"),
             store: place("store"),
             sources: sources.map(place).collect(),
@@ -153,23 +147,6 @@ impl Pulls {
             ..pull.clone()
         };
         latest.iter().rev().map(now).collect()
-    }
-
-    /// The tag by which a manifest was last looked up.
-    pub(crate) fn tag_of(&self, repository: &RepositoryName, digest: &Digest) -> Option<Tag> {
-        let lookups = self.lookups.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut newest_first = lookups.iter().rev();
-        let found = newest_first.find(|lookup| lookup.digest == *digest && lookup.repository == *repository);
-        found.map(|lookup| lookup.tag.clone())
-    }
-
-    /// Records the manifest of a tag that was looked up.
-    pub(crate) fn looked_up(&self, lookup: Lookup) {
-        let mut lookups = self.lookups.lock().unwrap_or_else(PoisonError::into_inner);
-        let oldest = if lookups.len() == LOOKUPS_MAX { lookups.pop_front() } else { None };
-        lookups.push_back(lookup);
-        drop(lookups);
-        drop(oldest);
     }
 
     /// Records a pull by `client` that was requested at `began` (on the clock of `runtime`). `sender` is the node that

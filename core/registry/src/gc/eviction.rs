@@ -12,6 +12,7 @@ use super::use_log::UseLog;
 use super::{GarbageCollector, PAGE, Run, Wait};
 use crate::error::Error;
 use crate::mirror::Mirror;
+use crate::page::scan;
 use crate::signatures::signature_subject;
 
 /// A run frees 1/10 of the limit, so that the next pull does not trigger another one.
@@ -62,14 +63,12 @@ impl GarbageCollector {
     /// The size of all copies, and the images, least recently used first.
     fn copies(&self, mirror: &Mirror) -> Result<(u64, Vec<Copy>), Error> {
         let view = self.local.view()?;
-        let (mut bytes, mut copies, mut after) = (0, Vec::new(), None::<String>);
-        loop {
-            let page = view.repositories(after.as_deref(), PAGE)?;
-            let Some(last) = page.last() else { break };
-            after = Some(last.to_string());
-            for repository in page.iter().filter(|repository| mirror.is_mirrored(repository)) {
-                bytes += view.usage(repository)?.bytes;
-                add_copies(&view, &self.uses.log, repository, &mut copies)?;
+        let (mut bytes, mut copies) = (0, Vec::new());
+        for repository in scan(|after, limit| view.repositories(after.map(RepositoryName::as_str), limit)) {
+            let repository = repository?;
+            if mirror.is_mirrored(&repository) {
+                bytes += view.usage(&repository)?.bytes;
+                add_copies(&view, &self.uses.log, &repository, &mut copies)?;
             }
         }
         copies.sort_by_key(|copy| copy.last_used_ms);
@@ -83,31 +82,27 @@ fn add_copies(
     repository: &RepositoryName,
     copies: &mut Vec<Copy>,
 ) -> Result<(), Error> {
-    let mut after = None;
-    loop {
-        let page = view.manifests(repository, after.as_ref(), PAGE)?;
-        let Some(last) = page.last() else { return Ok(()) };
-        after = Some(last.clone());
-        for digest in page {
-            match view.keeper(repository, &digest)? {
-                // It is removed with the manifest that it belongs to.
-                Some(Keeper::Untagged(_)) => continue,
-                Some(Keeper::Tag { of, .. }) if of != digest => continue,
-                _ => {}
-            }
-            let unused = view.unused_since(ReferenceKind::Manifest, repository, &digest)?;
-            let mut last_used_ms = uses.last_recorded(view, repository, &digest)?;
-            last_used_ms = last_used_ms.max(unused.map_or(0, |unused| unused.since_ms));
-            for tag in view.tags_of(repository, &digest, TAGS_MAX)? {
-                let since_ms = view.tagged_since(repository, &tag, &digest)?.unwrap_or(0);
-                last_used_ms = last_used_ms.max(since_ms);
-                if let Some(subject) = signature_subject(&tag) {
-                    last_used_ms = last_used_ms.max(uses.last_recorded(view, repository, &subject)?);
-                }
-            }
-            copies.push(Copy { last_used_ms, repository: repository.clone(), digest });
+    for digest in scan(|after, limit| view.manifests(repository, after, limit)) {
+        let digest = digest?;
+        match view.keeper(repository, &digest)? {
+            // It is removed with the manifest that it belongs to.
+            Some(Keeper::Untagged(_)) => continue,
+            Some(Keeper::Tag { of, .. }) if of != digest => continue,
+            _ => {}
         }
+        let unused = view.unused_since(ReferenceKind::Manifest, repository, &digest)?;
+        let mut last_used_ms = uses.last_recorded(view, repository, &digest)?;
+        last_used_ms = last_used_ms.max(unused.map_or(0, |unused| unused.since_ms));
+        for tag in view.tags_of(repository, &digest, TAGS_MAX)? {
+            let since_ms = view.tagged_since(repository, &tag, &digest)?.unwrap_or(0);
+            last_used_ms = last_used_ms.max(since_ms);
+            if let Some(subject) = signature_subject(&tag) {
+                last_used_ms = last_used_ms.max(uses.last_recorded(view, repository, &subject)?);
+            }
+        }
+        copies.push(Copy { last_used_ms, repository: repository.clone(), digest });
     }
+    Ok(())
 }
 
 impl Run<'_> {

@@ -9,6 +9,7 @@ use dockless_oci::{Digest, RepositoryName};
 use super::due_ms;
 use super::use_log::UseLog;
 use crate::error::Error;
+use crate::page::scan;
 use crate::settings::Settings;
 
 /// Entries that are read at once.
@@ -96,26 +97,17 @@ impl<'a> Forecast<'a> {
                 space.add(end.at_ms, size);
             }
         }
-        let (mut loose, mut after) = (Vec::new(), None);
-        loop {
-            let page = self.view.orphans(after.as_ref(), PAGE)?;
-            let Some(last) = page.last() else { return Ok((space, loose)) };
-            after = Some(last.digest.clone());
-            loose.extend(page);
-        }
+        let orphans = scan(|after: Option<&OrphanBlob>, limit| {
+            self.view.orphans(after.map(|last| &last.digest), limit)
+        });
+        Ok((space, orphans.collect::<Result<_, _>>()?))
     }
 
     fn listed(&self, kind: ReferenceKind) -> Result<Vec<Place>, Error> {
-        let (mut listed, mut after) = (Vec::new(), None::<Place>);
-        loop {
-            let last = after.as_ref().map(|(repository, digest)| (repository, digest));
-            let page = self.view.unused(kind, last, PAGE)?;
-            listed.extend(page.into_iter().map(|unused| (unused.repository, unused.digest)));
-            match listed.last() {
-                Some(last) if after.as_ref() != Some(last) => after = Some(last.clone()),
-                _ => return Ok(listed),
-            }
-        }
+        let rows = scan(|after: Option<&Unused>, limit| {
+            self.view.unused(kind, after.map(|last| (&last.repository, &last.digest)), limit)
+        });
+        rows.map(|unused| Ok(unused.map(|unused| (unused.repository, unused.digest))?)).collect()
     }
 
     /// When a manifest is removed.

@@ -16,14 +16,12 @@ use crate::error::Error;
 use crate::local::LocalStorage;
 use crate::mirror::Mirror;
 use crate::names::Freshness;
+use crate::page::scan;
 use crate::signatures::signature_subject;
 use crate::source::RequestContext;
 use crate::statistics::Content;
 
 pub use crate::settings::{Keep, Retention};
-
-/// Tags that are read at once.
-const PAGE: usize = 1_000;
 
 /// Tags that are removed concurrently, and share syncs of the journal.
 const AT_ONCE: usize = 64;
@@ -97,21 +95,19 @@ impl Pruner {
         until: Option<Duration>,
         inquiry: &mut Inquiry,
     ) -> Result<u64, Error> {
-        let (mut removed, mut after) = (0, None::<String>);
         if self.local.settings.retention.is_empty() {
             return Ok(0);
         }
-        loop {
-            let page = self.local.view()?.repositories(after.as_deref(), PAGE)?;
-            let Some(last) = page.last() else { return Ok(removed) };
-            after = Some(last.to_string());
-            for repository in page {
-                if until.is_some_and(|until| self.local.runtime.clock.monotonic() >= until) {
-                    return Ok(removed);
-                }
-                removed += self.expire_tags(&repository, HashSet::new(), inquiry).await?;
+        let (mut removed, ledger) = (0, &self.local.ledger);
+        for repository in
+            scan(|after, limit| ledger.view()?.repositories(after.map(RepositoryName::as_str), limit))
+        {
+            if until.is_some_and(|until| self.local.runtime.clock.monotonic() >= until) {
+                return Ok(removed);
             }
+            removed += self.expire_tags(&repository?, HashSet::new(), inquiry).await?;
         }
+        Ok(removed)
     }
 
     /// Applies the rule of a repository; returns the number of removed tags. `collected` are manifests that were just
@@ -330,27 +326,22 @@ struct DatedTag {
 }
 
 fn dated_tags(view: &View, repository: &RepositoryName) -> Result<Vec<DatedTag>, Error> {
-    let mut tags: Vec<DatedTag> = Vec::new();
-    loop {
-        let page = view.tags(repository, tags.last().map(|last| last.tag.as_str()), PAGE)?;
-        if page.is_empty() {
-            return Ok(tags);
+    let mut tags = Vec::new();
+    for row in scan(|after: Option<&(Tag, _)>, limit| {
+        view.tags(repository, after.map(|(tag, _)| tag.as_str()), limit)
+    }) {
+        let (tag, digest) = row?;
+        let since_ms = view.tagged_since(repository, &tag, &digest)?;
+        let change = view.change(repository, &Reference::Tag(tag.clone()))?;
+        let changed_ms = change.map_or(0, |change| change.stamp.time_ms);
+        let mut subject = signature_subject(&tag);
+        if subject.is_some() && !tag.as_str().contains('.') && !lists_referrers(view, repository, &digest)? {
+            // Some build tools tag images with a hash in the same form.
+            subject = None;
         }
-        for (tag, digest) in page {
-            let since_ms = view.tagged_since(repository, &tag, &digest)?;
-            let change = view.change(repository, &Reference::Tag(tag.clone()))?;
-            let changed_ms = change.map_or(0, |change| change.stamp.time_ms);
-            let mut subject = signature_subject(&tag);
-            if subject.is_some()
-                && !tag.as_str().contains('.')
-                && !lists_referrers(view, repository, &digest)?
-            {
-                // Some build tools tag images with a hash in the same form.
-                subject = None;
-            }
-            tags.push(DatedTag { tag, digest, since_ms, changed_ms, subject });
-        }
+        tags.push(DatedTag { tag, digest, since_ms, changed_ms, subject });
     }
+    Ok(tags)
 }
 
 /// Whether a manifest may be an index of the referrers tag schema: it lists no layers and no images without a subject.

@@ -16,11 +16,11 @@ use dockless_runtime::timeout;
 use futures_util::future::join;
 use serde::{Deserialize, Serialize};
 
-use super::PAGE;
 use super::pulled::RecentPulls;
 use super::use_log::UseLog;
 use crate::error::Error;
 use crate::local::LocalStorage;
+use crate::page::scan;
 
 pub use super::use_log::mark_uses_unknown;
 /// How long a pull waits until its use is recorded and announced. A stalled disk or member must not stop pulls.
@@ -227,16 +227,12 @@ impl UseTracker {
     fn list_uses(&self, repository: &RepositoryName) -> Result<Uses, Error> {
         // In this order, because compaction moves entries from the log to the ledger.
         let (mut unknown_until_ms, mut used_ms) = self.log.entries(repository);
-        let (view, mut after) = (self.local.view()?, None);
-        loop {
-            let page = view.manifests(repository, after.as_ref(), PAGE)?;
-            let Some(last) = page.last() else { break };
-            after = Some(last.clone());
-            for digest in page {
-                if let Some(pulled_ms) = view.pulled(repository, &digest)? {
-                    let at_ms = used_ms.entry(digest).or_default();
-                    *at_ms = pulled_ms.max(*at_ms);
-                }
+        let view = self.local.view()?;
+        for digest in scan(|after, limit| view.manifests(repository, after, limit)) {
+            let digest = digest?;
+            if let Some(pulled_ms) = view.pulled(repository, &digest)? {
+                let at_ms = used_ms.entry(digest).or_default();
+                *at_ms = pulled_ms.max(*at_ms);
             }
         }
         let mut manifests: Vec<_> = used_ms.into_iter().collect();

@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::io;
 use std::os::fd::BorrowedFd;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -16,6 +16,7 @@ use dockless_runtime::Clock;
 use dockless_store::{Blob, BlobRead, BlobStore, Sent, StoreError, UploadId};
 use tokio::sync::watch;
 
+use super::lock;
 use super::lookup::TransferError;
 
 /// The number of bytes at the end of a blob that are held back until its digest is verified.
@@ -357,10 +358,6 @@ impl BlobRead for Reader {
             let _ = changed.changed().await;
         }
     }
-}
-
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -98,14 +98,7 @@ impl SourceRequest {
             Ok(Some(SourceBlob::InPlace(blob))) => self.in_place(blob, digest).await,
             Ok(Some(SourceBlob::Foreign { size, bytes })) => {
                 let link = !self.tracked.traits.private;
-                let transfer = self.transfer(digest.clone(), link, size, bytes);
-                let taken = async move {
-                    match transfer.run().await {
-                        Ok(blob) => content(blob, &digest).await,
-                        Err(error) => error.into(),
-                    }
-                };
-                Response::Promise(taken.boxed())
+                promise_content(self.transfer(digest.clone(), link, size, bytes).run().boxed(), digest)
             }
             Ok(Some(SourceBlob::Streamed(blob))) => self.streamed(blob, digest),
         }
@@ -115,16 +108,8 @@ impl SourceRequest {
     fn streamed(self, blob: StreamedBlob, digest: Digest) -> Response<Found> {
         match self.arrive(blob, digest.clone()) {
             Ok(Arriving::Readable(download)) => Response::Good(Found::Arriving(download)),
-            Ok(Arriving::Unread(taken)) => {
-                let taken = async move {
-                    match taken.await {
-                        Ok(blob) => content(blob, &digest).await,
-                        Err(error) => error.into(),
-                    }
-                };
-                Response::Promise(taken.boxed())
-            }
-            Err(response) => response.into(),
+            Ok(Arriving::Unread(stored)) => promise_content(stored, digest),
+            Err(error) => error.into(),
         }
     }
 
@@ -205,7 +190,7 @@ impl SourceRequest {
             Ok(Some(SourceBlob::Streamed(blob))) => Response::Good(blob.size),
             Ok(Some(SourceBlob::Foreign { size: None, bytes })) => {
                 let link = !self.tracked.traits.private;
-                Response::Promise(size_of(self.transfer(digest, link, None, bytes)))
+                promise_size(self.transfer(digest, link, None, bytes).run().boxed())
             }
         }
     }
@@ -228,15 +213,12 @@ impl SourceRequest {
             Ok(Some(SourceBlob::Streamed(blob))) => {
                 return match self.arrive(blob, digest) {
                     Ok(Arriving::Readable(download)) => Response::Promise(size_once_whole(download)),
-                    Ok(Arriving::Unread(taken)) => Response::Promise(
-                        async move { taken.await.map_or_else(Into::into, |blob| Response::Good(blob.size)) }
-                            .boxed(),
-                    ),
+                    Ok(Arriving::Unread(stored)) => promise_size(stored),
                     Err(error) => error.into(),
                 };
             }
         };
-        Response::Promise(size_of(transfer))
+        promise_size(transfer.run().boxed())
     }
 
     /// A blob that is read in place. Small ones are verified first, so that another source can be asked if they are
@@ -310,7 +292,7 @@ enum Arriving {
     /// Clients can read it meanwhile.
     Readable(Arc<Download>),
     /// It must be verified completely before it is served.
-    Unread(BoxFuture<'static, Result<Blob, TransferError>>),
+    Unread(Storing),
 }
 
 /// Waits until a blob is complete; returns its size.
@@ -324,14 +306,22 @@ fn size_once_whole(download: Arc<Download>) -> BoxFuture<'static, Response<u64>>
     .boxed()
 }
 
-fn size_of(transfer: Transfer) -> BoxFuture<'static, Response<u64>> {
-    async move {
-        match transfer.run().await {
-            Ok(blob) => Response::Good(blob.size),
+/// A transfer that ends with the stored blob.
+type Storing = BoxFuture<'static, Result<Blob, TransferError>>;
+
+fn promise_size(stored: Storing) -> Response<u64> {
+    Response::Promise(
+        stored.map(|stored| stored.map_or_else(Into::into, |blob| Response::Good(blob.size))).boxed(),
+    )
+}
+
+fn promise_content(stored: Storing, digest: Digest) -> Response<Found> {
+    Response::Promise(Box::pin(async move {
+        match stored.await {
+            Ok(blob) => content(blob, &digest).await,
             Err(error) => error.into(),
         }
-    }
-    .boxed()
+    }))
 }
 
 /// Prepares a stored blob for clients. Small ones are read into memory.

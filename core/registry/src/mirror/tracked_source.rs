@@ -1,6 +1,6 @@
 //! A source with its health and negative caches.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use dockless_oci::RepositoryName;
@@ -8,6 +8,7 @@ use dockless_runtime::metric::{Counter, Family};
 
 use super::absence::Absences;
 use super::health::{Availability, Health};
+use super::lock;
 use super::lookup::LookupKey;
 use crate::source::{Source, SourceError, SourceTraits};
 
@@ -213,8 +214,4 @@ impl TrackedSource {
     fn cache_key(&self, key: &LookupKey) -> LookupKey {
         if self.traits.private { key.clone() } else { key.without_user() }
     }
-}
-
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }

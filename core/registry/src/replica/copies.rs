@@ -9,6 +9,7 @@ use dockless_oci::{Digest, RepositoryName};
 
 use crate::error::Error;
 use crate::gc::{due_ms, millis};
+use crate::page::scan;
 use crate::registry::Registry;
 
 /// Manifests that are read at once.
@@ -70,17 +71,13 @@ impl Registry {
     ) -> Result<BTreeSet<Digest>, Error> {
         let view = self.local.view()?;
         let before_ms = self.local.runtime.clock.unix_ms().saturating_sub(millis(idle));
-        let (mut idle, mut used, mut after) = (BTreeSet::new(), Vec::new(), None);
-        loop {
-            let page = view.manifests(repository, after.as_ref(), PAGE)?;
-            let Some(last) = page.last() else { break };
-            after = Some(last.clone());
-            for digest in page {
-                if last_use(&view, repository, &digest)? <= before_ms {
-                    idle.insert(digest);
-                } else {
-                    used.push(digest);
-                }
+        let (mut idle, mut used) = (BTreeSet::new(), Vec::new());
+        for digest in scan(|after, limit| view.manifests(repository, after, limit)) {
+            let digest = digest?;
+            if last_use(&view, repository, &digest)? <= before_ms {
+                idle.insert(digest);
+            } else {
+                used.push(digest);
             }
         }
         while !idle.is_empty()
