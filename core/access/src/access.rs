@@ -17,7 +17,7 @@ use crate::htpasswd::Htpasswd;
 use crate::issuer::{SharedClaims, TokenSigner};
 use crate::jwt::Audience;
 use crate::login::Logins;
-use crate::logouts::Logouts;
+use crate::logouts::{Logouts, SESSION_LIFETIME};
 use crate::openid::IdentityProvider;
 use crate::passwords::Passwords;
 use crate::policy::{Action, Policy, Rule};
@@ -26,9 +26,6 @@ use crate::secret;
 use crate::settings::Settings;
 use crate::throttle::Throttle;
 use crate::token::{KEY_BYTES, Purpose, Signer};
-
-/// How long a browser stays logged in: a working day.
-pub const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
 /// How long a link works: longer than most files are exchanged by BitTorrent.
 pub const LINK_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);

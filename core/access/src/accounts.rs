@@ -18,7 +18,7 @@ use crate::caller::Caller;
 use crate::pattern::Pattern;
 use crate::secret;
 
-pub(crate) use directory::{Directory, PublicRepositories, ReadToken};
+pub(crate) use directory::{Directory, ReadToken};
 use directory::{LINEAGE_MAX, ORGANISATION, PUBLIC, TOKEN, USER};
 pub use record::{Grant, Identity, Organisation, Permission, Role, Team, Token, User};
 pub(crate) use record::{decode, encode};

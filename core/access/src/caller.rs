@@ -4,10 +4,10 @@ use std::sync::{Arc, LazyLock};
 
 use dockless_oci::RepositoryName;
 
-use super::accounts::PublicRepositories;
-use super::pattern::Pattern;
-use super::policy::{ANONYMOUS, Action, Policy};
-use super::scope::{Resource, Scope};
+use crate::pattern::Pattern;
+use crate::policy::{ANONYMOUS, Action, Policy};
+use crate::public::PublicRepositories;
+use crate::scope::{Resource, Scope};
 
 /// On whose behalf content is requested, also from other places that hold images.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -18,6 +18,7 @@ pub mod openid;
 mod passwords;
 mod pattern;
 mod policy;
+mod public;
 mod scope;
 mod secret;
 mod secret_file;
@@ -27,7 +28,7 @@ mod tests;
 mod throttle;
 mod token;
 
-pub use access::{Access, Credentials, IssuedToken, LINK_LIFETIME, SESSION_LIFETIME};
+pub use access::{Access, Credentials, IssuedToken, LINK_LIFETIME};
 pub use accounts::{
     AccountError, AccountStore, Accounts, Grant, Identity, NewToken, Organisation, PASSWORD_CHARS_MIN,
     PUBLIC_PATTERNS_MAX, Permission, Role, RowChange, Rows, TOKENS_MAX, Team, Token, TokenRequest, User,
@@ -37,6 +38,7 @@ pub use error::{OpenError, Refusal, ScopesTooLong};
 pub use htpasswd::{Htpasswd, HtpasswdError};
 pub use issuer::{NoSigningKey, TokenServer, TokenSigner, VerifyingKey};
 pub use key::{KeyError, open_or_create_key};
+pub use logouts::SESSION_LIFETIME;
 pub use openid::{BegunLogin, IdentityProvider, NameProof, ProvenUser};
 pub use pattern::{PATTERN_BYTES_MAX, Pattern, PatternError};
 pub use policy::{ANONYMOUS, AUTHENTICATED, Action, Policy, PolicyError, RULES_MAX, Rule};

@@ -2,12 +2,15 @@
 //! and counts on all nodes of a cluster.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::access::SESSION_LIFETIME;
 use crate::accounts::{ATTEMPTS_MAX, AccountStore, RowChange, decode, encode};
 use crate::token::Claims;
+
+/// How long a browser stays logged in: a working day.
+pub const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
 /// The most ended sessions that are listed for a user. Beyond that, the user's oldest sessions all end.
 const LISTED_MAX: usize = 64;

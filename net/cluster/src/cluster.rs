@@ -21,7 +21,7 @@ use crate::identity::Identity;
 use crate::keyring::{Keyring, OnLoginKey};
 use crate::ledger::RaftLedger;
 use crate::member::{Content, Member, Parts};
-use crate::message::{Answer, Request};
+use crate::message::{Answer, PROTOCOL, Request};
 use crate::node_ledger::NodeLedger;
 use crate::peers::Peers;
 use crate::profile::{Profile, Versions};
@@ -29,9 +29,6 @@ use crate::roster::Exclusion;
 use crate::server;
 use crate::settings::Settings;
 use crate::{Token, TokenError};
-
-/// The name of the protocol between the nodes (ALPN).
-pub(crate) const PROTOCOL: &[u8] = b"dockless-cluster/1";
 
 /// Connections that the kernel queues until they are accepted.
 const BACKLOG: u32 = 1_024;

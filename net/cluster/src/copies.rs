@@ -15,8 +15,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 
 use crate::entry::{Members, Node};
 use crate::member::Member;
-use crate::message::Request;
-use crate::server::APPLIED_WITHIN;
+use crate::message::{APPLIED_WITHIN, Request};
 use crate::settings::Acknowledge;
 
 /// Blobs that are copied at the same time.

@@ -9,8 +9,6 @@ use openraft::alias::{EntryOf, LeaderIdOf, LogIdOf, StoredMembershipOf, VoteOf};
 use openraft::{EntryPayload, Membership};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::Machine;
-
 openraft::declare_raft_types!(
     pub(crate) Types:
         D = Proposal,
@@ -19,7 +17,6 @@ openraft::declare_raft_types!(
         Node = Node,
 );
 
-pub(crate) type Raft = openraft::Raft<Types, Machine>;
 pub(crate) type Entry = EntryOf<Types>;
 pub(crate) type LogId = LogIdOf<Types>;
 pub(crate) type LeaderId = LeaderIdOf<Types>;

@@ -13,9 +13,9 @@ use futures_util::future::join_all;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::Token;
-use crate::cluster::{Cluster, ClusterError, PROTOCOL, bind, is_empty};
+use crate::cluster::{Cluster, ClusterError, bind, is_empty};
 use crate::identity::Identity;
-use crate::message::{self, Answer, Request};
+use crate::message::{self, Answer, Greeting, PROTOCOL, Request};
 
 /// How long another founder may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -23,15 +23,6 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// How often the founders are asked, and how often the log says who is missing.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 const SAY_EVERY: Duration = Duration::from_secs(30);
-
-/// What a founder says of itself before it is in a cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(crate) struct Greeting {
-    /// Whether it is in the cluster.
-    pub(crate) joined: bool,
-    /// Whether it has images, which it would lose by joining.
-    pub(crate) has_images: bool,
-}
 
 /// What is to be done after all founders were asked.
 #[derive(Debug, PartialEq, Eq)]

@@ -10,8 +10,8 @@ use dockless_transport::{PeerStream, Secret, SecureChannel};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, watch};
 
-use crate::cluster::PROTOCOL;
 use crate::identity::Identity;
+use crate::message::PROTOCOL;
 use crate::peers::Dial;
 
 /// Told the key for login tokens whenever it changes; `None` outside a cluster.

@@ -220,3 +220,5 @@ impl RaftSnapshotBuilder<Types> for Builder {
         Ok(self.snapshot())
     }
 }
+
+pub(crate) type Raft = openraft::Raft<Types, Machine>;

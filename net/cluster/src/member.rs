@@ -20,10 +20,10 @@ use openraft::{Config, Instant as _, SnapshotPolicy};
 use tokio::sync::watch;
 
 use crate::copies;
-use crate::entry::{LeaderId, Members, Node, Progress, Proposal, Raft, from_json};
+use crate::entry::{LeaderId, Members, Node, Progress, Proposal, from_json};
 use crate::keyring::Keyring;
 use crate::log::RaftLog;
-use crate::machine::{Machine, Tickets};
+use crate::machine::{Machine, Raft, Tickets};
 use crate::message::{Answer, Proposed, Request, Seen};
 use crate::network::Network;
 use crate::peers::Peers;

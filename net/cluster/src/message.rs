@@ -7,21 +7,26 @@
 //! new [`Request::version`], and is sent only to members that have announced it.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_oci::{Digest, RepositoryName};
+use dockless_oci::{Algorithm, Digest, RepositoryName};
 use dockless_registry::gc::uses::Uses;
+use dockless_store::{StoreError, UploadId, UploadStatus};
 use dockless_transport::SECRET_BYTES;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::entry::{Ballot, Node, Position, Progress, from_json, to_json};
-use crate::founding::Greeting;
 use crate::profile::{Announcement, Versions};
 use crate::roster::Exclusion;
-use crate::rotation::Phase;
-use crate::uploads::{HeldUpload, UploadProblem};
+
+/// The name of the protocol between the nodes (ALPN).
+pub(crate) const PROTOCOL: &[u8] = b"dockless-cluster/1";
+
+/// How long this node may take to apply what another one has applied already.
+pub(crate) const APPLIED_WITHIN: Duration = Duration::from_secs(10);
 
 /// The longest message: entries for some MiB and one of the longest commands.
 const MESSAGE_BYTES_MAX: usize = 32 << 20;
@@ -257,6 +262,104 @@ fn take_part(bytes: &mut Bytes) -> io::Result<Bytes> {
     let part = bytes.slice(4..4 + length);
     *bytes = bytes.slice(4 + length..);
     Ok(part)
+}
+
+/// What a founder says of itself before it is in a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Greeting {
+    /// Whether it is in the cluster.
+    pub(crate) joined: bool,
+    /// Whether it has images, which it would lose by joining.
+    pub(crate) has_images: bool,
+}
+
+/// What the receiver of [`Request::Rotate`] does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Phase {
+    /// Lead all members through the other phases.
+    Coordinate,
+    /// Accept the secret too.
+    Stage,
+    /// Accept only this secret.
+    Commit,
+}
+
+/// The status of an upload, as nodes tell it to each other.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct HeldUpload {
+    repository: String,
+    subject: String,
+    offset: u64,
+    begun_ms: u64,
+    touched_ms: u64,
+    hint: Option<String>,
+}
+
+/// Why an upload does not go on. The other node tells its client the same.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum UploadProblem {
+    Unknown,
+    Fenced,
+    Offset { held: u64 },
+    TooLarge { limit: u64 },
+    DiskFull,
+    Other(String),
+}
+
+impl From<StoreError> for UploadProblem {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::UploadUnknown => Self::Unknown,
+            StoreError::Fenced => Self::Fenced,
+            StoreError::OffsetMismatch { held } => Self::Offset { held },
+            StoreError::TooLarge { limit } => Self::TooLarge { limit },
+            StoreError::DiskFull => Self::DiskFull,
+            other => Self::Other(other.to_string()),
+        }
+    }
+}
+
+impl From<UploadProblem> for StoreError {
+    fn from(problem: UploadProblem) -> Self {
+        match problem {
+            UploadProblem::Unknown => Self::UploadUnknown,
+            UploadProblem::Fenced => Self::Fenced,
+            UploadProblem::Offset { held } => Self::OffsetMismatch { held },
+            UploadProblem::TooLarge { limit } => Self::TooLarge { limit },
+            UploadProblem::DiskFull => Self::DiskFull,
+            UploadProblem::Other(why) => Self::Io(why),
+        }
+    }
+}
+
+impl From<UploadStatus> for HeldUpload {
+    fn from(status: UploadStatus) -> Self {
+        Self {
+            repository: status.repository.to_string(),
+            subject: status.subject,
+            offset: status.offset,
+            begun_ms: status.begun_ms,
+            touched_ms: status.touched_ms,
+            hint: status.hint.map(|hint| hint.as_str().to_owned()),
+        }
+    }
+}
+
+impl HeldUpload {
+    /// `None` if another release wrote something that this one does not know.
+    pub(crate) fn status(self, id: &UploadId) -> Option<UploadStatus> {
+        Some(UploadStatus {
+            id: id.clone(),
+            repository: RepositoryName::parse(&self.repository).ok()?,
+            subject: self.subject,
+            offset: self.offset,
+            begun_ms: self.begun_ms,
+            touched_ms: self.touched_ms,
+            hint: self.hint.and_then(|hint| Algorithm::parse(&hint).ok()),
+        })
+    }
 }
 
 #[cfg(test)]

@@ -3,13 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use openraft::EntryPayload;
-use openraft::async_runtime::watch::WatchReceiver as _;
-
-use crate::entry::{Entry, LogId};
-use crate::member::Member;
-use crate::profile::Versions;
-use crate::roster::Exclusion;
+use crate::entry::LogId;
 
 /// The last entry that a running member has applied. This node supports no candidate with a shorter log, itself included.
 ///
@@ -34,28 +28,5 @@ impl ElectionFloor {
             true => Ok(()),
             false => Err("the candidate may lack changes that another member has applied"),
         }
-    }
-}
-
-impl Member {
-    /// Refuses entries that this node could not apply, before they get into its log.
-    pub(crate) fn check_entries(&self, previous: Option<LogId>, entries: &[Entry]) -> Result<(), String> {
-        let applied = self.raft.metrics().borrow_watched().last_applied;
-        let replaces_applied = |id: LogId| {
-            applied.is_some_and(|applied| id.index <= applied.index && id.leader_id > applied.leader_id)
-        };
-        if previous.into_iter().chain(entries.iter().map(|entry| entry.log_id)).any(replaces_applied) {
-            self.exclude(Exclusion::Diverged);
-            return Err(Exclusion::Diverged.to_string());
-        }
-        let is_newer = |entry: &Entry| match &entry.payload {
-            EntryPayload::Normal(proposal) => proposal.record.first() > Some(&Versions::OWN.records),
-            _ => false,
-        };
-        if entries.iter().any(is_newer) {
-            self.is_outdated.store(true, Ordering::Relaxed);
-            return Err("this node needs a newer release".to_owned());
-        }
-        Ok(())
     }
 }

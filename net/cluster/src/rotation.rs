@@ -4,30 +4,17 @@
 use std::time::Duration;
 
 use dockless_transport::{SECRET_BYTES, Secret};
-use serde::{Deserialize, Serialize};
 
 use crate::Token;
 use crate::cluster::{Cluster, ClusterError};
 use crate::member::Member;
-use crate::message::{Answer, Request};
+use crate::message::{Answer, Phase, Request};
 
 /// Secrets of interrupted rotations that a member keeps. Each costs a handshake when it dials.
 const STAGED_MAX: usize = 16;
 
 /// How long a member may take to store a secret.
 const STORE_MAX: Duration = Duration::from_secs(10);
-
-/// What the receiver of [`Request::Rotate`] does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Phase {
-    /// Lead all members through the other phases.
-    Coordinate,
-    /// Accept the secret too.
-    Stage,
-    /// Accept only this secret.
-    Commit,
-}
 
 impl Cluster {
     /// Replaces the secret on all members, which must all answer, and returns the new token.

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,17 +13,18 @@ use dockless_runtime::{OpenMode, timeout};
 use dockless_store::READ_BYTES_MAX;
 use dockless_transport::{PeerStream, Secret, SecureChannel};
 use openraft::alias::SnapshotMetaOf;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
-use openraft::{Snapshot, SnapshotMeta};
+use openraft::{EntryPayload, Snapshot, SnapshotMeta};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-use crate::entry::{LeaderId, LogId, Progress, Proposal, Types, Vote, decode_entry};
-use crate::founding::Greeting;
+use crate::entry::{Entry, LeaderId, LogId, Progress, Proposal, Types, Vote, decode_entry};
 use crate::machine::State;
 use crate::member::Member;
-use crate::message::{self, Answer, Appended, Request};
+use crate::message::{self, APPLIED_WITHIN, Answer, Appended, Greeting, Request};
+use crate::profile::Versions;
 use crate::roster::Exclusion;
 use crate::visible::SHOWN_WITHIN;
 
@@ -31,9 +33,6 @@ const CONNECTIONS_MAX: usize = 1_024;
 
 /// How long a node may take no bytes, or send none in the middle of a message.
 const STALL_MAX: Duration = Duration::from_secs(20);
-
-/// How long this node may take to apply what another one has applied already.
-pub(crate) const APPLIED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Bytes of a snapshot that are written at once.
 const PIECE_BYTES: usize = 1 << 20;
@@ -305,5 +304,26 @@ impl Member {
             offset += piece.len() as u64;
         }
         stream.flush().await
+    }
+
+    /// Refuses entries that this node could not apply, before they get into its log.
+    pub(crate) fn check_entries(&self, previous: Option<LogId>, entries: &[Entry]) -> Result<(), String> {
+        let applied = self.raft.metrics().borrow_watched().last_applied;
+        let replaces_applied = |id: LogId| {
+            applied.is_some_and(|applied| id.index <= applied.index && id.leader_id > applied.leader_id)
+        };
+        if previous.into_iter().chain(entries.iter().map(|entry| entry.log_id)).any(replaces_applied) {
+            self.exclude(Exclusion::Diverged);
+            return Err(Exclusion::Diverged.to_string());
+        }
+        let is_newer = |entry: &Entry| match &entry.payload {
+            EntryPayload::Normal(proposal) => proposal.record.first() > Some(&Versions::OWN.records),
+            _ => false,
+        };
+        if entries.iter().any(is_newer) {
+            self.is_outdated.store(true, Ordering::Relaxed);
+            return Err("this node needs a newer release".to_owned());
+        }
+        Ok(())
     }
 }

@@ -12,8 +12,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
-use dockless_oci::digest::Algorithm;
-use dockless_oci::{Digest, RepositoryName};
+use dockless_oci::Digest;
 use dockless_runtime::clock::Elapsed;
 use dockless_runtime::timeout;
 use dockless_store::{
@@ -23,13 +22,12 @@ use dockless_store::{
 use dockless_transport::PeerStream;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::cluster::Cluster;
 use crate::entry::Node;
 use crate::member::Member;
-use crate::message::{self, Answer, Request};
+use crate::message::{self, Answer, HeldUpload, Request};
 use crate::peers::exchange;
 
 /// How long a node may take to answer a question about an upload.
@@ -43,83 +41,6 @@ const CLIENT_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 /// The longest piece in which bytes are passed on.
 const PIECE_BYTES_MAX: usize = 1 << 20;
-
-/// The status of an upload, as nodes tell it to each other.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct HeldUpload {
-    repository: String,
-    subject: String,
-    offset: u64,
-    begun_ms: u64,
-    touched_ms: u64,
-    hint: Option<String>,
-}
-
-/// Why an upload does not go on. The other node tells its client the same.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum UploadProblem {
-    Unknown,
-    Fenced,
-    Offset { held: u64 },
-    TooLarge { limit: u64 },
-    DiskFull,
-    Other(String),
-}
-
-impl From<StoreError> for UploadProblem {
-    fn from(error: StoreError) -> Self {
-        match error {
-            StoreError::UploadUnknown => Self::Unknown,
-            StoreError::Fenced => Self::Fenced,
-            StoreError::OffsetMismatch { held } => Self::Offset { held },
-            StoreError::TooLarge { limit } => Self::TooLarge { limit },
-            StoreError::DiskFull => Self::DiskFull,
-            other => Self::Other(other.to_string()),
-        }
-    }
-}
-
-impl From<UploadProblem> for StoreError {
-    fn from(problem: UploadProblem) -> Self {
-        match problem {
-            UploadProblem::Unknown => Self::UploadUnknown,
-            UploadProblem::Fenced => Self::Fenced,
-            UploadProblem::Offset { held } => Self::OffsetMismatch { held },
-            UploadProblem::TooLarge { limit } => Self::TooLarge { limit },
-            UploadProblem::DiskFull => Self::DiskFull,
-            UploadProblem::Other(why) => Self::Io(why),
-        }
-    }
-}
-
-impl From<UploadStatus> for HeldUpload {
-    fn from(status: UploadStatus) -> Self {
-        Self {
-            repository: status.repository.to_string(),
-            subject: status.subject,
-            offset: status.offset,
-            begun_ms: status.begun_ms,
-            touched_ms: status.touched_ms,
-            hint: status.hint.map(|hint| hint.as_str().to_owned()),
-        }
-    }
-}
-
-impl HeldUpload {
-    /// `None` if another release wrote something that this one does not know.
-    fn status(self, id: &UploadId) -> Option<UploadStatus> {
-        Some(UploadStatus {
-            id: id.clone(),
-            repository: RepositoryName::parse(&self.repository).ok()?,
-            subject: self.subject,
-            offset: self.offset,
-            begun_ms: self.begun_ms,
-            touched_ms: self.touched_ms,
-            hint: self.hint.and_then(|hint| Algorithm::parse(&hint).ok()),
-        })
-    }
-}
 
 /// The blobs of this node, with the uploads of the whole cluster.
 pub struct ClusterStore {

@@ -24,11 +24,12 @@ use libp2p::{Multiaddr, PeerId, StreamProtocol, Swarm, dcutr, identify, mdns, pi
 use tokio::sync::{mpsc, oneshot};
 
 use crate::dial_back;
-use crate::discovery::{Settings, Shared};
 use crate::http_streams::HttpStreams;
 use crate::identity::{node_of, peer_of};
 use crate::member::Member;
 use crate::records::{NAMED_MAX, Records};
+use crate::settings::Settings;
+use crate::shared::Shared;
 use crate::transport::{ip_address, multiaddr, socket_address};
 
 pub(crate) const KADEMLIA: StreamProtocol = StreamProtocol::new("/dockless/kad/1");

@@ -12,8 +12,8 @@ use tokio_util::compat::FuturesAsyncReadCompatExt as _;
 
 use crate::certificate::Certificates;
 use crate::dial;
-use crate::discovery::Shared;
 use crate::identity::node_of;
+use crate::shared::Shared;
 
 pub(crate) const DIAL_BACK: StreamProtocol = StreamProtocol::new("/dockless/dial-back/1");
 

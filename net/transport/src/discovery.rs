@@ -1,31 +1,29 @@
 //! The handle of a node's swarm connections.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dockless_meta::NodeId;
-use dockless_runtime::metric::Counter;
-use dockless_runtime::{Clock, Runtime, timeout};
+use dockless_runtime::{Runtime, timeout};
 use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::transport::Boxed;
 use libp2p::kad::KBucketKey;
 use libp2p::{Multiaddr, PeerId, relay};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio_util::compat::FuturesAsyncReadCompatExt as _;
-use tokio_util::io::{InspectReader, InspectWriter};
 
 use crate::actor::{self, Actor, Command};
 use crate::certificate::Certificates;
 use crate::dial;
 use crate::dial_back::{self, DIAL_BACK};
 use crate::http_streams::{HTTP_OVER_LIBP2P, HttpStreams};
-use crate::identity::{NodeKey, peer_of};
+use crate::identity::peer_of;
 use crate::member::{Member, agent, with_upstreams};
-use crate::secret::{Former, Secret};
+use crate::settings::Settings;
+use crate::shared::{Shared, millis};
 use crate::transport::{self, Incoming, PeerStream, Secure, multiaddr};
 
 /// Commands that may wait for the task.
@@ -38,55 +36,8 @@ const REACHED_WITHIN: Duration = Duration::from_secs(3);
 /// connection.
 const DIRECT_WITHIN: Duration = Duration::from_secs(1);
 
-/// Smaller reads and writes do not count as use of a route. Heartbeats would keep a needless relay for ever.
-const TRANSFER_BYTES_MIN: usize = 512;
-
 /// How long HTTP then keeps using the existing connection.
 const INDIRECT_FOR: Duration = Duration::from_secs(300);
-
-/// The maximum number of remembered addresses with the key of this node. One clone among them is enough to notice.
-const OWN_KEY_ADDRESSES_MAX: usize = 16;
-
-/// Settings of a node in its swarm.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// The secret of the swarm.
-    pub secret: Secret,
-    /// Secrets that were replaced by it.
-    pub former: Vec<Former>,
-    /// The key of this node.
-    pub key: NodeKey,
-    /// The addresses to listen on for other nodes.
-    pub listen: Vec<SocketAddr>,
-    /// Additional addresses by which others can reach this node.
-    pub advertise: Vec<SocketAddr>,
-    /// Host names or addresses with ports, of which at least one should lead to a member. They are looked up again
-    /// while no member is connected, so that a name may get other addresses.
-    pub bootstrap: Vec<String>,
-    /// Known members from the previous run.
-    pub remembered: Vec<Member>,
-    /// Whether to look for members in the same LAN.
-    pub mdns: bool,
-    /// The host name that other members show.
-    pub name: String,
-    /// Whether users log in to this node.
-    pub accounts: bool,
-    /// The zone of this node, or nothing.
-    pub zone: String,
-    /// The names of the registries that this node mirrors.
-    pub upstreams: Vec<String>,
-    /// Counters of lookups for providers.
-    pub lookups: LookupCounters,
-}
-
-/// Metrics of lookups for providers.
-#[derive(Debug, Clone, Default)]
-pub struct LookupCounters {
-    /// Lookups that ended.
-    pub ended: Counter,
-    /// Requests that they sent to other members.
-    pub requests: Counter,
-}
 
 /// Why a node cannot join the swarm.
 #[derive(Debug, thiserror::Error)]
@@ -114,95 +65,6 @@ pub struct Discovery {
     commands: mpsc::Sender<Command>,
     pub(crate) streams: libp2p_stream::Control,
     shared: Arc<Shared>,
-}
-
-/// The state that the task shares with its handles.
-pub(crate) struct Shared {
-    members: Mutex<BTreeMap<NodeId, Member>>,
-    /// The known addresses of this node.
-    addresses: Mutex<Vec<SocketAddr>>,
-    /// Other addresses at which the key of this node answered, and whether each is still to be checked for a clone.
-    own_key_at: Mutex<BTreeMap<SocketAddr, bool>>,
-    /// Whether the bootstrap names may lead to another node than this one.
-    pub(crate) names_others: AtomicBool,
-    changed: watch::Sender<u64>,
-    /// Members that exchange HTTP with this node over libp2p connections.
-    routes: Mutex<HashMap<NodeId, Arc<Route>>>,
-}
-
-/// HTTP over the libp2p connections to one member. Times are those of the monotonic clock, in milliseconds.
-#[derive(Default)]
-struct Route {
-    /// When data was last sent or received.
-    used_ms: AtomicU64,
-    /// Until when no direct connection is tried, because the last attempt failed.
-    only_way_until_ms: AtomicU64,
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-impl Shared {
-    fn routes(&self) -> MutexGuard<'_, HashMap<NodeId, Arc<Route>>> {
-        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// When HTTP last went over the libp2p connections to a member; `None` for never.
-    pub(crate) fn route_used(&self, node: &NodeId) -> Option<Duration> {
-        self.routes().get(node).map(|route| Duration::from_millis(route.used_ms.load(Ordering::Relaxed)))
-    }
-
-    /// Forgets the route to a member that has disconnected.
-    pub(crate) fn forget_route(&self, node: &NodeId) {
-        self.routes().remove(node);
-    }
-
-    /// Notes when a stream to or from a member is used.
-    pub(crate) fn watch(&self, clock: &Arc<dyn Clock>, node: &NodeId, stream: libp2p::Stream) -> PeerStream {
-        let route = self.routes().entry(*node).or_default().clone();
-        let clock = clock.clone();
-        let note = move |bytes: &[u8]| {
-            if bytes.len() >= TRANSFER_BYTES_MIN {
-                route.used_ms.store(millis(clock.monotonic()), Ordering::Relaxed);
-            }
-        };
-        Box::new(InspectReader::new(InspectWriter::new(stream.compat(), note.clone()), note))
-    }
-
-    pub(crate) fn members(&self) -> MutexGuard<'_, BTreeMap<NodeId, Member>> {
-        // The map is valid after each step, even after a panic.
-        self.members.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn addresses(&self) -> MutexGuard<'_, Vec<SocketAddr>> {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn own_key_at(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, bool>> {
-        self.own_key_at.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn found_own_key(&self, address: SocketAddr) {
-        let mut known = self.own_key_at();
-        if known.len() >= OWN_KEY_ADDRESSES_MAX {
-            known.pop_last();
-        }
-        known.insert(address, true);
-    }
-
-    /// Adds an address of this node.
-    pub(crate) fn listens_on(&self, address: SocketAddr) {
-        let mut addresses = self.addresses();
-        if !addresses.contains(&address) {
-            addresses.push(address);
-        }
-    }
-
-    /// Notifies about members that connected or disconnected.
-    pub(crate) fn tell(&self) {
-        self.changed.send_modify(|count| *count += 1);
-    }
 }
 
 impl std::fmt::Debug for Discovery {

@@ -19,8 +19,8 @@ use libp2p::swarm::{
 use libp2p::{Multiaddr, PeerId, StreamProtocol};
 use tokio::sync::mpsc;
 
-use crate::discovery::Shared;
 use crate::identity::node_of;
+use crate::shared::Shared;
 use crate::transport::IncomingStream;
 
 /// The protocol of the streams.

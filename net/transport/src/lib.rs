@@ -17,6 +17,8 @@ mod identity;
 mod member;
 mod records;
 mod secret;
+mod settings;
+mod shared;
 #[cfg(test)]
 mod simulation;
 #[cfg(test)]
@@ -25,9 +27,10 @@ mod token;
 mod transport;
 
 pub use channel::SecureChannel;
-pub use discovery::{Discovery, LookupCounters, Settings, StartError};
+pub use discovery::{Discovery, StartError};
 pub use identity::{NodeKey, verify};
 pub use member::{Member, PROTOCOL};
 pub use secret::{Former, SECRET_BYTES, Secret};
+pub use settings::{LookupCounters, Settings};
 pub use token::{ClusterToken, JoinToken, SwarmToken, TokenError, TokenKind, with_port};
 pub use transport::{Incoming, IncomingStream, PeerStream};

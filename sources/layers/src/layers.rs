@@ -1,35 +1,22 @@
 //! The layers of one engine, read from its storage directory.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dockless_oci::Digest;
 use dockless_runtime::disk::ForeignRoot;
-use dockless_runtime::{Lru, Runtime, Stat};
+use dockless_runtime::{Lru, Runtime};
 use dockless_store::Blob;
 use tokio::sync::Mutex as Turn;
 
 use crate::assemble::Fault;
 use crate::blocking::{BlockingError, BlockingLimits, BlockingPool, LOOK_TIME_MAX};
-use crate::file::EngineFile;
 use crate::metadata::{MetadataReader, Reservation};
-use crate::open_layer::OpenLayer;
+use crate::open_layer::{Identity, LayerLocation, OpenLayer};
 use crate::reader::{LayerReader, ReadObserver, Windows};
 use crate::state::LayerState;
-
-/// The files from which a layer is rebuilt.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct LayerLocation {
-    /// The digest of the layer's tar.
-    pub diff_id: Digest,
-    /// The tar-split metadata (gzipped JSON).
-    pub split: EngineFile,
-    /// The directory with the unpacked files.
-    pub root: PathBuf,
-}
 
 /// Why a layer cannot be read from disk.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -88,13 +75,6 @@ pub(crate) struct Opening {
     /// Held while the metadata is parsed, even if nobody waits any more.
     turn: Arc<Turn<()>>,
     ready: OnceLock<Arc<OpenLayer>>,
-}
-
-/// A layer with the state of its metadata file. What is known of it holds until that file changes.
-#[derive(Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Identity {
-    pub(crate) place: LayerLocation,
-    pub(crate) split: Stat,
 }
 
 impl Layers {

@@ -18,4 +18,5 @@ mod tar;
 #[cfg(test)]
 mod tests;
 
-pub use layers::{LayerError, LayerLocation, Layers};
+pub use layers::{LayerError, Layers};
+pub use open_layer::LayerLocation;

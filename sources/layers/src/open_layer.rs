@@ -1,17 +1,19 @@
 //! A layer whose metadata is parsed. Its readers share the hash and the checksums.
 
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use dockless_oci::Digest;
 use dockless_oci::digest::Hasher;
-use dockless_runtime::Lru;
+use dockless_runtime::{Lru, Stat};
 use tokio::sync::{Mutex as Turn, OwnedMutexGuard, OwnedSemaphorePermit};
 
-use super::assemble::{Fault, FirstPass, Pieces, TarAssembler};
-use super::layers::Identity;
-use super::layout::{Layout, PIECE_BYTES, Part, Unpacked};
+use crate::assemble::{Fault, FirstPass, Pieces, TarAssembler};
+use crate::file::EngineFile;
+use crate::layout::{Layout, PIECE_BYTES, Part, Unpacked};
 
 /// Memory for piece checksums per layer: enough for 64 GiB of large files.
 const PIECES_BYTES_MAX: u64 = 2 << 20;
@@ -219,4 +221,22 @@ impl Pass {
             Self::Done(pieces) => Some(pieces.clone()),
         }
     }
+}
+
+/// The files from which a layer is rebuilt.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct LayerLocation {
+    /// The digest of the layer's tar.
+    pub diff_id: Digest,
+    /// The tar-split metadata (gzipped JSON).
+    pub split: EngineFile,
+    /// The directory with the unpacked files.
+    pub root: PathBuf,
+}
+
+/// A layer with the state of its metadata file. What is known of it holds until that file changes.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Identity {
+    pub(crate) place: LayerLocation,
+    pub(crate) split: Stat,
 }

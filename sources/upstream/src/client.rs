@@ -16,7 +16,7 @@ use reqwest::{Response, Url};
 use crate::address::UpstreamAddress;
 use crate::limits::{Limits, Operation, Pulls};
 use crate::login::{Account, AccountFiles, Logins};
-use crate::upstream::{Settings, UpstreamMetrics};
+use crate::settings::{Settings, UpstreamMetrics};
 
 /// The time limit for connecting.
 const CONNECT_MAX: Duration = Duration::from_secs(5);

@@ -13,6 +13,7 @@ mod limits;
 mod login;
 mod name;
 mod public;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod upstream;
@@ -22,4 +23,5 @@ pub use address::{UpstreamAddress, UpstreamAddressError};
 pub use credential_program::CredentialProgram;
 pub use login::{Account, AccountFiles, Credentials};
 pub use public::PublicBlobs;
-pub use upstream::{FRESH_FOR, Settings, UpstreamMetrics, UpstreamRegistry};
+pub use settings::{FRESH_FOR, Settings, UpstreamMetrics};
+pub use upstream::UpstreamRegistry;

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use reqwest::Response;
 
 use crate::client::{Request, STALL_MAX, UpstreamClient};
-use crate::upstream::{Settings, UpstreamMetrics};
+use crate::settings::{Settings, UpstreamMetrics};
 
 /// Reads blobs without a login. Registries that want a token get an anonymous one.
 pub struct PublicBlobs {

@@ -1,12 +1,13 @@
 //! All accounts at one moment, with the rights that follow from them.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use super::record::{Grant, Organisation, Permission, Public, Role, Token, User, decode};
 use super::store::Rows;
 use crate::pattern::Pattern;
-use crate::policy::{AUTHENTICATED, Action, Policy, Rule};
+use crate::policy::{AUTHENTICATED, Policy, Rule};
+use crate::public::PublicRepositories;
 
 pub(super) const USER: &str = "user/";
 pub(super) const ORGANISATION: &str = "organisation/";
@@ -36,37 +37,6 @@ pub(crate) struct ReadToken {
     pub(crate) record: Token,
     /// `None` if it is as good as a password.
     pub(crate) grants: Option<Arc<Policy>>,
-}
-
-/// The repositories that everybody may list and pull.
-#[derive(Debug, Default)]
-pub(crate) struct PublicRepositories {
-    /// There may be very many single ones.
-    names: HashSet<String>,
-    /// At most [`PUBLIC_PATTERNS_MAX`](super::PUBLIC_PATTERNS_MAX), as each request tries them all.
-    patterns: Vec<Pattern>,
-}
-
-impl PublicRepositories {
-    pub(crate) fn allows(&self, repository: &str, action: Action) -> bool {
-        matches!(action, Action::Pull | Action::Catalog)
-            && (self.names.contains(repository) || self.patterns.iter().any(|one| one.matches(repository)))
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.names.is_empty() && self.patterns.is_empty()
-    }
-
-    pub(super) fn patterns(&self) -> &[Pattern] {
-        &self.patterns
-    }
-
-    /// What the names of public repositories begin with; `None` if there are more than `limit`.
-    pub(crate) fn prefixes(&self, limit: usize) -> Option<impl Iterator<Item = &str>> {
-        let few = self.names.len() + self.patterns.len() <= limit;
-        let names = self.names.iter().map(String::as_str);
-        few.then(|| names.chain(self.patterns.iter().map(Pattern::literal_prefix)))
-    }
 }
 
 impl Directory {

@@ -3,8 +3,7 @@
 use dockless_oci::digest::Digest;
 
 use crate::change::{Member, NodeId, SIGNATURE_BYTES, Stamp};
-use crate::record::RecordError;
-use crate::record::field::{FieldReader, FieldWriter};
+use crate::record::field::{FieldReader, FieldWriter, RecordError};
 
 /// The newest known change of a name.
 #[derive(Clone, Debug, PartialEq, Eq)]

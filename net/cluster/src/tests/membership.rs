@@ -7,10 +7,9 @@ use openraft::EntryPayload;
 use super::*;
 use crate::entry::{self, Entry, Position, Proposal, Vote, encode_entry};
 use crate::member::Member;
-use crate::message::{Proposed, Request};
+use crate::message::{Phase, Proposed, Request};
 use crate::profile::Versions;
 use crate::roster::Exclusion;
-use crate::rotation::Phase;
 
 fn member(node: &Node) -> Arc<Member> {
     node.cluster.member().unwrap()

@@ -16,7 +16,7 @@ const META_INFO: u32 = 0x14;
 const CONTENT: u32 = 0x15;
 const SIGNATURE_INFO: u32 = 0x16;
 const SIGNATURE_VALUE: u32 = 0x17;
-const ORDER: [u32; 5] = [super::interest::NAME, META_INFO, CONTENT, SIGNATURE_INFO, SIGNATURE_VALUE];
+const ORDER: [u32; 5] = [super::name::NAME, META_INFO, CONTENT, SIGNATURE_INFO, SIGNATURE_VALUE];
 const CONTENT_TYPE: u32 = 0x18;
 const FRESHNESS: u32 = 0x19;
 const FINAL_BLOCK: u32 = 0x1A;
@@ -156,7 +156,7 @@ impl DataFields {
         // Space for the header, whose length is known only after signing.
         let mut wire = Vec::with_capacity(name.value().len() + content.len() + 256);
         wire.resize(HEADER_BYTES_MAX, 0);
-        tlv::put(&mut wire, super::interest::NAME, name.value());
+        tlv::put(&mut wire, super::name::NAME, name.value());
         let mut meta = Vec::with_capacity(32);
         if self.content_type != content_type::BLOB {
             tlv::put_number(&mut meta, CONTENT_TYPE, self.content_type);

@@ -5,13 +5,12 @@ use std::time::Duration;
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 
-use super::name::{Name, kind};
+use super::name::{NAME, Name, kind};
 use super::signature::Signer;
 use super::tlv::{self, Element, Fields, Malformed, Reader};
 
 /// The type of an Interest.
 pub const INTEREST: u32 = 5;
-pub(super) const NAME: u32 = 7;
 const CAN_BE_PREFIX: u32 = 0x21;
 const MUST_BE_FRESH: u32 = 0x12;
 const FORWARDING_HINT: u32 = 0x1E;

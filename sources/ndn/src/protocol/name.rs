@@ -9,6 +9,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_e
 
 use super::tlv::{self, Malformed, Reader};
 
+/// The type of a name.
+pub(super) const NAME: u32 = 7;
+
 /// The types of components.
 pub mod kind {
     /// The SHA-256 of a Data packet. Only in Interests.
@@ -88,7 +91,7 @@ impl Name {
     /// The name as an element.
     #[must_use]
     pub fn to_element(&self) -> Vec<u8> {
-        tlv::element(super::interest::NAME, &self.value)
+        tlv::element(NAME, &self.value)
     }
 
     /// The components.

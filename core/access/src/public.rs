@@ -1,0 +1,37 @@
+//! Public repositories.
+
+use std::collections::HashSet;
+
+use crate::pattern::Pattern;
+use crate::policy::Action;
+
+/// The repositories that everybody may list and pull.
+#[derive(Debug, Default)]
+pub(crate) struct PublicRepositories {
+    /// There may be very many single ones.
+    pub(crate) names: HashSet<String>,
+    /// At most `PUBLIC_PATTERNS_MAX`, as each request tries them all.
+    pub(crate) patterns: Vec<Pattern>,
+}
+
+impl PublicRepositories {
+    pub(crate) fn allows(&self, repository: &str, action: Action) -> bool {
+        matches!(action, Action::Pull | Action::Catalog)
+            && (self.names.contains(repository) || self.patterns.iter().any(|one| one.matches(repository)))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.names.is_empty() && self.patterns.is_empty()
+    }
+
+    pub(crate) fn patterns(&self) -> &[Pattern] {
+        &self.patterns
+    }
+
+    /// What the names of public repositories begin with; `None` if there are more than `limit`.
+    pub(crate) fn prefixes(&self, limit: usize) -> Option<impl Iterator<Item = &str>> {
+        let few = self.names.len() + self.patterns.len() <= limit;
+        let names = self.names.iter().map(String::as_str);
+        few.then(|| names.chain(self.patterns.iter().map(Pattern::literal_prefix)))
+    }
+}

@@ -1,0 +1,50 @@
+//! The settings of a node in its swarm.
+
+use std::net::SocketAddr;
+
+use dockless_runtime::metric::Counter;
+
+use crate::identity::NodeKey;
+use crate::member::Member;
+use crate::secret::{Former, Secret};
+
+/// Settings of a node in its swarm.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The secret of the swarm.
+    pub secret: Secret,
+    /// Secrets that were replaced by it.
+    pub former: Vec<Former>,
+    /// The key of this node.
+    pub key: NodeKey,
+    /// The addresses to listen on for other nodes.
+    pub listen: Vec<SocketAddr>,
+    /// Additional addresses by which others can reach this node.
+    pub advertise: Vec<SocketAddr>,
+    /// Host names or addresses with ports, of which at least one should lead to a member. They are looked up again
+    /// while no member is connected, so that a name may get other addresses.
+    pub bootstrap: Vec<String>,
+    /// Known members from the previous run.
+    pub remembered: Vec<Member>,
+    /// Whether to look for members in the same LAN.
+    pub mdns: bool,
+    /// The host name that other members show.
+    pub name: String,
+    /// Whether users log in to this node.
+    pub accounts: bool,
+    /// The zone of this node, or nothing.
+    pub zone: String,
+    /// The names of the registries that this node mirrors.
+    pub upstreams: Vec<String>,
+    /// Counters of lookups for providers.
+    pub lookups: LookupCounters,
+}
+
+/// Metrics of lookups for providers.
+#[derive(Debug, Clone, Default)]
+pub struct LookupCounters {
+    /// Lookups that ended.
+    pub ended: Counter,
+    /// Requests that they sent to other members.
+    pub requests: Counter,
+}

@@ -1,0 +1,111 @@
+//! The members, addresses and routes that the task of a node shares with its handles.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_runtime::Clock;
+use tokio::sync::watch;
+use tokio_util::compat::FuturesAsyncReadCompatExt as _;
+use tokio_util::io::{InspectReader, InspectWriter};
+
+use crate::member::Member;
+use crate::transport::PeerStream;
+
+/// Smaller reads and writes do not count as use of a route. Heartbeats would keep a needless relay for ever.
+const TRANSFER_BYTES_MIN: usize = 512;
+
+/// The maximum number of remembered addresses with the key of this node. One clone among them is enough to notice.
+const OWN_KEY_ADDRESSES_MAX: usize = 16;
+
+/// The state that the task shares with its handles.
+pub(crate) struct Shared {
+    pub(crate) members: Mutex<BTreeMap<NodeId, Member>>,
+    /// The known addresses of this node.
+    pub(crate) addresses: Mutex<Vec<SocketAddr>>,
+    /// Other addresses at which the key of this node answered, and whether each is still to be checked for a clone.
+    pub(crate) own_key_at: Mutex<BTreeMap<SocketAddr, bool>>,
+    /// Whether the bootstrap names may lead to another node than this one.
+    pub(crate) names_others: AtomicBool,
+    pub(crate) changed: watch::Sender<u64>,
+    /// Members that exchange HTTP with this node over libp2p connections.
+    pub(crate) routes: Mutex<HashMap<NodeId, Arc<Route>>>,
+}
+
+/// HTTP over the libp2p connections to one member. Times are those of the monotonic clock, in milliseconds.
+#[derive(Default)]
+pub(crate) struct Route {
+    /// When data was last sent or received.
+    used_ms: AtomicU64,
+    /// Until when no direct connection is tried, because the last attempt failed.
+    pub(crate) only_way_until_ms: AtomicU64,
+}
+
+pub(crate) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+impl Shared {
+    pub(crate) fn routes(&self) -> MutexGuard<'_, HashMap<NodeId, Arc<Route>>> {
+        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// When HTTP last went over the libp2p connections to a member; `None` for never.
+    pub(crate) fn route_used(&self, node: &NodeId) -> Option<Duration> {
+        self.routes().get(node).map(|route| Duration::from_millis(route.used_ms.load(Ordering::Relaxed)))
+    }
+
+    /// Forgets the route to a member that has disconnected.
+    pub(crate) fn forget_route(&self, node: &NodeId) {
+        self.routes().remove(node);
+    }
+
+    /// Notes when a stream to or from a member is used.
+    pub(crate) fn watch(&self, clock: &Arc<dyn Clock>, node: &NodeId, stream: libp2p::Stream) -> PeerStream {
+        let route = self.routes().entry(*node).or_default().clone();
+        let clock = clock.clone();
+        let note = move |bytes: &[u8]| {
+            if bytes.len() >= TRANSFER_BYTES_MIN {
+                route.used_ms.store(millis(clock.monotonic()), Ordering::Relaxed);
+            }
+        };
+        Box::new(InspectReader::new(InspectWriter::new(stream.compat(), note.clone()), note))
+    }
+
+    pub(crate) fn members(&self) -> MutexGuard<'_, BTreeMap<NodeId, Member>> {
+        // The map is valid after each step, even after a panic.
+        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn addresses(&self) -> MutexGuard<'_, Vec<SocketAddr>> {
+        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn own_key_at(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, bool>> {
+        self.own_key_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn found_own_key(&self, address: SocketAddr) {
+        let mut known = self.own_key_at();
+        if known.len() >= OWN_KEY_ADDRESSES_MAX {
+            known.pop_last();
+        }
+        known.insert(address, true);
+    }
+
+    /// Adds an address of this node.
+    pub(crate) fn listens_on(&self, address: SocketAddr) {
+        let mut addresses = self.addresses();
+        if !addresses.contains(&address) {
+            addresses.push(address);
+        }
+    }
+
+    /// Notifies about members that connected or disconnected.
+    pub(crate) fn tell(&self) {
+        self.changed.send_modify(|count| *count += 1);
+    }
+}
