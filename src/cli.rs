@@ -30,6 +30,7 @@ mod pulls;
 mod reference;
 mod rm;
 mod serve;
+mod sign;
 mod status;
 mod stop;
 mod storage;
@@ -39,6 +40,7 @@ mod tags;
 mod token;
 mod trust;
 mod user;
+mod verify;
 mod version;
 
 use std::path::PathBuf;
@@ -109,6 +111,10 @@ enum Commands {
     Tag(tag::Tag),
     /// Remove tags, manifests, blobs or repositories
     Rm(rm::Rm),
+    /// Sign an image for cosign and notation
+    Sign(sign::Sign),
+    /// Check the signatures of an image, and show who signed
+    Verify(verify::Verify),
     /// Show how much the repositories hold
     Du(du::Du),
     /// Write images to a directory or an archive, for machines without a network
@@ -285,6 +291,8 @@ pub(crate) fn run() -> ExitCode {
         Commands::Inspect(inspect) => block_on(inspect.run()),
         Commands::Tag(tag) => block_on(tag.run()),
         Commands::Rm(rm) => block_on(rm.run()),
+        Commands::Sign(sign) => block_on(sign.run()),
+        Commands::Verify(verify) => block_on(verify.run()),
         Commands::Du(du) => block_on(du.run()),
         Commands::Export(export) => block_on(export.run()),
         Commands::Import(import) => block_on(import.run()),

@@ -19,6 +19,7 @@ mod swarm;
 pub(crate) mod sync;
 mod telemetry;
 mod token;
+mod trust;
 pub(crate) mod units;
 mod upstream;
 mod webhook;
@@ -36,6 +37,7 @@ use toml::{Table, Value};
 
 pub(crate) use environment::CONFIG_VARIABLE;
 pub(crate) use settings::Settings;
+pub(crate) use trust::{Signers, read_key_file};
 use units::{Period, Size};
 
 /// Why a configuration was refused. Each says where the mistake stands and what would be right.

@@ -260,6 +260,7 @@ async fn open_registry(
     let (within, rules) = (runtime.clone(), settings.decryption.clone());
     let load = move || rules.iter().map(|rule| rule.load(&within)).collect::<Result<Vec<_>, Failure>>();
     let decryption = runtime.blocking("read keys", load).await.map_err(failed("cannot read the keys"))??;
+    let policy = settings.trust.rules(&*runtime.disk)?;
     let blobs = blobs::open(runtime, settings, directory);
     let (cluster, blobs) = tokio::join!(cluster::open(runtime, settings, directory), blobs);
     let cluster = cluster?;
@@ -268,19 +269,12 @@ async fn open_registry(
     let blobs = ClusterStore::new(own_blobs.clone(), cluster.clone());
     access.connect(Arc::new(LedgerAccounts(ledger.clone())));
     let engines = engines::open(runtime, settings, directory, access, metrics, own_hosts);
-    if settings.engine.load {
-        for engine in &engines {
-            let (ledger, blobs, engine) = (ledger.clone(), blobs.clone(), engine.clone());
-            let loader = load::Loader { ledger, blobs, runtime: runtime.clone(), engine };
-            runtime.spawn("load into an engine", loader.run());
-        }
-    }
     let sources: Vec<_> = engines.iter().map(|engine| engine.clone() as Arc<dyn Source>).collect();
     let registry = Registry::new(Parts {
         ledger: ledger.clone(),
         blobs: blobs.clone(),
         runtime: runtime.clone(),
-        settings: dockless_registry::Settings { decryption, ..settings.registry(directory.path()) },
+        settings: dockless_registry::Settings { decryption, policy, ..settings.registry(directory.path()) },
         sources: sources
             .iter()
             .cloned()
@@ -290,7 +284,15 @@ async fn open_registry(
         names: Some(swarm.clone()),
         metrics,
     });
-    cluster.attach(registry.clone(), own_blobs);
+    if settings.engine.load {
+        for engine in &engines {
+            let (ledger, blobs, engine) = (ledger.clone(), blobs.clone(), engine.clone());
+            let loader =
+                load::Loader { registry: registry.clone(), ledger, blobs, runtime: runtime.clone(), engine };
+            runtime.spawn("load into an engine", loader.run());
+        }
+    }
+    cluster.attach(registry.unverified(), own_blobs);
     cluster.register(metrics);
     registry.share_uses_with(&[swarm.clone(), cluster.clone()]);
     cluster::share_logins(settings, &cluster, access.clone());

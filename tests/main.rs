@@ -31,6 +31,8 @@ mod retention;
 #[cfg(test)]
 mod scans;
 #[cfg(test)]
+mod signing;
+#[cfg(test)]
 mod sim;
 #[cfg(test)]
 mod space;

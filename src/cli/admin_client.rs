@@ -72,6 +72,11 @@ impl AdminClient {
         Ok(Self { runtime, place, api, headers, sender })
     }
 
+    /// Lets later requests read images that the trust policy refuses, where this user may push.
+    pub(crate) fn skip_trust_policy(&mut self) {
+        self.headers.insert("dockless-unverified", HeaderValue::from_static("true"));
+    }
+
     /// `GET`s `path` of the API.
     pub(crate) async fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Failure> {
         self.ask(Method::GET, &format!("{}/{path}", self.api), None).await

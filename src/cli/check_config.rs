@@ -31,6 +31,7 @@ impl CheckConfig {
     pub(crate) fn run(&self) -> Result<(), Failure> {
         let (settings, _) = super::load(self.config.clone(), Table::new())?;
         settings.http().check().map_err(|error| Failure::usage(error.to_string()))?;
+        settings.trust.rules(&dockless_runtime::disk::RealDisk)?;
         let unprintable =
             |error: &dyn std::fmt::Display| Failure::failed(format!("the settings cannot be shown: {error}"));
         let mut table = Table::try_from(&settings).map_err(|error| unprintable(&error))?;

@@ -46,6 +46,9 @@ pub(crate) struct Export {
     /// The directory or archive to write
     #[arg(long, value_name = "PATH")]
     to: PathBuf,
+    /// Also write images that the trust policy of the node refuses
+    #[arg(long)]
+    unverified: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -76,6 +79,9 @@ impl Export {
     /// Writes the images.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let mut client = self.node.connect().await?;
+        if self.unverified {
+            client.skip_trust_policy();
+        }
         let mut plan = Plan::default();
         for target in self.targets(&mut client).await? {
             plan.add(&mut client, target).await?;

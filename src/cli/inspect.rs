@@ -101,6 +101,13 @@ fn shown(answer: &Value) -> String {
     field("image size", answer["image_size"].as_u64().map(output::size));
     field("subject", word("subject"));
     field("tags", list(&answer["tags"]));
+    let trust = &answer["trust"];
+    let reason = trust["reason"].as_str().map(|reason| format!(": {reason}")).unwrap_or_default();
+    field(
+        "policy",
+        trust["policy"].as_str().and(trust["verdict"].as_str()).map(|verdict| format!("{verdict}{reason}")),
+    );
+    field("encrypted", list(&trust["encryption"]["schemes"]));
     for annotation in answer["annotations"].as_object().into_iter().flatten() {
         field("annotation", Some(format!("{}={}", annotation.0, annotation.1.as_str().unwrap_or_default())));
     }

@@ -14,7 +14,7 @@ pub(crate) const CONFIG_VARIABLE: &str = "DOCKLESS_CONFIG";
 
 /// Keys that restrict access. An empty variable for one of them is probably a mistake, and ignoring it would allow
 /// everything.
-const RESTRICTIONS: [&str; 7] = [
+const RESTRICTIONS: [&str; 8] = [
     "access.accounts",
     "access.htpasswd",
     "access.rules",
@@ -22,6 +22,7 @@ const RESTRICTIONS: [&str; 7] = [
     "manifests.require_blobs",
     "read_only",
     "tags.immutable",
+    "trust.policy",
 ];
 
 /// Reads the settings from `variables`. Empty variables count as not set, because container engines pass them on; see

@@ -43,7 +43,7 @@ impl Settings {
         }
     }
 
-    /// The settings of the registry whose data is in `data`.
+    /// The settings of the registry whose data is in `data`, without the trust policy, which needs files.
     pub(crate) fn registry(&self, data: &Path) -> dockless_registry::Settings {
         let immutable = self.tags.immutable.iter().map(|rule| dockless_registry::ImmutableTags {
             repositories: rule.repositories.clone(),
@@ -61,6 +61,8 @@ impl Settings {
             quotas: self.storage.quotas.iter().map(quota_of).collect(),
             decryption: Vec::new(),
             retention: self.gc.retention.iter().map(retention_of).collect(),
+            signature_api: self.trust.signature_api,
+            policy: Vec::new(),
             cache_bytes_max: in_memory(self.limits.cache_bytes_max),
             data_directory: Some(data.to_owned()),
             disk_free_min: self.reserve().0,

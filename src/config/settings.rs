@@ -20,6 +20,7 @@ use super::swarm::Swarm;
 use super::sync::Sync;
 use super::telemetry::{Audit, Telemetry};
 use super::token::Token;
+use super::trust::Trust;
 use super::units::{Period, PeriodOrNever, Size};
 use super::upstream::Upstream;
 use super::webhook::Webhook;
@@ -68,6 +69,8 @@ pub(crate) struct Settings {
     pub(crate) manifests: Manifests,
     /// Tags.
     pub(crate) tags: Tags,
+    /// Signatures of images, and which images are served; see `docs/trust.md`.
+    pub(crate) trust: Trust,
     /// How much of the disk may be used.
     pub(crate) storage: Storage,
     /// When content that nothing uses any more is removed.

@@ -2,14 +2,15 @@
 
 mod image;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_engines::{Engine, LoadError};
 use dockless_meta::event::{EVENTS_PAGE_MAX, Event};
 use dockless_meta::{Ledger, LedgerError};
-use dockless_oci::{Digest, RepositoryName, Tag};
-use dockless_registry::Source as _;
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_registry::{Registry, RequestContext, Source as _, signature_subject};
 use dockless_runtime::{Backoff, Runtime};
 use dockless_store::BlobStore;
 
@@ -22,8 +23,12 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 /// How often loading is tried if the engine answers but fails each time.
 const TRIES_MAX: usize = 3;
 
+/// The images that wait for a signature. A signer follows its push within minutes, so the oldest are dropped.
+const WAITING_MAX: usize = 100;
+
 /// Loads images into one engine. While the engine is down, the events wait in the ledger.
 pub(super) struct Loader {
+    pub(super) registry: Registry,
     pub(super) ledger: Arc<dyn Ledger>,
     pub(super) blobs: Arc<dyn BlobStore>,
     pub(super) runtime: Runtime,
@@ -35,6 +40,7 @@ impl Loader {
     pub(super) async fn run(self) {
         let mut applied = self.ledger.applied();
         let mut after = *applied.borrow_and_update();
+        let mut waiting = VecDeque::new();
         loop {
             match self.ledger.events(after, EVENTS_PAGE_MAX).await {
                 Ok(events) if events.is_empty() => {
@@ -45,9 +51,7 @@ impl Loader {
                 Ok(events) => {
                     for (number, event) in events {
                         after = number;
-                        if let Event::TagSet { repository, tag, digest, .. } = event {
-                            self.load(&repository, &tag, &digest).await;
-                        }
+                        self.on_event(event, &mut waiting).await;
                     }
                 }
                 Err(LedgerError::Trimmed { first }) => {
@@ -62,6 +66,53 @@ impl Loader {
                 }
             }
         }
+    }
+
+    /// Loads a new image. One that the trust policy refuses waits until its repository gets a signature.
+    async fn on_event(&self, event: Event, waiting: &mut VecDeque<(RepositoryName, Tag, Digest)>) {
+        let is_image = |tag: &Tag| signature_subject(tag).is_none() || !tag.as_str().contains('.');
+        let images = match event {
+            Event::TagSet { repository, tag, digest, .. } if is_image(&tag) => {
+                [(repository, tag, digest)].into()
+            }
+            Event::TagSet { repository, .. } | Event::ManifestPut { repository, subject: Some(_), .. } => {
+                let (due, others) =
+                    std::mem::take(waiting).into_iter().partition(|image| image.0 == repository);
+                *waiting = others;
+                due
+            }
+            _ => VecDeque::new(),
+        };
+        for (repository, tag, digest) in images {
+            match self.admit(&repository, &tag, &digest).await {
+                Ok(()) => self.load(&repository, &tag, &digest).await,
+                Err(reason) => {
+                    tracing::info!(%repository, %tag, %reason, "not loaded yet");
+                    waiting.drain(..(waiting.len() + 1).saturating_sub(WAITING_MAX));
+                    waiting.push_back((repository, tag, digest));
+                }
+            }
+        }
+    }
+
+    /// Applies the trust policy to an image, and to the entries of an index that the engine would get with it.
+    async fn admit(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        digest: &Digest,
+    ) -> Result<(), dockless_registry::Error> {
+        if self.registry.policy_rule(repository).is_none() {
+            return Ok(());
+        }
+        let context = RequestContext::by_owner(repository);
+        self.registry.admit_manifest(&context, &Reference::Tag(tag.clone()), digest).await?;
+        let listed = image(&*self.ledger, &self.blobs, repository, tag, digest).map(|load| load.listed);
+        for entry in listed.unwrap_or_default() {
+            let digest = entry.manifest.digest;
+            self.registry.admit_manifest(&context, &Reference::Digest(digest.clone()), &digest).await?;
+        }
+        Ok(())
     }
 
     /// Loads an image, and waits while the engine is down, unless the tag is changed or deleted meanwhile.

@@ -76,6 +76,8 @@ pub(super) async fn start(
         }
     };
     offered.extend(beside);
+    // Members replicate images before they are signed. Each applies the trust policy to its own clients.
+    let registry = &registry.unverified();
     let shared = registry.with_sources(offered.clone());
     swarm.attach(registry.clone(), offered);
     let token = settings.swarm_token(&*runtime.disk)?;

@@ -46,7 +46,8 @@ pub(super) fn start(
         let scans = settings.scan.iter().cloned().map(Into::into).collect();
         let scanner = Scanner {
             runtime: runtime.clone(),
-            registry: registry.clone(),
+            // A scan may decide whether an image gets signed.
+            registry: registry.unverified(),
             scans,
             directory: data.join("scan"),
         };

@@ -8,7 +8,7 @@ mod copies;
 mod debian;
 mod failures;
 mod large;
-mod machine;
+pub(crate) mod machine;
 mod names;
 mod podman;
 mod relay;

@@ -40,6 +40,7 @@ mod readme;
 mod refusals;
 mod regctl;
 mod scan;
+mod signing;
 mod skopeo;
 mod swarm;
 mod tokens;

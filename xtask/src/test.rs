@@ -1,5 +1,6 @@
 //! `cargo xtask test`: the three tiers of tests, and one line at the end that says how many passed.
 
+mod cosign;
 pub(crate) mod long;
 pub(crate) mod node_packages;
 mod packages;
@@ -37,6 +38,7 @@ fn while_installing_clients<T>(root: &Path, work: impl FnOnce() -> Result<T, Str
             packages::install()?;
             tools::build(root, &target)?;
             node_packages::install(root, &target)?;
+            cosign::fetch(&target.join("tools"))?;
             trixie::make(&target.join("tools"))
         });
         let done = work()?;

@@ -2,18 +2,20 @@
 
 use dockless_meta::command::{Command, PutManifest, Rejection};
 use dockless_oci::manifest::ReferenceKind;
-use dockless_oci::{Digest, RepositoryName};
+use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::BoxFuture;
 use futures_util::FutureExt as _;
 
+use crate::content::Manifest;
 use crate::error::Error;
 use crate::registry::Registry;
+use crate::source::RequestContext;
 
 /// The maximum depth of nested indexes.
 const DEPTH_MAX: usize = 3;
 
 impl Registry {
-    /// Adds a manifest of `from` with everything that it references to `repository`, for the owner of the node, who may
+    /// Adds a manifest of `from` with everything that it references and its signatures to `repository`, for the owner of the node, who may
     /// read and write everywhere. What is missing in `from` is missing in the copy too.
     ///
     /// [`Error::ManifestUnknown`] if `from` does not have the manifest.
@@ -37,6 +39,13 @@ impl Registry {
         let this = self.clone();
         async move {
             let record = this.local.view()?.manifest(&from, &digest)?.ok_or(Error::ManifestUnknown)?;
+            let manifest = Manifest {
+                digest: digest.clone(),
+                media_type: record.media_type.clone(),
+                bytes: record.bytes.clone(),
+            };
+            let source = (&RequestContext::by_owner(&from), &manifest);
+            this.admit_push(source, &repository, &Reference::Digest(digest.clone())).await?;
             for (digest, kind) in this.local.missing_references(&repository, &record.facts).await? {
                 let (from, repository) = (from.clone(), repository.clone());
                 let copied = match kind {
@@ -51,7 +60,7 @@ impl Registry {
                 }
             }
             this.commit(PutManifest {
-                repository,
+                repository: repository.clone(),
                 digest: record.digest,
                 media_type: record.media_type,
                 bytes: record.bytes,
@@ -61,7 +70,21 @@ impl Registry {
                 immutable_tags: false,
                 require_references: this.settings().require_blobs,
             })
-            .await
+            .await?;
+            let Some(depth) = depth.checked_sub(1) else { return Ok(()) };
+            for (holder, tag) in this.signature_holders(&from, &digest)? {
+                match this.copy(from.clone(), repository.clone(), holder.clone(), depth).await {
+                    // Only other members of the swarm have it.
+                    Err(Error::ManifestUnknown) => continue,
+                    copied => copied?,
+                }
+                if let Some(tag) = tag
+                    && this.local.view()?.tag(&repository, &tag)?.is_none()
+                {
+                    this.set_tag(&repository, &tag, &holder).await?;
+                }
+            }
+            Ok(())
         }
         .boxed()
     }

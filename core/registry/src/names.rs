@@ -53,7 +53,10 @@ pub trait Names: Send + Sync {
     fn mirrors_of(&self, repository: &RepositoryName) -> Vec<NodeId>;
 
     /// Copies the referrers of `subject` from other nodes.
-    async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest);
+    ///
+    /// # Errors
+    /// One that a node lists could not be copied, as a message for the user.
+    async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest) -> Result<(), String>;
 }
 
 /// The [`Names`] of a swarm. Without one, every name is current and nobody is told of changes.

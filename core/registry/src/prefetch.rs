@@ -103,7 +103,7 @@ impl Registry {
 
     async fn fetch_manifest(&self, context: &RequestContext, reference: &Reference) -> Result<Digest, Error> {
         self.refresh(&context.repository, reference).await?;
-        Ok(self.manifest(context, reference).await?.digest)
+        Ok(self.unverified().manifest(context, reference).await?.digest)
     }
 
     fn walk_image<'a>(
@@ -118,7 +118,7 @@ impl Registry {
             if walk.manifests.len() >= MANIFESTS_MAX || !walk.manifests.insert(digest.clone()) {
                 return Ok(());
             }
-            let manifest = self.manifest(context, &Reference::Digest(digest.clone())).await?;
+            let manifest = self.unverified().manifest(context, &Reference::Digest(digest.clone())).await?;
             let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
                 .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
             let index: Index = serde_json::from_slice(&manifest.bytes).unwrap_or_default();
@@ -136,8 +136,10 @@ impl Registry {
                     walk.blobs.push(PlannedBlob { digest, size, here });
                 }
             }
-            if selection.referrers && depth > 0 {
-                self.gather_referrers(&context.repository, &digest).await;
+            let needs_signatures =
+                self.policy_rule(&context.repository).is_some_and(|rule| !rule.trust.is_empty());
+            if (selection.referrers || needs_signatures) && depth > 0 {
+                self.gather_referrers(&context.repository, &digest).await?;
                 let page = self.referrers(&context.repository, &digest, &[], None)?;
                 for referrer in page.descriptors {
                     self.walk_image(context, referrer.digest, selection, depth - 1, walk).await?;

@@ -17,7 +17,7 @@ use crate::statistics::Content;
 impl Registry {
     /// A manifest by tag or digest, from the repository or from a source.
     ///
-    /// [`Error::Unavailable`] if it is not here and no source answers.
+    /// [`Error::Unavailable`] if it is not here and no source answers, [`Error::Denied`] if the trust policy refuses it.
     pub async fn manifest(&self, context: &RequestContext, reference: &Reference) -> Result<Manifest, Error> {
         Ok(self.pull_manifest(context, reference, ClientInfo::default()).await?.0)
     }
@@ -31,17 +31,19 @@ impl Registry {
     ) -> Result<(Manifest, Delivery), Error> {
         let began = self.local.runtime.clock.monotonic();
         let (manifest, origin) = self.mirror.find_manifest(context, reference).await?;
+        let warning = self.admit_manifest(context, reference, &manifest.digest).await?;
         self.local.statistics.pull(Content::Manifest);
         self.note_use(&context.repository, reference, &manifest.digest).await;
         let tag = if let Reference::Tag(tag) = reference { Some(tag.clone()) } else { None };
         let size = manifest.bytes.len() as u64;
         let pulled = (PulledContent::Manifest(tag), &manifest.digest, size);
-        let delivery =
+        let mut delivery =
             self.pulls.record(&self.local.runtime, began, (origin, None), (context, client), pulled);
+        delivery.warning = warning;
         Ok((manifest, delivery))
     }
 
-    /// Like [`Registry::manifest`], with the name of its origin. Does not count as a pull.
+    /// Like [`Registry::manifest`], with the name of its origin. Does not count as a pull, so the trust policy does not apply.
     pub async fn look_up(
         &self,
         context: &RequestContext,
@@ -152,6 +154,7 @@ impl Registry {
     ) -> Result<ManifestHead, Error> {
         let found = self.mirror.find_head(context, reference).await;
         let head = self.mirror.unless_unreachable(&context.repository, Some(reference), found).await?;
+        self.admit_manifest(context, reference, &head.digest).await?;
         // An engine that has the image already pulls it with one HEAD request.
         self.note_use(&context.repository, reference, &head.digest).await;
         if let Reference::Tag(tag) = reference {
@@ -175,6 +178,7 @@ impl Registry {
         client: ClientInfo,
     ) -> Result<(BlobContent, Delivery), Error> {
         let began = self.local.runtime.clock.monotonic();
+        self.admit_blob(context, digest).await?;
         let (content, origin, from) = match self.local.blob(&context.repository, digest).await {
             Err(Error::BlobUnknown) => {
                 let (name, found) =

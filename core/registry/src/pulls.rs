@@ -59,6 +59,8 @@ pub struct ClientInfo {
 
 /// Counts the bytes of a response while it is sent. Dropping it notes the end of the response.
 pub struct Delivery {
+    /// Why the trust policy would refuse the content, if it only warns.
+    pub warning: Option<Arc<str>>,
     progress: Arc<Progress>,
     clock: Arc<dyn Clock>,
 }
@@ -184,7 +186,7 @@ impl Pulls {
             ended_ms: None,
         };
         self.push((pull, progress.clone()));
-        Delivery { progress, clock: runtime.clock.clone() }
+        Delivery { warning: None, progress, clock: runtime.clock.clone() }
     }
 
     /// The label of an origin.

@@ -7,8 +7,10 @@ use dockless_oci::digest::Algorithm;
 use dockless_oci::manifest::{MANIFEST_BYTES_MAX, ManifestError, ManifestFacts, ParsedManifest};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 
+use crate::content::Manifest;
 use crate::error::Error;
 use crate::registry::Registry;
+use crate::signatures::is_cosign_tag;
 use crate::source::RequestContext;
 use crate::statistics::Content;
 
@@ -77,6 +79,23 @@ impl Registry {
         request: PutRequest,
         pushed_ms: Option<u64>,
     ) -> Result<PutDone, Error> {
+        match &request.reference {
+            Reference::Tag(tag)
+                if is_cosign_tag(tag) && request.if_match.is_none() && pushed_ms.is_none() =>
+            {
+                Box::pin(self.put_cosign_signatures(context, tag, &request)).await
+            }
+            _ => self.store_manifest(context, request, pushed_ms).await,
+        }
+    }
+
+    /// Stores a manifest exactly as requested.
+    pub(crate) async fn store_manifest(
+        &self,
+        context: &RequestContext,
+        request: PutRequest,
+        pushed_ms: Option<u64>,
+    ) -> Result<PutDone, Error> {
         let repository = &context.repository;
         self.local.writable()?;
         let tags = wanted_tags(&request)?;
@@ -85,6 +104,12 @@ impl Registry {
         }
         let size = request.bytes.len() as u64;
         let Prepared { digest, parsed } = self.prepare(&request).await?;
+        let manifest = Manifest {
+            digest: digest.clone(),
+            media_type: parsed.media_type.clone(),
+            bytes: request.bytes.clone(),
+        };
+        self.admit_push((context, &manifest), repository, &request.reference).await?;
         let is_new = self.local.view()?.manifest_head(repository, &digest)?.is_none();
         if is_new {
             self.quotas.check(repository, size, size).await?;

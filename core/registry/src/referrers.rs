@@ -38,13 +38,16 @@ pub struct ReferrersPage {
 impl Registry {
     /// Copies the referrers of a digest from other nodes or an upstream registry, so that [`Registry::referrers`] lists
     /// them.
-    pub async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest) {
-        if let Some(names) = &self.mirror.names.0 {
-            names.gather_referrers(repository, subject).await;
-        }
+    ///
+    /// [`Error::Unavailable`] if some may be missing afterwards.
+    pub async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest) -> Result<(), Error> {
+        let of_members = match &self.mirror.names.0 {
+            Some(names) => names.gather_referrers(repository, subject).await.map_err(Error::Unavailable),
+            None => Ok(()),
+        };
         let context = &RequestContext::by_owner(repository);
-        let pull = |referrer| async move { self.manifest(context, &referrer).await };
-        self.mirror.gather_referrers(repository, subject, pull).await;
+        let pull = |referrer| async move { Ok(self.mirror.find_manifest(context, &referrer).await?.0) };
+        self.mirror.gather_referrers(repository, subject, pull).await.and(of_members)
     }
 
     /// One page of the referrers of a digest; neither it nor the repository needs to exist. `artifact_types` filters by

@@ -16,6 +16,7 @@ use crate::local::LocalStorage;
 use crate::mirror::Mirror;
 use crate::mirror::report::{STATUS_MAX, SourceReport};
 use crate::names::{NameSync, Names};
+use crate::policy::PolicyCaches;
 use crate::pulls::{Pull, Pulls};
 use crate::quota::{Quotas, SpaceCollector};
 use crate::scrub::{self, Scrubber};
@@ -68,6 +69,9 @@ pub struct Registry {
     pub(crate) gathered: Arc<Lru<RepositoryName, u64>>,
     /// False for the requests of other nodes: replication is no use of an image.
     pub(crate) serves_clients: bool,
+    pub(crate) policy: Arc<PolicyCaches>,
+    /// False after [`Registry::unverified`].
+    pub(crate) applies_policy: bool,
 }
 
 impl std::fmt::Debug for Registry {
@@ -110,6 +114,8 @@ impl Registry {
             promised,
             gathered,
             serves_clients: true,
+            policy: Arc::default(),
+            applies_policy: true,
         }
     }
 

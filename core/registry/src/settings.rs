@@ -8,6 +8,7 @@ use dockless_oci::{RepositoryName, Tag};
 
 use crate::access::Pattern;
 use crate::decryption::DecryptionRule;
+use crate::policy::PolicyRule;
 
 /// Settings of a [`Registry`](crate::Registry). The limits of uploads are settings of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +30,10 @@ pub struct Settings {
     pub gc_untagged_after: Option<Duration>,
     /// `gc.retention`: which tags are kept, by repository. Without a rule, all are.
     pub retention: Vec<Retention>,
+    /// `trust.policy`: what images must meet to be served; the first matching rule applies.
+    pub policy: Vec<PolicyRule>,
+    /// `trust.signature_api`: see [`Settings::announces_signature_api`].
+    pub signature_api: bool,
     /// `storage.quotas`: the maximum size of repositories.
     pub quotas: Vec<Quota>,
     /// `decryption`: the keys of repositories that are served decrypted too. The first matching rule applies.
@@ -55,6 +60,8 @@ impl Default for Settings {
             gc_untagged_after: Some(Duration::from_secs(30 * 24 * 3600)),
             scrub_every: Some(Duration::from_secs(30 * 24 * 3600)),
             retention: Vec::new(),
+            policy: Vec::new(),
+            signature_api: false,
             quotas: Vec::new(),
             decryption: Vec::new(),
             cache_bytes_max: 64 << 20,
@@ -74,6 +81,11 @@ pub struct ImmutableTags {
 }
 
 impl Settings {
+    /// Whether clients are told to keep GPG signatures on this node. They then ignore their lookaside storage.
+    pub fn announces_signature_api(&self) -> bool {
+        self.signature_api || self.policy.iter().any(|rule| rule.trust.has_gpg_keys())
+    }
+
     /// Whether the repository can have immutable tags.
     pub(crate) fn has_immutable(&self, repository: &RepositoryName) -> bool {
         self.immutable_tags.iter().any(|rule| rule.repositories.matches(repository.as_str()))

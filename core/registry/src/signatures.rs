@@ -1,6 +1,21 @@
-//! Tags that attach signatures to an image: those of cosign, and the referrers tag schema of the specification.
+//! Where signatures are stored: under the tags of cosign and of the referrers tag schema, and as referrers.
 
-use dockless_oci::{Digest, Tag};
+use bytes::Bytes;
+use dockless_meta::command::TagCondition;
+use dockless_oci::{Descriptor, Digest, Reference, Tag};
+use dockless_trust::signatures::{self, Artifact, Format, SIGNATURE_BYTES_MAX, merge_cosign_manifests};
+
+use crate::access::Caller;
+use crate::error::Error;
+use crate::push::{PutDone, PutRequest};
+use crate::registry::Registry;
+use crate::source::RequestContext;
+
+/// How long after a change of cosign's tag another signer may not have seen it. It reads and writes within seconds.
+const CONCURRENT_WITHIN_MS: u64 = 60_000;
+
+/// Each failed attempt means that another signer succeeded, so this many can sign at once.
+const ATTEMPTS_MAX: usize = 100;
 
 /// What follows the digest in the tags of the referrers tag schema and of cosign.
 const SUFFIXES: [&str; 4] = ["", ".sig", ".att", ".sbom"];
@@ -16,4 +31,101 @@ pub fn signature_subject(tag: &Tag) -> Option<Digest> {
 pub(crate) fn signature_tags(subject: &Digest) -> Vec<Tag> {
     let tag = |suffix| Tag::parse(&format!("{}-{}{suffix}", subject.algorithm(), subject.hex())).ok();
     SUFFIXES.into_iter().filter_map(tag).collect()
+}
+
+/// Whether cosign 2 keeps signatures under this tag.
+pub(crate) fn is_cosign_tag(tag: &Tag) -> bool {
+    tag.as_str().ends_with(".sig") && signature_subject(tag).is_some()
+}
+
+impl Registry {
+    /// Stores cosign's manifest. cosign reads, appends and writes it without a condition, so the signatures that others
+    /// added meanwhile are merged in. The pushed manifest is then stored without the tag.
+    pub(crate) async fn put_cosign_signatures(
+        &self,
+        context: &RequestContext,
+        tag: &Tag,
+        request: &PutRequest,
+    ) -> Result<PutDone, Error> {
+        let (repository, clock) = (&context.repository, &self.local.runtime.clock);
+        for _ in 0..ATTEMPTS_MAX {
+            self.mirror.names.before_change(repository, vec![request.reference.clone()], None).await?;
+            let current = self.local.view()?.tag(repository, tag)?;
+            let mut merged = None;
+            if let Some(current) = &current {
+                let since_ms = self.local.view()?.tagged_since(repository, tag, current)?;
+                if since_ms.is_some_and(|since_ms| clock.unix_ms() < since_ms + CONCURRENT_WITHIN_MS) {
+                    merged = match self.look_up(context, &Reference::Digest(current.clone())).await {
+                        Err(Error::ManifestUnknown) => None,
+                        found => merge_cosign_manifests(&found?.0.bytes, &request.bytes),
+                    };
+                }
+            }
+            let if_match =
+                Some(current.map_or(TagCondition::Absent, |digest| TagCondition::MatchOneOf(vec![digest])));
+            let bytes = merged.clone().unwrap_or_else(|| request.bytes.clone());
+            let done = match self
+                .store_manifest(context, PutRequest { if_match, bytes, ..request.clone() }, None)
+                .await
+            {
+                Err(Error::TagChanged) => continue,
+                done => done?,
+            };
+            if merged.is_none() {
+                return Ok(done);
+            }
+            let own = PutRequest {
+                reference: Reference::Digest(Digest::sha256(&request.bytes)),
+                ..request.clone()
+            };
+            return self.store_manifest(context, own, None).await;
+        }
+        Err(Error::Unavailable("too many signers sign this image at once: try again".to_owned()))
+    }
+
+    /// The GPG signatures of a manifest.
+    ///
+    /// [`Error::Unavailable`] if none is here and one that another node lists cannot be copied.
+    pub async fn gpg_signatures(
+        &self,
+        context: &RequestContext,
+        image: &Digest,
+    ) -> Result<Vec<Bytes>, Error> {
+        let gathered = self.gather_referrers(&context.repository, image).await;
+        let mut found = Vec::new();
+        for (holder, _) in self.signature_holders(&context.repository, image)? {
+            let layers = match self.look_up(context, &Reference::Digest(holder)).await {
+                Err(Error::ManifestUnknown) => continue,
+                manifest => signatures::layers(&manifest?.0.bytes),
+            };
+            if let Some(layer) = layers.first().filter(|layer| layer.format == Format::Gpg) {
+                found.extend(self.read_blob(context, &layer.descriptor.digest, SIGNATURE_BYTES_MAX).await?);
+            }
+        }
+        // An outage upstream must not stop podman, which asks here on every pull, from using the copies of a mirror.
+        if found.is_empty() && !self.is_mirrored(&context.repository) {
+            gathered?;
+        }
+        Ok(found)
+    }
+
+    /// Stores a GPG signature as a referrer of the manifest `image`.
+    pub async fn add_gpg_signature(
+        &self,
+        caller: &Caller,
+        context: &RequestContext,
+        image: &Digest,
+        signature: Vec<u8>,
+    ) -> Result<(), Error> {
+        let (subject, _) = self.look_up(context, &Reference::Digest(image.clone())).await?;
+        let subject = Descriptor::new(subject.media_type, subject.digest, subject.bytes.len() as u64);
+        let Artifact { manifest, blobs } = Artifact::simple_signing(&subject, signature);
+        for blob in blobs {
+            self.store_blob(caller, &context.repository, blob).await?;
+        }
+        let reference = Reference::Digest(Digest::sha256(&manifest));
+        let request =
+            PutRequest { reference, tags: Vec::new(), content_type: None, bytes: manifest, if_match: None };
+        self.put_manifest(context, request).await.map(drop)
+    }
 }

@@ -21,6 +21,7 @@ pub(crate) struct Statistics {
     mounts: Counted,
     cache: Counted,
     collected: Counted,
+    policy_violations: Counted,
     freed_bytes: Counter,
     pub(crate) references_missing: Counter,
     pub(crate) blobs_missing: Counter,
@@ -56,6 +57,11 @@ impl Statistics {
             "gc_removed",
             "Manifests, blobs of repositories and files removed because nothing used them",
             self.collected.clone(),
+        );
+        metrics.register(
+            "policy_violations",
+            "Requests for content that does not meet the trust policy",
+            self.policy_violations.clone(),
         );
         metrics.register("gc_freed_bytes", "Bytes of the files removed", self.freed_bytes.clone());
         metrics.register(
@@ -102,6 +108,10 @@ impl Statistics {
 
     pub(crate) fn mount(&self, mounted: bool) {
         self.mounts.get_or_create(&[("mounted", yes_or_no(mounted))]).inc();
+    }
+
+    pub(crate) fn policy_violation(&self, refused: bool) {
+        self.policy_violations.get_or_create(&[("refused", yes_or_no(refused))]).inc();
     }
 
     pub(crate) fn lookup(&self, hit: bool) {

@@ -4,4 +4,5 @@ pub mod der;
 pub mod encryption;
 pub mod keys;
 pub mod openpgp;
+pub mod signatures;
 pub mod text;

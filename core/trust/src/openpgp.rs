@@ -239,7 +239,7 @@ impl Verifier {
 }
 
 /// Whether something that was created at a time has expired. An age of zero means never.
-fn is_over(created: Timestamp, age: pgp::types::Duration, now: u32) -> bool {
+pub(crate) fn is_over(created: Timestamp, age: pgp::types::Duration, now: u32) -> bool {
     let age = std::time::Duration::from(age).as_secs();
     age != 0 && u64::from(created.as_secs()) + age <= u64::from(now)
 }
@@ -250,7 +250,7 @@ pub(crate) fn own_signatures(key: &SignedPublicKey) -> impl Iterator<Item = &Sig
     details.users.iter().flat_map(|user| &user.signatures).chain(&details.direct_signatures)
 }
 
-fn may_sign(key: &SignedPublicKey) -> bool {
+pub(crate) fn may_sign(key: &SignedPublicKey) -> bool {
     own_signatures(key).any(|signature| signature.key_flags().sign())
 }
 

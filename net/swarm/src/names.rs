@@ -431,15 +431,15 @@ impl Names for Swarm {
         self.running().map(|running| running.mirrors_of(repository)).unwrap_or_default()
     }
 
-    async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest) {
-        let Some(running) = self.running() else { return };
+    async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest) -> Result<(), String> {
+        let Some(running) = self.running() else { return Ok(()) };
         if !running.sharing.is_shared(repository) {
-            return;
+            return Ok(());
         }
         let name = [Reference::Digest(subject.clone())];
         let now = running.runtime.clock.monotonic();
         if running.asked.fresh(repository, Some(&name), now).is_some() {
-            return;
+            return Ok(());
         }
         let path = format!("/v2/{repository}/referrers/{subject}");
         let members = running.holders(repository).await;
@@ -455,14 +455,22 @@ impl Names for Swarm {
         found.sort_unstable();
         found.dedup();
         let copy = async {
+            let mut copied = Ok(());
             for digest in found.iter().take(REFERRERS_MAX) {
-                if let Err(error) = running.registry.copy_image(repository, digest).await {
-                    tracing::debug!(%repository, %digest, %error, "a referrer of another member is not listed");
+                match running.registry.copy_image(repository, digest).await {
+                    Err(Error::Unavailable(why)) => copied = Err(why),
+                    Err(error) => {
+                        tracing::debug!(%repository, %digest, %error, "a referrer of another member is not listed")
+                    }
+                    Ok(()) => {}
                 }
             }
+            copied
         };
         // If copying takes longer, the referrers are listed the next time.
-        let _ = timeout(&*running.runtime.clock, REFERRERS_WITHIN, copy).await;
+        let copied = timeout(&*running.runtime.clock, REFERRERS_WITHIN, copy).await;
+        copied.map_err(|_| "the referrers of other members are still being copied")??;
         running.asked.note(repository, Some(&name), running.runtime.clock.monotonic(), Freshness::Current);
+        Ok(())
     }
 }

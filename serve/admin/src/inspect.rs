@@ -8,7 +8,7 @@ use dockless_common::error::ApiError;
 use dockless_meta::View;
 use dockless_oci::manifest::{ManifestFacts, ParsedManifest, ReferenceFact, ReferenceKind};
 use dockless_oci::{Descriptor, Digest, Index, Reference, RepositoryName, Tag};
-use dockless_registry::{Error, Manifest, Registry, RequestContext};
+use dockless_registry::{Error, Manifest, Registry, RequestContext, TrustReport};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -54,6 +54,8 @@ pub struct Details {
     pub(crate) references_total: usize,
     /// Signatures, scan results and other attachments.
     pub referrers: Vec<ReferrerRow>,
+    /// Its signers, its encryption, and the verdict of the trust policy.
+    pub trust: TrustReport,
     /// Absent for an index and for other artifacts than images.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<ImageConfiguration>,
@@ -125,6 +127,7 @@ pub async fn details(
     // Open views keep disk space from being used again, and a configuration may come from afar.
     drop(view);
     let image = image::configuration(call.registry, &context, &shown.bytes).await;
+    let trust = call.registry.trust_report(&context, &shown.digest).await?;
     let manifest: Value = serde_json::from_slice(&shown.bytes).unwrap_or_default();
     Ok(Details {
         repository: repository.clone(),
@@ -139,6 +142,7 @@ pub async fn details(
         references,
         references_total: shown.facts.references.len(),
         referrers: referrers.into_iter().map(referrer_row).collect(),
+        trust,
         image,
         annotations: manifest.get("annotations").cloned().unwrap_or(Value::Null),
         manifest,

@@ -208,6 +208,22 @@ fn schemas() -> Value {
         ("labels", json!({ "type": "object" })),
         ("steps", list(&step)),
     ]);
+    let signature = object(&[
+        ("digest", text.clone()),
+        ("format", json!({ "enum": ["cosign-tag", "cosign-bundle", "notation", "gpg"] })),
+        ("signer", maybe("string")),
+        ("trusted", flag.clone()),
+        ("problem", maybe("string")),
+    ]);
+    let encryption =
+        [("layers", integer.clone()), ("encrypted_layers", integer.clone()), ("schemes", list(&text))];
+    let trust = object(&[
+        ("policy", maybe("string")),
+        ("verdict", json!({ "enum": ["unchecked", "allowed", "warned", "refused", "unknown"] })),
+        ("reason", maybe("string")),
+        ("signatures", list(&signature)),
+        ("encryption", object(&encryption)),
+    ]);
     let manifest = object(&[
         ("repository", text.clone()),
         ("digest", text.clone()),
@@ -221,6 +237,7 @@ fn schemas() -> Value {
         ("references", list(&reference)),
         ("references_total", integer.clone()),
         ("referrers", list(&referrer)),
+        ("trust", trust),
         ("image?", image),
         ("annotations", maybe("object")),
         ("manifest", json!({ "type": "object" })),

@@ -259,5 +259,8 @@ impl Handler {
         if parts.uri.path().starts_with("/v2") {
             headers.insert(reply::DOCKER_API_VERSION, HeaderValue::from_static("registry/2.0"));
         }
+        if parts.uri.path() == "/v2/" && self.registry.settings().announces_signature_api() {
+            headers.insert("x-registry-supports-signatures", HeaderValue::from_static("1"));
+        }
     }
 }

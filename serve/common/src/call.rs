@@ -1,5 +1,6 @@
 //! A `/v2` request with an authenticated caller.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 
 use dockless_oci::{ErrorCode, RepositoryName};
@@ -13,6 +14,9 @@ use crate::body::request::RequestBody;
 use crate::connection::proxy::is_forwarded;
 use crate::error::ApiError;
 use crate::query::Query;
+
+/// The header with which a caller who may push reads what the trust policy refuses.
+const UNVERIFIED: HeaderName = HeaderName::from_static("dockless-unverified");
 
 /// The longest name of an upstream registry, with its port.
 const NAMESPACE_BYTES_MAX: usize = 253 + 6;
@@ -70,6 +74,30 @@ impl Call<'_> {
         let agent = self.header(http::header::USER_AGENT).and_then(|agent| agent.split_whitespace().next());
         let agent = agent.filter(|agent| agent.len() <= AGENT_BYTES_MAX).map(Into::into);
         ClientInfo { address: self.address, agent }
+    }
+
+    /// The registry that answers a read. The trust policy does not apply to a caller who may push and needs the content
+    /// for that: a check before a push, a signing tool, or a request with `Dockless-Unverified: true`.
+    pub fn registry_for_read(&self, repository: &RepositoryName) -> Cow<'_, Registry> {
+        let needs_content = || {
+            let agent = self.header(http::header::USER_AGENT).unwrap_or_default();
+            let is_any = |programs: &[&str]| programs.iter().any(|program| agent.starts_with(program));
+            // An engine that has the manifest already pulls with one `HEAD`.
+            let is_pull = is_any(&["docker/", "containerd/", "buildkit/"]) && !self.accepts_one_type();
+            (*self.method == Method::HEAD && !is_pull)
+                || is_any(&["cosign/", "notation/"])
+                || self.header(UNVERIFIED) == Some("true")
+        };
+        let is_exempt = !self.registry.settings().policy.is_empty()
+            && needs_content()
+            && self.caller.is_entitled(repository, Action::Push);
+        if is_exempt { Cow::Owned(self.registry.unverified()) } else { Cow::Borrowed(self.registry) }
+    }
+
+    /// containerd and BuildKit name the one type that they are about to push; for a pull they name all types.
+    pub fn accepts_one_type(&self) -> bool {
+        let types = self.header(http::header::ACCEPT).and_then(|accept| accept.strip_suffix(", */*"));
+        types.is_some_and(|types| !types.contains(','))
     }
 
     /// The single value of a header, if it is text.

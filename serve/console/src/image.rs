@@ -12,13 +12,14 @@ use maud::{Markup, html};
 
 use super::frame::{bar, page, pull_commands, repository_path, short, with_query};
 use super::repository::may_delete;
-use super::{ImageName, Visit, html as respond};
+use super::{ImageName, Visit, html as respond, trust};
 
 /// Artifact types that are not readable by themselves, by a part of their names.
-const KINDS: [(&str, &str); 8] = [
+const KINDS: [(&str, &str); 9] = [
     ("cosign.artifact.sig", "signature (cosign)"),
     ("sigstore.bundle", "signature (sigstore)"),
     ("notary.signature", "signature (notation)"),
+    ("simple-signing", "signature (GPG)"),
     ("spdx", "SBOM (SPDX)"),
     ("cyclonedx", "SBOM (CycloneDX)"),
     ("syft", "SBOM (Syft)"),
@@ -47,8 +48,11 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
                 span { "created " (day(created)) }
             }
             @if let Some(source) = &shown.source { span { "from " (source) } }
+            (trust::facts(&shown.trust))
         }
+        (trust::warning(&shown.trust))
         (pull_commands(visit, name))
+        (trust::signatures(&shown.trust, &shown.digest))
         @if is_index { (platforms(name, &shown)) }
         @if let Some(image) = &shown.image { (steps(image)) (configuration(image)) }
         @else if !is_index { (files(&shown)) }

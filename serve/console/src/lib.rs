@@ -15,6 +15,7 @@ mod repositories;
 mod repository;
 mod retention;
 mod session;
+mod trust;
 mod users;
 
 use std::fmt;

@@ -21,7 +21,7 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, digest: &s
     call.require_read(repository)?;
     let digest = super::digest(digest)?;
     let reference = Reference::Digest(digest.clone());
-    let (registry, wanted) = (call.registry, &digest);
+    let (registry, wanted) = (&*call.registry_for_read(repository), &digest);
     if *call.method == Method::HEAD {
         if call.caller.may(repository, Action::Push) {
             call.registry.want_everywhere(repository, &digest).await?;

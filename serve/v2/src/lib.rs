@@ -8,6 +8,7 @@ mod manifests;
 pub mod meant;
 mod multipart;
 mod referrers;
+pub mod signatures;
 mod uploads;
 
 use dockless_common::auth::challenge::RequiredScope;

@@ -25,7 +25,7 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
         // No such tag can exist. The conformance suite 1.1.1 asks for `.INVALID_MANIFEST_NAME` and expects `404`.
         Err(ReferenceError::Tag(_)) => return Err(Error::ManifestUnknown.into()),
     };
-    let (registry, wanted) = (call.registry, &reference);
+    let (registry, wanted) = (&*call.registry_for_read(repository), &reference);
     if *call.method == Method::HEAD {
         if let Reference::Digest(digest) = &reference
             && call.caller.may(repository, Action::Push)
@@ -66,6 +66,10 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
         return Ok(with_headers(call, response, &reference, &manifest.digest));
     }
     let mut response = reply::content(StatusCode::OK, &manifest.media_type, manifest.bytes);
+    if let Some(warning) = &delivery.warning {
+        let text = warning.replace(|one: char| !one.is_ascii() || matches!(one, '"' | '\\'), "?");
+        reply::set(response.headers_mut(), header::WARNING, &format!("299 - \"{text}\""));
+    }
     response.body_mut().track(delivery);
     Ok(warned(with_headers(call, response, &reference, &manifest.digest), freshness))
 }
@@ -74,9 +78,7 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
 /// succeed while members of a swarm are away.
 fn precedes_push(call: &Call<'_>, repository: &RepositoryName, reference: &Reference) -> bool {
     let agent = call.header(header::USER_AGENT).unwrap_or_default();
-    // containerd and BuildKit name the one type that they are about to push; for a pull they name all types.
-    let types = call.header(header::ACCEPT).and_then(|accept| accept.strip_suffix(", */*"));
-    let is_check = types.is_some_and(|types| !types.contains(','))
+    let is_check = call.accepts_one_type()
         // crane, ko and kaniko pull with GET.
         || agent.contains("go-containerregistry")
         || (matches!(reference, Reference::Digest(_)) && (agent.starts_with("oras") || agent.starts_with("Helm/")));
@@ -94,7 +96,7 @@ pub(super) fn warned(mut response: Response<ResponseBody>, freshness: Freshness)
             "110 - \"the upstream registry does not answer or deliver: this is the newest version that this node has\""
         }
     };
-    reply::set(response.headers_mut(), header::WARNING, text);
+    response.headers_mut().append(header::WARNING, HeaderValue::from_static(text));
     response
 }
 

@@ -19,9 +19,10 @@ pub(super) async fn list(call: &Call<'_>, repository: &RepositoryName, digest: &
     let artifact_types: Vec<String> = artifact_types.map(|value| value.replace(' ', "+")).collect();
     let after = call.query.get("last").map(super::digest).transpose()?;
     let after: Option<&Digest> = after.as_ref();
-    call.registry.gather_referrers(repository, &subject).await;
+    let gathered = call.registry.gather_referrers(repository, &subject).await;
     let page = call.registry.referrers(repository, &subject, &artifact_types, after)?;
     if page.descriptors.is_empty() {
+        gathered?;
         call.registry.confirm_absent(repository, None).await?;
     }
     let mut response = reply::content(StatusCode::OK, OCI_INDEX, referrers_index(&page.descriptors).into());

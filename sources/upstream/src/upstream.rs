@@ -185,11 +185,18 @@ impl dockless_registry::Upstream for UpstreamRegistry {
         repository: &RepositoryName,
         subject: &Digest,
     ) -> Result<Vec<Digest>, SourceError> {
-        let Some(repository) = self.there(repository) else { return Ok(Vec::new()) };
+        let Some(there) = self.there(repository) else { return Ok(Vec::new()) };
         let rest = format!("referrers/{subject}");
         let request =
-            Request { method: Method::GET, repository: &repository, rest: &rest, headers: HeaderMap::new() };
-        let Some(answer) = self.client.send(request).await? else { return Ok(Vec::new()) };
+            Request { method: Method::GET, repository: &there, rest: &rest, headers: HeaderMap::new() };
+        let mut answer = self.client.send(request).await?;
+        // Where the registry lacks this API, clients keep the list under a tag.
+        if answer.is_none()
+            && let Ok(tag) = Tag::parse(&format!("{}-{}", subject.algorithm(), subject.hex()))
+        {
+            answer = self.get_manifest(Method::GET, repository, &Reference::Tag(tag)).await?;
+        }
+        let Some(answer) = answer else { return Ok(Vec::new()) };
         let body = self.client.collect(answer, PAGE_BYTES_MAX).await;
         let body = body.map_err(|why| self.client.unavailable(&why))?;
         // Registries without this list may return anything.

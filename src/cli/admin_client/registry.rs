@@ -206,6 +206,18 @@ impl AdminClient {
         self.whole(answer.into_body(), 0).await.map(drop)
     }
 
+    /// Stores a blob in one request.
+    pub(crate) async fn put_small_blob(
+        &mut self,
+        repository: &RepositoryName,
+        bytes: Bytes,
+    ) -> Result<(), Failure> {
+        let path = format!("/v2/{repository}/blobs/uploads/?digest={}", Digest::sha256(&bytes));
+        let post = request(Method::POST, &path).header(header::CONTENT_LENGTH, bytes.len());
+        let answer = self.exchange(post.body(full(bytes))).await?;
+        self.whole(answer.into_body(), 0).await.map(drop)
+    }
+
     /// Cancels an upload.
     pub(crate) async fn cancel(&mut self, Upload(location): Upload) -> Result<(), Failure> {
         let answer = self.exchange(request(Method::DELETE, &location).body(empty())).await?;

@@ -121,7 +121,7 @@ impl ServedImage {
 
 /// Repeats `look` until it returns a value. Also returns the time that it took.
 #[track_caller]
-pub(super) fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> (T, Duration) {
+pub(crate) fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> (T, Duration) {
     let began = Instant::now();
     for _ in 0..LOOKS_MAX {
         if let Some(found) = look() {

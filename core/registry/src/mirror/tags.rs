@@ -111,35 +111,53 @@ impl Mirror {
         repository: &RepositoryName,
         subject: &Digest,
         pull: impl Fn(Reference) -> F,
-    ) {
+    ) -> Result<(), Error> {
         let Some(upstream) = self.upstream_of(repository).and_then(|tracked| tracked.source.upstream())
         else {
-            return;
+            return Ok(());
         };
         let clock = &*self.local.runtime.clock;
         let key = LookupKey::blob(&RequestContext::anonymous(repository), subject);
-        if self.tags.find(&key, clock.monotonic()).is_some() {
-            return;
-        }
         let gather = async {
-            for digest in upstream.referrers(repository, subject).await?.into_iter().take(REFERRERS_MAX) {
-                if let Err(error) = pull(Reference::Digest(digest.clone())).await {
-                    tracing::debug!(%repository, %digest, %error, "a referrer is not listed");
+            let mut problem = None;
+            let listed = match upstream.referrers(repository, subject).await {
+                // Some registries deny what does not exist.
+                Err(SourceError::Denied(_)) => Vec::new(),
+                listed => listed.map_err(|error| error.to_string())?,
+            };
+            for digest in listed.into_iter().take(REFERRERS_MAX) {
+                match pull(Reference::Digest(digest)).await {
+                    Err(error @ Error::Unavailable(_)) => problem = Some(error.to_string()),
+                    Err(error) => tracing::debug!(%repository, %subject, %error, "a referrer is not listed"),
+                    Ok(_) => {}
                 }
             }
-            Ok::<_, SourceError>(())
+            problem.map_or(Ok(()), Err)
         };
-        let (outcome, holds) = match timeout(clock, REFERRERS_WITHIN, gather).await {
-            Ok(Ok(())) => (Outcome::Current, upstream.fresh_for()),
-            Ok(Err(error)) => {
-                tracing::debug!(%repository, %subject, %error, "referrers are listed as far as they are here");
-                (Outcome::Unanswered, FAILURE_HOLDS)
+        let outcome = match self.tags.find(&key, clock.monotonic()) {
+            Some(known) => known,
+            None => {
+                // Referrers that take longer are listed next time.
+                let gathered = timeout(clock, REFERRERS_WITHIN, gather).await;
+                let (outcome, holds) = match gathered.unwrap_or_else(|_| Err("too slow".to_owned())) {
+                    Ok(()) => (Outcome::Current, upstream.fresh_for()),
+                    Err(error) => {
+                        tracing::debug!(%repository, %subject, %error, "referrers are listed as far as they are here");
+                        (Outcome::Unanswered, FAILURE_HOLDS)
+                    }
+                };
+                self.tags
+                    .known
+                    .insert(key, Check { outcome: outcome.clone(), holds_until: clock.monotonic() + holds });
+                outcome
             }
-            // Referrers that take longer are listed next time.
-            Err(_) => (Outcome::Unanswered, FAILURE_HOLDS),
         };
-        let holds_until = clock.monotonic() + holds;
-        self.tags.known.insert(key, Check { outcome, holds_until });
+        match outcome {
+            Outcome::Current => Ok(()),
+            _ => Err(Error::Unavailable(
+                "the upstream registry does not list the referrers at present".to_owned(),
+            )),
+        }
     }
 
     /// Asks the upstream registry for the manifest of a tag, and stores the result.

@@ -70,6 +70,9 @@ impl Handler {
             path if path == "/v2" || path.starts_with("/v2/") => {
                 self.answer_v2((path, query), (parts, connection), body, origin, record).await
             }
+            path if path.starts_with("/extensions/") => {
+                self.answer_signatures((path, query), parts, body, origin, record).await
+            }
             "/healthz" | "/readyz" | "/metrics" => {
                 self.answer_health(&path, &query, parts, origin, record).await
             }
@@ -167,6 +170,25 @@ impl Handler {
             response.headers_mut().insert(reply::OCI_NAMESPACE, namespace);
         }
         Ok(response)
+    }
+
+    async fn answer_signatures(
+        &self,
+        (path, query): (&str, Query),
+        parts: &Parts,
+        body: &mut RequestBody,
+        origin: &RequestOrigin,
+        record: &mut RequestRecord,
+    ) -> Result<Response<ResponseBody>, ApiError> {
+        let signatures = v2::signatures::Signatures::parse(path)?;
+        record.route = "signatures";
+        record.repository = Some(signatures.repository.clone());
+        let (realm, wanted) = (self.realm(origin), signatures.wanted(&parts.method));
+        let caller = self.caller(None, parts, origin, &realm, &wanted).await?;
+        record.identify(&caller);
+        let mut call = self.call(query, parts, caller, origin, body);
+        (call.wanted, call.realm) = (wanted, realm);
+        signatures.answer(&mut call).await
     }
 
     /// A request of an authenticated caller.

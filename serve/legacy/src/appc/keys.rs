@@ -169,7 +169,7 @@ pub(super) async fn replace(call: &mut Call<'_>, namespace: Option<&RepositoryNa
         bytes: manifest.to_string().into(),
         if_match: None,
     };
-    call.registry.put_manifest(&call.context(&repository), request).await?;
+    call.registry.unverified().put_manifest(&call.context(&repository), request).await?;
     let answer = json!({ "keys": keyring.len() });
     Ok(reply::json(StatusCode::OK, answer.to_string().into_bytes()))
 }
@@ -181,7 +181,7 @@ struct Artifact {
 
 async fn read(call: &Call<'_>, namespace: Option<&RepositoryName>) -> Result<String, ApiError> {
     let context = RequestContext::by_owner(&keyring_repository(namespace)?);
-    let manifest = call.registry.manifest(&context, &latest()).await?;
+    let manifest = call.registry.unverified().manifest(&context, &latest()).await?;
     let artifact: Artifact = serde_json::from_slice(&manifest.bytes).map_err(|_| Error::ManifestUnknown)?;
     let mut text = String::new();
     for layer in artifact.layers.iter().filter(|layer| layer.media_type == KEYS) {

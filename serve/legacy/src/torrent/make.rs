@@ -68,6 +68,7 @@ pub async fn answer(legacy: &Legacy, call: &Call<'_>, address: &Address, subject
         Subject::Blob(_, digest) => {
             let digest = Digest::parse(digest).map_err(|error| ApiError::digest(digest, error))?;
             let size = call.registry.blob_size(&context, &digest).await?;
+            call.registry.admit_blob(&context, &digest).await?;
             (digest.clone(), vec![(None, File::Blob(digest, size))])
         }
         Subject::Image(_, reference) => {

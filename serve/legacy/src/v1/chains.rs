@@ -109,21 +109,22 @@ async fn chain_of(
     {
         return Ok((digest, ids));
     }
-    let manifest = call.registry.manifest(context, &Reference::Tag(tag.clone())).await?;
+    // Tags are listed whether or not the trust policy serves their images, as in `/v2`.
+    let registry = &call.registry.unverified();
+    let manifest = registry.manifest(context, &Reference::Tag(tag.clone())).await?;
     let digest = manifest.digest.clone();
     if let Some(ids) = legacy.chains.0.get(&digest) {
         return Ok((digest, ids));
     }
-    let ids: Arc<[ImageId]> =
-        match image::read_image(call.registry, context.clone(), manifest, &PLATFORM).await {
-            Ok(found) => ids(&describe(&found.image)).into(),
-            // Not an image, or not for this platform.
-            Err(error) if error.status == StatusCode::NOT_FOUND => Arc::new([]),
-            Err(error) => {
-                tracing::debug!(%tag, ?error, "an image cannot be shown to clients of V1");
-                return Err(Error::ManifestUnknown);
-            }
-        };
+    let ids: Arc<[ImageId]> = match image::read_image(registry, context.clone(), manifest, &PLATFORM).await {
+        Ok(found) => ids(&describe(&found.image)).into(),
+        // Not an image, or not for this platform.
+        Err(error) if error.status == StatusCode::NOT_FOUND => Arc::new([]),
+        Err(error) => {
+            tracing::debug!(%tag, ?error, "an image cannot be shown to clients of V1");
+            return Err(Error::ManifestUnknown);
+        }
+    };
     legacy.chains.0.insert(digest.clone(), ids.clone());
     Ok((digest, ids))
 }

@@ -1,0 +1,175 @@
+//! Attachments: signatures, attestations and SBOMs. They need no signature of their own, so an image must not pass as
+//! one.
+
+use std::collections::BTreeMap;
+
+use dockless_oci::{Descriptor, Digest, media_type};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::Wanted;
+use crate::content::Manifest;
+use crate::error::Error;
+use crate::registry::Registry;
+use crate::signatures::signature_subject;
+use crate::source::RequestContext;
+
+/// The types of a config with which an engine runs the layers. Docker accepts all of them, whatever the layers' types.
+const RUNNABLE: [&str; 7] = [
+    media_type::OCI_CONFIG,
+    media_type::DOCKER_CONFIG,
+    media_type::DOCKER_SCHEMA1,
+    "application/octet-stream",
+    "application/json",
+    "text/html",
+    "",
+];
+
+/// Layers that mark an attachment without a subject: BuildKit's attestations, and cosign's earlier manifests.
+const STATEMENTS: [&str; 3] = [
+    "application/vnd.in-toto+json",
+    "application/vnd.dsse.envelope.v1+json",
+    "application/vnd.dev.cosign.simplesigning.v1+json",
+];
+
+/// The most bytes that are read to see that an attachment is text. Large SBOMs have some 50 MB.
+const TEXT_BYTES_MAX: u64 = 256 << 20;
+
+/// The tags of a manifest that are read. An attachment has one.
+const TAGS_MAX: usize = 8;
+
+/// The members of a manifest that the policy reads.
+#[derive(Default, Deserialize)]
+pub(super) struct Layers {
+    config: Option<Config>,
+    layers: Option<Vec<Descriptor>>,
+    manifests: Option<Vec<Descriptor>>,
+    subject: Option<IgnoredAny>,
+    #[serde(flatten)]
+    others: BTreeMap<String, IgnoredAny>,
+    #[serde(skip)]
+    is_unreadable: bool,
+}
+
+#[derive(Deserialize)]
+struct Config {
+    #[serde(default, rename = "mediaType")]
+    media_type: String,
+    #[serde(flatten)]
+    others: BTreeMap<String, IgnoredAny>,
+}
+
+impl Layers {
+    pub(super) fn of(manifest: &Manifest) -> Self {
+        // Engines are written in Go, which also reads `Layers` as `layers`.
+        let is_unambiguous = |parts: &Self| {
+            let is_any = |name: &String, known: &[&str]| known.contains(&name.to_uppercase().as_str());
+            !parts.others.keys().any(|name| is_any(name, &["CONFIG", "LAYERS", "MANIFESTS"]))
+                && !parts
+                    .config
+                    .iter()
+                    .flat_map(|config| config.others.keys())
+                    .any(|name| is_any(name, &["MEDIATYPE"]))
+        };
+        let parts = serde_json::from_slice(&manifest.bytes).ok().filter(is_unambiguous);
+        parts.unwrap_or(Self { is_unreadable: true, ..Self::default() })
+    }
+
+    pub(super) fn layers(&self) -> &[Descriptor] {
+        self.layers.as_deref().unwrap_or_default()
+    }
+
+    /// The manifests that an index lists.
+    pub(super) fn entries(&self) -> Vec<Digest> {
+        let manifests = self.manifests.iter().flatten().filter(|entry| is_manifest(entry));
+        manifests.map(|entry| entry.digest.clone()).collect()
+    }
+
+    /// Why the manifest does not count as encrypted. A build cache lists its layers in an index.
+    pub(super) fn plain_layer(&self) -> Option<String> {
+        if self.is_unreadable {
+            return Some("its layers cannot be read, and must be encrypted".to_owned());
+        }
+        let listed = self.manifests.iter().flatten().filter(|entry| !is_manifest(entry));
+        let plain = self.layers().iter().chain(listed).find(|layer| key_schemes(layer).is_empty())?;
+        Some(format!(
+            "its layer {} is not encrypted; `dockless encrypt` makes an encrypted copy",
+            plain.digest
+        ))
+    }
+}
+
+fn is_manifest(entry: &Descriptor) -> bool {
+    media_type::is_manifest(&entry.media_type) || media_type::is_index(&entry.media_type)
+}
+
+/// How the key of an encrypted layer is wrapped, such as `jwe`; empty for a plain layer.
+pub(super) fn key_schemes(layer: &Descriptor) -> Vec<&str> {
+    let names = layer.annotations.iter().flatten().filter(|_| layer.media_type.ends_with("+encrypted"));
+    names.filter_map(|(name, _)| name.strip_prefix("org.opencontainers.image.enc.keys.")).collect()
+}
+
+impl Registry {
+    /// Whether a manifest belongs to another one, has no tag of an image, and cannot run.
+    pub(super) async fn is_attachment(
+        &self,
+        context: &RequestContext,
+        manifest: &Manifest,
+        wanted: Wanted,
+    ) -> Result<bool, Error> {
+        let parts = Layers::of(manifest);
+        let tags = self.local.view()?.tags_of(&context.repository, &manifest.digest, TAGS_MAX)?;
+        let has_name = tags.len() == TAGS_MAX || tags.iter().any(|tag| signature_subject(tag).is_none());
+        let is_statement = |layer: &Descriptor| STATEMENTS.contains(&layer.media_type.as_str());
+        let is_attached = parts.subject.is_some()
+            || wanted == Wanted::SignatureTag
+            || !tags.is_empty()
+            || (!parts.layers().is_empty() && parts.layers().iter().all(is_statement));
+        if wanted == Wanted::Image || has_name || !is_attached || parts.is_unreadable {
+            return Ok(false);
+        }
+        // The entries of an index are checked when they are pulled.
+        let config = parts.config.as_ref().map_or("", |config| media_type::essence(&config.media_type));
+        if !RUNNABLE.contains(&config) {
+            return Ok(true);
+        }
+        // cosign gives its signatures the config of an image. Text holds no program and no compressed archive.
+        let mut bytes_left = TEXT_BYTES_MAX;
+        for layer in parts.layers() {
+            let is_archive = layer.media_type.contains(".tar");
+            if is_archive || !self.is_text(context, &layer.digest, &mut bytes_left).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn is_text(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+        bytes_left: &mut u64,
+    ) -> Result<bool, Error> {
+        if let Some(known) = self.policy.texts.get(digest) {
+            return Ok(known);
+        }
+        let content = match self.local.blob(&context.repository, digest).await {
+            Err(Error::BlobUnknown) => self.mirror.blob(context, digest).await.map(|won| won.content),
+            here => here.map(|(content, _)| content),
+        };
+        let content = match content {
+            Err(Error::BlobUnknown) => return Ok(false),
+            found => found?,
+        };
+        let Some(rest) = bytes_left.checked_sub(content.size) else { return Ok(false) };
+        *bytes_left = rest;
+        let (mut offset, mut is_text) = (0, true);
+        while is_text && offset < content.size {
+            let bytes = content.read(offset).await?;
+            is_text = bytes.iter().all(|byte| *byte >= b' ' || byte.is_ascii_whitespace());
+            offset += bytes.len() as u64;
+        }
+        self.policy.texts.insert(digest.clone(), is_text);
+        Ok(is_text)
+    }
+}

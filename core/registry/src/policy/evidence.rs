@@ -1,0 +1,329 @@
+//! Finds and verifies the signatures that cover a manifest or blob: first those on this node, then those of sources.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_meta::view::View;
+use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag, media_type};
+use dockless_trust::signatures::{self, Checked, SIGNATURE_BYTES_MAX, SIGNATURES_MAX, Trust};
+
+use super::{PolicyMode, PolicyRule, VALID_FOR, Verification, Wanted};
+use crate::content::{Manifest, Origin};
+use crate::error::Error;
+use crate::names::Freshness;
+use crate::registry::Registry;
+use crate::signatures::signature_subject;
+use crate::source::RequestContext;
+
+/// The most manifests whose signatures are read on this node for one decision.
+const CANDIDATES_MAX: usize = 1_000;
+
+/// The most manifests whose signatures are requested from sources: an index of all platforms with attestations.
+const ASKED_MAX: usize = 40;
+
+/// The most manifests that are fetched in search of one that references a digest.
+const DISCOVERED_MAX: usize = 200;
+
+/// The references of a manifest that are remembered; an image has at most 128 layers.
+const REFERENCES_MAX: usize = 256;
+
+/// A trusted signature.
+#[derive(Clone, Debug)]
+pub(super) struct Proof {
+    /// The manifest that it signs.
+    pub image: Digest,
+    holder: Holder,
+    pub holds_until: Duration,
+}
+
+/// A manifest with signatures, and its tag unless it is a referrer.
+type Holder = (Digest, Option<Tag>);
+
+impl Proof {
+    /// Whether the signature has not been deleted.
+    pub(super) fn is_held(&self, view: &View, repository: &RepositoryName) -> Result<bool, Error> {
+        Ok(match &self.holder {
+            (digest, Some(tag)) => view.tag(repository, tag)?.as_ref() == Some(digest),
+            (digest, None) => view.manifest_head(repository, digest)?.is_some(),
+        })
+    }
+}
+
+/// What a search has seen.
+#[derive(Default)]
+struct Search {
+    refused: Vec<Checked>,
+    /// The first failure. It matters only if no other signature is trusted.
+    failure: Option<Error>,
+}
+
+impl Registry {
+    /// A trusted signature that covers `digest`, or else the signatures that were refused. `entries` are those of
+    /// an index.
+    pub(super) async fn find_proof(
+        &self,
+        rule: &PolicyRule,
+        context: &RequestContext,
+        (digest, wanted): (&Digest, Wanted),
+        entries: &[Digest],
+    ) -> Result<Result<Proof, Vec<Checked>>, Error> {
+        let repository = &context.repository;
+        let candidates = || -> Result<Vec<Digest>, Error> {
+            let mut all = self.with_ancestors(repository, digest)?;
+            all.retain(|one| wanted != Wanted::Blob || one != digest);
+            all.extend(entries.iter().take(CANDIDATES_MAX).cloned());
+            Ok(all)
+        };
+        let mut search = Search::default();
+        for image in candidates()? {
+            if let Some(proof) = self.held_proof(&rule.trust, context, &image, &mut search).await {
+                self.watch_for_withdrawal(repository, &proof);
+                // Only its use keeps the signature of an engine's image from garbage collection.
+                if self.local.view()?.manifest_head(repository, &image)?.is_none() {
+                    let holder = &proof.holder.0;
+                    self.note_use(repository, &Reference::Digest(holder.clone()), holder).await;
+                }
+                return Ok(Ok(proof));
+            }
+        }
+        if !self.mirror.is_empty() {
+            let mut asked = HashSet::new();
+            // The search is too slow for a mere warning, and a client that has an index does not ask by tag.
+            let discovers = rule.mode == PolicyMode::Enforce && wanted != Wanted::Image;
+            for is_last_round in [false, true] {
+                if is_last_round
+                    && discovers
+                    && let Err(error) = self.discover_parents(context, digest).await
+                {
+                    search.failure.get_or_insert(error);
+                }
+                for image in candidates()?.into_iter().take(ASKED_MAX) {
+                    if !asked.insert(image.clone()) {
+                        continue;
+                    }
+                    // A source that is down would let each further question wait for its timeout.
+                    if search.failure.is_none() {
+                        search.failure = self.gather_signatures(repository, &image).await.err();
+                    }
+                    if let Some(proof) = self.held_proof(&rule.trust, context, &image, &mut search).await {
+                        return Ok(Ok(proof));
+                    }
+                }
+            }
+        }
+        match search.failure.map_or(Ok(()), Err).and(self.mirror.confirm_absent(repository, None).await) {
+            Ok(()) => Ok(Err(search.refused)),
+            Err(error) => Err(Error::Unavailable(format!(
+                "the signatures of {repository}@{digest} cannot be checked at present: {error}"
+            ))),
+        }
+    }
+
+    /// Copies the manifests with the signatures of an image from sources.
+    pub(crate) async fn gather_signatures(
+        &self,
+        repository: &RepositoryName,
+        image: &Digest,
+    ) -> Result<(), Error> {
+        let tagged = async {
+            let Some(tag) = signatures::cosign_tag(image) else { return Ok(()) };
+            match self.refresh(repository, &Reference::Tag(tag)).await {
+                Ok(Freshness::Stale) => {
+                    Err(Error::Unavailable("the upstream registry does not answer".to_owned()))
+                }
+                // Some registries deny what does not exist.
+                Ok(_) | Err(Error::ManifestUnknown | Error::Denied(_)) => Ok(()),
+                Err(error) => Err(error),
+            }
+        };
+        let (tagged, referring) =
+            futures_util::future::join(tagged, self.gather_referrers(repository, image)).await;
+        tagged.and(referring)
+    }
+
+    /// A pull does not wait for other nodes or an upstream registry to confirm a signature that is here.
+    fn watch_for_withdrawal(&self, repository: &RepositoryName, proof: &Proof) {
+        if self.mirror.is_empty() {
+            return;
+        }
+        let name =
+            proof.holder.1.clone().map_or_else(|| Reference::Digest(proof.holder.0.clone()), Reference::Tag);
+        let (this, repository) = (self.clone(), repository.clone());
+        self.local.runtime.spawn("signature refresh", async move {
+            // The next decision sees the result in the ledger.
+            if matches!(name, Reference::Tag(_)) {
+                let _ = this.refresh(&repository, &name).await;
+            } else {
+                this.mirror.names.refresh(&repository, Some(&[name])).await;
+            }
+        });
+    }
+
+    /// A trusted signature of `image` among those that the ledger lists.
+    async fn held_proof(
+        &self,
+        trust: &Trust,
+        context: &RequestContext,
+        image: &Digest,
+        search: &mut Search,
+    ) -> Option<Proof> {
+        let holders = self.signature_holders(&context.repository, image);
+        for holder in holders.map_err(|error| search.failure.get_or_insert(error).clone()).ok()? {
+            match self.verify_holder(trust, context, image, &holder.0).await {
+                Ok((checked, holds_until)) if checked.iter().any(Checked::is_valid) => {
+                    return Some(Proof { image: image.clone(), holder, holds_until });
+                }
+                Ok((checked, _)) if search.refused.len() < SIGNATURES_MAX => {
+                    search.refused.extend_from_slice(&checked)
+                }
+                Ok(_) => {}
+                Err(error) => drop(search.failure.get_or_insert(error)),
+            }
+        }
+        None
+    }
+
+    /// The manifests in the ledger that may hold signatures of `image`.
+    pub(crate) fn signature_holders(
+        &self,
+        repository: &RepositoryName,
+        image: &Digest,
+    ) -> Result<Vec<Holder>, Error> {
+        let tag = signatures::cosign_tag(image);
+        let tagged = tag.as_ref().map(|tag| self.local.view()?.tag(repository, tag).map_err(Error::from));
+        let mut holders = Vec::from_iter(tagged.transpose()?.flatten().map(|digest| (digest, tag)));
+        let referrers = self.referrers(repository, image, &[], None)?.descriptors;
+        let signatures = referrers.into_iter().filter(signatures::may_be_signature).take(SIGNATURES_MAX);
+        holders.extend(signatures.map(|referrer| (referrer.digest, None)));
+        Ok(holders)
+    }
+
+    /// Verifies the signatures in the manifest `holder`. Reading them from a source stores them on this node.
+    pub(super) async fn verify_holder(
+        &self,
+        trust: &Trust,
+        context: &RequestContext,
+        image: &Digest,
+        holder: &Digest,
+    ) -> Result<Verification, Error> {
+        let (runtime, key) =
+            (&self.local.runtime, (context.repository.clone(), (image.clone(), holder.clone())));
+        if let Some(known) =
+            self.policy.verifications.get(&key).filter(|known| runtime.clock.monotonic() < known.1)
+        {
+            return Ok(known);
+        }
+        let layers = match self.read_manifest(context, holder).await {
+            Err(Error::ManifestUnknown) => return Ok((Arc::new([]), Duration::ZERO)),
+            found => signatures::layers(&found?.bytes),
+        };
+        let (mut checked, mut holds_until) = (Vec::new(), runtime.clock.monotonic() + VALID_FOR);
+        let now = (runtime.clock.unix_ms() / 1000).cast_signed();
+        for layer in layers {
+            checked.push(
+                match self.mirror.read_blob(context, &layer.descriptor.digest, SIGNATURE_BYTES_MAX).await {
+                    Ok(Some(content)) => {
+                        let (trust, image) = (trust.clone(), image.clone());
+                        runtime
+                            .blocking("signature check", move || trust.check(&layer, &content, &image, now))
+                            .await?
+                    }
+                    Ok(None) => layer.unusable("it is larger than 256 KiB"),
+                    Err(Error::BlobUnknown) => {
+                        holds_until = Duration::ZERO;
+                        layer.unusable("its blob is missing")
+                    }
+                    Err(error) => return Err(error),
+                },
+            );
+        }
+        let (cost, verification) = (checked.len().max(1) as u64, (checked.into(), holds_until));
+        self.policy.verifications.insert_with_cost(key, verification.clone(), cost);
+        Ok(verification)
+    }
+
+    /// The manifests that reference `digest`, the one that was served last first.
+    pub(super) fn parents_of(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Vec<Digest>, Error> {
+        let mut parents = Vec::from_iter(self.policy.parents.get(&(repository.clone(), digest.clone())));
+        parents.extend(self.local.view()?.referencing(repository, digest, CANDIDATES_MAX / 2)?);
+        Ok(parents)
+    }
+
+    /// `digest`, then the manifests that reference it directly or through others, each followed by its own.
+    fn with_ancestors(&self, repository: &RepositoryName, digest: &Digest) -> Result<Vec<Digest>, Error> {
+        let (mut all, mut seen, mut open) = (Vec::new(), HashSet::new(), vec![digest.clone()]);
+        while let Some(next) = open.pop().filter(|_| all.len() < CANDIDATES_MAX) {
+            if seen.insert(next.clone()) {
+                open.extend(self.parents_of(repository, &next)?.into_iter().rev());
+                all.push(next);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Remembers what a manifest references; returns the manifests among that. A manifest that is served takes the place
+    /// of one that was remembered before.
+    pub(super) fn note_references(
+        &self,
+        repository: &RepositoryName,
+        manifest: &Manifest,
+        is_served: bool,
+    ) -> Vec<Digest> {
+        let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type));
+        let mut manifests = Vec::new();
+        for used in parsed.into_iter().flat_map(|parsed| parsed.facts.references).take(REFERENCES_MAX) {
+            let key = (repository.clone(), used.digest.clone());
+            if is_served || self.policy.parents.get(&key).is_none() {
+                self.policy.parents.insert(key, manifest.digest.clone());
+            }
+            manifests.extend((used.kind == ReferenceKind::Manifest).then_some(used.digest));
+        }
+        manifests
+    }
+
+    /// Reads the tagged images that only engines or other nodes have. A client may have got the index from another
+    /// node, or from this one before a restart.
+    async fn discover_parents(&self, context: &RequestContext, digest: &Digest) -> Result<(), Error> {
+        let repository = &context.repository;
+        // An upstream registry may have thousands of tags, and counts each request.
+        if self.is_mirrored(repository) {
+            return Ok(());
+        }
+        let mut open: Vec<_> = match self.tags(context, None, None).await {
+            Err(Error::NameUnknown) => return Ok(()),
+            tags => tags?
+                .items
+                .into_iter()
+                .filter(|tag| signature_subject(tag).is_none())
+                .map(Reference::Tag)
+                .collect(),
+        };
+        let (mut fetched, mut read) = (0, 0);
+        while let Some(reference) =
+            open.pop().filter(|_| fetched < DISCOVERED_MAX && read < 2 * CANDIDATES_MAX)
+        {
+            read += 1;
+            let held = self.local.manifest_head(repository, &reference);
+            if held.is_ok_and(|head| !media_type::is_index(&head.media_type)) {
+                continue;
+            }
+            let manifest = match self.mirror.find_manifest(context, &reference).await {
+                Err(Error::ManifestUnknown | Error::Denied(_)) => continue,
+                found => {
+                    let (manifest, origin) = found?;
+                    fetched += usize::from(matches!(origin, Origin::Source(_)));
+                    manifest
+                }
+            };
+            let entries = self.note_references(repository, &manifest, false);
+            open.extend(entries.into_iter().filter(|entry| entry != digest).map(Reference::Digest));
+        }
+        Ok(())
+    }
+}

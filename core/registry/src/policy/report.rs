@@ -1,0 +1,149 @@
+//! What the console and the REST API show about the trust in an image: verdict, signers and encryption.
+
+use std::collections::BTreeSet;
+
+use dockless_oci::{Digest, Reference};
+use dockless_trust::signatures::{Format, Trust};
+use serde::Serialize;
+
+use super::attachments::{Layers, key_schemes};
+use super::{Finding, PolicyMode, Wanted};
+use crate::error::Error;
+use crate::registry::Registry;
+use crate::source::RequestContext;
+
+/// The entries of an index whose layers are counted.
+const ENTRIES_MAX: usize = 200;
+
+/// What a pull of an image results in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    /// No rule applies to the repository.
+    Unchecked,
+    /// It meets the rule.
+    Allowed,
+    /// It does not, and is served with a warning.
+    Warned,
+    /// It does not, and is refused.
+    Refused,
+    /// A source that may have a signature does not answer.
+    Unknown,
+}
+
+/// The trust in one manifest.
+#[derive(Clone, Debug, Serialize)]
+pub struct TrustReport {
+    /// The pattern of the rule that applies.
+    pub policy: Option<String>,
+    /// What a pull results in.
+    pub verdict: Verdict,
+    /// Why it does not meet the rule.
+    pub reason: Option<String>,
+    /// Its signatures, and those of the index or entry by which it is allowed.
+    pub signatures: Vec<SignatureReport>,
+    /// Its layers, or those of the entries that this node has.
+    pub encryption: Encryption,
+}
+
+/// One signature.
+#[derive(Clone, Debug, Serialize)]
+pub struct SignatureReport {
+    /// The manifest that it is attached to.
+    pub digest: Digest,
+    /// Its format.
+    pub format: Format,
+    /// Who signed. Unless it is trusted, this is only what the signature claims.
+    pub signer: Option<String>,
+    /// Whether the rule accepts it.
+    pub trusted: bool,
+    /// Why the rule does not; `None` also if no rule asks for a signature.
+    pub problem: Option<String>,
+}
+
+/// How many layers are encrypted.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Encryption {
+    /// All layers.
+    pub layers: usize,
+    /// The encrypted ones.
+    pub encrypted_layers: usize,
+    /// How their keys are wrapped, such as `jwe` and `pgp`.
+    pub schemes: BTreeSet<String>,
+}
+
+impl Registry {
+    /// Reports on a manifest. Sources are asked for signatures only if a rule needs one.
+    pub async fn trust_report(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+    ) -> Result<TrustReport, Error> {
+        let (repository, nobody) = (&context.repository, Trust::default());
+        let rule = self.policy_rule(repository);
+        let mut images = vec![digest.clone()];
+        let (verdict, reason) = match rule {
+            None => (Verdict::Unchecked, None),
+            Some(rule) => {
+                match self.decide(rule, context, digest, Wanted::Digest).await.map(|one| one.finding.clone())
+                {
+                    Ok(Finding::Exempt) => (Verdict::Allowed, None),
+                    Ok(Finding::Signed(proof)) => {
+                        images.extend((proof.image != *digest).then_some(proof.image));
+                        (Verdict::Allowed, None)
+                    }
+                    Ok(Finding::Violation(reason)) if rule.mode == PolicyMode::Warn => {
+                        (Verdict::Warned, Some(reason))
+                    }
+                    Ok(Finding::Violation(reason)) => (Verdict::Refused, Some(reason)),
+                    Err(error) => (Verdict::Unknown, Some(error.to_string())),
+                }
+            }
+        };
+        let trust = rule.map_or(&nobody, |rule| &rule.trust);
+        let mut signatures = Vec::new();
+        for image in &images {
+            for (holder, _) in self.signature_holders(repository, image)? {
+                // The verdict names a source that fails.
+                let Ok((checked, _)) = self.verify_holder(trust, context, image, &holder).await else {
+                    continue;
+                };
+                signatures.extend(checked.iter().map(|one| SignatureReport {
+                    digest: image.clone(),
+                    format: one.format,
+                    signer: one.signer.clone(),
+                    trusted: one.is_valid(),
+                    problem: one.problem.clone().filter(|_| !trust.is_empty()),
+                }));
+            }
+        }
+        let policy = rule.map(|rule| rule.repositories.as_str().to_owned());
+        Ok(TrustReport {
+            policy,
+            verdict,
+            reason,
+            signatures,
+            encryption: self.encryption(context, digest).await?,
+        })
+    }
+
+    async fn encryption(&self, context: &RequestContext, digest: &Digest) -> Result<Encryption, Error> {
+        let mut encryption = Encryption::default();
+        let mut count = |manifest: &Layers| {
+            for schemes in manifest.layers().iter().map(key_schemes) {
+                encryption.layers += 1;
+                encryption.encrypted_layers += usize::from(!schemes.is_empty());
+                encryption.schemes.extend(schemes.into_iter().map(str::to_owned));
+            }
+        };
+        let top = Layers::of(&self.read_manifest(context, digest).await?);
+        count(&top);
+        for entry in top.entries().into_iter().take(ENTRIES_MAX) {
+            match self.local.manifest(&context.repository, &Reference::Digest(entry)).await {
+                Err(Error::ManifestUnknown) => {}
+                found => count(&Layers::of(&found?.0)),
+            }
+        }
+        Ok(encryption)
+    }
+}

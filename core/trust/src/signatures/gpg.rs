@@ -1,0 +1,114 @@
+//! Verifies GPG simple signing: an OpenPGP signed message around a JSON payload.
+
+use std::io::Read;
+
+use pgp::composed::{Deserializable, Message, SignedPublicKey};
+use pgp::crypto::hash::HashAlgorithm;
+use pgp::packet::Signature;
+use pgp::types::{KeyDetails, VerifyingKey};
+
+use super::{CHANGED, Check, SIGNATURE_BYTES_MAX, Verified};
+use crate::keys::{KeyError, MAX_FILE_BYTES};
+use crate::openpgp::{current_binding, is_over, is_valid, may_sign};
+
+const PAYLOAD_TYPE: &str = "atomic container signature";
+
+pub(super) type Key = SignedPublicKey;
+
+/// The keys of a file that `gpg --export` wrote, with armour or without; `None` for a file of another kind.
+pub(super) fn read_keys(file: &[u8]) -> Result<Option<Vec<Key>>, KeyError> {
+    const BEGIN: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";
+    const DAMAGED: &str = "holds a damaged GPG key; write it again with `gpg --export`";
+    if file.len() > MAX_FILE_BYTES {
+        return Ok(None);
+    }
+    let damaged = |_: pgp::errors::Error| KeyError::Invalid(DAMAGED.to_owned());
+    let text = crate::text::decode(file);
+    let mut keys = Vec::new();
+    // The tags of a packet with a secret key and with a public key, in both formats.
+    if text.contains("-----BEGIN PGP PRIVATE") || matches!(file.first(), Some(0x94..=0x96 | 0xc5)) {
+        return Err(KeyError::Invalid(
+            "holds a secret GPG key; `gpg --export` writes the public one".to_owned(),
+        ));
+    } else if text.contains(BEGIN) {
+        for block in text.split(BEGIN).skip(1) {
+            let lines: Vec<_> = block.split('\n').flat_map(|line| line.trim().split('\r')).collect();
+            let block = format!("{BEGIN}{}\n", lines.join("\n"));
+            keys.extend(Key::from_string_many(&block).map_err(damaged)?.0);
+        }
+    } else if matches!(file.first(), Some(0x98..=0x9a | 0xc6)) {
+        keys.extend(Key::from_bytes_many(file).map_err(damaged)?);
+    } else {
+        return Ok(None);
+    }
+    let mut keys = keys.into_iter().collect::<Result<Vec<_>, _>>().map_err(damaged)?;
+    if keys.is_empty() {
+        return Err(KeyError::Invalid(DAMAGED.to_owned()));
+    }
+    for key in &mut keys {
+        // What others have certified cannot be checked here, and does not matter.
+        let primary = &key.primary_key;
+        for user in &mut key.details.users {
+            user.signatures.retain(|signature| names(signature, primary));
+        }
+        key.details.users.retain(|user| !user.signatures.is_empty());
+        key.verify_bindings().map_err(damaged)?;
+    }
+    Ok(Some(keys))
+}
+
+/// Whether a signature says that this key made it.
+fn names(signature: &Signature, key: &(impl KeyDetails + ?Sized)) -> bool {
+    signature.issuer_key_id().contains(&&key.legacy_key_id())
+        || signature.issuer_fingerprint().contains(&&key.fingerprint())
+}
+
+pub(super) fn check(check: &mut Check<'_>, content: &[u8]) -> Verified {
+    let unreadable = |_| "it is not an OpenPGP signed message".to_owned();
+    let mut message = Message::from_bytes(content).and_then(Message::decompress).map_err(unreadable)?;
+    let mut payload = Vec::new();
+    let read = message.by_ref().take(SIGNATURE_BYTES_MAX as u64).read_to_end(&mut payload);
+    let signature = match &message {
+        Message::Signed { reader, .. } if read.is_ok() => reader.signature(0),
+        _ => None,
+    };
+    let signature = signature.ok_or("it is not a complete OpenPGP signed message")?;
+    check.signer =
+        signature.issuer_key_id().first().map(|id| format!("GPG key {}", id.to_string().to_uppercase()));
+
+    let now = u32::try_from(check.now).unwrap_or(u32::MAX);
+    let made_it = |key: &'_ Key| -> Option<(bool, bool)> {
+        let verifies = |key: &dyn VerifyingKey| message.verify(key).is_ok();
+        if names(signature, &key.primary_key) {
+            return Some((verifies(&key.primary_key), may_sign(key)));
+        }
+        let subkey = key.public_subkeys.iter().find(|subkey| names(signature, &subkey.key))?;
+        Some((verifies(&subkey.key), current_binding(subkey, now).is_some_and(|own| own.key_flags().sign())))
+    };
+    let found = check.trust.gpg_keys.iter().find_map(|key| Some((key, made_it(key)?)));
+    let (key, (is_intact, can_sign)) = found.ok_or("the key is not trusted")?;
+    let user =
+        key.details.users.first().map(|user| String::from_utf8_lossy(user.id.id())).unwrap_or_default();
+    check.signer =
+        Some(format!("{user} (GPG key {})", key.primary_key.legacy_key_id().to_string().to_uppercase()));
+    if !is_intact {
+        return Err(CHANGED.to_owned());
+    }
+    if !matches!(
+        signature.hash_alg(),
+        Some(HashAlgorithm::Sha256 | HashAlgorithm::Sha384 | HashAlgorithm::Sha512)
+    ) {
+        return Err("its hash is not SHA-256, SHA-384 or SHA-512".to_owned());
+    }
+    if !can_sign || !is_valid(key, now) {
+        return Err("the key has expired, was revoked, or is not for signing".to_owned());
+    }
+    if signature
+        .created()
+        .zip(signature.signature_expiration_time())
+        .is_some_and(|(made, age)| is_over(made, age, now))
+    {
+        return Err("it has expired".to_owned());
+    }
+    check.simple_signing(&payload, PAYLOAD_TYPE)
+}

@@ -1,0 +1,183 @@
+//! Verifies signatures of the Notary Project, in JWS and COSE envelopes.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::algorithm::{self, Hash, Scheme};
+use super::cbor::{Item, encode_bytes};
+use super::certificates::{check_code_signing, read_chain};
+use super::{Base64, CHANGED, Check, Verified, date, json, key_name, parse_date, timestamp};
+use crate::keys::KeyKind;
+
+pub(super) const PAYLOAD_TYPE: &str = "application/vnd.cncf.notary.payload.v1+json";
+pub(super) const SIGNING_SCHEME: &str = "io.cncf.notary.signingScheme";
+pub(super) const X509_SCHEME: &str = "notary.x509";
+const EXPIRY: &str = "io.cncf.notary.expiry";
+const TIMESTAMP: &str = "io.cncf.notary.timestampSignature";
+
+/// What both envelopes carry.
+struct Envelope {
+    message: Vec<u8>,
+    signature: Vec<u8>,
+    payload: Vec<u8>,
+    algorithm: String,
+    content_type: String,
+    scheme: String,
+    critical: Vec<String>,
+    expiry: Option<i64>,
+    chain: Vec<Vec<u8>>,
+    timestamp: Option<Vec<u8>>,
+}
+
+/// The name of the only algorithm that a key may use.
+pub(super) fn algorithm_name(kind: KeyKind) -> Option<&'static str> {
+    match kind {
+        KeyKind::Rsa { bits: 2048 } => Some("PS256"),
+        KeyKind::Rsa { bits: 3072 } => Some("PS384"),
+        KeyKind::Rsa { bits: 4096 } => Some("PS512"),
+        KeyKind::P256 => Some("ES256"),
+        KeyKind::P384 => Some("ES384"),
+        KeyKind::P521 => Some("ES512"),
+        KeyKind::Rsa { .. } | KeyKind::Ed25519 => None,
+    }
+}
+
+pub(super) fn check(check: &mut Check<'_>, is_cose: bool, content: &[u8]) -> Verified {
+    let envelope = if is_cose {
+        read_cose(content).ok_or("its COSE envelope cannot be read")?
+    } else {
+        read_jws(content)?
+    };
+    let chain = read_chain(&envelope.chain)?;
+    let (leaf, intermediates) = chain.split_first().ok_or("it has no certificate")?;
+    check.signer = Some(leaf.subject().to_owned());
+    let key = leaf.public_key();
+    if algorithm_name(key.kind()) != Some(&envelope.algorithm) {
+        return Err(format!("the algorithm `{}` does not fit its {} key", envelope.algorithm, key.kind()));
+    }
+    if !algorithm::verify(
+        key,
+        Scheme::Jose,
+        Hash::matching(key.kind()),
+        &envelope.message,
+        &envelope.signature,
+    ) {
+        return Err(CHANGED.to_owned());
+    }
+    if envelope.scheme != X509_SCHEME || envelope.content_type != PAYLOAD_TYPE {
+        return Err(format!(
+            "the scheme `{}` with `{}` is not supported",
+            envelope.scheme, envelope.content_type
+        ));
+    }
+    if let Some(name) =
+        envelope.critical.iter().find(|name| ![SIGNING_SCHEME, EXPIRY].contains(&name.as_str()))
+    {
+        return Err(format!("its critical header `{name}` is not supported"));
+    }
+    if let Some(expiry) = envelope.expiry.filter(|&expiry| expiry <= check.now) {
+        return Err(format!("it expired at {}", date(expiry)));
+    }
+    let payload: Value = json(&envelope.payload, "its payload")?;
+    check.is_for_image(payload["targetArtifact"]["digest"].as_str().ok_or("its payload names no digest")?)?;
+
+    let trust = check.trust;
+    // A trusted key needs no certificate.
+    if let Some(trusted) = trust.keys.iter().find(|trusted| trusted.value == *key) {
+        check.signer = Some(format!("{} ({})", key_name(key), trusted.file));
+        return Ok(());
+    }
+    check_code_signing(leaf)?;
+    // The signer states its own signing time, so only a timestamp lets a signature outlive its certificate.
+    let authorities: Vec<_> = trust.certificates.iter().map(|named| &named.value).collect();
+    let stamped =
+        envelope.timestamp.map(|token| timestamp::verify(&token, &envelope.signature, &authorities, &[]));
+    trust.check_issued(leaf, intermediates, stamped.and_then(Result::ok).unwrap_or(check.now))
+}
+
+fn read_jws(content: &[u8]) -> Verified<Envelope> {
+    #[derive(Deserialize)]
+    struct Jws {
+        payload: String,
+        protected: String,
+        header: Header,
+        signature: String,
+    }
+    #[derive(Deserialize)]
+    struct Header {
+        x5c: Vec<Base64>,
+        #[serde(rename = "io.cncf.notary.timestampSignature")]
+        timestamp: Option<Base64>,
+    }
+    #[derive(Deserialize)]
+    struct Protected {
+        alg: String,
+        cty: String,
+        crit: Vec<String>,
+        #[serde(rename = "io.cncf.notary.signingScheme")]
+        scheme: String,
+        #[serde(rename = "io.cncf.notary.expiry")]
+        expiry: Option<String>,
+    }
+    let decode =
+        |text: &str| URL_SAFE_NO_PAD.decode(text).map_err(|_| "a part of it is not base64".to_owned());
+    let jws: Jws = json(content, "its envelope")?;
+    let protected: Protected = json(&decode(&jws.protected)?, "its header")?;
+    Ok(Envelope {
+        message: format!("{}.{}", jws.protected, jws.payload).into_bytes(),
+        signature: decode(&jws.signature)?,
+        payload: decode(&jws.payload)?,
+        algorithm: protected.alg,
+        content_type: protected.cty,
+        scheme: protected.scheme,
+        critical: protected.crit,
+        expiry: protected.expiry.as_deref().map(parse_date).transpose()?,
+        chain: jws.header.x5c.into_iter().map(|der| der.0).collect(),
+        timestamp: jws.header.timestamp.map(|token| token.0),
+    })
+}
+
+/// `COSE_Sign1` of RFC 9052. The numbers are those of its header registry.
+fn read_cose(content: &[u8]) -> Option<Envelope> {
+    let whole = Item::parse(content)?;
+    let [Item::Bytes(header), unprotected, Item::Bytes(payload), Item::Bytes(signature)] = whole.items()
+    else {
+        return None;
+    };
+    let protected = Item::parse(header)?;
+    let algorithm = match protected.get(&Item::Integer(1))? {
+        Item::Integer(-7) => "ES256",
+        Item::Integer(-35) => "ES384",
+        Item::Integer(-36) => "ES512",
+        Item::Integer(-37) => "PS256",
+        Item::Integer(-38) => "PS384",
+        Item::Integer(-39) => "PS512",
+        _ => "unknown",
+    };
+    let critical = protected.get(&Item::Integer(2))?.items().iter();
+    let chain = unprotected.get(&Item::Integer(33))?.items().iter();
+    Some(Envelope {
+        message: [
+            b"\x84\x6aSignature1".to_vec(),
+            encode_bytes(header),
+            encode_bytes(&[]),
+            encode_bytes(payload),
+        ]
+        .concat(),
+        signature: signature.to_vec(),
+        payload: payload.to_vec(),
+        algorithm: algorithm.to_owned(),
+        content_type: protected.get(&Item::Integer(3))?.text()?.to_owned(),
+        scheme: protected.get(&Item::Text(SIGNING_SCHEME))?.text()?.to_owned(),
+        critical: critical.map(|name| name.text().unwrap_or("a number").to_owned()).collect(),
+        expiry: match protected.get(&Item::Text(EXPIRY)) {
+            None => None,
+            Some(Item::Integer(time)) => Some(*time),
+            Some(_) => return None,
+        },
+        chain: chain.map(|der| Some(der.bytes()?.to_vec())).collect::<Option<_>>()?,
+        timestamp: unprotected.get(&Item::Text(TIMESTAMP)).and_then(Item::bytes).map(<[u8]>::to_vec),
+    })
+}

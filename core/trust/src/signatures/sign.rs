@@ -1,0 +1,249 @@
+//! Writes signatures, and the manifests that hold them.
+
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use bytes::Bytes;
+use dockless_oci::{Descriptor, Digest, hex, media_type};
+use serde_json::{Value, json};
+
+use super::algorithm::{self, Hash, Scheme};
+use super::certificates::{CODE_SIGNING, check_code_signing, check_dates, parsed};
+use super::{
+    BUNDLE, BUNDLE_PREDICATE, COSIGN_PAYLOAD, Format, JWS, NOTARY, SIMPLE_SIGNING, cosign, date, key_name,
+    notation,
+};
+use crate::der::{BIT_STRING, INTEGER, OCTET_STRING, OID, SEQUENCE, SET, encode};
+use crate::keys::{Certificate, KeyKind, PrivateKey};
+
+/// An OCI manifest with one signature, and its blobs.
+#[derive(Clone, Debug)]
+pub struct Artifact {
+    /// The manifest.
+    pub manifest: Bytes,
+    /// Its config and its layer.
+    pub blobs: [Bytes; 2],
+}
+
+impl Artifact {
+    /// Wraps a GPG signature as a referrer of `image`, so that it travels and is collected like other signatures.
+    pub fn simple_signing(image: &Descriptor, signature: Vec<u8>) -> Self {
+        Self::referrer(image, SIMPLE_SIGNING, (SIMPLE_SIGNING, signature), json!({}))
+    }
+
+    fn referrer(
+        image: &Descriptor,
+        kind: &str,
+        (layer_type, layer): (&str, Vec<u8>),
+        annotations: Value,
+    ) -> Self {
+        let manifest = json!({
+            "schemaVersion": 2,
+            "mediaType": media_type::OCI_MANIFEST,
+            "artifactType": kind,
+            "config": describe(media_type::OCI_EMPTY, b"{}"),
+            "layers": [describe(layer_type, &layer)],
+            "subject": image,
+            "annotations": annotations,
+        });
+        Self { manifest: manifest.to_string().into(), blobs: [Bytes::from_static(b"{}"), layer.into()] }
+    }
+}
+
+fn describe(media_type: &str, bytes: &[u8]) -> Descriptor {
+    Descriptor::new(media_type, Digest::sha256(bytes), bytes.len() as u64)
+}
+
+/// A private key with its certificates.
+#[derive(Debug)]
+pub struct Signer {
+    key: PrivateKey,
+    chain: Vec<Certificate>,
+}
+
+impl Signer {
+    /// `others` holds the certificate of the key and those of its authorities, in any order. If it is empty, a
+    /// self-signed certificate is derived from the key, always the same one. `now` is in seconds since 1970.
+    pub fn new(key: PrivateKey, mut others: Vec<Certificate>, now: i64) -> Result<Self, String> {
+        if others.is_empty() {
+            return Ok(Self { chain: Vec::from_iter(self_signed(&key)), key });
+        }
+        let leaf = others.iter().position(|one| one.public_key() == key.public_key());
+        let mut chain = vec![others.remove(leaf.ok_or("no certificate in it is for the signing key")?)];
+        loop {
+            let issuer = chain[chain.len() - 1].issuer_der();
+            let Some(next) = others.iter().position(|one| parsed(one).subject().as_raw() == issuer) else {
+                break;
+            };
+            chain.push(others.remove(next));
+        }
+        chain.iter().try_for_each(|certificate| check_dates(certificate, now))?;
+        Ok(Self { key, chain })
+    }
+
+    /// The name by which verification reports the key.
+    pub fn name(&self) -> String {
+        key_name(self.key.public_key())
+    }
+
+    /// The certificate that notation must trust, in PEM.
+    pub fn root_certificate(&self) -> Option<String> {
+        let text = STANDARD.encode(self.chain.last()?.der());
+        let lines: Vec<_> = text.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
+        Some(format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n")))
+    }
+
+    /// Signs `image`, which clients know as the repository `name`. The error says why this key cannot.
+    pub fn sign(&self, format: Format, name: &str, image: &Descriptor, now: i64) -> Result<Artifact, String> {
+        match format {
+            Format::CosignTag => self.cosign_payload(name, image),
+            Format::CosignBundle => self.bundle(image, now),
+            Format::Notation => self.notation(image, now),
+            Format::Gpg => {
+                Err("GPG signatures are made by `podman push --sign-by` or `skopeo copy --sign-by`".into())
+            }
+        }
+    }
+
+    fn signature(&self, scheme: Scheme, hash: Hash, message: &[u8]) -> Result<Vec<u8>, String> {
+        algorithm::sign(&self.key, scheme, hash, message)
+            .ok_or_else(|| format!("the {} key cannot sign", self.key.kind()))
+    }
+
+    fn cosign_payload(&self, name: &str, image: &Descriptor) -> Result<Artifact, String> {
+        let critical = json!({
+            "identity": {"docker-reference": name},
+            "image": {"docker-manifest-digest": image.digest},
+            "type": cosign::PAYLOAD_TYPE,
+        });
+        let payload = json!({"critical": critical, "optional": null}).to_string();
+        let signature = self.signature(Scheme::X509, Hash::Sha256, payload.as_bytes())?;
+        let mut layer = describe(COSIGN_PAYLOAD, payload.as_bytes());
+        layer.annotations = Some([(cosign::SIGNATURE.to_owned(), STANDARD.encode(signature))].into());
+        let rootfs = json!({"type": "layers", "diff_ids": [layer.digest]});
+        let config = json!({"architecture": "", "os": "", "config": {}, "rootfs": rootfs}).to_string();
+        let manifest = json!({
+            "schemaVersion": 2,
+            "mediaType": media_type::OCI_MANIFEST,
+            "config": describe(media_type::OCI_CONFIG, config.as_bytes()),
+            "layers": [layer],
+        });
+        Ok(Artifact { manifest: manifest.to_string().into(), blobs: [config.into(), payload.into()] })
+    }
+
+    fn bundle(&self, image: &Descriptor, now: i64) -> Result<Artifact, String> {
+        let statement = json!({
+            "_type": "https://in-toto.io/Statement/v1",
+            "subject": [{"digest": {image.digest.algorithm().as_str(): image.digest.hex()}, "annotations": {}}],
+            "predicateType": cosign::PREDICATE,
+            "predicate": {},
+        })
+        .to_string();
+        let message = cosign::dsse_message(cosign::IN_TOTO, statement.as_bytes());
+        let bundle = json!({
+            "mediaType": BUNDLE,
+            "verificationMaterial": {"publicKey": {"hint": STANDARD.encode(Hash::Sha256.of(self.key.public_key().spki_der()))}},
+            "dsseEnvelope": {
+                "payload": STANDARD.encode(&statement),
+                "payloadType": cosign::IN_TOTO,
+                "signatures": [{"sig": STANDARD.encode(self.signature(Scheme::X509, Hash::Sha256, &message)?)}],
+            },
+        });
+        let annotations = json!({
+            "dev.sigstore.bundle.content": "dsse-envelope",
+            BUNDLE_PREDICATE: cosign::PREDICATE,
+            "org.opencontainers.image.created": date(now),
+        });
+        Ok(Artifact::referrer(image, BUNDLE, (BUNDLE, bundle.to_string().into_bytes()), annotations))
+    }
+
+    fn notation(&self, image: &Descriptor, now: i64) -> Result<Artifact, String> {
+        let kind = self.key.kind();
+        let algorithm =
+            notation::algorithm_name(kind).ok_or_else(|| format!("notation accepts no {kind} key"))?;
+        let (Some(leaf), Some(root)) = (self.chain.first(), self.chain.last()) else {
+            return Err(format!("an {kind} key needs a certificate"));
+        };
+        check_code_signing(leaf)?;
+        if parsed(root).subject().as_raw() != root.issuer_der() {
+            return Err(format!(
+                "notation needs the whole chain, and the issuer of `{}` is missing",
+                root.subject()
+            ));
+        }
+        let protected = json!({
+            "alg": algorithm,
+            "crit": [notation::SIGNING_SCHEME],
+            "cty": notation::PAYLOAD_TYPE,
+            notation::SIGNING_SCHEME: notation::X509_SCHEME,
+            "io.cncf.notary.signingTime": date(now),
+        });
+        let [protected, payload] = [protected, json!({"targetArtifact": image})]
+            .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
+        let signature =
+            self.signature(Scheme::Jose, Hash::matching(kind), format!("{protected}.{payload}").as_bytes())?;
+        let chain: Vec<_> = self.chain.iter().map(|one| STANDARD.encode(one.der())).collect();
+        let envelope = json!({
+            "payload": payload,
+            "protected": protected,
+            "header": {"x5c": chain, "io.cncf.notary.signingAgent": "dockless"},
+            "signature": URL_SAFE_NO_PAD.encode(signature),
+        });
+        let thumbprints: Vec<_> =
+            self.chain.iter().map(|one| hex::encode(&Hash::Sha256.of(one.der()))).collect();
+        let annotations = json!({
+            "io.cncf.notary.x509chain.thumbprint#S256": json!(thumbprints).to_string(),
+            "org.opencontainers.image.created": date(now),
+        });
+        Ok(Artifact::referrer(image, NOTARY, (JWS, envelope.to_string().into_bytes()), annotations))
+    }
+}
+
+/// A certificate for signing code that depends on nothing but the key, so that it need not be stored. Trust stores
+/// compare its bytes, so they must never change. `None` if the key does not sign deterministically.
+fn self_signed(key: &PrivateKey) -> Option<Certificate> {
+    let sequence = |parts: &[&[u8]]| encode(SEQUENCE, parts);
+    let oid = |number: &[u8]| encode(OID, &[number]);
+    let (algorithm, hash) = match key.kind() {
+        KeyKind::Rsa { .. } => {
+            (sequence(&[&oid(b"\x2a\x86\x48\x86\xf7\x0d\x01\x01\x0b"), &[5, 0]]), Hash::Sha256)
+        }
+        KeyKind::P256 => (sequence(&[&oid(b"\x2a\x86\x48\xce\x3d\x04\x03\x02")]), Hash::Sha256),
+        KeyKind::P384 => (sequence(&[&oid(b"\x2a\x86\x48\xce\x3d\x04\x03\x03")]), Hash::Sha384),
+        KeyKind::P521 | KeyKind::Ed25519 => return None,
+    };
+    let common_name = format!("key sha256:{}", &key.public_key().fingerprint()[..16]);
+    let name = sequence(&[&encode(
+        SET,
+        &[&sequence(&[&oid(b"\x55\x04\x03"), &encode(0x0c, &[common_name.as_bytes()])])],
+    )]);
+    let validity = sequence(&[&encode(0x17, &[b"000101000000Z"]), &encode(0x18, &[b"29991231235959Z"])]);
+    let (critical, digital_signature) = ([1, 1, 0xff], encode(BIT_STRING, &[&[7, 0x80]]));
+    let key_usage =
+        sequence(&[&oid(b"\x55\x1d\x0f"), &critical, &encode(OCTET_STRING, &[&digital_signature])]);
+    let purpose =
+        sequence(&[&oid(b"\x55\x1d\x25"), &encode(OCTET_STRING, &[&sequence(&[&oid(CODE_SIGNING)])])]);
+    let (version_3, serial) = (encode(0xa0, &[&encode(INTEGER, &[&[2]])]), encode(INTEGER, &[&[1]]));
+    let extensions = encode(0xa3, &[&sequence(&[&key_usage, &purpose])]);
+    let spki = key.public_key().spki_der();
+    let signed = sequence(&[&version_3, &serial, &algorithm, &name, &validity, &name, spki, &extensions]);
+    let signature = algorithm::sign(key, Scheme::X509, hash, &signed)?;
+    Certificate::from_der(&sequence(&[&signed, &algorithm, &encode(BIT_STRING, &[&[0], &signature])])).ok()
+}
+
+/// `new` with the signatures of `current` that it lacks. `None` if `new` can be used as it is: it has all of them, adds
+/// none of its own, or one of the two is not a manifest of cosign.
+pub fn merge_cosign_manifests(current: &[u8], new: &[u8]) -> Option<Bytes> {
+    let current: Value = serde_json::from_slice(current).ok()?;
+    let mut merged: Value = serde_json::from_slice(new).ok()?;
+    let (old, layers) = (current["layers"].as_array()?, merged.get_mut("layers")?.as_array_mut()?);
+    let key =
+        |layer: &Value| (layer["digest"].to_string(), layer["annotations"][cosign::SIGNATURE].to_string());
+    let keys = |layers: &[Value]| layers.iter().map(key).collect::<std::collections::HashSet<_>>();
+    let (had, has) = (keys(old), keys(layers));
+    let is_cosign = old.iter().chain(layers.iter()).all(|layer| layer["mediaType"] == COSIGN_PAYLOAD);
+    if !is_cosign || has.is_subset(&had) || had.is_subset(&has) {
+        return None;
+    }
+    layers.splice(..0, old.iter().filter(|layer| !has.contains(&key(layer))).cloned());
+    Some(merged.to_string().into())
+}

@@ -1,0 +1,116 @@
+//! Timestamps of RFC 3161, which prove when a signature existed.
+
+use x509_parser::prelude::{ASN1Time, FromDer};
+
+use super::Verified;
+use super::algorithm::{self, Hash};
+use super::certificates::{TIME_STAMPING, check_chain, read_chain};
+use crate::der::{INTEGER, OCTET_STRING, OID, Reader, SEQUENCE, SET, encode};
+use crate::keys::Certificate;
+
+const TST_INFO: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x09\x10\x01\x04";
+const MESSAGE_DIGEST: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x09\x04";
+const GENERALIZED_TIME: u8 = 0x18;
+
+/// The parts of a token that are checked.
+struct Token<'a> {
+    /// The signed `TSTInfo`, and its digest according to the signed attributes.
+    info: &'a [u8],
+    info_digest: (Hash, &'a [u8]),
+    /// The digest of what was stamped.
+    imprint: (Hash, &'a [u8]),
+    time: i64,
+    certificates: Vec<&'a [u8]>,
+    attributes: &'a [u8],
+    signature: &'a [u8],
+}
+
+/// The time, in seconds since 1970, at which an authority stamped `stamped`. `known` are certificates that the token
+/// need not carry. `token` may also be the whole response of the authority.
+pub(super) fn verify(
+    token: &[u8],
+    stamped: &[u8],
+    trusted: &[&Certificate],
+    known: &[Certificate],
+) -> Verified<i64> {
+    let token = read(token).ok_or("its timestamp cannot be read")?;
+    if token.imprint.0.of(stamped) != token.imprint.1 {
+        return Err("its timestamp is for another signature".to_owned());
+    }
+    let mut certificates = read_chain(&token.certificates)?;
+    certificates.extend_from_slice(known);
+    let signed = encode(SET, &[token.attributes]);
+    let signer = certificates
+        .iter()
+        .find(|one| algorithm::verify_any_hash(one.public_key(), &signed, token.signature));
+    let signer = signer.filter(|_| token.info_digest.0.of(token.info) == token.info_digest.1);
+    let signer = signer.ok_or("its timestamp was changed, or is from an unknown authority")?;
+    let usage = super::certificates::parsed(signer)
+        .extended_key_usage()
+        .ok()
+        .flatten()
+        .map(|usage| usage.value.time_stamping);
+    if usage != Some(true) {
+        return Err("its timestamp is not from a timestamp authority".to_owned());
+    }
+    check_chain(signer, &certificates, trusted.iter().copied(), TIME_STAMPING, token.time)
+        .map_err(|problem| format!("its timestamp is not trusted: {problem}"))?;
+    Ok(token.time)
+}
+
+fn read(token: &[u8]) -> Option<Token<'_>> {
+    let mut content = Reader(token).enter(SEQUENCE)?;
+    // A response has its status before the token.
+    if content.take(SEQUENCE).is_some() {
+        content = content.enter(SEQUENCE)?;
+    }
+    content.take(OID)?;
+    let mut signed_data = content.enter(0xa0)?.enter(SEQUENCE)?;
+    signed_data.take(INTEGER)?;
+    signed_data.take(SET)?;
+    let mut encapsulated = signed_data.enter(SEQUENCE)?;
+    encapsulated.take(OID).filter(|&oid| oid == TST_INFO)?;
+    let info = encapsulated.enter(0xa0)?.take(OCTET_STRING)?;
+    let mut list = signed_data.enter(0xa0).unwrap_or(Reader(&[]));
+    let certificates = std::iter::from_fn(|| Some(list.element(SEQUENCE)?.encoded)).collect();
+    let _revocations = signed_data.take(0xa1);
+
+    let mut signer = signed_data.enter(SET)?.enter(SEQUENCE)?;
+    signer.take(INTEGER)?;
+    let _identifier = signer.any()?;
+    let info_hash = hash(&mut signer)?;
+    let attributes = signer.take(0xa0)?;
+    signer.take(SEQUENCE)?;
+    let signature = signer.take(OCTET_STRING)?;
+    let mut list = Reader(attributes);
+    let info_digest = std::iter::from_fn(|| list.enter(SEQUENCE)).find_map(|mut attribute| {
+        attribute.take(OID).filter(|&oid| oid == MESSAGE_DIGEST)?;
+        attribute.enter(SET)?.take(OCTET_STRING)
+    })?;
+
+    let mut fields = Reader(info).enter(SEQUENCE)?;
+    fields.take(INTEGER)?;
+    let _policy = fields.take(OID)?;
+    let mut imprint = fields.enter(SEQUENCE)?;
+    let imprint = (hash(&mut imprint)?, imprint.take(OCTET_STRING)?);
+    let _serial = fields.take(INTEGER)?;
+    let time = ASN1Time::from_der(fields.element(GENERALIZED_TIME)?.encoded).ok()?.1.timestamp();
+    Some(Token {
+        info,
+        info_digest: (info_hash, info_digest),
+        imprint,
+        time,
+        certificates,
+        attributes,
+        signature,
+    })
+}
+
+fn hash(reader: &mut Reader<'_>) -> Option<Hash> {
+    match reader.enter(SEQUENCE)?.take(OID)?.strip_prefix(b"\x60\x86\x48\x01\x65\x03\x04\x02")? {
+        [1] => Some(Hash::Sha256),
+        [2] => Some(Hash::Sha384),
+        [3] => Some(Hash::Sha512),
+        _ => None,
+    }
+}

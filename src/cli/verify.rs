@@ -1,0 +1,193 @@
+//! `dockless verify`: checks the signatures of an image and says who signed.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use dockless_oci::target::Target;
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_runtime::Runtime;
+use dockless_runtime::disk::RealDisk;
+use dockless_trust::signatures::{self, Checked, Format, SIGNATURE_BYTES_MAX, SIGNATURES_MAX, Trust};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::admin_client::AdminClient;
+use super::sign::find_image;
+use super::{NodeArgs, missing};
+use crate::config::Signers;
+use crate::failure::{Exit, Failure};
+use crate::output::{self, Table};
+
+/// `dockless verify IMAGE --key FILE`.
+#[derive(Args)]
+#[command(after_help = "\
+Reads the signatures of cosign, notation and GPG, and exits with 0 if a trusted
+signer made one for this image. Without --key and --trusted-root, shows what
+the trust policy of the node decides.
+
+  dockless verify you/app:1 --key cosign.pub")]
+pub(crate) struct Verify {
+    /// REPOSITORY:TAG or REPOSITORY@DIGEST
+    image: Target,
+    /// A file with public keys, certificates of signers or authorities, or GPG keys; can be repeated
+    #[arg(long, value_name = "FILE")]
+    key: Vec<PathBuf>,
+    /// What the subject of an issued certificate must contain, such as "O=Example, CN=release"; can be repeated
+    #[arg(long)]
+    subject: Vec<String>,
+    /// Sigstore's trusted_root.json, for keyless signatures
+    #[arg(long, value_name = "FILE")]
+    trusted_root: Option<PathBuf>,
+    /// The OpenID provider of keyless signers
+    #[arg(long, value_name = "URL")]
+    issuer: Option<String>,
+    /// The email address or URL of a keyless signer, exact or ending in *; can be repeated
+    #[arg(long)]
+    identity: Vec<String>,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+/// A signature, as the REST API reports it too.
+#[derive(Deserialize, Serialize)]
+struct Row {
+    format: Format,
+    signer: Option<String>,
+    trusted: bool,
+    problem: Option<String>,
+}
+
+struct Outcome {
+    digest: Digest,
+    signatures: Vec<Row>,
+    /// Why the image is not verified.
+    refusal: Option<String>,
+}
+
+impl Verify {
+    /// Prints all signatures, and fails unless one is trusted.
+    pub(crate) async fn run(&self) -> Result<(), Failure> {
+        let signers = Signers {
+            keys: &self.key,
+            subjects: &self.subject,
+            trusted_root: self.trusted_root.as_deref(),
+            issuer: self.issuer.as_deref(),
+            identities: &self.identity,
+        };
+        let trust = signers.load(&RealDisk).map_err(Failure::usage)?;
+        let mut client = self.node.connect().await?;
+        let Outcome { digest, signatures, refusal } = if trust.is_empty() {
+            self.ask_policy(&mut client).await?
+        } else {
+            self.check(&mut client, &trust).await?
+        };
+        let repository = &self.image.repository;
+        if self.node.json {
+            output::json(&json!({
+                "repository": repository,
+                "digest": digest,
+                "verified": refusal.is_none(),
+                "reason": refusal,
+                "signatures": signatures,
+            }))?;
+        } else if refusal.is_none() {
+            let mut table = Table::new(&["FORMAT", "SIGNER", "RESULT"]);
+            for Row { format, signer, problem, .. } in signatures {
+                let result = problem.unwrap_or_else(|| "trusted".to_owned());
+                table.row(vec![format.to_string(), signer.unwrap_or_else(|| "-".to_owned()), result]);
+            }
+            output::text(&format!("verified {repository}@{digest}\n{}", table.render()))?;
+        }
+        refusal.map_or(Ok(()), |reason| {
+            Err(Failure::failed(format!("`{}` is not verified: {reason}", self.image)))
+        })
+    }
+
+    /// Verifies in this process, so that the node need not be trusted.
+    async fn check(&self, client: &mut AdminClient, trust: &Trust) -> Result<Outcome, Failure> {
+        let (repository, digest) = (&self.image.repository, find_image(client, &self.image).await?.digest);
+        let mut holders = Vec::from_iter(signatures::cosign_tag(&digest).map(Reference::Tag));
+        // A source that is down matters only if no signature that is here is trusted.
+        let mut failure = None;
+        match client.referrers(repository, &digest).await {
+            Ok(referrers) => {
+                let signatures =
+                    referrers.into_iter().filter(signatures::may_be_signature).take(SIGNATURES_MAX);
+                holders.extend(signatures.map(|referrer| Reference::Digest(referrer.digest)));
+            }
+            Err(error) => failure = Some(error),
+        }
+        let mut checked = Vec::new();
+        for holder in holders {
+            match check_holder(client, trust, (repository, &digest), &holder).await {
+                Ok(more) => checked.extend(more),
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+        let refusal = match failure {
+            _ if checked.iter().any(Checked::is_valid) => None,
+            Some(failure) => return Err(failure),
+            None => Some(signatures::explain(&checked)),
+        };
+        let row = |one: Checked| Row {
+            trusted: one.is_valid(),
+            format: one.format,
+            signer: one.signer,
+            problem: one.problem,
+        };
+        Ok(Outcome { digest, signatures: checked.into_iter().map(row).collect(), refusal })
+    }
+
+    async fn ask_policy(&self, client: &mut AdminClient) -> Result<Outcome, Failure> {
+        #[derive(Deserialize)]
+        struct Details {
+            digest: Digest,
+            trust: Option<Report>,
+        }
+        #[derive(Deserialize)]
+        struct Report {
+            reason: Option<String>,
+            signatures: Vec<Row>,
+        }
+        let (repository, reference) = (&self.image.repository, self.image.reference.as_ref());
+        let path =
+            format!("repositories/{repository}/inspect/{}", reference.map_or("latest", Reference::as_str));
+        let Details { digest, trust } = match client.get(&path).await {
+            Ok(details) => details,
+            Err(failure) => return Err(missing::explain(client, &self.image, failure).await),
+        };
+        let is_decided =
+            |report: &Report| report.reason.is_some() || report.signatures.iter().any(|row| row.trusted);
+        let Some(Report { reason, signatures }) = trust.filter(is_decided) else {
+            return Err(Failure::usage(format!(
+                "no trust policy of the node asks for a signature of `{}`",
+                self.image
+            ))
+            .hint("name the trusted signers with `--key FILE`"));
+        };
+        Ok(Outcome { digest, signatures, refusal: reason })
+    }
+}
+
+/// Checks the signatures in one manifest.
+async fn check_holder(
+    client: &mut AdminClient,
+    trust: &Trust,
+    (repository, image): (&RepositoryName, &Digest),
+    holder: &Reference,
+) -> Result<Vec<Checked>, Failure> {
+    let Some(manifest) = client.manifest(repository, holder.as_str()).await? else { return Ok(Vec::new()) };
+    let now = (Runtime::real().clock.unix_ms() / 1000).cast_signed();
+    let mut checked = Vec::new();
+    for layer in signatures::layers(&manifest.bytes) {
+        if layer.descriptor.size > SIGNATURE_BYTES_MAX as u64 {
+            checked.push(layer.unusable("it is larger than 256 KiB"));
+            continue;
+        }
+        checked.push(match client.blob(repository, &layer.descriptor.digest).await {
+            Err(failure) if failure.exit == Exit::NotFound => layer.unusable("its blob is missing"),
+            body => trust.check(&layer, &client.whole(body?, SIGNATURE_BYTES_MAX).await?, image, now),
+        });
+    }
+    Ok(checked)
+}

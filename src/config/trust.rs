@@ -1,0 +1,167 @@
+//! The section `trust` of the configuration, and the files with the signers that are trusted.
+
+use std::path::{Path, PathBuf};
+
+use dockless_registry::access::Pattern;
+use dockless_registry::{PolicyMode, PolicyRule};
+use dockless_runtime::disk::{Disk, read_file};
+use dockless_trust::keys::MAX_FILE_BYTES;
+use dockless_trust::signatures::{self, TrustedRoot};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::ConfigError;
+
+/// Signatures of images.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Trust {
+    /// What the images of repositories must meet to be served. The first rule that matches a repository applies.
+    pub(crate) policy: Vec<Rule>,
+    /// Tell podman and skopeo to store and look up GPG signatures on the node; they then ignore their lookaside
+    /// storage. Also on if a rule trusts a GPG key.
+    pub(crate) signature_api: bool,
+}
+
+/// A rule of the trust policy. One signature by any of its signers is enough. Its files are read at the start.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Rule {
+    /// A pattern of the repositories, by their full names on the node, such as `docker.io/library/*`.
+    #[schemars(with = "String")]
+    repositories: Pattern,
+    /// What happens to an image that does not meet the rule.
+    #[serde(default)]
+    mode: Mode,
+    /// Files with public keys, certificates of signers or authorities, or GPG keys.
+    #[serde(default)]
+    keys: Vec<PathBuf>,
+    /// Subjects such as `O=Example, CN=release`. If set, a certificate that an authority in `keys` issued must have
+    /// all attributes of one of them.
+    #[serde(default)]
+    subjects: Vec<String>,
+    /// Sigstore's `trusted_root.json`, for keyless signatures. Needs `issuer` and `identities`.
+    trusted_root: Option<PathBuf>,
+    /// The URL of the OpenID provider of `identities`.
+    issuer: Option<String>,
+    /// The email addresses or URLs of keyless signers: exact, or a beginning followed by `*`.
+    #[serde(default)]
+    identities: Vec<String>,
+    /// Accept and serve only images whose layers are all encrypted.
+    #[serde(default)]
+    require_encryption: bool,
+}
+
+/// What happens to an image that does not meet a rule.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+enum Mode {
+    /// It is refused.
+    #[default]
+    Enforce,
+    /// It is served, with a warning in the response and the log.
+    Warn,
+    /// Nothing: an exception from the rules that follow.
+    Off,
+}
+
+/// Where the trusted signers are stated, by a rule or by the flags of `dockless verify`.
+pub(crate) struct Signers<'a> {
+    pub(crate) keys: &'a [PathBuf],
+    pub(crate) subjects: &'a [String],
+    pub(crate) trusted_root: Option<&'a Path>,
+    pub(crate) issuer: Option<&'a str>,
+    pub(crate) identities: &'a [String],
+}
+
+impl Signers<'_> {
+    /// Reads the files.
+    pub(crate) fn load(&self, disk: &dyn Disk) -> Result<signatures::Trust, String> {
+        let mut trust = signatures::Trust::default();
+        for path in self.keys {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            trust
+                .add_file(&name, &read_key_file(disk, path)?)
+                .map_err(|error| format!("`{}` {error}", path.display()))?;
+        }
+        self.subjects.iter().try_for_each(|subject| trust.add_subject(subject))?;
+        match (self.trusted_root, self.issuer, self.identities) {
+            (None, None, []) => {}
+            (Some(path), Some(issuer), [_, ..]) => {
+                let root = TrustedRoot::parse(&read_key_file(disk, path)?);
+                let root = root.map_err(|error| format!("`{}` {error}", path.display()))?;
+                let identities =
+                    self.identities.iter().map(|subject| signatures::Identity::new(issuer, subject));
+                trust.set_keyless(root, identities.collect::<Result<_, _>>()?);
+            }
+            _ => {
+                return Err(
+                    "keyless signatures need all three: a trusted root, an issuer and an identity".to_owned()
+                );
+            }
+        }
+        Ok(trust)
+    }
+}
+
+/// The bytes of a file with keys or certificates.
+pub(crate) fn read_key_file(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, String> {
+    read_file(disk, path, MAX_FILE_BYTES)
+        .map_err(|error| format!("cannot read `{}`: {error}", path.display()))
+}
+
+impl Trust {
+    /// The rules with their keys.
+    pub(crate) fn rules(&self, disk: &dyn Disk) -> Result<Vec<PolicyRule>, ConfigError> {
+        let load = |(position, rule): (usize, &Rule)| {
+            rule.load(disk, &self.policy[..position]).map_err(|cause| {
+                ConfigError::Contradiction(format!(
+                    "the rule of `trust.policy` for `{}`: {cause}",
+                    rule.repositories.as_str()
+                ))
+            })
+        };
+        self.policy.iter().enumerate().map(load).collect()
+    }
+}
+
+impl Rule {
+    fn load(&self, disk: &dyn Disk, earlier: &[Self]) -> Result<PolicyRule, String> {
+        let own = self.repositories.as_str();
+        let covers = |other: &&Self| {
+            let other = other.repositories.as_str();
+            other == own
+                || other
+                    .strip_suffix("**")
+                    .is_some_and(|start| !start.contains('*') && own.starts_with(start))
+        };
+        if let Some(other) = earlier.iter().find(covers) {
+            let other = other.repositories.as_str();
+            return Err(format!(
+                "it never applies, because the rule for `{other}` comes first; put the narrower rule first"
+            ));
+        }
+        let signers = Signers {
+            keys: &self.keys,
+            subjects: &self.subjects,
+            trusted_root: self.trusted_root.as_deref(),
+            issuer: self.issuer.as_deref(),
+            identities: &self.identities,
+        };
+        let trust = signers.load(disk)?;
+        if trust.is_empty() && !self.require_encryption && self.mode != Mode::Off {
+            return Err("it requires nothing; set `keys`, `trusted_root` or `require_encryption`".to_owned());
+        }
+        let mode = match self.mode {
+            Mode::Enforce => PolicyMode::Enforce,
+            Mode::Warn => PolicyMode::Warn,
+            Mode::Off => PolicyMode::Off,
+        };
+        Ok(PolicyRule {
+            repositories: self.repositories.clone(),
+            mode,
+            trust,
+            require_encryption: self.require_encryption,
+        })
+    }
+}

@@ -1,0 +1,158 @@
+//! The trust policy where images and signatures are on other nodes: mirrors, swarms and clusters.
+
+use dockless_oci::Algorithm;
+use dockless_testkit::Process;
+use dockless_testkit::image::index;
+use dockless_testkit::process::free_port;
+use serde_json::json;
+
+use super::{
+    assert_refused, key, layer, manifest, pushed, rule, sign, sign_with, signature_tag, start, start_in,
+    trust_of,
+};
+use crate::cli::on;
+use crate::cluster::machine::{Machine, form, settle};
+use crate::cluster::until;
+
+fn mirror_of(upstream: &Process, mode: &str) -> String {
+    format!(
+        "[[upstream]]\naddress = 'docker.io=http://{}'\n{}",
+        upstream.address(),
+        rule("docker.io/**", mode)
+    )
+}
+
+#[tokio::test]
+async fn a_mirror_verifies_offline_and_does_not_take_an_outage_for_unsigned() {
+    let upstream = start("");
+    let formats = ["cosign-tag", "cosign-bundle", "notation"];
+    let mut images = Vec::new();
+    for (seed, tag) in (1..).zip(formats) {
+        images.push(pushed(&upstream.client(), "library/app", Some(tag), seed).await);
+        sign_with(&upstream.data(), &format!("library/app:{tag}"), "p256.key", &["--format", tag]).expect(0);
+    }
+    let unsigned = pushed(&upstream.client(), "library/app", Some("unsigned"), 9).await;
+    let (enforcing, warning) = (mirror_of(&upstream, "enforce"), mirror_of(&upstream, "warn"));
+    let pull_all = async |node: &Process| {
+        for (tag, image) in formats.iter().zip(&images) {
+            manifest(&node.client(), "library/app", tag).await.expect(200);
+            layer(&node.client(), "library/app", image).await.expect(200);
+        }
+    };
+    let node = start(&enforcing);
+    pull_all(&node).await;
+    assert_refused(manifest(&node.client(), "app", "unsigned").await, "no signature");
+    assert_refused(layer(&node.client(), "library/app", &unsigned).await, "blob");
+
+    let _gone = upstream.kill();
+    let node = start_in(node.stop().1, &enforcing);
+    pull_all(&node).await;
+    for tag in formats {
+        on(&node.data(), &["verify", &format!("docker.io/library/app:{tag}"), "--key", &key("p256.pub")])
+            .expect(0);
+    }
+    manifest(&node.client(), "library/app", "unsigned").await.expect_error(503, "UNAVAILABLE");
+    assert_eq!(trust_of(&node.client(), "docker.io/library/app", "unsigned").await["verdict"], "unknown");
+    let referrers = format!("/v2/docker.io/library/app/referrers/{}", unsigned.manifest.digest);
+    node.client().get(&referrers).send().await.expect(503);
+    let node = start_in(node.stop().1, &warning);
+    manifest(&node.client(), "library/app", "unsigned").await.expect(200);
+}
+
+#[tokio::test]
+async fn a_mirror_follows_a_signature_that_is_deleted_upstream() {
+    let upstream = start("");
+    let image = pushed(&upstream.client(), "library/app", Some("1"), 1).await;
+    sign_with(&upstream.data(), "library/app:1", "p256.key", &["--format", "cosign-tag"]).expect(0);
+    let configuration = mirror_of(&upstream, "enforce");
+    let node = start(&configuration);
+    manifest(&node.client(), "library/app", 1).await.expect(200);
+    on(&upstream.data(), &["rm", &format!("library/app:{}", signature_tag(&image.manifest))]).expect(0);
+    // A restart ends the time for which answers count as fresh.
+    let node = start_in(node.stop().1, &configuration);
+    until("the image is refused", async || manifest(&node.client(), "library/app", 1).await.status == 403)
+        .await;
+}
+
+async fn swarm<const N: usize>(copies: usize) -> [(Process, String); N] {
+    let nodes = [(); N].map(|()| {
+        let listen = format!("listen = ['127.0.0.1:{}']", free_port());
+        let configuration =
+            format!("[swarm]\nmdns = false\ncopies = {copies}\n{listen}\n{}", rule("**", "enforce"));
+        (start(&configuration), configuration)
+    });
+    let created = on(&nodes[0].0.data(), &["swarm", "create", "--json"]).expect(0).json();
+    for (node, _) in &nodes[1..] {
+        on(&node.data(), &["swarm", "join", created["token"].as_str().unwrap()]).expect(0);
+    }
+    for (node, _) in &nodes {
+        until("the members are connected", async || {
+            let status = on(&node.data(), &["swarm", "status", "--json"]).expect(0).json();
+            let members = status["members"].as_array().into_iter().flatten();
+            members.filter(|member| member["connected"] == true).count() == N - 1
+        })
+        .await;
+    }
+    nodes
+}
+
+#[tokio::test]
+async fn a_member_finds_index_and_signature_on_others_and_keeps_them() {
+    let [(holder, _), (other, configuration)] = swarm(1).await;
+    let platform = pushed(&holder.client(), "app", None, 1).await;
+    holder
+        .client()
+        .push_manifest("app", "1", &index(Algorithm::Sha256, &[&platform.manifest], &json!({})))
+        .await;
+    pushed(&holder.client(), "app", Some("unsigned"), 2).await;
+    sign_with(&holder.data(), "app:1", "p256.key", &["--format", "cosign-bundle"]).expect(0);
+    // As behind a load balancer: this member never served the index.
+    until("the platform is served", async || {
+        manifest(&other.client(), "app", &platform.manifest.digest).await.status == 200
+    })
+    .await;
+    layer(&other.client(), "app", &platform).await.expect(200);
+    assert_refused(manifest(&other.client(), "app", "unsigned").await, "no signature");
+
+    let _gone = holder.kill();
+    let other = start_in(other.stop().1, &configuration);
+    manifest(&other.client(), "app", &platform.manifest.digest).await.expect(200);
+    layer(&other.client(), "app", &platform).await.expect(200);
+    manifest(&other.client(), "app", "unsigned").await.expect_error(503, "UNAVAILABLE");
+}
+
+#[tokio::test]
+async fn a_swarm_replicates_an_image_before_it_is_signed() {
+    let [(first, _), (second, _)] = swarm(2).await;
+    let image = pushed(&first.client(), "app", Some("1"), 1).await;
+    until("the other member has a replica", async || {
+        let details = second.client().get("/api/v1/repositories/app/inspect/1").send().await.json();
+        details["references"].as_array().is_some_and(|rows| rows.iter().all(|row| row["held"] == true))
+    })
+    .await;
+    assert_refused(manifest(&first.client(), "app", 1).await, "no signature");
+    sign(&second.data(), "app:1");
+    until("the signature counts on both", async || manifest(&first.client(), "app", 1).await.status == 200)
+        .await;
+    let _gone = first.kill();
+    layer(&second.client(), "app", &image).await.expect(200);
+}
+
+#[tokio::test]
+async fn all_nodes_of_a_cluster_follow_signing_and_deletion() {
+    let mut machines = [(); 3].map(|()| Machine::new());
+    machines.iter_mut().for_each(|machine| machine.configure(&rule("**", "enforce")));
+    form(&mut machines).await;
+    let image = pushed(&machines[0].client(), "app", Some("1"), 1).await;
+    settle(&machines).await;
+    assert_refused(manifest(&machines[2].client(), "app", 1).await, "no signature");
+    sign_with(&machines[1].data(), "app:1", "p256.key", &["--format", "cosign-tag"]).expect(0);
+    for machine in &machines {
+        machine.answers("/v2/app/manifests/1", 200).await;
+        layer(&machine.client(), "app", &image).await.expect(200);
+    }
+    machines[0].run(&["rm", &format!("app:{}", signature_tag(&image.manifest))]).expect(0);
+    for machine in &machines {
+        machine.answers("/v2/app/manifests/1", 403).await;
+    }
+}
