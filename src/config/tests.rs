@@ -168,6 +168,7 @@ fn an_empty_variable_lifts_no_restriction() {
         ("DOCKLESS_MANIFESTS_REQUIRE_BLOBS", "manifests.require_blobs = true"),
         ("DOCKLESS_READ_ONLY", "read_only = true"),
         ("DOCKLESS_TAGS_IMMUTABLE", "tags.immutable = []"),
+        ("DOCKLESS_TRUST_POLICY", "trust.policy = []"),
         ("DOCKLESS_CONFIG", ""),
     ];
     for (variable, elsewhere) in restrictions {
