@@ -1,4 +1,4 @@
-//! ARCHITECTURE.md must have one paragraph per crate.
+//! ARCHITECTURE.md must have one row per crate.
 
 use super::crates::Crate;
 use super::finding::Finding;
@@ -6,11 +6,10 @@ use super::tree::Tree;
 
 const MAP: &str = "ARCHITECTURE.md";
 
-/// Each crate has exactly one paragraph, which starts with its folder in bold, and no paragraph describes a missing
-/// crate.
+/// Each crate has exactly one row, which starts with its folder in bold, and no row describes a missing crate.
 pub(crate) fn check(tree: &Tree, crates: &[Crate]) -> Vec<Finding> {
     let Some(text) = tree.text(MAP) else {
-        return vec![Finding::refuse(MAP, "missing: it describes the project, with one paragraph per crate")];
+        return vec![Finding::refuse(MAP, "missing: it describes the project, with one row per crate")];
     };
     let headed: Vec<&str> = text.lines().filter_map(heading).collect();
     let mut findings = Vec::new();
@@ -19,7 +18,7 @@ pub(crate) fn check(tree: &Tree, crates: &[Crate]) -> Vec<Finding> {
         let times = headed.iter().filter(|name| **name == folder).count();
         if times != 1 {
             let rule = format!(
-                "`{folder}` has {times} paragraphs instead of one (a line that starts with the folder in bold)"
+                "`{folder}` has {times} rows instead of one (a row of the table that starts with the folder in bold)"
             );
             findings.push(Finding::refuse(MAP, rule));
         }
@@ -32,9 +31,9 @@ pub(crate) fn check(tree: &Tree, crates: &[Crate]) -> Vec<Finding> {
     findings
 }
 
-/// The folder at the start of a paragraph, in bold: `**base/oci** has ..`.
+/// The folder at the start of a row, in bold: `| **base/oci** | ..`.
 fn heading(line: &str) -> Option<&str> {
-    let (name, _) = line.strip_prefix("**")?.split_once("**")?;
+    let (name, _) = line.strip_prefix("| **")?.split_once("**")?;
     let known = ["src", "testkit", "tests", "xtask"].contains(&name) || name.contains('/');
     known.then_some(name)
 }

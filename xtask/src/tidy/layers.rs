@@ -11,9 +11,9 @@ const CORPUS: &str = "testkit/corpus";
 /// Dependencies within a layer, as pairs of folders. All others point to a lower layer. `*` stands for the rest of the
 /// layer.
 const WITHIN_LAYER: &[(&str, &str)] = &[
-    ("base/telemetry", "base/http"),
     ("base/grpc", "base/runtime"),
     ("base/http", "base/runtime"),
+    ("base/telemetry", "base/http"),
     ("base/telemetry", "base/runtime"),
     ("core/registry", "*"),
     ("sources/engines", "sources/layers"),

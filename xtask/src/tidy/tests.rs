@@ -2,7 +2,7 @@
 
 use super::{Finding, Tree, check};
 
-const MAP: &str = "# Map\n\n**base/oci** is\n**base/runtime** is\n**core/meta** is\n**core/registry** is\n**serve/api** is\n**src** is\n";
+const MAP: &str = "# Map\n\n| **base/oci** | is\n| **base/runtime** | is\n| **core/meta** | is\n| **core/registry** | is\n| **serve/api** | is\n| **src** | is\n";
 
 fn manifest(package: &str, dependencies: &[&str]) -> String {
     let lines: Vec<String> = dependencies.iter().map(|name| format!("{name} = \"1\"\n")).collect();
@@ -95,7 +95,7 @@ fn binaries_outside_the_root_package_are_refused() {
 
 #[test]
 fn crates_in_core_are_independent() {
-    let map = format!("{MAP}**core/store** is\n");
+    let map = format!("{MAP}| **core/store** | is\n");
     let files = [
         ("ARCHITECTURE.md", map.as_str()),
         ("core/store/Cargo.toml", &manifest("dockless-store", &["dockless-meta"])),
@@ -106,7 +106,7 @@ fn crates_in_core_are_independent() {
 
 #[test]
 fn serve_and_net_are_independent() {
-    let map = format!("{MAP}**net/swarm** is\n");
+    let map = format!("{MAP}| **net/swarm** | is\n");
     let swarm = |uses: &str| {
         let changed = [
             ("ARCHITECTURE.md", map.clone()),
@@ -136,7 +136,7 @@ fn dev_dependencies_are_checked() {
 
 #[test]
 fn only_tests_may_replay_corpora() {
-    let map = format!("{MAP}**testkit/corpus** is\n");
+    let map = format!("{MAP}| **testkit/corpus** | is\n");
     let uses = |section: &str| {
         let text = format!("[package]\nname = \"dockless-oci\"\n[{section}]\ndockless-corpus = \"1\"\n");
         with(&[
@@ -265,7 +265,7 @@ fn forgotten_files_are_found() {
     refused(&[("core/meta/src/tag/tests.rs", "//! L.\n")], "core/meta/src/tag/tests.rs", "mod line");
     assert_eq!(with(&[("core/meta/tests/found.rs", "//! Cargo finds it.\n")]), []);
     let stated = "[package]\nname = \"dockless-tests\"\n[[test]]\nname = \"it\"\npath = \"main.rs\"\n";
-    let map = format!("{MAP}**tests** is\n");
+    let map = format!("{MAP}| **tests** | is\n");
     let tests = |main: &str| {
         with(&[
             ("ARCHITECTURE.md", &map),
@@ -280,11 +280,11 @@ fn forgotten_files_are_found() {
 
 #[test]
 fn the_architecture_page_describes_each_crate_once() {
-    let without = MAP.replace("**core/meta** is\n", "");
+    let without = MAP.replace("| **core/meta** | is\n", "");
     refused(&[("ARCHITECTURE.md", &without)], "ARCHITECTURE.md", "`core/meta` has 0");
-    let twice = format!("{MAP}**core/meta** again\n");
+    let twice = format!("{MAP}| **core/meta** | again\n");
     refused(&[("ARCHITECTURE.md", &twice)], "ARCHITECTURE.md", "`core/meta` has 2");
-    let ghost = format!("{MAP}**core/ghost** is not there\n");
+    let ghost = format!("{MAP}| **core/ghost** | is not there\n");
     refused(&[("ARCHITECTURE.md", &ghost)], "ARCHITECTURE.md", "`core/ghost` is not a crate");
     let findings = check(&Tree::from_files(&[("Cargo.toml", "[workspace]\n")]));
     assert!(findings.len() == 1 && findings[0].rule.contains("missing"), "{findings:#?}");
