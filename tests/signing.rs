@@ -234,6 +234,8 @@ async fn an_image_cannot_pose_as_an_attachment() {
     sign(&node.data(), "app:1");
     let disguised = Content::new(Algorithm::Sha256, COSIGN_PAYLOAD, Content::random(7, 900).bytes);
     let at_tag = format!("sha256-{}.att", signed.manifest.digest.hex());
+    let mut relabelled = ImageBuilder::new(6).build().config.descriptor();
+    relabelled["mediaType"] = "application/spdx+json".into();
     let sbom = || ImageBuilder::new(5).artifact("application/spdx+json").subject(&signed.manifest);
     for (image, tag) in [
         (ImageBuilder::new(2).subject(&signed.manifest).build(), None),
@@ -243,6 +245,7 @@ async fn an_image_cannot_pose_as_an_attachment() {
             Some(&at_tag[..]),
         ),
         (sbom().layers(2, 10).build(), Some("latest")),
+        (ImageBuilder::new(6).subject(&signed.manifest).member("config", relabelled).build(), None),
         (sbom().member("Config", signed.config.descriptor()).build(), None),
     ] {
         client.push_image("app", tag, &image).await;

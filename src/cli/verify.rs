@@ -35,6 +35,9 @@ pub(crate) struct Verify {
     /// What the subject of an issued certificate must contain, such as "O=Example, CN=release"; can be repeated
     #[arg(long)]
     subject: Vec<String>,
+    /// A file with root certificates for the timestamps of notation; can be repeated
+    #[arg(long, value_name = "FILE")]
+    timestamp_authority: Vec<PathBuf>,
     /// Sigstore's trusted_root.json, for keyless signatures
     #[arg(long, value_name = "FILE")]
     trusted_root: Option<PathBuf>,
@@ -70,6 +73,7 @@ impl Verify {
         let signers = Signers {
             keys: &self.key,
             subjects: &self.subject,
+            timestamp_authorities: &self.timestamp_authority,
             trusted_root: self.trusted_root.as_deref(),
             issuer: self.issuer.as_deref(),
             identities: &self.identity,

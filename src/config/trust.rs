@@ -40,6 +40,10 @@ pub(crate) struct Rule {
     /// all attributes of one of them.
     #[serde(default)]
     subjects: Vec<String>,
+    /// Files with the root certificates of timestamp authorities. Their timestamps keep a notation signature valid
+    /// after its certificate has expired.
+    #[serde(default)]
+    timestamp_authorities: Vec<PathBuf>,
     /// Sigstore's `trusted_root.json`, for keyless signatures. Needs `issuer` and `identities`.
     trusted_root: Option<PathBuf>,
     /// The URL of the OpenID provider of `identities`.
@@ -69,6 +73,7 @@ enum Mode {
 pub(crate) struct Signers<'a> {
     pub(crate) keys: &'a [PathBuf],
     pub(crate) subjects: &'a [String],
+    pub(crate) timestamp_authorities: &'a [PathBuf],
     pub(crate) trusted_root: Option<&'a Path>,
     pub(crate) issuer: Option<&'a str>,
     pub(crate) identities: &'a [String],
@@ -85,6 +90,16 @@ impl Signers<'_> {
                 .map_err(|error| format!("`{}` {error}", path.display()))?;
         }
         self.subjects.iter().try_for_each(|subject| trust.add_subject(subject))?;
+        if self.keys.is_empty() && !self.timestamp_authorities.is_empty() {
+            return Err(
+                "a timestamp authority is no signer: also name the certificates of signers".to_owned()
+            );
+        }
+        for path in self.timestamp_authorities {
+            trust
+                .add_timestamp_authorities(&read_key_file(disk, path)?)
+                .map_err(|error| format!("`{}` {error}", path.display()))?;
+        }
         match (self.trusted_root, self.issuer, self.identities) {
             (None, None, []) => {}
             (Some(path), Some(issuer), [_, ..]) => {
@@ -144,6 +159,7 @@ impl Rule {
         let signers = Signers {
             keys: &self.keys,
             subjects: &self.subjects,
+            timestamp_authorities: &self.timestamp_authorities,
             trusted_root: self.trusted_root.as_deref(),
             issuer: self.issuer.as_deref(),
             identities: &self.identities,

@@ -168,6 +168,7 @@ struct Named<T> {
 pub struct Trust {
     keys: Vec<Named<PublicKey>>,
     certificates: Vec<Named<Certificate>>,
+    timestamp_authorities: Vec<Certificate>,
     gpg_keys: Vec<gpg::Key>,
     subjects: Vec<Vec<(String, String)>>,
     keyless: Option<(TrustedRoot, Vec<Identity>)>,
@@ -188,6 +189,13 @@ impl Trust {
             .extend(contents.public_keys.into_iter().map(|value| Named { file: name.to_owned(), value }));
         let certificates = contents.certificates.into_iter();
         self.certificates.extend(certificates.map(|value| Named { file: name.to_owned(), value }));
+        Ok(())
+    }
+
+    /// Trusts the certificates of a file for the timestamps of notation, and for nothing else: the roots of public
+    /// timestamp authorities also issue signing certificates to anybody.
+    pub fn add_timestamp_authorities(&mut self, file: &[u8]) -> Result<(), KeyError> {
+        self.timestamp_authorities.extend(Certificate::parse_all(file)?);
         Ok(())
     }
 

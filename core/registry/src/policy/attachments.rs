@@ -14,17 +14,6 @@ use crate::registry::Registry;
 use crate::signatures::signature_subject;
 use crate::source::RequestContext;
 
-/// The types of a config with which an engine runs the layers. Docker accepts all of them, whatever the layers' types.
-const RUNNABLE: [&str; 7] = [
-    media_type::OCI_CONFIG,
-    media_type::DOCKER_CONFIG,
-    media_type::DOCKER_SCHEMA1,
-    "application/octet-stream",
-    "application/json",
-    "text/html",
-    "",
-];
-
 /// Layers that mark an attachment without a subject: BuildKit's attestations, and cosign's earlier manifests.
 const STATEMENTS: [&str; 3] = [
     "application/vnd.in-toto+json",
@@ -53,8 +42,7 @@ pub(super) struct Layers {
 
 #[derive(Deserialize)]
 struct Config {
-    #[serde(default, rename = "mediaType")]
-    media_type: String,
+    digest: Digest,
     #[serde(flatten)]
     others: BTreeMap<String, IgnoredAny>,
 }
@@ -64,12 +52,12 @@ impl Layers {
         // Engines are written in Go, which also reads `Layers` as `layers`.
         let is_unambiguous = |parts: &Self| {
             let is_any = |name: &String, known: &[&str]| known.contains(&name.to_uppercase().as_str());
-            !parts.others.keys().any(|name| is_any(name, &["CONFIG", "LAYERS", "MANIFESTS"]))
+            !parts.others.keys().any(|name| is_any(name, &["CONFIG", "LAYERS", "FSLAYERS", "MANIFESTS"]))
                 && !parts
                     .config
                     .iter()
                     .flat_map(|config| config.others.keys())
-                    .any(|name| is_any(name, &["MEDIATYPE"]))
+                    .any(|name| is_any(name, &["DIGEST"]))
         };
         let parts = serde_json::from_slice(&manifest.bytes).ok().filter(is_unambiguous);
         parts.unwrap_or(Self { is_unreadable: true, ..Self::default() })
@@ -128,11 +116,12 @@ impl Registry {
         if wanted == Wanted::Image || has_name || !is_attached || parts.is_unreadable {
             return Ok(false);
         }
-        // The entries of an index are checked when they are pulled.
-        let config = parts.config.as_ref().map_or("", |config| media_type::essence(&config.media_type));
-        if !RUNNABLE.contains(&config) {
+        // No engine unpacks layers that the config does not list. Its media type proves nothing: some engines ignore it.
+        let is_empty = |config: &Config| [&b"{}"[..], b""].map(Digest::sha256).contains(&config.digest);
+        if parts.config.as_ref().is_some_and(is_empty) {
             return Ok(true);
         }
+        // An index has no layers, and its entries are checked when they are pulled.
         // cosign gives its signatures the config of an image. Text holds no program and no compressed archive.
         let mut bytes_left = TEXT_BYTES_MAX;
         for layer in parts.layers() {

@@ -91,7 +91,7 @@ pub(super) fn check(check: &mut Check<'_>, is_cose: bool, content: &[u8]) -> Ver
     }
     check_code_signing(leaf)?;
     // The signer states its own signing time, so only a timestamp lets a signature outlive its certificate.
-    let authorities: Vec<_> = trust.certificates.iter().map(|named| &named.value).collect();
+    let authorities: Vec<_> = trust.timestamp_authorities.iter().collect();
     let stamped =
         envelope.timestamp.map(|token| timestamp::verify(&token, &envelope.signature, &authorities, &[]));
     trust.check_issued(leaf, intermediates, stamped.and_then(Result::ok).unwrap_or(check.now))

@@ -124,8 +124,14 @@ fn notation_needs_a_trusted_issuer_and_subject() {
 #[test]
 fn a_trusted_timestamp_outlives_the_certificate() {
     let (stamped, later) = (file!("signatures/notation-stamped.json"), NOW + 400 * DAY);
-    assert!(check(&trusting(file!("signatures/ca.crt")), JWS, stamped, later).is_valid());
-    assert_refused(&check(&trusting(file!("signatures/release.crt")), JWS, stamped, later), "expired");
+    let (root, mut trust) = (file!("signatures/ca.crt"), trusting(file!("signatures/release.crt")));
+    assert_refused(&check(&trusting(root), JWS, stamped, later), "expired");
+    trust.add_timestamp_authorities(root).unwrap();
+    assert!(check(&trust, JWS, stamped, later).is_valid());
+
+    let mut only_timestamps = Trust::default();
+    only_timestamps.add_timestamp_authorities(root).unwrap();
+    assert_refused(&check(&only_timestamps, JWS, stamped, NOW), "no trusted authority");
 }
 
 #[test]
