@@ -19,7 +19,7 @@ use dockless_meta::event::Event;
 use dockless_meta::{LedgerError, NodeId, View};
 use dockless_oci::{Reference, RepositoryName};
 use dockless_registry::Error;
-use dockless_runtime::timeout;
+use dockless_runtime::{Backoff, timeout};
 use dockless_transport::Member;
 use tokio::sync::watch;
 
@@ -431,10 +431,10 @@ impl Running {
                 Ok(proof) => Replica { proof: Some(proof), ..Replica::default() },
                 Err(error) => {
                     tracing::debug!(%repository, member = ?member.node, %error, "a member has no copy yet");
-                    let wait = RETRY_MIN.saturating_mul(2_u32.saturating_pow(replica.failures));
+                    let wait = Backoff::new(RETRY_MIN, RETRY_MAX).delay(replica.failures);
                     Replica {
                         failures: replica.failures.saturating_add(1),
-                        retry_at: now + wait.min(RETRY_MAX),
+                        retry_at: now + wait,
                         problem: Some(format!("{}: {error}", Self::label(&member))),
                         ..Replica::default()
                     }

@@ -6,11 +6,11 @@
 //! and changes of tags by the signature of the node that made them.
 
 mod absence;
+mod accepted;
 mod announce;
 mod beside;
 mod client;
 mod clocks;
-mod closing;
 mod copies;
 mod download;
 pub mod fuzz;

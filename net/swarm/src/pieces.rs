@@ -16,6 +16,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_pieces::Slots;
@@ -26,6 +27,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 pub(crate) use self::download::PieceDownload;
 use self::shared::SharedBlob;
+use crate::accepted::Accepted;
 use crate::swarm::Running;
 
 /// Blobs from this size on are exchanged in pieces. Smaller ones arrive before an exchange would help.
@@ -199,22 +201,21 @@ impl Running {
         incoming.stream = self.limited(incoming.stream);
         let mut first = [0; INTRODUCTION.len()];
         let read = timeout(&*self.runtime.clock, INTRODUCED_WITHIN, incoming.stream.read_exact(&mut first));
-        match read.await {
-            Ok(Ok(_)) if first == *INTRODUCTION => {
-                let running = self.clone();
-                self.runtime.spawn("exchange of pieces", async move {
-                    if let Err(error) = running.introduce(incoming.node, incoming.stream).await {
-                        tracing::debug!(node = ?incoming.node, %error, "a member does not exchange pieces");
-                    }
-                });
-                None
-            }
-            Ok(Ok(_)) => {
-                incoming.stream = Box::new(session::ReplayedStream::new(&first, incoming.stream));
-                Some(incoming)
-            }
-            _ => None,
+        read.await.ok()?.ok()?;
+        let is_exchange = first == *INTRODUCTION;
+        let unread = if is_exchange { Bytes::new() } else { Bytes::copy_from_slice(&first) };
+        incoming.stream =
+            Box::new(Accepted { unread, stream: incoming.stream, stopping: self.stopping.clone() });
+        if !is_exchange {
+            return Some(incoming);
         }
+        let running = self.clone();
+        self.runtime.spawn("exchange of pieces", async move {
+            if let Err(error) = running.introduce(incoming.node, incoming.stream).await {
+                tracing::debug!(node = ?incoming.node, %error, "a member does not exchange pieces");
+            }
+        });
+        None
     }
 
     /// Answers the first line of another member, and exchanges pieces of the blob that it names.

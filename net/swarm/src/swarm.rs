@@ -20,7 +20,6 @@ use tokio::sync::{Notify, mpsc};
 use crate::absence::Evidence;
 use crate::client::{MemberClient, post};
 use crate::clocks::Clocks;
-use crate::closing::Closing;
 use crate::copies::Copies;
 use crate::copies::expiries::Expiries;
 use crate::download::Suspects;
@@ -136,7 +135,7 @@ pub(crate) struct Running {
     pub(crate) retired_keys: Vec<NodeKey>,
     /// When the node began to look for members; `None` if it has just created the swarm.
     pub(crate) joined_at: Option<Duration>,
-    stopping: Shutdown,
+    pub(crate) stopping: Shutdown,
     pub(crate) membership: Membership,
     pub(crate) clocks: Clocks,
     pub(crate) evidence: Evidence,
@@ -451,10 +450,8 @@ impl Swarm {
         // Weak, because the port is in use until the last handle of the discovery is dropped.
         let accepting = Arc::downgrade(&running);
         self.runtime.spawn("connections of members", async move {
-            while let Some(mut stream) = incoming.next().await {
+            while let Some(stream) = incoming.next().await {
                 let Some(running) = accepting.upgrade() else { return };
-                stream.stream =
-                    Box::new(Closing { stream: stream.stream, stopping: running.stopping.clone() });
                 let connections = connections.clone();
                 runtime.spawn("connection of a member", async move {
                     if let Some(stream) = running.accept(stream).await {

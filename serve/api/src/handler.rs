@@ -68,6 +68,17 @@ pub struct HandlerParts {
     pub telemetry: Telemetry,
 }
 
+/// A request on its way to the code that answers it.
+struct Incoming<'a> {
+    parts: &'a Parts,
+    body: &'a mut RequestBody,
+    connection: &'a Connection,
+    origin: &'a RequestOrigin,
+    record: &'a mut RequestRecord,
+}
+
+type Answer = Result<Response<ResponseBody>, ApiError>;
+
 /// Answers HTTP requests. Knows nothing of sockets.
 pub struct Handler {
     pub(crate) registry: Registry,
@@ -167,7 +178,14 @@ impl Handler {
                     Some(response) => response,
                     None => {
                         let span = record.span.clone();
-                        let answered = self.answer(&parts, &mut body, connection, &origin, &mut record);
+                        let (body, record) = (&mut body, &mut *record);
+                        let answered = self.answer(Incoming {
+                            parts: &parts,
+                            body,
+                            connection,
+                            origin: &origin,
+                            record,
+                        });
                         answered.instrument(span).await.unwrap_or_else(ApiError::into_response)
                     }
                 };

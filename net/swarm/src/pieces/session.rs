@@ -2,19 +2,17 @@
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
-use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use dockless_meta::NodeId;
 use dockless_pieces::{BLOCK_BYTES_MAX, HEADER_BYTES, Message, message_length};
 use dockless_runtime::timeout;
 use dockless_store::piece_bytes;
 use dockless_transport::PeerStream;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf, ReadHalf, WriteHalf};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 
 use super::LINE_BYTES_MAX;
@@ -347,63 +345,5 @@ pub(super) async fn read_line(stream: &mut PeerStream) -> io::Result<String> {
             _ if line.len() == LINE_BYTES_MAX => return Err(ErrorKind::InvalidData.into()),
             byte => line.push(byte),
         }
-    }
-}
-
-/// A stream whose first bytes were read and are returned again.
-pub(super) struct ReplayedStream {
-    first: Bytes,
-    stream: PeerStream,
-}
-
-impl ReplayedStream {
-    pub(super) fn new(first: &[u8], stream: PeerStream) -> Self {
-        Self { first: Bytes::copy_from_slice(first), stream }
-    }
-}
-
-impl AsyncRead for ReplayedStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if self.first.is_empty() {
-            return Pin::new(&mut self.stream).poll_read(context, buffer);
-        }
-        let length = self.first.len().min(buffer.remaining());
-        buffer.put_slice(&self.first[..length]);
-        self.first.advance(length);
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for ReplayedStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffers: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, buffers)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }

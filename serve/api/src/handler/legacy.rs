@@ -1,22 +1,19 @@
 //! Authenticates requests of older protocols, and passes them on.
 
 use dockless_common::auth::token;
-use dockless_common::body::request::RequestBody;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::connection::proxy::RequestOrigin;
 use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_common::telemetry::details::Details;
-use dockless_common::telemetry::record::RequestRecord;
 use dockless_console as console;
 use dockless_legacy as legacy;
 use http::Response;
-use http::request::Parts;
 
-use super::Handler;
 use super::objects;
 use super::route::OLDER_OBJECTS;
+use super::{Answer, Handler, Incoming};
 
 impl Handler {
     /// Answers Docker Registry V1.
@@ -24,11 +21,9 @@ impl Handler {
         &self,
         path: &str,
         query: Query,
-        parts: &Parts,
-        body: &mut RequestBody,
-        origin: &RequestOrigin,
-        record: &mut RequestRecord,
+        request: Incoming<'_>,
     ) -> Response<ResponseBody> {
+        let Incoming { parts, body, origin, record, .. } = request;
         record.route = "v1";
         let realm = self.realm(origin);
         let caller = match legacy::credentials(&parts.headers) {
@@ -50,92 +45,64 @@ impl Handler {
     }
 
     /// Answers AppC.
-    pub(super) async fn answer_appc(
-        &self,
-        (path, query): (&str, Query),
-        parts: &Parts,
-        body: &mut RequestBody,
-        origin: &RequestOrigin,
-        record: &mut RequestRecord,
-    ) -> Result<Response<ResponseBody>, ApiError> {
-        record.route = "appc";
+    pub(super) async fn answer_appc(&self, path: &str, query: Query, request: Incoming<'_>) -> Answer {
+        let origin = request.origin;
+        request.record.route = "appc";
         let resource = legacy::appc_resource(path, &query).ok_or_else(ApiError::no_such_endpoint)?;
-        let mut call = self.legacy_call(query, parts, body, origin, record).await?;
+        let mut call = self.legacy_call(query, request).await?;
         legacy::answer_appc(&self.legacy, &mut call, &self.address(origin), resource).await
     }
 
     /// Answers `/app/v1` and `/image/v1`.
-    pub(super) async fn answer_files(
-        &self,
-        (path, query): (&str, Query),
-        parts: &Parts,
-        body: &mut RequestBody,
-        origin: &RequestOrigin,
-        record: &mut RequestRecord,
-    ) -> Result<Response<ResponseBody>, ApiError> {
-        record.route = "files";
+    pub(super) async fn answer_files(&self, path: &str, query: Query, request: Incoming<'_>) -> Answer {
+        request.record.route = "files";
         let (kind, resource) = legacy::files_resource(path).ok_or_else(ApiError::no_such_endpoint)?;
-        let mut call = self.legacy_call(query, parts, body, origin, record).await?;
+        let mut call = self.legacy_call(query, request).await?;
         Ok(legacy::answer_files(&self.legacy, &mut call, kind, resource).await)
     }
 
     /// Makes a torrent file.
-    pub(super) async fn make_torrent(
-        &self,
-        (path, query): (&str, Query),
-        parts: &Parts,
-        body: &mut RequestBody,
-        origin: &RequestOrigin,
-        record: &mut RequestRecord,
-    ) -> Result<Response<ResponseBody>, ApiError> {
-        record.route = "torrent";
+    pub(super) async fn make_torrent(&self, path: &str, query: Query, request: Incoming<'_>) -> Answer {
+        let origin = request.origin;
+        request.record.route = "torrent";
         let subject = legacy::torrent_subject(path).ok_or_else(ApiError::no_such_endpoint)?;
-        let call = self.legacy_call(query, parts, body, origin, record).await?;
+        let call = self.legacy_call(query, request).await?;
         legacy::make_torrent(&self.legacy, &call, &self.address(origin), &subject).await
     }
 
     /// Answers a BitTorrent client, whose rights are in the address.
     pub(super) async fn answer_torrent(
         &self,
-        request: legacy::TorrentRequest,
-        parts: &Parts,
-        body: &mut RequestBody,
-        origin: &RequestOrigin,
-        record: &mut RequestRecord,
-    ) -> Result<Response<ResponseBody>, ApiError> {
+        torrent: legacy::TorrentRequest,
+        request: Incoming<'_>,
+    ) -> Answer {
+        let Incoming { parts, body, origin, record, .. } = request;
         record.route = "torrent";
-        let caller = legacy::torrent_caller(&self.access, &request).await?;
+        let caller = legacy::torrent_caller(&self.access, &torrent).await?;
         record.identify(&caller);
         let mut call = self.call(Query::default(), parts, caller, origin, body);
         let query = parts.uri.query().unwrap_or_default();
-        legacy::answer_torrent(&self.legacy, &mut call, request, query).await
+        legacy::answer_torrent(&self.legacy, &mut call, torrent, query).await
     }
 
     /// Answers the older object service, whose files are objects of the bucket `oss`.
     pub(super) async fn answer_older_objects(
         &self,
-        (path, query): (&str, Query),
-        parts: &Parts,
-        body: &mut RequestBody,
-        origin: &RequestOrigin,
-        record: &mut RequestRecord,
-    ) -> Result<Response<ResponseBody>, ApiError> {
-        record.route = "objects";
-        record.details = Some(Details::of_path_headers(&parts.headers));
-        let Call { caller, .. } = self.legacy_call(query, parts, body, origin, record).await?;
+        path: &str,
+        query: Query,
+        request: Incoming<'_>,
+    ) -> Answer {
+        let parts = request.parts;
+        request.record.route = "objects";
+        request.record.details = Some(Details::of_path_headers(&parts.headers));
+        let Call { caller, body, .. } = self.legacy_call(query, request).await?;
         let api = self.objects.get().ok_or_else(ApiError::no_such_endpoint)?;
         let path = path.strip_prefix(OLDER_OBJECTS).unwrap_or_default();
         Ok(objects::answer_older(&**api, &self.registry, (&caller, path), parts, body).await)
     }
 
-    async fn legacy_call<'a>(
-        &'a self,
-        query: Query,
-        parts: &'a Parts,
-        body: &'a mut RequestBody,
-        origin: &'a RequestOrigin,
-        record: &mut RequestRecord,
-    ) -> Result<Call<'a>, ApiError> {
+    async fn legacy_call<'a>(&'a self, query: Query, request: Incoming<'a>) -> Result<Call<'a>, ApiError> {
+        let Incoming { parts, body, origin, record, .. } = request;
         let realm = self.realm(origin);
         let caller = self.caller(None, parts, origin, &realm, &[]).await?;
         record.identify(&caller);

@@ -3,23 +3,19 @@
 //! Members read the repositories that are shared with them below `/v2/`, as clients do. Everything below `/peer/v1/` is
 //! answered by the [`SwarmApi`](dockless_common::swarm::SwarmApi).
 
-use dockless_common::body::request::RequestBody;
-use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_common::reply;
 use dockless_common::swarm::{SwarmAnswer, SwarmRequest};
-use dockless_common::telemetry::record::RequestRecord;
 use dockless_meta::NodeId;
 use dockless_oci::ErrorCode;
 use dockless_oci::endpoint::Endpoint;
 use dockless_registry::access::{Access, Caller};
 use dockless_v2 as v2;
-use http::request::Parts;
-use http::{Method, Response, StatusCode};
+use http::{Method, StatusCode};
 
-use super::Handler;
+use super::{Answer, Handler, Incoming};
 
 impl Handler {
     /// Answers a request of another member.
@@ -28,16 +24,15 @@ impl Handler {
         member: &NodeId,
         path: &str,
         query: Query,
-        parts: &Parts,
-        body: &mut RequestBody,
-        record: &mut RequestRecord,
-    ) -> Result<Response<ResponseBody>, ApiError> {
+        request: Incoming<'_>,
+    ) -> Answer {
+        let Incoming { parts, body, record, .. } = request;
         record.route = "member";
         record.subject = format!("member {member:?}");
         let swarm = self.swarm.as_ref().ok_or_else(ApiError::no_such_endpoint)?;
         let endpoint = if let Some(path) = path.strip_prefix("/peer/v1/") {
-            let request = SwarmRequest::read(&parts.method, path, &query, body).await?;
-            match swarm.api.answer(member, request).await {
+            let asked = SwarmRequest::read(&parts.method, path, &query, body).await?;
+            match swarm.api.answer(member, asked).await {
                 SwarmAnswer::Json(status, body) => return Ok(reply::json(status, body)),
                 SwarmAnswer::Blob(repository, digest) => {
                     Endpoint::Blob { repository, digest: digest.as_str().to_owned() }

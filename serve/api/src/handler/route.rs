@@ -8,14 +8,12 @@ use dockless_common::auth::challenge::{self, RequiredScope, TOKEN_PATH};
 use dockless_common::auth::credentials::credentials;
 use dockless_common::auth::token::{self, TokenRequest};
 use dockless_common::body::request::RequestBody;
-use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
+use dockless_common::connection::Peer;
 use dockless_common::connection::proxy::{Doubt, RequestOrigin};
-use dockless_common::connection::{Connection, Peer};
 use dockless_common::error::ApiError;
 use dockless_common::query::{Query, percent_decode};
 use dockless_common::reply;
-use dockless_common::telemetry::record::RequestRecord;
 use dockless_console as console;
 use dockless_legacy as legacy;
 use dockless_legacy::search;
@@ -24,9 +22,9 @@ use dockless_oci::endpoint::Endpoint;
 use dockless_registry::access::{Caller, Credentials};
 use dockless_v2 as v2;
 use http::request::Parts;
-use http::{HeaderMap, Method, Response, StatusCode, header};
+use http::{HeaderMap, Method, StatusCode, header};
 
-use super::{Handler, head};
+use super::{Answer, Handler, Incoming, head};
 
 /// The `Via` header of a node that queries the registry configured under `beside`. Two such nodes would query each
 /// other without end.
@@ -37,79 +35,61 @@ pub(super) const OLDER_OBJECTS: &str = "/oss/";
 
 impl Handler {
     /// Checks a request and routes it.
-    pub(super) async fn answer(
-        &self,
-        parts: &Parts,
-        body: &mut RequestBody,
-        connection: &Connection,
-        origin: &RequestOrigin,
-        record: &mut RequestRecord,
-    ) -> Result<Response<ResponseBody>, ApiError> {
+    pub(super) async fn answer(&self, request: Incoming<'_>) -> Answer {
+        let Incoming { parts, connection, origin, .. } = request;
         head::check(parts)?;
         if connection.refuse_plain {
             return Err(head::plain_refused(origin));
         }
         if self.settings.protocols.torrents
             && !matches!(connection.peer, Peer::Member(_))
-            && let Some(request) = legacy::torrent_request(parts.uri.path())
+            && let Some(torrent) = legacy::torrent_request(parts.uri.path())
         {
             // Its queries are not text.
-            return self.answer_torrent(request, parts, body, origin, record).await;
+            return self.answer_torrent(torrent, request).await;
         }
         let query = Query::parse(parts.uri.query().unwrap_or_default()).map_err(head::unreadable_query)?;
         let path = percent_decode(parts.uri.path(), false).ok_or_else(ApiError::no_such_endpoint)?;
         if let Peer::Member(member) = &connection.peer {
-            return self.answer_member(member, &path, query, parts, body, record).await;
+            return self.answer_member(member, &path, query, request).await;
         }
         match path.as_str() {
             // `/token` is the older address; existing proxies may be set up for it.
-            TOKEN_PATH | "/token" => self.answer_token(query, parts, body, origin, record).await,
+            TOKEN_PATH | "/token" => self.answer_token(query, request).await,
             path if self.settings.protocols.torrents && legacy::torrent_subject(path).is_some() => {
-                self.make_torrent((path, query), parts, body, origin, record).await
+                self.make_torrent(path, query, request).await
             }
-            path if path == "/v2" || path.starts_with("/v2/") => {
-                self.answer_v2((path, query), (parts, connection), body, origin, record).await
-            }
-            path if path.starts_with("/extensions/") => {
-                self.answer_signatures((path, query), parts, body, origin, record).await
-            }
-            "/healthz" | "/readyz" | "/metrics" => {
-                self.answer_health(&path, &query, parts, origin, record).await
-            }
+            path if path == "/v2" || path.starts_with("/v2/") => self.answer_v2(path, query, request).await,
+            path if path.starts_with("/extensions/") => self.answer_signatures(path, query, request).await,
+            "/healthz" | "/readyz" | "/metrics" => self.answer_health(&path, &query, request).await,
             path if path.starts_with("/admin/v1/") || path.starts_with("/api/v1/") => {
-                self.answer_api((path, query), (parts, connection), body, origin, record).await
+                self.answer_api(path, query, request).await
             }
-            "/v1/search" => self.answer_search(query, parts, body, origin, record).await,
+            "/v1/search" => self.answer_search(query, request).await,
             path if path.starts_with("/v1/") && self.settings.protocols.docker_v1 => {
-                Ok(self.answer_v1(path, query, parts, body, origin, record).await)
+                Ok(self.answer_v1(path, query, request).await)
             }
             // docker pings here. It accepts any response in JSON.
             path if path.starts_with("/v1/") => Err(only_v2()),
             path if self.settings.protocols.signed_files && legacy::files_resource(path).is_some() => {
-                self.answer_files((path, query), parts, body, origin, record).await
+                self.answer_files(path, query, request).await
             }
             path if self.settings.protocols.appc && legacy::appc_resource(path, &query).is_some() => {
-                self.answer_appc((path, query), parts, body, origin, record).await
+                self.answer_appc(path, query, request).await
             }
             path if path.starts_with(OLDER_OBJECTS) && self.objects.get().is_some() => {
-                self.answer_older_objects((path, query), parts, body, origin, record).await
+                self.answer_older_objects(path, query, request).await
             }
             path => match console::page(path, parts) {
-                Some(page) => self.answer_console(page, query, parts, body, origin, record).await,
+                Some(page) => self.answer_console(page, query, request).await,
                 None => Err(ApiError::no_such_endpoint()),
             },
         }
     }
 
     /// Answers `/api/v1`, and `/admin/v1` on the socket of the operator, who needs no rights.
-    async fn answer_api(
-        &self,
-        (path, query): (&str, Query),
-        (parts, connection): (&Parts, &Connection),
-        body: &mut RequestBody,
-        origin: &RequestOrigin,
-        record: &mut RequestRecord,
-    ) -> Result<Response<ResponseBody>, ApiError> {
+    async fn answer_api(&self, path: &str, query: Query, request: Incoming<'_>) -> Answer {
+        let Incoming { parts, body, connection, origin, record } = request;
         record.route = "admin";
         record.body = Some(body.copy());
         let of_everybody = path.strip_prefix("/api/v1/");
@@ -135,14 +115,8 @@ impl Handler {
         admin::answer(&self.node(), &mut call, place).await
     }
 
-    async fn answer_v2(
-        &self,
-        (path, query): (&str, Query),
-        (parts, connection): (&Parts, &Connection),
-        body: &mut RequestBody,
-        origin: &RequestOrigin,
-        record: &mut RequestRecord,
-    ) -> Result<Response<ResponseBody>, ApiError> {
+    async fn answer_v2(&self, path: &str, query: Query, request: Incoming<'_>) -> Answer {
+        let Incoming { parts, body, connection, origin, record } = request;
         if parts.headers.get(header::VIA).is_some_and(|via| via == BESIDE) {
             let message = "this is a node of Dockless: join its swarm instead";
             return Err(ApiError::new(StatusCode::LOOP_DETECTED, ErrorCode::Unsupported, message));
@@ -172,14 +146,8 @@ impl Handler {
         Ok(response)
     }
 
-    async fn answer_signatures(
-        &self,
-        (path, query): (&str, Query),
-        parts: &Parts,
-        body: &mut RequestBody,
-        origin: &RequestOrigin,
-        record: &mut RequestRecord,
-    ) -> Result<Response<ResponseBody>, ApiError> {
+    async fn answer_signatures(&self, path: &str, query: Query, request: Incoming<'_>) -> Answer {
+        let Incoming { parts, body, origin, record, .. } = request;
         let signatures = v2::signatures::Signatures::parse(path)?;
         record.route = "signatures";
         record.repository = Some(signatures.repository.clone());
@@ -216,15 +184,8 @@ impl Handler {
         }
     }
 
-    async fn answer_console(
-        &self,
-        page: console::Page,
-        query: Query,
-        parts: &Parts,
-        body: &mut RequestBody,
-        origin: &RequestOrigin,
-        record: &mut RequestRecord,
-    ) -> Result<Response<ResponseBody>, ApiError> {
+    async fn answer_console(&self, page: console::Page, query: Query, request: Incoming<'_>) -> Answer {
+        let Incoming { parts, body, origin, record, .. } = request;
         record.route = "page";
         // People type their password into the field for the user, too.
         record.body = (page != console::Page::Login).then(|| body.copy());
@@ -238,14 +199,8 @@ impl Handler {
     }
 
     /// `GET /v1/search`, for docker and podman.
-    async fn answer_search(
-        &self,
-        query: Query,
-        parts: &Parts,
-        body: &mut RequestBody,
-        origin: &RequestOrigin,
-        record: &mut RequestRecord,
-    ) -> Result<Response<ResponseBody>, ApiError> {
+    async fn answer_search(&self, query: Query, request: Incoming<'_>) -> Answer {
+        let Incoming { parts, body, origin, record, .. } = request;
         record.route = "search";
         let caller = self.caller(None, parts, origin, &self.realm(origin), &[]).await?;
         record.identify(&caller);
@@ -281,14 +236,8 @@ impl Handler {
         caller.map_err(|refusal| token::refused(refusal, realm, service, wanted))
     }
 
-    async fn answer_token(
-        &self,
-        query: Query,
-        parts: &Parts,
-        body: &mut RequestBody,
-        origin: &RequestOrigin,
-        record: &mut RequestRecord,
-    ) -> Result<Response<ResponseBody>, ApiError> {
+    async fn answer_token(&self, query: Query, request: Incoming<'_>) -> Answer {
+        let Incoming { parts, body, origin, record, .. } = request;
         record.route = "token";
         let request = TokenRequest {
             access: &self.access,
@@ -304,14 +253,8 @@ impl Handler {
         request.answer(record).await
     }
 
-    async fn answer_health(
-        &self,
-        path: &str,
-        query: &Query,
-        parts: &Parts,
-        origin: &RequestOrigin,
-        record: &mut RequestRecord,
-    ) -> Result<Response<ResponseBody>, ApiError> {
+    async fn answer_health(&self, path: &str, query: &Query, request: Incoming<'_>) -> Answer {
+        let Incoming { parts, origin, record, .. } = request;
         record.route = if path == "/metrics" { "metrics" } else { "health" };
         if parts.method != Method::GET && parts.method != Method::HEAD {
             return Err(ApiError::wrong_method("GET, HEAD"));

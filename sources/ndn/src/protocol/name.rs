@@ -20,8 +20,6 @@ pub mod kind {
     pub const PARAMETERS_DIGEST: u32 = 2;
     /// Any bytes.
     pub const GENERIC: u32 = 8;
-    /// A word with a fixed meaning.
-    pub const KEYWORD: u32 = 32;
     /// The number of a segment.
     pub const SEGMENT: u32 = 50;
     /// A version.

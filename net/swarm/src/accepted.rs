@@ -1,20 +1,23 @@
-//! Ends the connections of other members when the secret or key that authenticated them is no longer in use.
+//! A connection of another member, after its first bytes were read to tell HTTP from an exchange of pieces.
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use bytes::{Buf as _, Bytes};
 use dockless_runtime::Shutdown;
 use dockless_transport::PeerStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A connection that delivers no further request after a shutdown.
-pub(crate) struct Closing {
+/// Delivers no further request once the secret or key that authenticated it is out of use.
+pub(crate) struct Accepted {
+    /// Bytes that were read, and are returned again.
+    pub(crate) unread: Bytes,
     pub(crate) stream: PeerStream,
     pub(crate) stopping: Shutdown,
 }
 
-impl AsyncRead for Closing {
+impl AsyncRead for Accepted {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -23,11 +26,17 @@ impl AsyncRead for Closing {
         if self.stopping.is_requested() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        Pin::new(&mut self.stream).poll_read(context, buffer)
+        if self.unread.is_empty() {
+            return Pin::new(&mut self.stream).poll_read(context, buffer);
+        }
+        let length = self.unread.len().min(buffer.remaining());
+        buffer.put_slice(&self.unread[..length]);
+        self.unread.advance(length);
+        Poll::Ready(Ok(()))
     }
 }
 
-impl AsyncWrite for Closing {
+impl AsyncWrite for Accepted {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
