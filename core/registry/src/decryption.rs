@@ -16,11 +16,11 @@ use dockless_trust::encryption::{DecryptionKeys, EncryptionError};
 
 use self::layer::{Layer, LayerId};
 use self::manifest::Image;
-use crate::access::Pattern;
 use crate::content::{BlobContent, Manifest};
 use crate::error::Error;
 use crate::pulls::{ClientInfo, Delivery};
 use crate::registry::Registry;
+use crate::settings::DecryptionRule;
 use crate::source::RequestContext;
 
 /// What the names of decrypted repositories begin with.
@@ -39,24 +39,6 @@ const SEARCH_MAX: Duration = Duration::from_secs(20);
 
 /// Manifests that are read from the ledger at once.
 const SEARCH_PAGE: usize = 200;
-
-/// Keys, and the repositories for which they are used.
-#[derive(Clone, Debug)]
-pub struct DecryptionRule {
-    /// The encrypted repositories. Who may push to one and pull from it can decrypt all that is encrypted for the keys.
-    pub repositories: Pattern,
-    /// The keys.
-    pub keys: Arc<DecryptionKeys>,
-}
-
-/// Rules are equal if they share their keys.
-impl PartialEq for DecryptionRule {
-    fn eq(&self, other: &Self) -> bool {
-        self.repositories == other.repositories && Arc::ptr_eq(&self.keys, &other.keys)
-    }
-}
-
-impl Eq for DecryptionRule {}
 
 /// What is remembered about decrypted images. Only in memory, since it holds the keys of layers.
 pub(crate) struct DecryptionCache {

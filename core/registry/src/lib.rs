@@ -55,7 +55,7 @@ pub use backup::REGISTRY_ID_FILE;
 pub use catalog::SearchTerms;
 pub use changes::{ChangesPage, PastChange};
 pub use content::{BlobBody, BlobContent, Manifest, ManifestHead};
-pub use decryption::{DECRYPTED_PREFIX, Decrypted, DecryptionRule};
+pub use decryption::{DECRYPTED_PREFIX, Decrypted};
 pub use delete::Removed;
 pub use error::Error;
 pub use layout::LayoutFile;
@@ -64,7 +64,7 @@ pub use maintenance::Settled;
 pub use mirror::report::SourceReport;
 pub use names::{Freshness, Names};
 pub use page::{PAGE_ITEMS_MAX, Page};
-pub use policy::{Encryption, PolicyMode, PolicyRule, SignatureReport, TrustReport, Verdict};
+pub use policy::{Encryption, SignatureReport, TrustReport, Verdict};
 pub use prefetch::{ImagePattern, ImagePlan, PlannedBlob, Progress, Selection};
 pub use pulled_images::PulledImage;
 pub use pulls::{ClientInfo, Delivery, PULLS_MAX, Pull, PulledContent};
@@ -75,7 +75,7 @@ pub use referrers::{REFERRERS_PAGE_BYTES_MAX, ReferrersPage};
 pub use registry::{Parts, Registry};
 pub use replica::copies::Lifetime;
 pub use scrub::ScrubStatus;
-pub use settings::{ImmutableTags, Quota, Settings};
+pub use settings::{DecryptionRule, ImmutableTags, PolicyMode, PolicyRule, Quota, Settings};
 pub use signatures::signature_subject;
 pub use source::{
     ArrivingFile, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus,

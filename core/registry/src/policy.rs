@@ -12,15 +12,15 @@ use std::time::Duration;
 
 use dockless_oci::{Digest, Reference, RepositoryName, media_type};
 use dockless_runtime::Lru;
-use dockless_trust::signatures::{Checked, Trust, explain};
+use dockless_trust::signatures::{Checked, explain};
 
 use self::attachments::Layers;
 use self::evidence::Proof;
 pub use self::report::{Encryption, SignatureReport, TrustReport, Verdict};
-use crate::access::Pattern;
 use crate::content::Manifest;
 use crate::error::Error;
 use crate::registry::Registry;
+use crate::settings::{PolicyMode, PolicyRule};
 use crate::signatures::signature_subject;
 use crate::source::RequestContext;
 
@@ -32,30 +32,6 @@ const REFUSED_FOR: Duration = Duration::from_secs(1);
 
 /// The entries of each cache, some 400 bytes each: the manifests and layers of a few thousand images.
 const REMEMBERED_MAX: usize = 20_000;
-
-/// What happens to an image that does not meet a rule.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PolicyMode {
-    /// Nothing: an exception from later rules.
-    Off,
-    /// It is served with a warning.
-    Warn,
-    /// It is refused.
-    Enforce,
-}
-
-/// What the images of some repositories must meet.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PolicyRule {
-    /// The pattern for repositories.
-    pub repositories: Pattern,
-    /// What happens to other images.
-    pub mode: PolicyMode,
-    /// One of these must have signed. If it is empty, no signature is needed.
-    pub trust: Trust,
-    /// Whether all layers must be encrypted.
-    pub require_encryption: bool,
-}
 
 /// What is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

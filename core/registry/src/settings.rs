@@ -1,14 +1,15 @@
 //! Settings of the registry.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::is_object_tag;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{RepositoryName, Tag};
+use dockless_trust::encryption::DecryptionKeys;
+use dockless_trust::signatures::Trust;
 
 use crate::access::Pattern;
-use crate::decryption::DecryptionRule;
-use crate::policy::PolicyRule;
 
 /// Settings of a [`Registry`](crate::Registry). The limits of uploads are settings of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -152,3 +153,45 @@ pub struct Keep {
     /// Keep tags that match one of these patterns ([`Pattern::parse_tags`]).
     pub tags: Vec<Pattern>,
 }
+
+/// What happens to an image that does not meet a rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PolicyMode {
+    /// Nothing: an exception from later rules.
+    Off,
+    /// It is served with a warning.
+    Warn,
+    /// It is refused.
+    Enforce,
+}
+
+/// What the images of some repositories must meet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PolicyRule {
+    /// The pattern for repositories.
+    pub repositories: Pattern,
+    /// What happens to other images.
+    pub mode: PolicyMode,
+    /// One of these must have signed. If it is empty, no signature is needed.
+    pub trust: Trust,
+    /// Whether all layers must be encrypted.
+    pub require_encryption: bool,
+}
+
+/// Keys, and the repositories for which they are used.
+#[derive(Clone, Debug)]
+pub struct DecryptionRule {
+    /// The encrypted repositories. Who may push to one and pull from it can decrypt all that is encrypted for the keys.
+    pub repositories: Pattern,
+    /// The keys.
+    pub keys: Arc<DecryptionKeys>,
+}
+
+/// Rules are equal if they share their keys.
+impl PartialEq for DecryptionRule {
+    fn eq(&self, other: &Self) -> bool {
+        self.repositories == other.repositories && Arc::ptr_eq(&self.keys, &other.keys)
+    }
+}
+
+impl Eq for DecryptionRule {}

@@ -24,6 +24,9 @@ pub use layer::{EncryptedLayer, Recipient, encrypted_type, is_encrypted};
 pub use manifest::{CONFIG_BYTES_MAX, Manifest, diff_ids, is_attestation};
 pub use provider::{Operation, Provider, ProviderAddress, ProviderTransport, provider_address};
 
+/// The most recipients in one key packet. Each costs a reader an operation with each of its private keys.
+const RECIPIENTS_MAX: usize = 100;
+
 /// Why an image cannot be encrypted or decrypted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EncryptionError {

@@ -210,6 +210,22 @@ impl Call<'_> {
     }
 }
 
+impl Query {
+    /// The parameter `n`, the page size. The list caps large values.
+    ///
+    /// # Errors
+    /// `400` unless it is a whole number.
+    pub fn page_size(&self) -> Result<Option<usize>, ApiError> {
+        match self.get("n") {
+            None => Ok(None),
+            Some(text) if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) => {
+                Ok(Some(text.parse().unwrap_or(usize::MAX)))
+            }
+            Some(_) => Err(ApiError::bad(ErrorCode::PaginationNumberInvalid, "n is not a whole number")),
+        }
+    }
+}
+
 /// Whether a host, with or without a port, is a name or address of the machine itself.
 fn is_loopback(host: &str) -> bool {
     let (name, port) = host.rsplit_once(':').unwrap_or((host, ""));

@@ -2,10 +2,7 @@
 
 use std::borrow::Cow;
 
-use dockless_oci::ErrorCode;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-
-use crate::error::ApiError;
 
 /// The most pairs of a query or form: twice the tags that one manifest PUT may set.
 pub const PAIRS_MAX: usize = 200;
@@ -52,20 +49,6 @@ impl Query {
     /// The first value of `name`.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.pairs.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
-    }
-
-    /// The parameter `n`, the page size. The list caps large values.
-    ///
-    /// # Errors
-    /// `400` unless it is a whole number.
-    pub fn page_size(&self) -> Result<Option<usize>, ApiError> {
-        match self.get("n") {
-            None => Ok(None),
-            Some(text) if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) => {
-                Ok(Some(text.parse().unwrap_or(usize::MAX)))
-            }
-            Some(_) => Err(ApiError::bad(ErrorCode::PaginationNumberInvalid, "n is not a whole number")),
-        }
     }
 
     /// Every value of `name`, in order.

@@ -9,8 +9,7 @@ use aws_lc_rs::{agreement, constant_time, hmac};
 use serde_json::{Map, Value, json};
 
 use super::jwk::{self, Curve, decode, encode};
-use super::keyring::RECIPIENTS_MAX;
-use super::{aes, random};
+use super::{RECIPIENTS_MAX, aes, random};
 use crate::keys::{KeyError, KeyKind, PrivateKey, PublicKey};
 
 /// How the content key is encrypted for a recipient.

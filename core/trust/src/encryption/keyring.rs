@@ -3,11 +3,8 @@
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::layer::Packet;
-use super::{EncryptedLayer, EncryptionError, LayerKey, Provider, jwe, jwk, openpgp, pkcs7};
+use super::{EncryptedLayer, EncryptionError, LayerKey, Provider, RECIPIENTS_MAX, jwe, jwk, openpgp, pkcs7};
 use crate::keys::{Certificate, KeyError, KeyKind, PrivateKey};
-
-/// The most recipients in one key packet. Each costs a reader an operation with each of its private keys.
-pub(super) const RECIPIENTS_MAX: usize = 100;
 
 /// Those who shall be able to decrypt an image. Times are in seconds since 1970.
 #[derive(Default)]

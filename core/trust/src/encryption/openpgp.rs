@@ -17,9 +17,8 @@ use pgp::types::{
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
-use super::keyring::RECIPIENTS_MAX;
 use super::pkcs7::decrypt_pkcs1;
-use super::random;
+use super::{RECIPIENTS_MAX, random};
 use crate::keys::KeyError;
 use crate::openpgp::{current_binding, is_valid, own_signatures, rsa_key_pair};
 use crate::text;

@@ -6,8 +6,7 @@ use aws_lc_rs::rsa::{
 use dockless_oci::hex;
 use x509_parser::prelude::{FromDer as _, X509Name};
 
-use super::keyring::RECIPIENTS_MAX;
-use super::{aes, random};
+use super::{RECIPIENTS_MAX, aes, random};
 use crate::der::{INTEGER, OCTET_STRING, OID, Reader, SEQUENCE, SET, encode};
 use crate::keys::{Certificate, PrivateKey};
 

@@ -16,8 +16,6 @@ use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::auth::credentials::credentials;
-use crate::body::response::ResponseBody;
-use crate::reply;
 use crate::telemetry::details::Details;
 use crate::telemetry::record::RequestRecord;
 
@@ -259,7 +257,7 @@ pub enum SessionEvent {
 pub fn entry<'a>(
     record: &'a RequestRecord,
     headers: &HeaderMap,
-    response: &'a Response<ResponseBody>,
+    response: &'a Response<impl Sized>,
 ) -> Option<Entry<'a>> {
     let status = response.status();
     let (mut user, mut token) = (record.subject.as_str(), record.token.as_deref());
@@ -285,7 +283,7 @@ pub fn entry<'a>(
         }
         (None, None) => return None,
     };
-    let digest = response.headers().get(reply::DOCKER_CONTENT_DIGEST).and_then(|digest| digest.to_str().ok());
+    let digest = response.headers().get("docker-content-digest").and_then(|digest| digest.to_str().ok());
     let mut entry = Entry {
         event,
         user,
@@ -319,7 +317,7 @@ fn is_login(record: &RequestRecord, headers: &HeaderMap) -> bool {
 fn result(
     record: &RequestRecord,
     headers: &HeaderMap,
-    response: &Response<ResponseBody>,
+    response: &Response<impl Sized>,
 ) -> Option<&'static str> {
     // Members of a swarm pass on what was logged where it was done.
     if record.route == "member" {
@@ -346,7 +344,7 @@ fn result(
 }
 
 /// Whether a client only learned how to log in, or which token to get.
-fn is_negotiation(record: &RequestRecord, headers: &HeaderMap, response: &Response<ResponseBody>) -> bool {
+fn is_negotiation(record: &RequestRecord, headers: &HeaderMap, response: &Response<impl Sized>) -> bool {
     if !headers.contains_key(header::AUTHORIZATION) {
         // Clients that can log in often begin without. Forms have their password in the body.
         return record.claimed.is_none() && record.route != "page";
