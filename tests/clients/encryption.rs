@@ -185,7 +185,7 @@ fn containerd_runs_what_was_encrypted_and_its_images_are_decrypted() {
     let decoder = "[stream_processors.\"io.containerd.ocicrypt.decoder.v1.tar.gzip\"]\n\
                    accepts = [\"application/vnd.oci.image.layer.v1.tar+gzip+encrypted\"]\n\
                    returns = \"application/vnd.oci.image.layer.v1.tar+gzip\"\npath = \"ctd-decoder\"\n";
-    let engine = Containerd::with(&site.sandbox, &decoder);
+    let engine = Containerd::with(&site.sandbox, decoder);
     let ctr = |words: &str, image: &str| {
         site.sandbox
             .tool("ctr-imgcrypt")
