@@ -358,16 +358,18 @@ async fn objects_need_no_signature_but_images_in_a_bucket_do() {
     assert_refused(node.client().put_manifest("s3/files", "1", &image.manifest).await, "not encrypted");
 }
 
+/// What cosign 2 writes under its tag if it found no signature there.
+fn cosign_manifest(signer: u64) -> Image {
+    let payload = Content::json(Algorithm::Sha256, COSIGN_PAYLOAD, &json!({"signer": signer}));
+    ImageBuilder::new(signer).with_layers(vec![payload]).build()
+}
+
 #[tokio::test]
 async fn concurrent_cosign_signers_all_keep_their_signature() {
     let node = start("");
     let client = node.client();
     let tag = signature_tag(&pushed(&client, "app", Some("1"), 1).await.manifest);
-    let signature = |signer: u64| {
-        let payload = Content::json(Algorithm::Sha256, COSIGN_PAYLOAD, &json!({"signer": signer}));
-        ImageBuilder::new(signer).with_layers(vec![payload]).build()
-    };
-    let signatures: Vec<_> = (0..8).map(signature).collect();
+    let signatures: Vec<_> = (0..8).map(cosign_manifest).collect();
     join_all(signatures.iter().map(|one| client.push_image("app", Some(&tag), one))).await;
     let count = async || manifest(&client, "app", &tag).await.json()["layers"].as_array().unwrap().len();
     assert_eq!(count().await, 8);

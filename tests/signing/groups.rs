@@ -1,14 +1,19 @@
 //! The trust policy where images and signatures are on other nodes: mirrors, swarms and clusters.
 
+use std::time::Duration;
+
 use dockless_oci::Algorithm;
+use dockless_runtime::Clock as _;
+use dockless_runtime::clock::real::RealClock;
 use dockless_testkit::Process;
 use dockless_testkit::image::index;
 use dockless_testkit::process::free_port;
+use futures_util::future::join_all;
 use serde_json::json;
 
 use super::{
-    assert_refused, key, layer, manifest, pushed, rule, sign, sign_with, signature_tag, start, start_in,
-    trust_of,
+    assert_refused, cosign_manifest, key, layer, manifest, pushed, rule, sign, sign_with, signature_tag,
+    start, start_in, trust_of,
 };
 use crate::cli::on;
 use crate::cluster::machine::{Machine, form, settle};
@@ -119,6 +124,35 @@ async fn a_member_finds_index_and_signature_on_others_and_keeps_them() {
     manifest(&other.client(), "app", &platform.manifest.digest).await.expect(200);
     layer(&other.client(), "app", &platform).await.expect(200);
     manifest(&other.client(), "app", "unsigned").await.expect_error(503, "UNAVAILABLE");
+}
+
+#[tokio::test]
+async fn cosign_signers_on_different_members_keep_their_signatures() {
+    let members = swarm::<3>(3).await;
+    let clients = members.each_ref().map(|(node, _)| node.client());
+    let tag = signature_tag(&pushed(&clients[0], "app", Some("1"), 1).await.manifest);
+    let signatures = [0, 1, 2].map(cosign_manifest);
+    for (client, signature) in clients.iter().zip(&signatures) {
+        for blob in signature.blobs() {
+            client.push_blob("app", blob).await;
+        }
+    }
+    let pushes = clients.iter().zip(&signatures);
+    join_all(pushes.map(|(client, one)| client.push_manifest("app", &tag, &one.manifest))).await;
+    for client in &clients {
+        until("the tag has all signatures", async || {
+            let response = manifest(client, "app", &tag).await;
+            response.status == 200 && response.json()["layers"].as_array().unwrap().len() == 3
+        })
+        .await;
+    }
+
+    // What a user deletes stays deleted, although the members still compare their writes.
+    clients[0].delete(&format!("/v2/app/manifests/{tag}")).send().await.expect(202);
+    let later = cosign_manifest(3);
+    clients[0].push_image("app", Some(&tag), &later).await;
+    RealClock::new().sleep(Duration::from_secs(7)).await;
+    assert_eq!(manifest(&clients[1], "app", &tag).await.body, later.manifest.bytes);
 }
 
 #[tokio::test]

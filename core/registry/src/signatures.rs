@@ -1,9 +1,13 @@
 //! Where signatures are stored: under the tags of cosign and of the referrers tag schema, and as referrers.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use dockless_meta::Event;
 use dockless_meta::command::TagCondition;
 use dockless_oci::{Descriptor, Digest, Reference, Tag};
 use dockless_trust::signatures::{self, Artifact, Format, SIGNATURE_BYTES_MAX, merge_cosign_manifests};
+use futures_util::future::select;
 
 use crate::access::Caller;
 use crate::error::Error;
@@ -13,6 +17,12 @@ use crate::source::RequestContext;
 
 /// How long after a change of cosign's tag another signer may not have seen it. It reads and writes within seconds.
 const CONCURRENT_WITHIN_MS: u64 = 60_000;
+
+/// The pauses, in seconds, before a member of a swarm looks whether another member's write has replaced its own.
+const RECHECKS: [u64; 4] = [1, 2, 4, 16];
+
+/// Events that are read at once.
+const EVENTS_PAGE: usize = 1_000;
 
 /// Each failed attempt means that another signer succeeded, so this many can sign at once.
 const ATTEMPTS_MAX: usize = 100;
@@ -71,6 +81,7 @@ impl Registry {
                 Err(Error::TagChanged) => continue,
                 done => done?,
             };
+            self.watch_cosign_tag(context, tag, request)?;
             if merged.is_none() {
                 return Ok(done);
             }
@@ -81,6 +92,66 @@ impl Registry {
             return self.store_manifest(context, own, None).await;
         }
         Err(Error::Unavailable("too many signers sign this image at once: try again".to_owned()))
+    }
+
+    /// Members of a swarm write without a common order, so the later of two simultaneous writes replaces the other. Only
+    /// the member that lost can see that, and adds its signatures again.
+    fn watch_cosign_tag(
+        &self,
+        context: &RequestContext,
+        tag: &Tag,
+        request: &PutRequest,
+    ) -> Result<(), Error> {
+        let view = self.local.view()?;
+        if view.member()?.is_none() {
+            return Ok(());
+        }
+        let written = view.index();
+        let (this, context, tag, own) = (self.clone(), context.clone(), tag.clone(), request.clone());
+        self.local.runtime.spawn("keep cosign signatures", async move {
+            let stopping = this.local.stopping();
+            for seconds in RECHECKS {
+                let pause = this.local.runtime.clock.sleep(Duration::from_secs(seconds));
+                select(pause, std::pin::pin!(stopping.requested())).await;
+                if stopping.is_requested() {
+                    return;
+                }
+                match this.restore_signatures(&context, &own, written).await {
+                    Ok(()) | Err(Error::TagChanged) => {}
+                    // Somebody deleted the tag.
+                    Err(Error::ManifestUnknown) => return,
+                    Err(error) => tracing::debug!(%tag, %error, "concurrent signatures were not compared"),
+                }
+            }
+        });
+        Ok(())
+    }
+
+    /// Adds the signatures of `own` to its tag, if the tag has others instead and was not deleted after the ledger index
+    /// `written`.
+    async fn restore_signatures(
+        &self,
+        context: &RequestContext,
+        own: &PutRequest,
+        mut written: u64,
+    ) -> Result<(), Error> {
+        self.refresh(&context.repository, &own.reference).await?;
+        let (current, _) = self.look_up(context, &own.reference).await?;
+        let Some(bytes) = merge_cosign_manifests(&own.bytes, &current.bytes) else { return Ok(()) };
+        let is_deletion = |(_, event): &(u64, Event)| {
+            matches!(event, Event::TagDeleted { repository, tag, .. }
+                if *repository == context.repository && tag.as_str() == own.reference.as_str())
+        };
+        loop {
+            let events = self.local.view()?.events(written, EVENTS_PAGE)?;
+            if events.iter().any(is_deletion) {
+                return Err(Error::ManifestUnknown);
+            }
+            let Some((last, _)) = events.last() else { break };
+            written = *last;
+        }
+        let if_match = Some(TagCondition::MatchOneOf(vec![current.digest]));
+        self.store_manifest(context, PutRequest { if_match, bytes, ..own.clone() }, None).await.map(drop)
     }
 
     /// The GPG signatures of a manifest.

@@ -142,11 +142,7 @@ impl Registry {
         if let Some(known) = self.policy.texts.get(digest) {
             return Ok(known);
         }
-        let content = match self.local.blob(&context.repository, digest).await {
-            Err(Error::BlobUnknown) => self.mirror.blob(context, digest).await.map(|won| won.content),
-            here => here.map(|(content, _)| content),
-        };
-        let content = match content {
+        let content = match self.mirror.open_blob(context, digest).await {
             Err(Error::BlobUnknown) => return Ok(false),
             found => found?,
         };
