@@ -109,7 +109,7 @@ impl Registry {
         }
         self.local.statistics.delete(Content::Manifest);
         self.mirror.names.deleted(repository).await;
-        Ok(())
+        self.gc.note_deleted(repository, digest)
     }
 
     /// Deletes everything in a repository; stops after about `limit`. Refused if it has an immutable tag.

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use dockless_meta::command::{PutManifest, TagCondition};
 use dockless_meta::event::Event;
-use dockless_meta::{Command, OrphanBlob, Unused, UnusedCause};
+use dockless_meta::{Command, OrphanBlob, Unused, UnusedCause, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::{Runtime, Shutdown, timeout};
@@ -52,6 +52,9 @@ const PAGE: usize = 256;
 
 /// Files that are removed while their group is locked, which takes some milliseconds.
 const FILES_AT_ONCE: usize = 64;
+
+/// The deleted images whose signature tags wait for the grace period, about 2 MB. Further ones keep these tags.
+const DELETED_MAX: usize = 10_000;
 
 /// How long the calculated space counts as recent.
 const SPACE_AGE_MAX: Duration = Duration::from_secs(60);
@@ -127,6 +130,8 @@ pub(crate) struct GarbageCollector {
     local: Arc<LocalStorage>,
     pub(crate) uses: Arc<UseTracker>,
     pub(crate) wanted: Wanted,
+    /// Images with signature tags that users deleted by digest, and when. After a restart these tags stay.
+    deleted: Mutex<Vec<(RepositoryName, Digest, u64)>>,
     /// Held by a run.
     running: tokio::sync::Mutex<()>,
     /// Held while `known_space` is calculated.
@@ -138,8 +143,18 @@ pub(crate) struct GarbageCollector {
 impl GarbageCollector {
     pub(crate) fn new(local: Arc<LocalStorage>) -> Self {
         let (uses, wanted) = (Arc::new(UseTracker::new(local.clone())), Wanted::default());
-        let (running, forecasting, known_space) = Default::default();
-        Self { local, uses, wanted, running, forecasting, known_space }
+        let (deleted, running, forecasting, known_space) = Default::default();
+        Self { local, uses, wanted, deleted, running, forecasting, known_space }
+    }
+
+    /// Lets a later run remove the signature tags of an image that was deleted, unless it is pushed again.
+    pub(crate) fn note_deleted(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
+        let is_signed = has_signature_tag(&self.local.view()?, repository, digest)?;
+        let mut deleted = self.deleted.lock().unwrap_or_else(PoisonError::into_inner);
+        if is_signed && deleted.len() < DELETED_MAX {
+            deleted.push((repository.clone(), digest.clone(), self.local.runtime.clock.unix_ms()));
+        }
+        Ok(())
     }
 
     /// The mirror is passed in, because its sources own handles of the registry, which own this collector.
@@ -202,8 +217,16 @@ impl GarbageCollector {
         let _alone = self.running.lock().await;
         let mut run = Run { inquiry, ..Run::new(self, wait, until).await? };
         run.done.tags = tags;
+        let grace_ms = if wait == Wait::Full { millis(self.local.settings.gc_grace) } else { 0 };
+        let due: Vec<_> = {
+            let mut deleted = self.deleted.lock().unwrap_or_else(PoisonError::into_inner);
+            deleted.extract_if(.., |(_, _, at_ms)| *at_ms + grace_ms <= run.now_ms).collect()
+        };
+        for (repository, digest, _) in due {
+            run.signed.entry(repository).or_default().insert(digest);
+        }
         // Removing an image releases its platforms and signatures, which the next round removes.
-        while run.remove_unused(ReferenceKind::Manifest).await? > 0 {
+        while run.remove_unused(ReferenceKind::Manifest).await? > 0 || !run.signed.is_empty() {
             for (repository, removed) in std::mem::take(&mut run.signed) {
                 run.done.tags += pruner.expire_tags(&repository, removed, &mut run.inquiry).await?;
             }
@@ -403,12 +426,8 @@ impl<'a> Run<'a> {
 
     fn note_removed(&mut self, repository: RepositoryName, digest: Digest) -> Result<(), Error> {
         self.done.manifests += 1;
-        let view = self.local.view()?;
-        for tag in signature_tags(&digest) {
-            if view.tag(&repository, &tag)?.is_some() {
-                self.signed.entry(repository).or_default().insert(digest);
-                break;
-            }
+        if has_signature_tag(&self.local.view()?, &repository, &digest)? {
+            self.signed.entry(repository).or_default().insert(digest);
         }
         Ok(())
     }
@@ -535,6 +554,15 @@ impl<'a> Run<'a> {
         }
         Ok(())
     }
+}
+
+fn has_signature_tag(view: &View, repository: &RepositoryName, image: &Digest) -> Result<bool, Error> {
+    for tag in signature_tags(image) {
+        if view.tag(repository, &tag)?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// When unused content is removed, in milliseconds since 1970; `None` if never.

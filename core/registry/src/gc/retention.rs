@@ -39,6 +39,8 @@ pub struct EvaluatedTag {
     pub digest: Digest,
     /// Why it is kept; `None` if it will be removed.
     pub kept: Option<&'static str>,
+    /// The image that a signature tag belongs to.
+    image: Option<Digest>,
     /// In a swarm, the time of the change that was evaluated.
     changed_ms: u64,
 }
@@ -131,7 +133,9 @@ impl Pruner {
         inquiry: &mut Inquiry,
     ) -> Result<Vec<EvaluatedTag>, Error> {
         let rule = self.local.settings.retention_of(repository, self.mirror.is_mirrored(repository));
-        let Some(Retention { keep, .. }) = rule else { return Ok(Vec::new()) };
+        let Some(Retention { keep, .. }) = rule else {
+            return self.orphaned_signatures(repository, collected, inquiry).await;
+        };
         let mut tags = self.evaluate(repository, keep.clone(), collected.clone()).await?;
         if tags.iter().all(|evaluated| evaluated.kept.is_some()) {
             return Ok(tags);
@@ -143,6 +147,26 @@ impl Pruner {
             return Ok(tags);
         }
         let mut tags = self.evaluate(repository, keep.clone(), collected).await?;
+        self.keep_signatures_of_others(repository, &mut tags, inquiry).await?;
+        Ok(tags)
+    }
+
+    /// Without a rule, only the signature tags of images that were just removed are evaluated. Others may belong to
+    /// images that are elsewhere.
+    async fn orphaned_signatures(
+        &self,
+        repository: &RepositoryName,
+        collected: HashSet<Digest>,
+        inquiry: &mut Inquiry,
+    ) -> Result<Vec<EvaluatedTag>, Error> {
+        if collected.is_empty()
+            || self.mirror.is_mirrored(repository)
+            || !self.may_expire(repository, &Keep::default(), inquiry).await
+        {
+            return Ok(Vec::new());
+        }
+        let mut tags = self.evaluate(repository, Keep::default(), collected.clone()).await?;
+        tags.retain(|one| one.image.as_ref().is_some_and(|image| collected.contains(image)));
         self.keep_signatures_of_others(repository, &mut tags, inquiry).await?;
         Ok(tags)
     }
@@ -310,6 +334,7 @@ fn evaluate(
                 kept: reason(&one)?,
                 tag: one.tag,
                 digest: one.digest,
+                image: one.subject,
                 changed_ms: one.changed_ms,
             })
         })
