@@ -270,12 +270,15 @@ async fn only_those_who_may_push_read_an_unsigned_image() {
                  [[access.rules]]\nusers = ['anonymous']\nrepositories = ['**']\nactions = ['pull']\n";
     let node = start_in(directory, &format!("{rules}{}", rule("**", "enforce")));
     let (reader, pusher) = (node.client(), node.client().with_basic("you", "secret"));
-    pushed(&pusher, "app", Some("1"), 1).await;
+    let image = pushed(&pusher, "app", Some("1"), 1).await;
     for (client, status) in [(&reader, 403), (&pusher, 200)] {
         let path = "/v2/app/manifests/1";
         client.head(path).send().await.expect(status);
         client.get(path).header("user-agent", "cosign/v2.6.5 (linux; amd64)").send().await.expect(status);
         client.get(path).header("dockless-unverified", "true").send().await.expect(status);
+        client.get(path).header("user-agent", "oras/1.2.3").send().await.expect(status);
+        let blob = format!("/v2/app/blobs/{}", image.config.digest);
+        client.get(&blob).header("user-agent", "oras/1.2.3").send().await.expect(403);
         client.get(path).send().await.expect(403);
         client.head(path).header("user-agent", "docker/26.1.5").send().await.expect(403);
     }
@@ -445,6 +448,42 @@ async fn signatures_follow_their_image_through_tag_backup_and_gc() {
     );
     sign(&node.data(), "app:2");
     layer(&node.client(), "app", &unsigned).await.expect(200);
+}
+
+#[tokio::test]
+async fn signature_tags_go_with_their_image_without_a_retention_rule() {
+    let node = start("");
+    let (client, data) = (node.client(), node.data());
+    let mut images = Vec::new();
+    for seed in 1..=4 {
+        images.push(pushed(&client, "app", Some(&seed.to_string()), seed).await);
+        sign(&data, &format!("app:{seed}"));
+    }
+    let of_another_registry = signature_tag(&ImageBuilder::new(5).build().manifest);
+    client.push_image("app", Some(&of_another_registry), &cosign_manifest(5)).await;
+    on(&data, &["rm", "app:1"]).expect(0);
+    for image in &images[1..3] {
+        on(&data, &["rm", &format!("app@{}", image.manifest.digest)]).expect(0);
+    }
+    pushed(&client, "app", Some("3"), 3).await;
+    on(&data, &["gc", "--now"]).expect(0);
+    for (image, status) in images.iter().zip([404, 404, 200, 200]) {
+        manifest(&client, "app", signature_tag(&image.manifest)).await.expect(status);
+    }
+    manifest(&client, "app", of_another_registry).await.expect(200);
+}
+
+#[tokio::test]
+async fn one_signed_platform_does_not_verify_its_index() {
+    let node = start(&rule("**", "enforce"));
+    let client = node.client();
+    let (signed, other) = (pushed(&client, "app", None, 1).await, pushed(&client, "app", None, 2).await);
+    let top = index(Algorithm::Sha256, &[&signed.manifest, &other.manifest], &json!({}));
+    client.push_manifest("app", "1", &top).await;
+    sign(&node.data(), &format!("app@{}", signed.manifest.digest));
+    on(&node.data(), &["verify", "app:1"]).expect(1).assert_stderr("the index has no signature");
+    sign(&node.data(), "app:1");
+    on(&node.data(), &["verify", "app:1"]).expect(0);
 }
 
 #[tokio::test]

@@ -146,22 +146,33 @@ impl Verify {
         #[derive(Deserialize)]
         struct Details {
             digest: Digest,
+            references: Vec<Entry>,
             trust: Option<Report>,
+        }
+        #[derive(Deserialize)]
+        struct Entry {
+            digest: Digest,
+        }
+        #[derive(Deserialize)]
+        struct Attached {
+            digest: Digest,
+            #[serde(flatten)]
+            row: Row,
         }
         #[derive(Deserialize)]
         struct Report {
             reason: Option<String>,
-            signatures: Vec<Row>,
+            signatures: Vec<Attached>,
         }
         let (repository, reference) = (&self.image.repository, self.image.reference.as_ref());
         let path =
             format!("repositories/{repository}/inspect/{}", reference.map_or("latest", Reference::as_str));
-        let Details { digest, trust } = match client.get(&path).await {
+        let Details { digest, references, trust } = match client.get(&path).await {
             Ok(details) => details,
             Err(failure) => return Err(missing::explain(client, &self.image, failure).await),
         };
         let is_decided =
-            |report: &Report| report.reason.is_some() || report.signatures.iter().any(|row| row.trusted);
+            |report: &Report| report.reason.is_some() || report.signatures.iter().any(|one| one.row.trusted);
         let Some(Report { reason, signatures }) = trust.filter(is_decided) else {
             return Err(Failure::usage(format!(
                 "no trust policy of the node asks for a signature of `{}`",
@@ -169,7 +180,14 @@ impl Verify {
             ))
             .hint("name the trusted signers with `--key FILE`"));
         };
-        Ok(Outcome { digest, signatures, refusal: reason })
+        // The node serves an index for the sake of one signed platform, and refuses the others.
+        let by_platform = signatures
+            .iter()
+            .find(|one| one.row.trusted)
+            .filter(|one| references.iter().any(|entry| entry.digest == one.digest))
+            .map(|one| format!("the index has no signature; its platform {} has one", one.digest));
+        let signatures = signatures.into_iter().map(|one| one.row).collect();
+        Ok(Outcome { digest, signatures, refusal: reason.or(by_platform) })
     }
 }
 

@@ -67,7 +67,7 @@ const P256: &[u8] = b"\x2a\x86\x48\xce\x3d\x03\x01\x07";
 const P384: &[u8] = b"\x2b\x81\x04\x00\x22";
 const P521: &[u8] = b"\x2b\x81\x04\x00\x23";
 const ED25519: &[u8] = b"\x2b\x65\x70";
-const SUPPORTED: &str = "use RSA with 2048 to 8192 bits, EC P-256, P-384 or P-521, or Ed25519";
+const SUPPORTED: &str = "use RSA with 2048 to 8192 bits, EC P-256, P-384 or P-521, or, to sign, Ed25519";
 
 /// A public key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::net::IpAddr;
 
+use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{ErrorCode, RepositoryName};
 use dockless_registry::access::{Access, Action, Caller};
 use dockless_registry::{ClientInfo, Registry, RequestContext};
@@ -77,8 +78,9 @@ impl Call<'_> {
     }
 
     /// The registry that answers a read. The trust policy does not apply to a caller who may push and needs the content
-    /// for that: a check before a push, a signing tool, or a request with `Dockless-Unverified: true`.
-    pub fn registry_for_read(&self, repository: &RepositoryName) -> Cow<'_, Registry> {
+    /// for that: a check before a push, a signing tool, a tool that reads a manifest to tag or list it, or a request with
+    /// `Dockless-Unverified: true`.
+    pub fn registry_for_read(&self, repository: &RepositoryName, kind: ReferenceKind) -> Cow<'_, Registry> {
         let needs_content = || {
             let agent = self.header(http::header::USER_AGENT).unwrap_or_default();
             let is_any = |programs: &[&str]| programs.iter().any(|program| agent.starts_with(program));
@@ -86,6 +88,8 @@ impl Call<'_> {
             let is_pull = is_any(&["docker/", "containerd/", "buildkit/"]) && !self.accepts_one_type();
             (*self.method == Method::HEAD && !is_pull)
                 || is_any(&["cosign/", "notation/"])
+                // They keep no layers, so their pulls still fail at the first blob.
+                || (kind == ReferenceKind::Manifest && is_any(&["oras/", "crane/", "regclient/"]))
                 || self.header(UNVERIFIED) == Some("true")
         };
         let is_exempt = !self.registry.settings().policy.is_empty()

@@ -4,6 +4,7 @@ use dockless_common::body::response::{BlobPart, Part, ResponseBody};
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::reply;
+use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::range::{Range, RangeError, parse_range};
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
 use dockless_registry::access::Action;
@@ -21,7 +22,7 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, digest: &s
     call.require_read(repository)?;
     let digest = super::digest(digest)?;
     let reference = Reference::Digest(digest.clone());
-    let (registry, wanted) = (&*call.registry_for_read(repository), &digest);
+    let (registry, wanted) = (&*call.registry_for_read(repository, ReferenceKind::Blob), &digest);
     if *call.method == Method::HEAD {
         if call.caller.may(repository, Action::Push) {
             call.registry.want_everywhere(repository, &digest).await?;

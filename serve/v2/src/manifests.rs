@@ -6,6 +6,7 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::reply;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
+use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::reference::ReferenceError;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
@@ -25,7 +26,7 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
         // No such tag can exist. The conformance suite 1.1.1 asks for `.INVALID_MANIFEST_NAME` and expects `404`.
         Err(ReferenceError::Tag(_)) => return Err(Error::ManifestUnknown.into()),
     };
-    let (registry, wanted) = (&*call.registry_for_read(repository), &reference);
+    let (registry, wanted) = (&*call.registry_for_read(repository, ReferenceKind::Manifest), &reference);
     if *call.method == Method::HEAD {
         if let Reference::Digest(digest) = &reference
             && call.caller.may(repository, Action::Push)
