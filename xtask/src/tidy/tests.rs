@@ -170,7 +170,7 @@ fn only_the_owner_of_a_dependency_may_use_it() {
         ("core/meta", "dockless-meta", "bcrypt", "core/access"),
         ("core/meta", "dockless-meta", "prometheus-client", "base/runtime"),
         ("base/oci", "dockless-oci", "clap", "the binary"),
-        ("base/runtime", "dockless-runtime", "rcgen", "serve/api"),
+        ("base/runtime", "dockless-runtime", "rcgen", "serve/tls"),
         ("serve/api", "dockless-api", "hmac", "core/access"),
     ];
     for (folder, package, dependency, owner) in table {
