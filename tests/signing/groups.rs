@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use dockless_oci::Algorithm;
-use dockless_runtime::Clock as _;
 use dockless_runtime::clock::real::RealClock;
+use dockless_runtime::disk::RealDisk;
+use dockless_runtime::{Clock as _, Disk as _};
 use dockless_testkit::Process;
 use dockless_testkit::image::index;
 use dockless_testkit::process::free_port;
@@ -119,6 +120,8 @@ async fn a_member_finds_index_and_signature_on_others_and_keeps_them() {
     layer(&other.client(), "app", &platform).await.expect(200);
     assert_refused(manifest(&other.client(), "app", "unsigned").await, "no signature");
 
+    let members = other.data().join("swarm/members");
+    until("the holder is remembered", async || RealDisk.stat(&members).is_ok_and(|file| file.size > 0)).await;
     let _gone = holder.kill();
     let other = start_in(other.stop().1, &configuration);
     manifest(&other.client(), "app", &platform.manifest.digest).await.expect(200);

@@ -636,6 +636,10 @@ async fn remember(running: Arc<Running>, state: State) {
             _ = timeout(&*running.runtime.clock, REMEMBER_EVERY, changes.changed()) => {}
             () = running.expiries_changed.notified() => {}
         }
-        running.runtime.clock.sleep(SETTLED_WITHIN).await;
+        // The first member is saved at once: without it, a node that restarts takes itself for the whole swarm.
+        let is_first = matches!(&running.discovery.members()[..], [one] if written.is_empty() && !one.addresses.is_empty());
+        if !is_first {
+            running.runtime.clock.sleep(SETTLED_WITHIN).await;
+        }
     }
 }
