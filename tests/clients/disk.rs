@@ -188,8 +188,12 @@ fn docker_and_podman_say_what_is_full_and_push_again_when_there_is_room() {
 /// Leaves only so many bytes of a disk free.
 fn fill(disk: &SmallDisk, left: u64) -> PathBuf {
     let path = disk.0.path().join("other");
-    let free = rustix::fs::statvfs(disk.0.path()).unwrap();
-    let taken = (free.f_bavail * free.f_frsize).saturating_sub(left);
-    assert!(succeeds(Command::new("fallocate").arg("--length").arg(taken.to_string()).arg(&path)));
+    let attempt = |_| {
+        let free = rustix::fs::statvfs(disk.0.path()).unwrap();
+        let taken = (free.f_bavail * free.f_frsize).saturating_sub(left);
+        succeeds(Command::new("fallocate").arg("--length").arg(taken.to_string()).arg(&path))
+    };
+    // The node may write between the measurement and the allocation.
+    assert!((0..5).any(attempt));
     path
 }
