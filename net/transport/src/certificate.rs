@@ -23,7 +23,7 @@ use crate::secret::Secret;
 const DOMAIN: &str = "dockless.internal";
 
 /// The names of the protocols on the port (ALPN).
-pub(crate) const DISCOVERY_PROTOCOL: &[u8] = b"dockless-transport/1";
+pub(crate) const DISCOVERY_PROTOCOL: &[u8] = b"dockless-discovery/1";
 pub(crate) const HTTP_PROTOCOL: &[u8] = b"http/1.1";
 /// For asking a member whether the secret was replaced.
 const SUCCESSOR_PROTOCOL: &[u8] = b"dockless-successor/1";
@@ -130,4 +130,15 @@ fn provider() -> Arc<CryptoProvider> {
 
 fn pkcs8(seed: &[u8; 32]) -> PrivatePkcs8KeyDer<'static> {
     [PKCS8_PREFIX, seed].concat().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn protocol_names_are_those_of_older_releases() {
+        let names = [DISCOVERY_PROTOCOL, HTTP_PROTOCOL, SUCCESSOR_PROTOCOL].join(&b' ');
+        assert_eq!(names, b"dockless-discovery/1 http/1.1 dockless-successor/1");
+    }
 }
