@@ -33,11 +33,18 @@ For example: dockless encrypt you/app:1 secret/app:1 --recipient jwe:you.pub
 
 The second adds a recipient to an encrypted image, and copies no layer.")]
 pub(crate) struct Encrypt {
-    /// Who can decrypt: jwe:PUBLIC_KEY, pkcs7:CERTIFICATE, pgp:PUBLIC_KEY or provider:NAME[:PARAMETERS]
-    #[arg(long = "recipient", required = true, value_name = "RECIPIENT")]
+    #[arg(
+        long = "recipient",
+        required = true,
+        value_name = "RECIPIENT",
+        help = "Who can decrypt: jwe:PUBLIC_KEY, pkcs7:CERTIFICATE, pgp:PUBLIC_KEY or provider:NAME[:PARAMETERS]"
+    )]
     recipients: Vec<RecipientName>,
-    /// For layers that are encrypted already: a file with a private key, or provider:NAME[:PARAMETERS]
-    #[arg(long = "key", value_name = "KEY")]
+    #[arg(
+        long = "key",
+        value_name = "KEY",
+        help = "For layers that are encrypted already: a file with a private key, or provider:NAME[:PARAMETERS]"
+    )]
     keys: Vec<String>,
     #[command(flatten)]
     copy: CopyArgs,
@@ -50,8 +57,12 @@ For example: dockless decrypt secret/app:1 you/app:1 --key you.key
 
 TARGET is an ordinary image, which the node stores and shares like any other.")]
 pub(crate) struct Decrypt {
-    /// A file with a private key (PEM, DER, JWK or OpenPGP), or provider:NAME[:PARAMETERS]
-    #[arg(long = "key", required = true, value_name = "KEY")]
+    #[arg(
+        long = "key",
+        required = true,
+        value_name = "KEY",
+        help = "A file with a private key (PEM, DER, JWK or OpenPGP), or provider:NAME[:PARAMETERS]"
+    )]
     keys: Vec<String>,
     #[command(flatten)]
     copy: CopyArgs,

@@ -253,7 +253,7 @@ impl Registry {
         self.mirror.copy(&RequestContext::by_owner(repository), digest).await.map(drop)
     }
 
-    /// Records that a [`BlobBody::File`] was damaged.
+    /// Records that a [`BlobBody::File`](crate::BlobBody::File) was damaged.
     pub fn report_damaged(&self, digest: &Digest) {
         self.local.note_missing(digest);
     }
