@@ -35,7 +35,7 @@ use crate::local::{FILE_LOCKS, LocalStorage, file_group};
 use crate::mirror::Mirror;
 use crate::page::scan;
 use crate::settings::{Settings, is_bucket};
-use crate::signatures::signature_tags;
+use crate::signature_tag::signature_tags;
 
 /// The limits of the time between two runs, which is `gc.grace` / 24.
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);

@@ -41,6 +41,7 @@ mod registry;
 mod replica;
 mod scrub;
 mod settings;
+mod signature_tag;
 mod signatures;
 mod source;
 mod statistics;
@@ -76,7 +77,7 @@ pub use registry::{Parts, Registry};
 pub use replica::copies::Lifetime;
 pub use scrub::ScrubStatus;
 pub use settings::{DecryptionRule, ImmutableTags, PolicyMode, PolicyRule, Quota, Settings};
-pub use signatures::signature_subject;
+pub use signature_tag::signature_subject;
 pub use source::{
     ArrivingFile, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus,
     SourceTraits, StreamedBlob, Upstream, UpstreamName,

@@ -21,7 +21,7 @@ use crate::content::Manifest;
 use crate::error::Error;
 use crate::registry::Registry;
 use crate::settings::{PolicyMode, PolicyRule};
-use crate::signatures::signature_subject;
+use crate::signature_tag::signature_subject;
 use crate::source::RequestContext;
 
 /// How long a signature counts as valid without being verified again, and so how late an expiry is noticed.

@@ -13,7 +13,7 @@ use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use crate::access::Pattern;
 use crate::error::Error;
 use crate::registry::Registry;
-use crate::signatures::signature_tags;
+use crate::signature_tag::signature_tags;
 use crate::source::RequestContext;
 
 /// The maximum depth of nested indexes.

@@ -10,7 +10,7 @@ use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use crate::content::Manifest;
 use crate::error::Error;
 use crate::registry::Registry;
-use crate::signatures::is_cosign_tag;
+use crate::signature_tag::is_cosign_tag;
 use crate::source::RequestContext;
 use crate::statistics::Content;
 

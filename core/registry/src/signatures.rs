@@ -1,4 +1,4 @@
-//! Where signatures are stored: under the tags of cosign and of the referrers tag schema, and as referrers.
+//! Stores signatures: merges those under cosign's tag, and keeps those of GPG as referrers.
 
 use std::time::Duration;
 
@@ -26,27 +26,6 @@ const EVENTS_PAGE: usize = 1_000;
 
 /// Each failed attempt means that another signer succeeded, so this many can sign at once.
 const ATTEMPTS_MAX: usize = 100;
-
-/// What follows the digest in the tags of the referrers tag schema and of cosign.
-const SUFFIXES: [&str; 4] = ["", ".sig", ".att", ".sbom"];
-
-/// The manifest that a tag such as `sha256-HEX.sig` belongs to; `None` for the tag of an image.
-#[must_use]
-pub fn signature_subject(tag: &Tag) -> Option<Digest> {
-    let hex = tag.as_str().strip_prefix("sha256-")?.split('.').next()?;
-    Digest::parse(&format!("sha256:{hex}")).ok()
-}
-
-/// The tags at which clients look for the signatures of a manifest.
-pub(crate) fn signature_tags(subject: &Digest) -> Vec<Tag> {
-    let tag = |suffix| Tag::parse(&format!("{}-{}{suffix}", subject.algorithm(), subject.hex())).ok();
-    SUFFIXES.into_iter().filter_map(tag).collect()
-}
-
-/// Whether cosign 2 keeps signatures under this tag.
-pub(crate) fn is_cosign_tag(tag: &Tag) -> bool {
-    tag.as_str().ends_with(".sig") && signature_subject(tag).is_some()
-}
 
 impl Registry {
     /// Stores cosign's manifest. cosign reads, appends and writes it without a condition, so the signatures that others

@@ -13,7 +13,7 @@ use super::{GarbageCollector, PAGE, Run, Wait};
 use crate::error::Error;
 use crate::mirror::Mirror;
 use crate::page::scan;
-use crate::signatures::signature_subject;
+use crate::signature_tag::signature_subject;
 
 /// A run frees 1/10 of the limit, so that the next pull does not trigger another one.
 const FREED_PART: u64 = 10;

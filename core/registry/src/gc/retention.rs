@@ -17,7 +17,7 @@ use crate::local::LocalStorage;
 use crate::mirror::Mirror;
 use crate::names::Freshness;
 use crate::page::scan;
-use crate::signatures::signature_subject;
+use crate::signature_tag::signature_subject;
 use crate::source::RequestContext;
 use crate::statistics::Content;
 

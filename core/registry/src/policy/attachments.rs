@@ -11,7 +11,7 @@ use super::Wanted;
 use crate::content::Manifest;
 use crate::error::Error;
 use crate::registry::Registry;
-use crate::signatures::signature_subject;
+use crate::signature_tag::signature_subject;
 use crate::source::RequestContext;
 
 /// Layers that mark an attachment without a subject: BuildKit's attestations, and cosign's earlier manifests.

@@ -14,7 +14,7 @@ use crate::content::{Manifest, Origin};
 use crate::error::Error;
 use crate::names::Freshness;
 use crate::registry::Registry;
-use crate::signatures::signature_subject;
+use crate::signature_tag::signature_subject;
 use crate::source::RequestContext;
 
 /// The most manifests whose signatures are read on this node for one decision.
