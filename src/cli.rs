@@ -15,6 +15,7 @@ mod export;
 mod fsck;
 mod gc;
 mod healthcheck;
+mod hold_mounts;
 mod import;
 mod inspect;
 mod ls;
@@ -171,6 +172,9 @@ enum Commands {
     Ndn(Box<ndn::Ndn>),
     /// Exit with 0 when the node on this machine works
     Healthcheck(healthcheck::Healthcheck),
+    /// Keep the mounts of a node open while it restarts
+    #[command(hide = true)]
+    HoldMounts(hold_mounts::HoldMounts),
     /// Print the completion script of a shell
     Completion(completion::Completion),
     /// Print the reference pages of this version
@@ -193,6 +197,7 @@ impl Commands {
                 | Self::Client(_)
                 | Self::Mirror(_)
                 | Self::Ndn(_)
+                | Self::HoldMounts(_)
                 | Self::Completion(_)
                 | Self::Reference(_)
                 | Self::Version(_)
@@ -321,6 +326,7 @@ pub(crate) fn run() -> ExitCode {
         Commands::Client(client) => block_on(client.run()),
         Commands::Ndn(ndn) => ndn.run(),
         Commands::Healthcheck(healthcheck) => block_on(healthcheck.run()),
+        Commands::HoldMounts(hold) => block_on(hold.run()),
         Commands::Completion(completion) => completion.run(),
         Commands::Reference(reference) => reference.run(),
         Commands::Version(version) => version.run(),

@@ -12,6 +12,7 @@ mod data;
 mod engines;
 mod listening;
 mod load;
+pub(crate) mod mounts;
 mod ndn;
 mod objects;
 mod openid;
@@ -134,6 +135,7 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
             continue_trace: Some(dockless_telemetry::continue_trace),
         },
     };
+    let _daemon = mounts::start_daemon(&runtime, &data).await?;
     let (stop, served) = serve(parts, listeners)?;
     listening.announce(&data, start.json);
     start.notifier.tell(State::Ready);

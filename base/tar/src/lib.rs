@@ -1,9 +1,15 @@
 //! A reader of tar archives that arrive in pieces of any size. It does no I/O, and its memory does not grow with the archive.
 //!
-//! Sizes follow the rules of Go's `archive/tar`, with which container engines read layers. Names and attributes are
-//! left to the caller. Files on disk are read, and all headers are written, with the crate `tar`.
+//! Sizes follow the rules of Go's `archive/tar`, with which container engines read layers. [`Extensions`] gives the
+//! names and attributes of an entry, and [`write_head`] writes them. Files on disk are read with the crate `tar`.
+
+mod entry;
+mod head;
 
 use std::ops::Range;
+
+pub use entry::{Entry, EntryError, Extensions, Kind};
+pub use head::write_head;
 
 /// The size of a header; content is padded to it.
 pub const BLOCK_BYTES: usize = 512;
@@ -162,6 +168,12 @@ impl Reader {
     #[must_use]
     pub fn is_between_entries(&self) -> bool {
         matches!(&self.state, State::Header(header) if header.is_empty())
+    }
+
+    /// Whether a part of a header or of an entry's content is missing if the archive ends here.
+    #[must_use]
+    pub fn is_within_entry(&self) -> bool {
+        !(self.has_ended() || self.is_between_entries() || matches!(self.state, State::Padding(_)))
     }
 
     /// Returns the size if an entry begins.

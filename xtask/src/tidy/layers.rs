@@ -11,6 +11,7 @@ const CORPUS: &str = "testkit/corpus";
 /// Dependencies within a layer, as pairs of folders. All others point to a lower layer. `*` stands for the rest of the
 /// layer.
 const WITHIN_LAYER: &[(&str, &str)] = &[
+    ("base/fuse", "base/runtime"),
     ("base/grpc", "base/runtime"),
     ("base/http", "base/runtime"),
     ("base/telemetry", "base/http"),

@@ -68,7 +68,7 @@ const USES: &[(&str, &[&str], &str)] = &[
     ("reqwest::Client::builder", &["base/http/"], "use dockless_http::client"),
     ("reqwest::Client::new", &[], "use dockless_http::client"),
     ("tokio::fs", &[], "use Disk of dockless_runtime"),
-    ("hyper::server", &["serve/", "testkit/"], "only the servers in serve/ accept connections"),
+    ("hyper::server", &["base/grpc/", "serve/", "testkit/"], "only the servers in serve/ accept connections"),
     ("hyper_util::server", &["serve/", "testkit/"], "only the servers in serve/ accept connections"),
     (
         "hyper::client",

@@ -1,9 +1,8 @@
 //! Writes the headers of tar entries. The same entry always gives the same bytes.
 
-use dockless_tar::BLOCK_BYTES;
 use tar::{EntryType, Header};
 
-use super::{Entry, Kind};
+use crate::{BLOCK_BYTES, Entry, Kind};
 
 /// The longest path and link target that a header holds. Longer ones need an extended header.
 const NAME_BYTES_MAX: usize = 100;
@@ -30,6 +29,9 @@ pub fn write_head(entry: &Entry, prefix: &str, to: &mut Vec<u8>) {
     }
     if link.len() > NAME_BYTES_MAX {
         write_record("linkpath", &link, &mut records);
+    }
+    if entry.mtime_nanos != 0 {
+        write_record("mtime", format!("{}.{:09}", entry.mtime, entry.mtime_nanos).as_bytes(), &mut records);
     }
     for (name, value) in &entry.attributes {
         write_record(name, value, &mut records);

@@ -1,0 +1,208 @@
+//! The node's side of the holder: starts it, and gives it a copy of each connection.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::os::fd::AsFd as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use dockless_runtime::{Runtime, timeout};
+use tokio::sync::Mutex;
+
+use crate::channel::Channel;
+use crate::connection::Connection;
+use crate::filesystem::Filesystem;
+use crate::holder::{DONE, HOLD, RELEASE, REPLY_TIMEOUT, message};
+
+/// Polling interval while a new holder starts.
+const START_POLL: Duration = Duration::from_millis(2);
+/// How often the daemon checks that the holder still runs.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The connections of a node. The holder runs only while there are some.
+pub struct Daemon {
+    runtime: Runtime,
+    socket: PathBuf,
+    holder_command: Box<dyn Fn() -> Command + Send + Sync>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    holder: Option<Channel>,
+    connections: BTreeMap<String, Connection>,
+    /// Holders that this process started, and has to reap.
+    children: Vec<Child>,
+}
+
+/// A connection that the holder has a copy of. Dropping this keeps it open for the next server.
+pub struct Held {
+    daemon: Arc<Daemon>,
+    name: String,
+    connection: Connection,
+}
+
+impl Daemon {
+    /// Takes over the connections of the holder at `socket`, if one runs. `holder_command` starts a process that calls
+    /// [`hold`](crate::hold) with the same socket.
+    ///
+    /// # Errors
+    /// A holder runs and does not answer.
+    pub async fn start(
+        runtime: Runtime,
+        socket: PathBuf,
+        holder_command: impl Fn() -> Command + Send + Sync + 'static,
+    ) -> io::Result<Arc<Self>> {
+        let daemon =
+            Self { runtime, socket, holder_command: Box::new(holder_command), state: Mutex::default() };
+        match daemon.connect(&mut *daemon.state.lock().await).await {
+            Err(error) if !is_absent(&error) => return Err(error),
+            _ => {}
+        }
+        let daemon = Arc::new(daemon);
+        daemon.runtime.spawn("holder check", check(Arc::downgrade(&daemon), daemon.runtime.clone()));
+        Ok(daemon)
+    }
+
+    /// The connections whose names begin with `prefix`. After [`Daemon::start`], these are the mounts of the previous
+    /// node; their requests wait until [`Held::serve`].
+    pub async fn resumed(self: &Arc<Self>, prefix: &str) -> Vec<Held> {
+        let state = self.state.lock().await;
+        let matching = state.connections.iter().filter(|(name, _)| name.starts_with(prefix));
+        matching
+            .map(|(name, connection)| Held {
+                daemon: self.clone(),
+                name: name.clone(),
+                connection: connection.clone(),
+            })
+            .collect()
+    }
+
+    /// Gives the holder a copy of a new connection, under a name that no other connection has.
+    ///
+    /// # Errors
+    /// The name is in use, or the holder does not start.
+    pub async fn hold(self: &Arc<Self>, name: &str, connection: Connection) -> io::Result<Held> {
+        let mut state = self.state.lock().await;
+        if state.connections.contains_key(name) {
+            return Err(io::Error::new(ErrorKind::AlreadyExists, format!("{name} is mounted already")));
+        }
+        state.connections.insert(name.to_owned(), connection.clone());
+        if self.send(&mut state, &message(HOLD, name), Some(&connection)).await.is_err()
+            && let Err(error) = self.replace_holder(&mut state).await
+        {
+            state.connections.remove(name);
+            return Err(io::Error::new(
+                error.kind(),
+                format!("the process that keeps mounts does not start: {error}"),
+            ));
+        }
+        Ok(Held { daemon: self.clone(), name: name.to_owned(), connection })
+    }
+
+    async fn connect(&self, state: &mut State) -> io::Result<()> {
+        let holder = Channel::connect(&self.socket)?;
+        while let (message, Some(descriptor)) = self.receive(&holder).await? {
+            let name = String::from_utf8_lossy(&message[1..]).into_owned();
+            state.connections.entry(name).or_insert_with(|| descriptor.into());
+        }
+        // A holder without connections ends when the channel closes.
+        state.holder = (!state.connections.is_empty()).then_some(holder);
+        Ok(())
+    }
+
+    /// Starts a holder, and gives it all connections.
+    async fn replace_holder(&self, state: &mut State) -> io::Result<()> {
+        state.holder = None;
+        // A holder that is about to end must not get the connections.
+        let _: Result<(), _> = rustix::fs::unlink(&self.socket);
+        let mut command = (self.holder_command)();
+        // Its own process group, so that Ctrl-C in the node's terminal does not reach it.
+        command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        state.children.push(command.spawn()?);
+        let deadline = self.runtime.clock.monotonic() + REPLY_TIMEOUT;
+        loop {
+            match self.connect(state).await {
+                Err(error) if is_absent(&error) && self.runtime.clock.monotonic() < deadline => {
+                    self.runtime.clock.sleep(START_POLL).await;
+                }
+                connected => break connected?,
+            }
+        }
+        for (name, connection) in state.connections.clone() {
+            self.send(state, &message(HOLD, &name), Some(&connection)).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(
+        &self,
+        state: &mut State,
+        message: &[u8],
+        connection: Option<&Connection>,
+    ) -> io::Result<()> {
+        let holder = state.holder.as_ref().ok_or(ErrorKind::NotConnected)?;
+        holder.send(message, connection.map(Connection::as_fd)).await?;
+        if self.receive(holder).await?.0 == [DONE] { Ok(()) } else { Err(ErrorKind::InvalidData.into()) }
+    }
+
+    async fn receive(&self, holder: &Channel) -> io::Result<(Vec<u8>, Option<std::os::fd::OwnedFd>)> {
+        timeout(&*self.runtime.clock, REPLY_TIMEOUT, holder.receive()).await.map_err(io::Error::other)?
+    }
+}
+
+impl Held {
+    /// The name that [`Daemon::hold`] got.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Answers requests until the file system is unmounted, then closes the connection. If the future is dropped, the
+    /// requests wait for the next server.
+    pub async fn serve(self, files: &dyn Filesystem) {
+        if let Err(error) = self.connection.serve(files).await {
+            tracing::error!(name = self.name, %error, "a FUSE connection failed");
+        }
+        self.close().await;
+    }
+
+    /// Closes the connection. If it is still mounted, all its requests fail from now on.
+    pub async fn close(self) {
+        let mut state = self.daemon.state.lock().await;
+        state.connections.remove(&self.name);
+        // A holder that is gone holds nothing, and is replaced by the next check.
+        let _: io::Result<()> = self.daemon.send(&mut state, &message(RELEASE, &self.name), None).await;
+        if state.connections.is_empty() {
+            state.holder = None;
+        }
+    }
+}
+
+/// Replaces a holder that was killed.
+async fn check(daemon: Weak<Daemon>, runtime: Runtime) {
+    loop {
+        runtime.clock.sleep(CHECK_INTERVAL).await;
+        let Some(daemon) = daemon.upgrade() else { return };
+        let mut state = daemon.state.lock().await;
+        state.children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
+        let is_gone = match &state.holder {
+            // The holder sends nothing on its own, so only the end of the channel can be read.
+            Some(holder) => {
+                futures_util::FutureExt::now_or_never(holder.receive()).is_some_and(|read| read.is_err())
+            }
+            None => !state.connections.is_empty(),
+        };
+        if is_gone && let Err(error) = daemon.replace_holder(&mut state).await {
+            tracing::error!(%error, "the process that keeps mounts does not start: they will end with this node");
+        }
+    }
+}
+
+fn is_absent(error: &io::Error) -> bool {
+    use ErrorKind::{ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
+    matches!(error.kind(), NotFound | ConnectionRefused | ConnectionReset | UnexpectedEof)
+}

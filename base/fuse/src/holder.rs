@@ -1,0 +1,92 @@
+//! The holder: the process that keeps connections open while no node runs.
+//!
+//! Holder and node may be different releases, so their messages are frozen. When a node connects, the holder sends
+//! [`HOLD`] for each of its connections, then [`DONE`]. The node sends [`HOLD`] and [`RELEASE`], and the holder confirms
+//! each with [`DONE`].
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::AsFd as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_runtime::{BoxFuture, Runtime, timeout};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+
+use crate::channel::{Channel, Listener};
+use crate::connection::Connection;
+use crate::filesystem::Filesystem;
+
+/// The first byte of a message with the name and the descriptor of a connection.
+pub(crate) const HOLD: u8 = b'+';
+/// The first byte of a message with the name of a connection that has ended.
+pub(crate) const RELEASE: u8 = b'-';
+/// A whole message.
+pub(crate) const DONE: u8 = b'.';
+
+/// How long holder and node wait for each other. Both answer at once unless the machine is overloaded.
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs the holder at `socket`, until it has neither a node nor a connection. While no node is connected, the file
+/// system from `stand_in` answers the requests of the connection with that name.
+///
+/// # Errors
+/// If it cannot listen, or the node that started it does not connect.
+pub async fn hold(
+    runtime: &Runtime,
+    socket: &Path,
+    stand_in: impl Fn(&str) -> BoxFuture<'static, Arc<dyn Filesystem>>,
+) -> io::Result<()> {
+    let listener = Listener::bind(socket)?;
+    let mut node =
+        timeout(&*runtime.clock, REPLY_TIMEOUT, listener.accept()).await.map_err(io::Error::other)??;
+    let mut held = BTreeMap::new();
+    loop {
+        // However the channel ends, the node no longer serves.
+        let _: io::Result<()> = attend(&node, &mut held).await;
+        let mut serving: FuturesUnordered<_> = held
+            .clone()
+            .into_iter()
+            .map(|(name, connection)| {
+                let files = stand_in(&name);
+                async move {
+                    let _: io::Result<()> = connection.serve(&*files.await).await;
+                    name
+                }
+            })
+            .collect();
+        node = loop {
+            tokio::select! {
+                biased;
+                Ok(next) = listener.accept() => break next,
+                unmounted = serving.next() => match unmounted {
+                    Some(name) => drop(held.remove(&name)),
+                    None => return Ok(()),
+                },
+            }
+        };
+    }
+}
+
+/// Gives the connections to a node, and follows its changes until the channel ends.
+async fn attend(node: &Channel, held: &mut BTreeMap<String, Connection>) -> io::Result<()> {
+    for (name, connection) in held.iter() {
+        node.send(&message(HOLD, name), Some(connection.as_fd())).await?;
+    }
+    loop {
+        node.send(&[DONE], None).await?;
+        let (message, descriptor) = node.receive().await?;
+        let name = String::from_utf8_lossy(&message[1..]).into_owned();
+        match (message[0], descriptor) {
+            (HOLD, Some(descriptor)) => drop(held.insert(name, descriptor.into())),
+            (RELEASE, None) => drop(held.remove(&name)),
+            _ => return Err(io::ErrorKind::InvalidData.into()),
+        }
+    }
+}
+
+pub(crate) fn message(kind: u8, name: &str) -> Vec<u8> {
+    [&[kind], name.as_bytes()].concat()
+}

@@ -1,0 +1,262 @@
+//! Makes the index of a layer in one pass. The same layer always gives the same spans.
+
+use dockless_oci::digest::Hasher;
+use dockless_oci::{Algorithm, Digest};
+
+use crate::compression::{Compression, Decompressor};
+use crate::entries::Collector;
+use crate::format::{INDEX_BYTES_MAX, LayerIndex, Part, Span, span_sha256};
+use crate::gzip::{Checkpoint, Inflater, Pause, sparse_window};
+use crate::{IndexError, refused};
+
+/// The usual length of a span in the archive, for each GiB of a layer. Smaller spans make a start download less, and the
+/// index larger.
+const SPAN_BYTES: usize = 1 << 20;
+/// The longest span, stored or decompressed.
+pub(crate) const SPAN_BYTES_MAX: usize = 16 << 20;
+/// The largest tar archive.
+pub(crate) const TAR_BYTES_MAX: u64 = 256 << 30;
+/// A layer may decompress to so many times its size, and [`TAR_BYTES_FREE`] more. Real layers stay below ten times.
+const RATIO_MAX: u64 = 100;
+const TAR_BYTES_FREE: u64 = 256 << 20;
+
+/// What the spans of an index divide.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Layout {
+    /// The layer. Each span can be downloaded alone.
+    Seekable,
+    /// Its tar archive, which a reader gets by decompressing the layer from its beginning.
+    Unpacked,
+}
+
+/// Takes the bytes of a layer in order. The caller verifies its digest.
+pub struct Builder {
+    digest: Digest,
+    size: u64,
+    layout: Layout,
+    compression: Compression,
+    /// `None` until the first bytes have told the compression.
+    codec: Option<Codec>,
+    /// The stored bytes of the current span, and what follows them.
+    pending: Vec<u8>,
+    spans: Spans,
+}
+
+enum Codec {
+    /// Spans of fixed length.
+    Archive(Decompressor),
+    /// Spans of whole zstd frames.
+    Frames(Decompressor),
+    /// Spans of whole deflate blocks. The first span is the gzip header.
+    Blocks(Inflater, Checkpoint),
+}
+
+/// The result so far.
+struct Spans {
+    done: Vec<Span>,
+    windows: Vec<u8>,
+    entries: Collector,
+    diff_id: Hasher,
+    span_bytes: usize,
+    tar_bytes_max: u64,
+}
+
+impl Builder {
+    /// Begins the index of a layer.
+    ///
+    /// # Errors
+    /// There is no memory.
+    pub fn new(digest: Digest, size: u64, layout: Layout) -> Result<Self, IndexError> {
+        let spans = Spans {
+            done: Vec::new(),
+            windows: Vec::new(),
+            entries: Collector::new()?,
+            diff_id: Hasher::new(Algorithm::Sha256),
+            span_bytes: SPAN_BYTES * size.div_ceil(1 << 30).clamp(1, 4) as usize,
+            tar_bytes_max: size.saturating_mul(RATIO_MAX).saturating_add(TAR_BYTES_FREE).min(TAR_BYTES_MAX),
+        };
+        Ok(Self {
+            digest,
+            size,
+            layout,
+            compression: Compression::None,
+            codec: None,
+            pending: Vec::new(),
+            spans,
+        })
+    }
+
+    /// Takes the next bytes.
+    ///
+    /// # Errors
+    /// [`IndexError::Refused`], [`IndexError::NotSeekable`].
+    pub fn push(&mut self, mut bytes: &[u8]) -> Result<(), IndexError> {
+        let Self { pending, spans, .. } = self;
+        match &mut self.codec {
+            None => {
+                pending.extend_from_slice(bytes);
+                if pending.len() >= 4 {
+                    self.begin()?;
+                }
+            }
+            Some(Codec::Archive(decompressor)) => {
+                while let Some(mut tar) = decompressor.step(&mut bytes)? {
+                    while let Some(part) = tar.split_off(..tar.len().min(spans.span_bytes - pending.len()))
+                        && !part.is_empty()
+                    {
+                        spans.take_tar(part)?;
+                        pending.extend_from_slice(part);
+                        if pending.len() == spans.span_bytes {
+                            spans.close(pending, Checkpoint::default(), &[])?;
+                            pending.clear();
+                        }
+                    }
+                }
+            }
+            Some(Codec::Frames(decompressor)) => loop {
+                let before = bytes;
+                if decompressor.step(&mut bytes)?.is_none() {
+                    break;
+                }
+                pending.extend_from_slice(&before[..before.len() - bytes.len()]);
+                spans.take_tar(decompressor.output())?;
+                if spans.is_full(pending.len(), 0)? && decompressor.may_end() {
+                    spans.close(pending, Checkpoint::default(), &[])?;
+                    pending.clear();
+                }
+            },
+            Some(Codec::Blocks(inflater, checkpoint)) => {
+                pending.extend_from_slice(bytes);
+                loop {
+                    let pause = inflater.run(pending)?;
+                    let used = if pause == Pause::InputUsedUp { pending.len() } else { inflater.consumed };
+                    let is_full = spans.is_full(used, inflater.output().len())?;
+                    match pause {
+                        Pause::InputUsedUp => break,
+                        Pause::OutputFull => inflater.grow(SPAN_BYTES / 2),
+                        Pause::Block(bits) if used > 0 && (is_full || spans.done.is_empty()) => {
+                            spans.close_blocks(inflater, *checkpoint, &pending[..used])?;
+                            *checkpoint = Checkpoint { bits, byte: pending[used - 1] };
+                            pending.drain(..used);
+                            inflater.next_span();
+                        }
+                        Pause::Block(_) => {}
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn begin(&mut self) -> Result<(), IndexError> {
+        self.compression = Compression::of(&self.pending);
+        self.codec = Some(match (self.layout, self.compression) {
+            (Layout::Seekable, Compression::Gzip) => Codec::Blocks(Inflater::new(), Checkpoint::default()),
+            (Layout::Seekable, Compression::Zstd) => Codec::Frames(Decompressor::new(self.compression)?),
+            _ => Codec::Archive(Decompressor::new(self.compression)?),
+        });
+        let start = std::mem::take(&mut self.pending);
+        self.push(&start)
+    }
+
+    /// The index as a file.
+    ///
+    /// # Errors
+    /// The layer is incomplete, or exceeds a limit.
+    pub fn finish(mut self) -> Result<Vec<u8>, IndexError> {
+        if self.codec.is_none() {
+            self.begin()?;
+        }
+        let (mut spans, mut has_several_members) = (self.spans, false);
+        let is_complete = match self.codec {
+            Some(Codec::Blocks(inflater, checkpoint)) => {
+                spans.close_blocks(&inflater, checkpoint, &self.pending)?;
+                has_several_members = inflater.members > 1;
+                inflater.is_between_members() && inflater.consumed == self.pending.len()
+            }
+            Some(Codec::Archive(mut decompressor) | Codec::Frames(mut decompressor)) => {
+                spans.close(&self.pending, Checkpoint::default(), &[])?;
+                decompressor.may_end()
+            }
+            None => true,
+        };
+        if !is_complete {
+            return Err(refused("cannot be decompressed: it ends too early"));
+        }
+        let entries = spans.entries.finish()?;
+        let index = LayerIndex {
+            digest: self.digest,
+            size: self.size,
+            diff_id: spans.diff_id.finish(),
+            compression: self.compression,
+            layout: self.layout,
+            has_several_members,
+            entries: Part::of(&entries),
+            spans: spans.done,
+        };
+        let file = index.encode(&entries, &spans.windows);
+        if file.len() > INDEX_BYTES_MAX { Err(too_large()) } else { Ok(file) }
+    }
+}
+
+impl Spans {
+    fn take_tar(&mut self, tar: &[u8]) -> Result<(), IndexError> {
+        if self.entries.position + tar.len() as u64 > self.tar_bytes_max {
+            let limit = self.tar_bytes_max >> 20;
+            return Err(refused(format!("decompresses to more than {limit} MiB, the limit for its size")));
+        }
+        self.diff_id.update(tar);
+        self.entries.push(tar)
+    }
+
+    /// Where the current span begins, stored and in the archive.
+    fn start(&self) -> (u64, u64) {
+        self.done.last().map_or((0, 0), |last| (last.stored.end, last.tar.end))
+    }
+
+    /// Whether the current span should end, with so many stored bytes, and so many of the archive that are not taken yet.
+    fn is_full(&self, stored: usize, tar: usize) -> Result<bool, IndexError> {
+        match stored.max(tar + (self.entries.position - self.start().1) as usize) {
+            length if length > SPAN_BYTES_MAX => Err(IndexError::NotSeekable),
+            length => Ok(length >= self.span_bytes),
+        }
+    }
+
+    fn close_blocks(
+        &mut self,
+        inflater: &Inflater,
+        checkpoint: Checkpoint,
+        stored: &[u8],
+    ) -> Result<(), IndexError> {
+        self.take_tar(inflater.output())?;
+        if self.done.is_empty() {
+            return self.close(stored, checkpoint, &[]);
+        }
+        let window = sparse_window(checkpoint, inflater.window(), stored)?;
+        self.close(
+            stored,
+            checkpoint,
+            &zstd::bulk::compress(&window, 3).map_err(|error| refused(error.to_string()))?,
+        )
+    }
+
+    fn close(&mut self, stored: &[u8], checkpoint: Checkpoint, window: &[u8]) -> Result<(), IndexError> {
+        if stored.is_empty() {
+            return Ok(());
+        }
+        let (stored_start, tar_start) = self.start();
+        self.done.push(Span {
+            stored: stored_start..stored_start + stored.len() as u64,
+            tar: tar_start..self.entries.position,
+            sha256: span_sha256(checkpoint, stored),
+            checkpoint,
+            window: Part::of(window),
+        });
+        self.windows.extend_from_slice(window);
+        if self.windows.len() > INDEX_BYTES_MAX { Err(too_large()) } else { Ok(()) }
+    }
+}
+
+fn too_large() -> IndexError {
+    refused(format!("needs an index of more than {} MiB", INDEX_BYTES_MAX >> 20))
+}

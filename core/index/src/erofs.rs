@@ -1,0 +1,168 @@
+//! Writes the metadata of an EROFS file system whose files point into the tar archives of the layers
+//! (`fs/erofs/erofs_fs.h` of Linux).
+//!
+//! The device is the metadata, followed by each archive. Blocks have 512 bytes like those of tar, which Linux supports
+//! since 6.4.
+
+use bytes::BufMut as _;
+
+use crate::tree::{Content, Inode, InodeId, Tree};
+use crate::{IndexError, refused};
+
+const BLOCK_BYTES: usize = 512;
+/// The metadata and each archive begin at a page, so that no page of the device has bytes of two of them.
+const PAGE_BYTES: u64 = 4096;
+const SUPERBLOCK_START: usize = 1024;
+const INODES_START: usize = SUPERBLOCK_START + 128;
+/// An inode's number is its position in these units.
+const SLOT_BYTES: usize = 32;
+const INODE_BYTES: usize = 64;
+const DIRECTORY_ENTRY_BYTES: usize = 12;
+const MAGIC: u32 = 0xe0f5_e1e2;
+
+/// The start of a device.
+#[derive(Debug)]
+pub struct Metadata {
+    /// Superblock, inodes, directories and link targets.
+    pub bytes: Vec<u8>,
+    /// Where the archive of each layer begins on the device.
+    pub starts: Vec<u64>,
+    /// The size of the device.
+    pub device_size: u64,
+}
+
+/// Writes the metadata of `tree`, whose layers have archives of these sizes.
+///
+/// # Errors
+/// The archives have more than 2 TiB together.
+///
+/// # Panics
+/// If the tree has more layers.
+pub fn write(tree: &Tree, tar_sizes: &[u64]) -> Result<Metadata, IndexError> {
+    let inodes = tree.inodes();
+    let (mut positions, mut end) = (Vec::with_capacity(inodes.len()), INODES_START);
+    for inode in inodes {
+        // Older kernels read an inode's fields from one block.
+        if end % BLOCK_BYTES + INODE_BYTES > BLOCK_BYTES {
+            end = end.next_multiple_of(BLOCK_BYTES);
+        }
+        positions.push(end);
+        end = (end + INODE_BYTES + attributes(inode).len()).next_multiple_of(SLOT_BYTES);
+    }
+    let mut bytes = vec![0; end.next_multiple_of(BLOCK_BYTES)];
+    // The position and the size of each directory and link target.
+    let mut extents = Vec::with_capacity(inodes.len());
+    for (id, inode) in inodes.iter().enumerate() {
+        let start = bytes.len();
+        match &inode.content {
+            Content::Directory { parent, .. } => put_directory(&mut bytes, tree, (id, *parent), &positions),
+            Content::Symlink(target) => bytes.put_slice(target),
+            _ => {}
+        }
+        extents.push((start as u64, (bytes.len() - start) as u64));
+        bytes.resize(bytes.len().next_multiple_of(BLOCK_BYTES), 0);
+    }
+    bytes.resize(bytes.len().next_multiple_of(PAGE_BYTES as usize), 0);
+
+    let (mut starts, mut device_size) = (Vec::new(), bytes.len() as u64);
+    for size in tar_sizes {
+        starts.push(device_size);
+        device_size += size.next_multiple_of(PAGE_BYTES);
+    }
+    let blocks = u32::try_from(device_size / BLOCK_BYTES as u64)
+        .map_err(|_| refused("makes the image larger than 2 TiB"))?;
+    for (id, inode) in inodes.iter().enumerate() {
+        let extent = match inode.content {
+            Content::File { offset, size } if size > 0 => (starts[inode.layer] + offset, size),
+            _ => extents[id],
+        };
+        put_inode(&mut bytes[positions[id]..], id, inode, extent);
+    }
+    let mut superblock = &mut bytes[SUPERBLOCK_START..];
+    superblock.put_u32_le(MAGIC);
+    // No checksum and no optional features.
+    superblock.put_u64_le(0);
+    superblock.put_u16_le(BLOCK_BYTES.ilog2() as u16);
+    superblock.put_u16_le((positions[Tree::ROOT] / SLOT_BYTES) as u16);
+    superblock.put_u64_le(inodes.len() as u64);
+    superblock.put_bytes(0, 12);
+    superblock.put_u32_le(blocks);
+    Ok(Metadata { bytes, starts, device_size })
+}
+
+/// An extended inode with the plain layout: its content is contiguous.
+fn put_inode(mut to: &mut [u8], id: InodeId, inode: &Inode, (start, size): (u64, u64)) {
+    let attributes = attributes(inode);
+    to.put_u16_le(1);
+    to.put_u16_le(attributes.len().checked_sub(12).map_or(0, |entries| entries / 4 + 1) as u16);
+    to.put_u32_le(inode.mode());
+    to.put_u64_le(size);
+    to.put_u32_le(if size == 0 { inode.device() } else { (start / BLOCK_BYTES as u64) as u32 });
+    for number in [id as u32 + 1, inode.uid, inode.gid] {
+        to.put_u32_le(number);
+    }
+    to.put_i64_le(inode.modified.0);
+    to.put_u32_le(inode.modified.1);
+    to.put_u32_le(inode.links);
+    to.put_bytes(0, 16);
+    to.put_slice(&attributes);
+}
+
+/// Each block has entries of fixed size, then their names.
+fn put_directory(to: &mut Vec<u8>, tree: &Tree, (id, parent): (InodeId, InodeId), positions: &[usize]) {
+    let children = tree.inodes()[id].children().iter().map(|(name, child)| (&**name, *child));
+    let mut entries: Vec<_> = children.chain([(&b"."[..], id), (b"..", parent)]).collect();
+    entries.sort_unstable();
+    let mut rest = &entries[..];
+    while !rest.is_empty() {
+        to.resize(to.len().next_multiple_of(BLOCK_BYTES), 0);
+        let mut used = 0;
+        let fits = |(name, _): &&(&[u8], InodeId)| {
+            used += DIRECTORY_ENTRY_BYTES + name.len();
+            used <= BLOCK_BYTES
+        };
+        let block;
+        (block, rest) = rest.split_at(rest.iter().take_while(fits).count());
+        let mut name_start = block.len() * DIRECTORY_ENTRY_BYTES;
+        for (name, child) in block {
+            to.put_u64_le((positions[*child] / SLOT_BYTES) as u64);
+            to.put_u16_le(name_start as u16);
+            to.put_u16_le(match tree.inodes()[*child].content {
+                Content::File { .. } => 1,
+                Content::Directory { .. } => 2,
+                Content::Character(_) => 3,
+                Content::Block(_) => 4,
+                Content::Fifo => 5,
+                Content::Symlink(_) => 7,
+            });
+            name_start += name.len();
+        }
+        block.iter().for_each(|(name, _)| to.put_slice(name));
+    }
+}
+
+/// The extended attributes as they follow an inode.
+fn attributes(inode: &Inode) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for (name, value) in &inode.attributes {
+        let Some((prefix, rest)) = attribute_prefix(name) else { continue };
+        bytes.resize(bytes.len().max(12), 0);
+        bytes.put_slice(&[rest.len() as u8, prefix]);
+        bytes.put_u16_le(value.len() as u16);
+        bytes.put_slice(rest.as_bytes());
+        bytes.put_slice(value);
+        bytes.resize(bytes.len().next_multiple_of(4), 0);
+    }
+    bytes
+}
+
+/// The number of an attribute's namespace, and the rest of its name.
+pub(crate) fn attribute_prefix(name: &str) -> Option<(u8, &str)> {
+    match name {
+        "system.posix_acl_access" => Some((2, "")),
+        "system.posix_acl_default" => Some((3, "")),
+        _ => [(1, "user."), (4, "trusted."), (6, "security.")].into_iter().find_map(|(number, prefix)| {
+            Some((number, name.strip_prefix(prefix).filter(|rest| !rest.is_empty())?))
+        }),
+    }
+}

@@ -1,0 +1,291 @@
+//! The index as a file, which nodes store and exchange. Version 1; numbers are little-endian.
+//!
+//! ```text
+//! prefix   "dki1", the length of the head (4), its CRC-32 (4)
+//! head     compression (1), layout (1), whether there are several gzip members (1),
+//!          the layer's digest and its diff ID, each as text with a length of 2 bytes, the layer's size (8),
+//!          the part of the entries, and for each span:
+//!            its stored and its decompressed length (4 each), its SHA-256 (32),
+//!            the bits and the byte of its checkpoint (1 each), the part of its window
+//! parts    the entries, then the windows, each compressed with zstd. The head has their length and CRC-32 (4 each).
+//! ```
+//!
+//! Only the head stays in memory.
+
+use std::ops::Range;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use dockless_oci::digest::Hasher;
+use dockless_oci::{Algorithm, Digest};
+
+use crate::IndexError;
+use crate::builder::{Layout, SPAN_BYTES_MAX, TAR_BYTES_MAX};
+use crate::compression::Compression;
+use crate::entries::{Entries, put_string, take_string};
+use crate::gzip::{Checkpoint, Inflater, WINDOW_BYTES};
+
+/// The length of the prefix, which tells the length of the head.
+pub const PREFIX_BYTES: usize = 12;
+/// The largest index. A usual one has 1 % of its layer.
+pub const INDEX_BYTES_MAX: usize = 256 << 20;
+
+const MAGIC: &[u8] = b"dki1";
+const COMPRESSIONS: [Compression; 3] = [Compression::None, Compression::Gzip, Compression::Zstd];
+
+/// The head of an index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LayerIndex {
+    /// The digest of the layer.
+    pub digest: Digest,
+    /// Its size.
+    pub size: u64,
+    /// The digest of its tar archive.
+    pub diff_id: Digest,
+    /// Its compression.
+    pub compression: Compression,
+    /// What the spans divide.
+    pub layout: Layout,
+    pub(crate) has_several_members: bool,
+    pub(crate) entries: Part,
+    pub(crate) spans: Vec<Span>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Span {
+    pub(crate) stored: Range<u64>,
+    pub(crate) tar: Range<u64>,
+    pub(crate) sha256: [u8; 32],
+    pub(crate) checkpoint: Checkpoint,
+    pub(crate) window: Part,
+}
+
+/// Bytes of the file after the head.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Part {
+    pub(crate) range: Range<u64>,
+    crc: u32,
+}
+
+impl Part {
+    /// Describes `bytes`. The position is set when the file is decoded.
+    pub(crate) fn of(bytes: &[u8]) -> Self {
+        Self { range: 0..bytes.len() as u64, crc: crc32fast::hash(bytes) }
+    }
+
+    fn check<'a>(&self, bytes: &'a [u8]) -> Result<&'a [u8], IndexError> {
+        (crc32fast::hash(bytes) == self.crc).then_some(bytes).ok_or(IndexError::Damaged)
+    }
+
+    fn put(&self, to: &mut Vec<u8>) {
+        to.put_u32_le(length(&self.range) as u32);
+        to.put_u32_le(self.crc);
+    }
+
+    fn take(rest: &mut &[u8], start: u64) -> Result<Self, IndexError> {
+        Ok(Self { range: start..start + u64::from(rest.try_get_u32_le()?), crc: rest.try_get_u32_le()? })
+    }
+}
+
+impl LayerIndex {
+    /// The length of prefix and head together, from the first [`PREFIX_BYTES`].
+    ///
+    /// # Errors
+    /// [`IndexError::Damaged`].
+    pub fn head_bytes(prefix: &[u8]) -> Result<usize, IndexError> {
+        let length =
+            PREFIX_BYTES + prefix.strip_prefix(MAGIC).ok_or(IndexError::Damaged)?.try_get_u32_le()? as usize;
+        (length <= INDEX_BYTES_MAX).then_some(length).ok_or(IndexError::Damaged)
+    }
+
+    /// Decodes a whole file, and checks all its parts.
+    ///
+    /// # Errors
+    /// [`IndexError::Damaged`].
+    pub fn decode(file: &[u8]) -> Result<Self, IndexError> {
+        let index = Self::decode_head(file)?;
+        for part in index.spans.iter().map(|span| &span.window).chain([&index.entries]) {
+            part.check(
+                file.get(part.range.start as usize..part.range.end as usize).ok_or(IndexError::Damaged)?,
+            )?;
+        }
+        Ok(index)
+    }
+
+    /// Decodes the beginning of a file.
+    ///
+    /// # Errors
+    /// [`IndexError::Damaged`].
+    pub fn decode_head(file: &[u8]) -> Result<Self, IndexError> {
+        let mut head = file.get(8..Self::head_bytes(file)?).ok_or(IndexError::Damaged)?;
+        let parts_start = 8 + head.len() as u64;
+        if head.try_get_u32_le()? != crc32fast::hash(head) {
+            return Err(IndexError::Damaged);
+        }
+        let rest = &mut head;
+        let compression = *COMPRESSIONS.get(usize::from(rest.try_get_u8()?)).ok_or(IndexError::Damaged)?;
+        let layout = *[Layout::Seekable, Layout::Unpacked]
+            .get(usize::from(rest.try_get_u8()?))
+            .ok_or(IndexError::Damaged)?;
+        let has_several_members = rest.try_get_u8()? != 0;
+        let (digest, diff_id, size) = (take_digest(rest)?, take_digest(rest)?, rest.try_get_u64_le()?);
+        let (entries, mut spans) = (Part::take(rest, parts_start)?, Vec::<Span>::new());
+        while !rest.is_empty() {
+            let ends = |last: &Span| (last.stored.end, last.tar.end, last.window.range.end);
+            let (stored, tar, window) = spans.last().map_or((0, 0, entries.range.end), ends);
+            let stored = stored..stored + u64::from(rest.try_get_u32_le()?);
+            let tar = tar..tar + u64::from(rest.try_get_u32_le()?);
+            let mut sha256 = [0; 32];
+            rest.try_copy_to_slice(&mut sha256)?;
+            let checkpoint = Checkpoint { bits: rest.try_get_u8()?, byte: rest.try_get_u8()? };
+            let window = Part::take(rest, window)?;
+            let is_bounded = length(&stored).max(length(&tar)) <= SPAN_BYTES_MAX
+                && length(&window.range) <= 2 * WINDOW_BYTES
+                && tar.end <= TAR_BYTES_MAX;
+            if stored.is_empty() || checkpoint.bits > 7 || !is_bounded {
+                return Err(IndexError::Damaged);
+            }
+            spans.push(Span { stored, tar, sha256, checkpoint, window });
+        }
+        let index = Self { digest, size, diff_id, compression, layout, has_several_members, entries, spans };
+        let is_complete = layout == Layout::Unpacked || index.stored_size() == size;
+        if !is_complete || length(&index.entries.range) > INDEX_BYTES_MAX {
+            return Err(IndexError::Damaged);
+        }
+        Ok(index)
+    }
+
+    /// The file.
+    pub(crate) fn encode(&self, entries: &[u8], windows: &[u8]) -> Vec<u8> {
+        let compression = COMPRESSIONS.iter().take_while(|known| **known != self.compression).count() as u8;
+        let mut head =
+            vec![compression, (self.layout == Layout::Unpacked).into(), self.has_several_members.into()];
+        put_string(&mut head, self.digest.as_str().as_bytes());
+        put_string(&mut head, self.diff_id.as_str().as_bytes());
+        head.put_u64_le(self.size);
+        self.entries.put(&mut head);
+        for span in &self.spans {
+            head.put_u32_le(length(&span.stored) as u32);
+            head.put_u32_le(length(&span.tar) as u32);
+            head.put_slice(&span.sha256);
+            head.put_slice(&[span.checkpoint.bits, span.checkpoint.byte]);
+            span.window.put(&mut head);
+        }
+        let (length, crc) = ((head.len() as u32).to_le_bytes(), crc32fast::hash(&head).to_le_bytes());
+        [MAGIC, &length, &crc, &head, entries, windows].concat()
+    }
+
+    /// The size of the tar archive.
+    #[must_use]
+    pub fn tar_size(&self) -> u64 {
+        self.spans.last().map_or(0, |span| span.tar.end)
+    }
+
+    /// The size of what the spans divide: the layer, or its tar archive for [`Layout::Unpacked`].
+    #[must_use]
+    pub fn stored_size(&self) -> u64 {
+        self.spans.last().map_or(0, |span| span.stored.end)
+    }
+
+    /// The number of spans. The methods below panic for a span that does not exist.
+    #[must_use]
+    pub fn span_count(&self) -> usize {
+        self.spans.len()
+    }
+
+    /// The span with this byte of the tar archive; [`LayerIndex::span_count`] after the end.
+    #[must_use]
+    pub fn span_at_tar(&self, offset: u64) -> usize {
+        self.spans.partition_point(|span| span.tar.end <= offset)
+    }
+
+    /// The span with this stored byte; [`LayerIndex::span_count`] after the end.
+    #[must_use]
+    pub fn span_at_stored(&self, offset: u64) -> usize {
+        self.spans.partition_point(|span| span.stored.end <= offset)
+    }
+
+    /// The stored bytes of a span.
+    #[must_use]
+    pub fn stored_range(&self, span: usize) -> Range<u64> {
+        self.spans[span].stored.clone()
+    }
+
+    /// Its bytes in the tar archive.
+    #[must_use]
+    pub fn tar_range(&self, span: usize) -> Range<u64> {
+        self.spans[span].tar.clone()
+    }
+
+    /// Where the file has the window of a span.
+    #[must_use]
+    pub fn window_range(&self, span: usize) -> Range<u64> {
+        self.spans[span].window.range.clone()
+    }
+
+    /// Where the file has the entries.
+    #[must_use]
+    pub fn entries_range(&self) -> Range<u64> {
+        self.entries.range.clone()
+    }
+
+    /// The entries, from the bytes of [`LayerIndex::entries_range`].
+    ///
+    /// # Errors
+    /// [`IndexError::Damaged`].
+    pub fn entries(&self, bytes: &[u8]) -> Result<Entries, IndexError> {
+        Entries::decompress(self.entries.check(bytes)?, self.tar_size())
+    }
+
+    /// Whether these are the stored bytes of a span.
+    #[must_use]
+    pub fn verify(&self, span: usize, stored: &[u8]) -> bool {
+        let span = &self.spans[span];
+        stored.len() == length(&span.stored) && span_sha256(span.checkpoint, stored) == span.sha256
+    }
+
+    /// The bytes of the tar archive in a verified span. `window` has the bytes of [`LayerIndex::window_range`].
+    ///
+    /// # Errors
+    /// [`IndexError::Damaged`].
+    pub fn decompress(&self, span: usize, stored: Bytes, window: &[u8]) -> Result<Bytes, IndexError> {
+        let length = length(&self.spans[span].tar);
+        let tar = match (self.layout, self.compression) {
+            _ if length == 0 => Some(Bytes::new()),
+            (Layout::Unpacked, _) | (_, Compression::None) => Some(stored),
+            (_, Compression::Zstd) => zstd::bulk::decompress(&stored, length).ok().map(Bytes::from),
+            (_, Compression::Gzip) => {
+                let window = self.window(span, window)?;
+                Inflater::resume(self.spans[span].checkpoint, &window, &stored, length)
+                    .ok()
+                    .map(Inflater::into_output)
+            }
+        };
+        tar.filter(|tar| tar.len() == length).ok_or(IndexError::Damaged)
+    }
+
+    pub(crate) fn window(&self, span: usize, bytes: &[u8]) -> Result<Vec<u8>, IndexError> {
+        let window = zstd::bulk::decompress(self.spans[span].window.check(bytes)?, WINDOW_BYTES);
+        window.ok().filter(|window| window.len() == WINDOW_BYTES).ok_or(IndexError::Damaged)
+    }
+}
+
+/// The digest of a span includes the byte that it shares with the span before, as in SOCI.
+pub(crate) fn span_sha256(checkpoint: Checkpoint, stored: &[u8]) -> [u8; 32] {
+    let mut hasher = Hasher::new(Algorithm::Sha256);
+    if checkpoint.bits > 0 {
+        hasher.update(&[checkpoint.byte]);
+    }
+    hasher.update(stored);
+    let mut sha256 = [0; 32];
+    sha256.iter_mut().zip(hasher.finish().bytes()).for_each(|(to, byte)| *to = byte);
+    sha256
+}
+
+fn length(range: &Range<u64>) -> usize {
+    (range.end - range.start) as usize
+}
+
+fn take_digest(rest: &mut &[u8]) -> Result<Digest, IndexError> {
+    let text = std::str::from_utf8(take_string(rest)?).map_err(|_| IndexError::Damaged)?;
+    Digest::parse(text).map_err(|_| IndexError::Damaged)
+}

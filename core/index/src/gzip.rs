@@ -1,0 +1,195 @@
+//! Decompresses gzip from a checkpoint: the boundary of a deflate block, with the 32 KiB of output before it.
+
+use miniz_oxide::inflate::TINFLStatus;
+use miniz_oxide::inflate::core::inflate_flags::{
+    TINFL_FLAG_HAS_MORE_INPUT, TINFL_FLAG_STOP_ON_BLOCK_BOUNDARY, TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF,
+};
+use miniz_oxide::inflate::core::{BlockBoundaryState, DecompressorOxide, decompress};
+
+use crate::{IndexError, refused};
+
+/// How far deflate refers back.
+pub(crate) const WINDOW_BYTES: usize = 32 << 10;
+/// The CRC-32 and the size at the end of a member. The layer's diff ID is checked instead.
+const TRAILER_BYTES: usize = 8;
+
+/// Where a block begins within a byte.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Checkpoint {
+    /// How many of the highest bits of `byte` belong to the block, 0 to 7.
+    pub(crate) bits: u8,
+    /// The byte before the span.
+    pub(crate) byte: u8,
+}
+
+/// Why [`Inflater::run`] returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pause {
+    InputUsedUp,
+    OutputFull,
+    /// A block begins; so many bits of the last byte belong to it.
+    Block(u8),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Header,
+    Blocks,
+    Trailer,
+}
+
+/// Decompresses one span after the other.
+pub(crate) struct Inflater {
+    state: Box<DecompressorOxide>,
+    phase: Phase,
+    /// The window, then the output of the span.
+    buffer: Vec<u8>,
+    filled: usize,
+    /// The bytes of the span's input that were used.
+    pub(crate) consumed: usize,
+    /// The headers that were read.
+    pub(crate) members: u64,
+}
+
+impl Inflater {
+    /// At the beginning of a layer.
+    pub(crate) fn new() -> Self {
+        let buffer = vec![0; WINDOW_BYTES];
+        Self {
+            state: Box::default(),
+            phase: Phase::Header,
+            buffer,
+            filled: WINDOW_BYTES,
+            consumed: 0,
+            members: 0,
+        }
+    }
+
+    /// Decompresses up to `length` bytes from a checkpoint.
+    pub(crate) fn resume(
+        checkpoint: Checkpoint,
+        window: &[u8],
+        input: &[u8],
+        length: usize,
+    ) -> Result<Self, IndexError> {
+        let bit_buf = (u16::from(checkpoint.byte) >> (8 - checkpoint.bits)) as u8;
+        let state =
+            BlockBoundaryState { num_bits: checkpoint.bits, bit_buf, ..BlockBoundaryState::default() };
+        let state = Box::new(DecompressorOxide::from_block_boundary_state(&state));
+        let mut buffer = vec![0; WINDOW_BYTES + length];
+        buffer[..WINDOW_BYTES].copy_from_slice(window);
+        let mut inflater = Self { state, phase: Phase::Blocks, buffer, ..Self::new() };
+        while let Pause::Block(_) = inflater.run(input)? {}
+        Ok(inflater)
+    }
+
+    /// Continues in `input`, which holds the span from its first byte.
+    pub(crate) fn run(&mut self, input: &[u8]) -> Result<Pause, IndexError> {
+        const FLAGS: u32 = TINFL_FLAG_HAS_MORE_INPUT
+            | TINFL_FLAG_STOP_ON_BLOCK_BOUNDARY
+            | TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF;
+        loop {
+            let rest = &input[self.consumed..];
+            match self.phase {
+                Phase::Header => {
+                    let Some(length) = header_bytes(rest)? else { return Ok(Pause::InputUsedUp) };
+                    self.state.init();
+                    (self.consumed, self.members, self.phase) =
+                        (self.consumed + length, self.members + 1, Phase::Blocks);
+                    return Ok(Pause::Block(0));
+                }
+                Phase::Trailer if rest.len() < TRAILER_BYTES => return Ok(Pause::InputUsedUp),
+                Phase::Trailer => {
+                    (self.consumed, self.phase) = (self.consumed + TRAILER_BYTES, Phase::Header)
+                }
+                Phase::Blocks => {
+                    let (status, read, written) =
+                        decompress(&mut self.state, rest, &mut self.buffer, self.filled, FLAGS);
+                    (self.consumed, self.filled) = (self.consumed + read, self.filled + written);
+                    match (status, self.state.block_boundary_state()) {
+                        (TINFLStatus::BlockBoundary, Some(state)) => return Ok(Pause::Block(state.num_bits)),
+                        (TINFLStatus::Done, _) => self.phase = Phase::Trailer,
+                        (TINFLStatus::NeedsMoreInput, _) => return Ok(Pause::InputUsedUp),
+                        (TINFLStatus::HasMoreOutput, _) => return Ok(Pause::OutputFull),
+                        _ => return Err(refused("cannot be decompressed: its gzip data is damaged")),
+                    }
+                }
+            }
+        }
+    }
+
+    /// Makes room for more output.
+    pub(crate) fn grow(&mut self, bytes: usize) {
+        self.buffer.resize(self.buffer.len() + bytes, 0);
+    }
+
+    /// The output before the span.
+    pub(crate) fn window(&self) -> &[u8] {
+        &self.buffer[..WINDOW_BYTES]
+    }
+
+    /// The output of the span so far.
+    pub(crate) fn output(&self) -> &[u8] {
+        &self.buffer[WINDOW_BYTES..self.filled]
+    }
+
+    pub(crate) fn into_output(mut self) -> bytes::Bytes {
+        self.buffer.truncate(self.filled);
+        bytes::Bytes::from(self.buffer).slice(WINDOW_BYTES..)
+    }
+
+    /// Begins the next span here.
+    pub(crate) fn next_span(&mut self) {
+        self.buffer.copy_within(self.filled - WINDOW_BYTES..self.filled, 0);
+        (self.filled, self.consumed) = (WINDOW_BYTES, 0);
+    }
+
+    pub(crate) fn is_between_members(&self) -> bool {
+        self.phase == Phase::Header
+    }
+}
+
+/// `window` with zeros in place of the bytes that the span does not refer to, which makes it several times smaller once
+/// compressed.
+///
+/// The start of the span is decompressed with two windows whose bytes spell their own position. Where the outputs
+/// differ, a byte came from the window.
+pub(crate) fn sparse_window(
+    checkpoint: Checkpoint,
+    window: &[u8],
+    input: &[u8],
+) -> Result<Vec<u8>, IndexError> {
+    let low: Vec<u8> = (0..WINDOW_BYTES).map(|at| at as u8).collect();
+    let high: Vec<u8> = (0..WINDOW_BYTES).map(|at| (at + 1 + (at >> 8)) as u8).collect();
+    let low = Inflater::resume(checkpoint, &low, input, WINDOW_BYTES)?;
+    let high = Inflater::resume(checkpoint, &high, input, WINDOW_BYTES)?;
+    let mut sparse = vec![0; WINDOW_BYTES];
+    for (low, high) in low.output().iter().zip(high.output()).filter(|(low, high)| low != high) {
+        let at = usize::from(high.wrapping_sub(*low) - 1) << 8 | usize::from(*low);
+        sparse[at] = window[at];
+    }
+    Ok(sparse)
+}
+
+/// The length of the header of a member (RFC 1952); `None` if it is incomplete.
+fn header_bytes(bytes: &[u8]) -> Result<Option<usize>, IndexError> {
+    const CRC: u8 = 2;
+    const EXTRA: u8 = 4;
+    const NAME: u8 = 8;
+    const COMMENT: u8 = 16;
+    let Some(fixed) = bytes.first_chunk::<10>() else { return Ok(None) };
+    if fixed[..3] != [0x1f, 0x8b, 8] {
+        return Err(refused("cannot be decompressed: other data follows its gzip data"));
+    }
+    let (has, mut length) = (|flag: u8| fixed[3] & flag != 0, fixed.len());
+    if has(EXTRA) {
+        let Some(extra) = bytes[length..].first_chunk() else { return Ok(None) };
+        length += 2 + usize::from(u16::from_le_bytes(*extra));
+    }
+    for _ in [NAME, COMMENT].into_iter().filter(|flag| has(*flag)) {
+        let Some(end) = bytes.iter().skip(length).position(|byte| *byte == 0) else { return Ok(None) };
+        length += end + 1;
+    }
+    length += if has(CRC) { 2 } else { 0 };
+    Ok((length <= bytes.len()).then_some(length))
+}

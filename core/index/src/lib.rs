@@ -1,0 +1,51 @@
+//! Indexes of layers, for reading any file of an image without the rest. No I/O, and no panic on any input.
+//!
+//! An index lists the entries of a layer, and divides the layer into spans. Each span has a digest, and can be
+//! decompressed alone. A [`Builder`] makes the index in one pass. A [`Tree`] merges the entries of an image's layers,
+//! and [`erofs`] writes it for the kernel.
+
+mod builder;
+mod compression;
+mod entries;
+pub mod erofs;
+mod format;
+mod gzip;
+pub mod soci;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+pub use builder::{Builder, Layout};
+pub use compression::{Compression, Decompressor};
+pub use entries::Entries;
+pub use format::{INDEX_BYTES_MAX, LayerIndex, PREFIX_BYTES};
+pub use tree::{Content, Inode, InodeId, Tree, TreeBuilder};
+
+/// Why a layer cannot be read in parts. Each message continues a sentence whose subject is the layer.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum IndexError {
+    /// It is damaged, uses something that is not supported, or exceeds a limit.
+    #[error("{0}")]
+    Refused(String),
+    /// Its compression allows no small spans. [`Layout::Unpacked`] works.
+    #[error("can only be decompressed from its beginning")]
+    NotSeekable,
+    /// The index is damaged or has an unknown format, or a span does not fit it.
+    #[error("has a damaged index")]
+    Damaged,
+}
+
+impl From<bytes::TryGetError> for IndexError {
+    fn from(_: bytes::TryGetError) -> Self {
+        Self::Damaged
+    }
+}
+
+fn refused(why: impl Into<String>) -> IndexError {
+    IndexError::Refused(why.into())
+}
+
+/// A path of a layer, short and harmless enough for a terminal.
+fn quoted(path: &[u8]) -> String {
+    format!("{:?}", String::from_utf8_lossy(&path[..path.len().min(200)]))
+}

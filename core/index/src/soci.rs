@@ -1,0 +1,130 @@
+//! The index as a ztoc: the FlatBuffer that soci-snapshotter reads.
+
+use bytes::BufMut as _;
+use dockless_oci::{Algorithm, Digest};
+use dockless_tar::{Entry, Kind};
+use flatbuffers::{FlatBufferBuilder, TableFinishedWIPOffset, WIPOffset};
+
+use crate::IndexError;
+use crate::builder::Layout;
+use crate::compression::Compression;
+use crate::format::LayerIndex;
+use crate::gzip::WINDOW_BYTES;
+
+/// The name of this program in what it writes for SOCI.
+pub const BUILD_TOOL: &str = "dockless";
+
+/// A ztoc is made in memory, and has 32 KiB for each span.
+const SPANS_MAX: usize = 8192;
+
+/// Whether SOCI can read a layer with this index. Releases before 0.14 stop at the end of a gzip member.
+#[must_use]
+pub fn is_supported(index: &LayerIndex) -> bool {
+    (index.layout, index.compression) == (Layout::Seekable, Compression::Gzip)
+        && !index.has_several_members
+        && (2..=SPANS_MAX).contains(&index.spans.len())
+}
+
+/// The ztoc of an index file for which [`is_supported`] holds.
+///
+/// # Errors
+/// [`IndexError::Damaged`].
+pub fn ztoc(file: &[u8]) -> Result<Vec<u8>, IndexError> {
+    let index = LayerIndex::decode(file)?;
+    let part = |range: std::ops::Range<u64>| &file[range.start as usize..range.end as usize];
+    let mut builder = FlatBufferBuilder::new();
+    let mut files = Vec::new();
+    for next in index.entries(part(index.entries_range()))?.iter() {
+        let (entry, offset) = next?;
+        files.push(file_metadata(&mut builder, &entry, offset));
+    }
+    let files = builder.create_vector(&files);
+    let table = builder.start_table();
+    builder.push_slot_always(slot(0), files);
+    let contents = builder.end_table(table);
+
+    // SOCI has no span for the gzip header.
+    let count =
+        index.spans.len().checked_sub(1).filter(|_| is_supported(&index)).ok_or(IndexError::Damaged)?;
+    let (mut checkpoints, mut digests) = (Vec::with_capacity(12 + count * (17 + WINDOW_BYTES)), Vec::new());
+    checkpoints.put_u32_le(count as u32);
+    checkpoints.put_u64_le(1 << 20);
+    for (number, span) in index.spans.iter().enumerate().skip(1) {
+        checkpoints.put_u64_le(span.stored.start);
+        checkpoints.put_u64_le(span.tar.start);
+        checkpoints.put_u8(span.checkpoint.bits);
+        checkpoints.put_slice(&index.window(number, part(index.window_range(number)))?);
+        let digest = Digest::from_bytes(Algorithm::Sha256, &span.sha256).ok_or(IndexError::Damaged)?;
+        digests.push(builder.create_string(digest.as_str()));
+    }
+    let (digests, checkpoints) = (builder.create_vector(&digests), builder.create_vector(&checkpoints));
+    let table = builder.start_table();
+    builder.push_slot_always(slot(1), count as i32 - 1);
+    builder.push_slot_always(slot(2), digests);
+    builder.push_slot_always(slot(3), checkpoints);
+    let compression = builder.end_table(table);
+
+    let (version, tool) = (builder.create_string("0.9"), builder.create_string(BUILD_TOOL));
+    let table = builder.start_table();
+    builder.push_slot_always(slot(0), version);
+    builder.push_slot_always(slot(1), tool);
+    builder.push_slot_always(slot(2), index.size);
+    builder.push_slot_always(slot(3), index.tar_size());
+    builder.push_slot_always(slot(4), contents);
+    builder.push_slot_always(slot(5), compression);
+    let root = builder.end_table(table);
+    builder.finish_minimal(root);
+    Ok(builder.finished_data().to_vec())
+}
+
+fn file_metadata(
+    builder: &mut FlatBufferBuilder<'_>,
+    entry: &Entry,
+    offset: u64,
+) -> WIPOffset<TableFinishedWIPOffset> {
+    let kind = match entry.kind {
+        Kind::File => "reg",
+        Kind::Directory => "dir",
+        Kind::Symlink => "symlink",
+        Kind::HardLink => "hardlink",
+        Kind::Character => "char",
+        Kind::Block => "block",
+        Kind::Fifo => "fifo",
+    };
+    let time = jiff::Timestamp::new(entry.mtime.cast_signed(), entry.mtime_nanos.cast_signed());
+    let time = time.unwrap_or_default().to_string();
+    let path = if entry.path.is_empty() { b"./" } else { &entry.path[..] };
+    let strings = [(0, path), (1, kind.as_bytes()), (4, &entry.link), (10, time.as_bytes())];
+    let strings = strings.map(|(field, text)| (field, builder.create_byte_string(text)));
+    let mut attributes = Vec::new();
+    for (name, value) in &entry.attributes {
+        let (name, value) = (builder.create_string(name), builder.create_byte_string(value));
+        let table = builder.start_table();
+        builder.push_slot_always(slot(0), name);
+        builder.push_slot_always(slot(1), value);
+        attributes.push(builder.end_table(table));
+    }
+    let attributes = builder.create_vector(&attributes);
+    let table = builder.start_table();
+    for (field, text) in strings {
+        builder.push_slot_always(slot(field), text);
+    }
+    for (field, number) in [
+        (2, offset),
+        (3, entry.size),
+        (5, entry.mode.into()),
+        (11, entry.device.0.into()),
+        (12, entry.device.1.into()),
+    ] {
+        builder.push_slot(slot(field), number, 0_u64);
+    }
+    builder.push_slot(slot(6), entry.uid as u32, 0);
+    builder.push_slot(slot(7), entry.gid as u32, 0);
+    builder.push_slot_always(slot(13), attributes);
+    builder.end_table(table)
+}
+
+/// The position of a field in its table's vtable.
+fn slot(field: u16) -> u16 {
+    4 + 2 * field
+}

@@ -1,0 +1,431 @@
+//! The file system of an image: its layers applied one after the other, as the OCI image specification describes.
+
+use std::collections::BTreeMap;
+
+use dockless_tar::{Entry, Kind};
+
+use crate::entries::{ATTRIBUTE_PREFIX, Entries};
+use crate::{IndexError, quoted, refused};
+
+/// The most files that the layers of an image create together, and the most bytes of their names and attributes.
+const INODES_MAX: usize = 1_000_000;
+const TEXT_BYTES_MAX: usize = 128 << 20;
+/// The most names that are looked up while a tree is built, so that chains of links cannot keep a core busy.
+const STEPS_MAX: u64 = 50_000_000;
+/// The symbolic links that Linux follows in one path.
+const LINKS_MAX: u32 = 40;
+
+const WHITEOUT: &[u8] = b".wh.";
+const OPAQUE: &[u8] = b".wh..wh..opq";
+
+/// The position of an inode in a [`Tree`]. The same layers always give the same ids.
+pub type InodeId = usize;
+
+/// A file of any kind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Inode {
+    /// What it is.
+    pub content: Content,
+    /// The permissions.
+    pub permissions: u32,
+    /// The owner.
+    pub uid: u32,
+    /// The group.
+    pub gid: u32,
+    /// The modification time: seconds since 1970, and nanoseconds.
+    pub modified: (i64, u32),
+    /// The number of hard links.
+    pub links: u32,
+    /// The position in the image of the last layer that has it.
+    pub layer: usize,
+    /// The extended attributes, ordered by name.
+    pub attributes: Vec<(String, Vec<u8>)>,
+}
+
+/// The kinds of files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Content {
+    /// A regular file.
+    File {
+        /// Where its bytes begin in the archive of its layer.
+        offset: u64,
+        /// Its size.
+        size: u64,
+    },
+    /// A directory.
+    Directory {
+        /// The directory above; the root is its own parent.
+        parent: InodeId,
+        /// Its entries, ordered by name.
+        children: Vec<(Box<[u8]>, InodeId)>,
+    },
+    /// A symbolic link, with its target.
+    Symlink(Box<[u8]>),
+    /// A character device, with its number in the kernel's 32-bit encoding.
+    Character(u32),
+    /// A block device.
+    Block(u32),
+    /// A named pipe.
+    Fifo,
+}
+
+impl Inode {
+    /// The type and the permissions, as `stat` has them.
+    #[must_use]
+    pub fn mode(&self) -> u32 {
+        self.permissions
+            | match self.content {
+                Content::Fifo => 0o01_0000,
+                Content::Character(_) => 0o02_0000,
+                Content::Directory { .. } => 0o04_0000,
+                Content::Block(_) => 0o06_0000,
+                Content::File { .. } => 0o10_0000,
+                Content::Symlink(_) => 0o12_0000,
+            }
+    }
+
+    /// The length of a file or of a link's target.
+    #[must_use]
+    pub fn size(&self) -> u64 {
+        match &self.content {
+            Content::File { size, .. } => *size,
+            Content::Symlink(target) => target.len() as u64,
+            _ => 0,
+        }
+    }
+
+    /// The number of a device; otherwise 0.
+    #[must_use]
+    pub fn device(&self) -> u32 {
+        if let Content::Character(number) | Content::Block(number) = self.content { number } else { 0 }
+    }
+
+    /// The entries of a directory; empty for other files.
+    #[must_use]
+    pub fn children(&self) -> &[(Box<[u8]>, InodeId)] {
+        if let Content::Directory { children, .. } = &self.content { children } else { &[] }
+    }
+
+    /// The entry of a directory with this name.
+    #[must_use]
+    pub fn child(&self, name: &[u8]) -> Option<InodeId> {
+        let children = self.children();
+        children.binary_search_by(|(known, _)| (**known).cmp(name)).ok().map(|at| children[at].1)
+    }
+
+    /// Whether it is a directory.
+    #[must_use]
+    pub fn is_directory(&self) -> bool {
+        matches!(self.content, Content::Directory { .. })
+    }
+
+    /// A directory without an entry of its own.
+    fn implied(layer: usize) -> Self {
+        let content = Content::Directory { parent: Tree::ROOT, children: Vec::new() };
+        Self {
+            content,
+            permissions: 0o755,
+            uid: 0,
+            gid: 0,
+            modified: (0, 0),
+            links: 0,
+            layer,
+            attributes: Vec::new(),
+        }
+    }
+}
+
+/// The files of an image.
+#[derive(Debug)]
+pub struct Tree(Vec<Inode>);
+
+impl Tree {
+    /// The root directory.
+    pub const ROOT: InodeId = 0;
+
+    /// All inodes by id. A directory comes before its entries.
+    #[must_use]
+    pub fn inodes(&self) -> &[Inode] {
+        &self.0
+    }
+
+    /// The inode at a path, as a container would find it. `follows` decides about a symbolic link at its end.
+    #[must_use]
+    pub fn find(&self, path: &[u8], follows: bool) -> Option<InodeId> {
+        let (mut at, mut rest, mut links) = (Self::ROOT, reversed_names(path), 0);
+        while let Some(name) = rest.pop() {
+            let Content::Directory { parent, .. } = self.0[at].content else { return None };
+            let next = if name == b".." { parent } else { self.0[at].child(&name)? };
+            match &self.0[next].content {
+                Content::Symlink(_) if links == LINKS_MAX => return None,
+                Content::Symlink(target) if follows || !rest.is_empty() => {
+                    links += 1;
+                    rest.extend(reversed_names(target));
+                    at = if target.starts_with(b"/") { Self::ROOT } else { at };
+                }
+                _ => at = next,
+            }
+        }
+        Some(at)
+    }
+}
+
+/// Applies layers.
+pub struct TreeBuilder {
+    inodes: Vec<Inode>,
+    /// The entries of directories, each with the last layer that named it.
+    directories: BTreeMap<InodeId, Directory>,
+    layer: usize,
+    text_bytes: usize,
+    steps: u64,
+}
+
+#[derive(Default)]
+struct Directory {
+    children: BTreeMap<Box<[u8]>, (InodeId, usize)>,
+    /// Nothing below it comes from a layer before this one.
+    oldest_layer: usize,
+}
+
+impl Default for TreeBuilder {
+    fn default() -> Self {
+        Self {
+            inodes: vec![Inode::implied(0)],
+            directories: BTreeMap::new(),
+            layer: 0,
+            text_bytes: 0,
+            steps: 0,
+        }
+    }
+}
+
+impl TreeBuilder {
+    /// Applies the next layer.
+    ///
+    /// # Errors
+    /// An entry leaves the tree or cannot be created, or a limit is exceeded.
+    pub fn apply(&mut self, entries: &Entries) -> Result<(), IndexError> {
+        let mut early_links = Vec::new();
+        for next in entries.iter() {
+            let (entry, offset) = next?;
+            if !self.add(&entry, offset)? {
+                early_links.push(entry);
+            }
+        }
+        for link in early_links {
+            if !self.add(&link, 0)? {
+                let (path, target) = (quoted(&link.path), quoted(&link.link));
+                return Err(refused(format!(
+                    "has the hard link {path} to {target}, which is not a file of the image"
+                )));
+            }
+        }
+        self.layer += 1;
+        Ok(())
+    }
+
+    /// False for a hard link whose target does not exist yet.
+    fn add(&mut self, entry: &Entry, offset: u64) -> Result<bool, IndexError> {
+        let (parent, name) = split(&entry.path);
+        let attribute_bytes: usize =
+            entry.attributes.iter().map(|(name, value)| 64 + name.len() + value.len()).sum();
+        self.text_bytes += entry.link.len() + attribute_bytes;
+        if name.is_empty() {
+            self.inodes[Tree::ROOT] = self.inode(entry, offset);
+            return Ok(true);
+        }
+        let Some(parent) = self.directory(parent, true)? else {
+            return Err(refused(format!(
+                "has the entry {} below a file that is not a directory",
+                quoted(&entry.path)
+            )));
+        };
+        let existing = |tree: &mut Self, name: &[u8]| tree.children(parent).get(name).copied();
+        if name == OPAQUE {
+            self.hide_lower_layers(parent);
+        } else if let Some(hidden) = name.strip_prefix(WHITEOUT) {
+            match existing(self, hidden) {
+                Some((id, layer)) if layer == self.layer => self.hide_lower_layers(id),
+                _ => drop(self.children(parent).remove(hidden)),
+            }
+        } else if entry.kind == Kind::HardLink {
+            let (directory, target) = split(&entry.link);
+            let target =
+                self.directory(directory, false)?.and_then(|at| self.children(at).get(target).copied());
+            let Some((id, _)) = target.filter(|(id, _)| !self.inodes[*id].is_directory()) else {
+                return Ok(false);
+            };
+            self.link(parent, name, id)?;
+        } else {
+            let inode = self.inode(entry, offset);
+            let id = match existing(self, name) {
+                Some((id, _)) if inode.is_directory() && self.inodes[id].is_directory() => {
+                    self.inodes[id] = inode;
+                    id
+                }
+                _ => {
+                    self.inodes.push(inode);
+                    self.inodes.len() - 1
+                }
+            };
+            self.link(parent, name, id)?;
+        }
+        Ok(true)
+    }
+
+    fn inode(&self, entry: &Entry, offset: u64) -> Inode {
+        let (major, minor) = entry.device;
+        let device = minor & 0xff | major << 8 | (minor & !0xff) << 12;
+        let content = match entry.kind {
+            Kind::File | Kind::HardLink => Content::File { offset, size: entry.size },
+            Kind::Directory => Inode::implied(0).content,
+            Kind::Symlink => Content::Symlink(entry.link.as_slice().into()),
+            Kind::Character => Content::Character(device),
+            Kind::Block => Content::Block(device),
+            Kind::Fifo => Content::Fifo,
+        };
+        let named = entry
+            .attributes
+            .iter()
+            .filter_map(|(name, value)| Some((name.strip_prefix(ATTRIBUTE_PREFIX)?, value)));
+        let attributes: BTreeMap<_, _> = named.filter(|(name, _)| is_kept(name)).collect();
+        Inode {
+            content,
+            permissions: if entry.kind == Kind::Symlink { 0o777 } else { entry.mode },
+            uid: entry.uid as u32,
+            gid: entry.gid as u32,
+            modified: (entry.mtime.cast_signed(), entry.mtime_nanos),
+            links: 0,
+            layer: self.layer,
+            attributes: attributes
+                .into_iter()
+                .map(|(name, value)| (name.to_owned(), value.clone()))
+                .collect(),
+        }
+    }
+
+    fn children(&mut self, directory: InodeId) -> &mut BTreeMap<Box<[u8]>, (InodeId, usize)> {
+        &mut self.directories.entry(directory).or_default().children
+    }
+
+    fn link(&mut self, directory: InodeId, name: &[u8], id: InodeId) -> Result<(), IndexError> {
+        let layer = self.layer;
+        if self.children(directory).insert(name.into(), (id, layer)).is_none() {
+            self.text_bytes += 32 + name.len();
+        }
+        if self.inodes.len() > INODES_MAX || self.text_bytes > TEXT_BYTES_MAX {
+            let text = TEXT_BYTES_MAX >> 20;
+            return Err(refused(format!(
+                "gives the image more than {INODES_MAX} files, or {text} MiB of names"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Follows a path to a directory. With `creates`, missing directories are made, and all count as part of this layer.
+    fn directory(&mut self, path: &[u8], creates: bool) -> Result<Option<InodeId>, IndexError> {
+        let (mut above, mut at, mut rest, mut links) = (Vec::new(), Tree::ROOT, reversed_names(path), 0);
+        while let Some(name) = rest.pop() {
+            self.steps += 1;
+            if self.steps > STEPS_MAX || links > LINKS_MAX {
+                return Err(refused(format!(
+                    "has too many symbolic links in its paths, such as {}",
+                    quoted(path)
+                )));
+            }
+            if name == b".." {
+                let leaves = || {
+                    refused(format!("has entries in {}, where a link leads out of the image", quoted(path)))
+                };
+                at = above.pop().ok_or_else(leaves)?;
+                continue;
+            }
+            let next = match self.children(at).get(&*name) {
+                Some((id, _)) => *id,
+                None if creates && name.len() <= 255 => {
+                    self.inodes.push(Inode::implied(self.layer));
+                    self.inodes.len() - 1
+                }
+                None => return Ok(None),
+            };
+            match &self.inodes[next].content {
+                Content::Symlink(target) => {
+                    links += 1;
+                    rest.extend(reversed_names(target));
+                    if target.starts_with(b"/") {
+                        (above, at) = (Vec::new(), Tree::ROOT);
+                    }
+                }
+                Content::Directory { .. } => {
+                    if creates {
+                        self.link(at, &name, next)?;
+                    }
+                    above.push(std::mem::replace(&mut at, next));
+                }
+                _ => return Ok(None),
+            }
+        }
+        Ok(Some(at))
+    }
+
+    /// Removes everything below a directory that this layer has not named.
+    fn hide_lower_layers(&mut self, top: InodeId) {
+        let mut open = vec![top];
+        while let Some(id) = open.pop() {
+            if let Some(directory) =
+                self.directories.get_mut(&id).filter(|known| known.oldest_layer < self.layer)
+            {
+                directory.oldest_layer = self.layer;
+                directory.children.retain(|_, (_, layer)| *layer == self.layer);
+                open.extend(directory.children.values().map(|(id, _)| *id));
+            }
+        }
+    }
+
+    /// The files that are left, numbered breadth-first.
+    #[must_use]
+    pub fn finish(mut self) -> Tree {
+        let mut new_ids = vec![None; self.inodes.len()];
+        // The old id, the new id of the directory above, and the number of links.
+        let mut order = vec![(Tree::ROOT, Tree::ROOT, 1)];
+        let mut inodes = Vec::new();
+        while let Some(&(old, parent, _)) = order.get(inodes.len()) {
+            let (id, mut inode) = (inodes.len(), std::mem::replace(&mut self.inodes[old], Inode::implied(0)));
+            if inode.is_directory() {
+                let mut children = Vec::new();
+                order[id].2 += 1;
+                for (name, (child, _)) in self.directories.remove(&old).unwrap_or_default().children {
+                    let new = *new_ids[child].get_or_insert(order.len());
+                    if new == order.len() {
+                        order.push((child, id, 0));
+                        order[id].2 += u32::from(self.inodes[child].is_directory());
+                    }
+                    order[new].2 += 1;
+                    children.push((name, new));
+                }
+                inode.content = Content::Directory { parent, children };
+            }
+            inodes.push(inode);
+        }
+        inodes.iter_mut().zip(order).for_each(|(inode, (_, _, links))| inode.links = links);
+        Tree(inodes)
+    }
+}
+
+/// Whether Linux has the namespace of an extended attribute. Those of overlayfs would change what a container sees.
+fn is_kept(name: &str) -> bool {
+    crate::erofs::attribute_prefix(name).is_some() && !name.starts_with("trusted.overlay.")
+}
+
+/// The directory of a path, and its last name.
+fn split(path: &[u8]) -> (&[u8], &[u8]) {
+    path.iter().rposition(|byte| *byte == b'/').map_or((&[], path), |at| (&path[..at], &path[at + 1..]))
+}
+
+/// The names in a path, the last one first.
+fn reversed_names(path: &[u8]) -> Vec<Vec<u8>> {
+    path.rsplit(|byte| *byte == b'/')
+        .filter(|name| !matches!(*name, b"" | b"."))
+        .map(<[u8]>::to_vec)
+        .collect()
+}

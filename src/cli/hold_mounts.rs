@@ -1,0 +1,38 @@
+//! `dockless hold-mounts`: keeps the mounts of a node open while it restarts. The node starts it.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use dockless_fuse::{Filesystem, Options, Unavailable};
+use dockless_runtime::{BoxFuture, Runtime};
+
+use crate::failure::Failure;
+use crate::node::mounts::holder_socket;
+
+/// How long the requests of a mount wait for the node, if the holder cannot answer them.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// `dockless hold-mounts`.
+#[derive(Args)]
+pub(crate) struct HoldMounts {
+    /// The data directory of the node
+    #[arg(value_name = "DIR")]
+    data: PathBuf,
+}
+
+impl HoldMounts {
+    /// Runs until nothing is mounted.
+    pub(crate) async fn run(&self) -> Result<(), Failure> {
+        let runtime = Runtime::real();
+        let stand_in = |_name: &str| -> BoxFuture<'static, Arc<dyn Filesystem>> {
+            let options = Options { writable: true, immutable: false, direct_io: false };
+            let files: Arc<dyn Filesystem> =
+                Arc::new(Unavailable::new(runtime.clock.clone(), PATIENCE, options));
+            Box::pin(std::future::ready(files))
+        };
+        let held = dockless_fuse::hold(&runtime, &holder_socket(&self.data), stand_in).await;
+        held.map_err(|error| Failure::failed(format!("cannot hold mounts: {error}")))
+    }
+}

@@ -1,0 +1,31 @@
+//! The node's FUSE daemon.
+
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+
+use dockless_fuse::Daemon;
+use dockless_runtime::Runtime;
+
+use crate::failure::Failure;
+
+/// Where the holder of a data directory listens.
+pub(crate) fn holder_socket(data: &Path) -> PathBuf {
+    data.join("holder.sock")
+}
+
+/// Starts the daemon, with the mounts that the previous node left.
+pub(super) async fn start_daemon(runtime: &Runtime, data: &Path) -> Result<Arc<Daemon>, Failure> {
+    let directory = data.to_owned();
+    let holder = move || {
+        // The file of this program may have been replaced by an upgrade.
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("dockless").arg("hold-mounts").arg(&directory).current_dir("/");
+        command
+    };
+    Daemon::start(runtime.clone(), holder_socket(data), holder).await.map_err(|error| {
+        Failure::failed(format!("cannot take over the mounts of the previous node: {error}"))
+            .hint("end the process `dockless hold-mounts`; what is mounted then fails")
+    })
+}
