@@ -1,0 +1,129 @@
+//! What the front ends of volumes call.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use dockless_oci::Tag;
+
+use crate::error::Error;
+use crate::name::VolumeName;
+use crate::volume::{NewVolume, Node, Scope, Snapshot, SnapshotName, Volume};
+
+/// Offsets and lengths of writes are multiples of this block size.
+pub const BLOCK_BYTES: u64 = 4096;
+
+/// The longest read or write: the largest request of FUSE.
+pub const IO_BYTES_MAX: usize = 1 << 20;
+
+/// The longest request and response of [`Volumes::call_holder`]: the largest write, and its header.
+pub const CALL_BYTES_MAX: usize = IO_BYTES_MAX + (64 << 10);
+
+/// The volumes of a node or its cluster.
+///
+/// No method checks access: the caller does, against [`VolumeName::repository`]. `list` and `inspect` answer within a
+/// second from what this node knows. Without a quorum, changes end with [`Error::Unavailable`] within a second.
+#[async_trait]
+pub trait Volumes: Send + Sync {
+    /// This node.
+    fn node(&self) -> Node;
+
+    /// Where the volumes are known. It changes when the node founds, joins or leaves a cluster.
+    fn scope(&self) -> Scope;
+
+    /// Creates a volume, or a clone of a snapshot. A clone shares the chunks; those that only other nodes have are
+    /// copied first.
+    async fn create(&self, volume: NewVolume) -> Result<Volume, Error>;
+
+    /// All volumes, sorted by name.
+    async fn list(&self) -> Result<Vec<Volume>, Error>;
+
+    /// One volume.
+    async fn inspect(&self, name: &VolumeName) -> Result<Volume, Error>;
+
+    /// Grows a volume, also while it is in use. Its device then has the new size. A smaller size is refused.
+    async fn resize(&self, name: &VolumeName, size: u64) -> Result<Volume, Error>;
+
+    /// Sets options, and removes those without a value. Others stay.
+    async fn set_options(
+        &self,
+        name: &VolumeName,
+        options: BTreeMap<String, Option<String>>,
+    ) -> Result<Volume, Error>;
+
+    /// Removes a volume, but not its snapshots. [`Error::Held`] while a holder is alive, unless `force` ends its lease.
+    async fn remove(&self, name: &VolumeName, force: bool) -> Result<(), Error>;
+
+    /// Takes the lease with a new fencing token, and opens the device with all that was synced.
+    ///
+    /// [`Error::Held`] within a second if another node holds it and is alive, or if a device is open on this node. If
+    /// the holder does not answer, this waits for up to 15 seconds until its lease has expired.
+    async fn acquire(&self, name: &VolumeName) -> Result<Arc<dyn Device>, Error>;
+
+    /// Opens the device again after a restart of the node, with every write that was answered. Needs no quorum.
+    ///
+    /// [`Error::LeaseLost`] if the lease with this token has ended. Use it only if the kernel still has the mount;
+    /// after a restart of the machine, use [`Volumes::acquire`]. A lease that is not resumed expires.
+    async fn resume(&self, name: &VolumeName, token: u64) -> Result<Arc<dyn Device>, Error>;
+
+    /// Stores a volume as the artifact `tag` of its repository. Any node may ask, also while the volume is in use. The
+    /// snapshot has everything that was synced before, and is a state that a power cut could leave.
+    async fn snapshot(&self, name: &VolumeName, tag: &Tag) -> Result<Snapshot, Error>;
+
+    /// The snapshots in the repository of a volume, oldest first. The volume need not exist.
+    async fn snapshots(&self, name: &VolumeName) -> Result<Vec<Snapshot>, Error>;
+
+    /// Replaces the blocks of a volume by those of a snapshot. The volume grows if the snapshot is larger.
+    /// [`Error::Held`] while it is in use.
+    async fn restore(&self, name: &VolumeName, snapshot: &SnapshotName) -> Result<Volume, Error>;
+
+    /// Sets what answers [`Volumes::call_holder`] on this node.
+    fn serve_calls(&self, service: Arc<dyn HolderService>);
+
+    /// Sends a request to the [`HolderService`] of the node that holds the lease with `token`, which may be this node.
+    ///
+    /// [`Error::LeaseLost`] if that lease has ended. The request is sent once: after [`Error::Unavailable`] it may or
+    /// may not have been executed. Requests may overtake each other, and are given up after 30 seconds.
+    async fn call_holder(&self, name: &VolumeName, token: u64, request: Bytes) -> Result<Bytes, Error>;
+}
+
+/// Answers the requests of other nodes for volumes whose lease this node holds.
+#[async_trait]
+pub trait HolderService: Send + Sync {
+    /// Answers one request. It is called only while the device with `token` is open.
+    async fn call(&self, name: &VolumeName, token: u64, request: Bytes) -> Bytes;
+}
+
+/// The blocks of a volume, for the holder of its lease. All methods may be called concurrently.
+///
+/// Calls wait through elections and partitions instead of failing. When the node stops they end with
+/// [`Error::Unavailable`]: leave such a request unanswered, so that the next node gets it again. Dropping the device
+/// keeps the lease for [`Volumes::resume`].
+#[async_trait]
+pub trait Device: Send + Sync {
+    /// The fencing token of the lease.
+    fn token(&self) -> u64;
+
+    /// The current size in bytes.
+    fn size(&self) -> u64;
+
+    /// Reads up to [`IO_BYTES_MAX`] at any offset; fewer bytes only at the end. What was never written is zero.
+    async fn read(&self, offset: u64, length: usize) -> Result<Bytes, Error>;
+
+    /// Writes up to [`IO_BYTES_MAX`] of whole blocks. Once it returns, the write survives a crash of the process.
+    async fn write(&self, offset: u64, data: Bytes) -> Result<(), Error>;
+
+    /// Makes any number of whole blocks read as zeros, and frees their space. Otherwise like a write.
+    async fn zero(&self, offset: u64, length: u64) -> Result<(), Error>;
+
+    /// Makes all writes that have returned durable: on this disk, or on those of a majority of the cluster.
+    async fn sync(&self) -> Result<(), Error>;
+
+    /// Syncs and ends the lease, so that another node can acquire it at once. Later calls fail.
+    async fn release(&self) -> Result<(), Error>;
+
+    /// Completes when the device has ended, with the reason: [`Error::LeaseLost`], also after a release, or
+    /// [`Error::Failed`]. It does not complete when the node stops.
+    async fn lost(&self) -> Error;
+}

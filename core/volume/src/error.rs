@@ -1,0 +1,49 @@
+//! Errors of volumes, grouped by what the caller can do about them.
+
+use crate::name::VolumeName;
+
+/// Errors of volumes. Each message names the cause and the fix, and is meant for the user.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// A name, size, label or range is not acceptable.
+    #[error("{0}")]
+    Invalid(String),
+    /// The volume does not exist.
+    #[error("no such volume: {0}; `dockless volume ls` lists them")]
+    Unknown(VolumeName),
+    /// The snapshot does not exist.
+    #[error("no such snapshot: {0}")]
+    SnapshotUnknown(String),
+    /// A volume of this name exists.
+    #[error("the volume {0} exists already: choose another name, or remove it first")]
+    Exists(VolumeName),
+    /// A snapshot of this name exists.
+    #[error("the snapshot {0} exists already: choose another tag, or remove it first")]
+    SnapshotExists(String),
+    /// A node holds the lease.
+    #[error("the volume {name} is in use on {node}: stop its containers or unmount it there first")]
+    Held {
+        /// The volume.
+        name: VolumeName,
+        /// The name of the holder.
+        node: String,
+    },
+    /// The lease has ended, or the fencing token is not the current one. The device fails from now on.
+    #[error("this node has lost the lease of the volume {0}: unmount it here, then mount it again")]
+    LeaseLost(VolumeName),
+    /// The artifact is not a snapshot that a trusted node made.
+    #[error("{0}")]
+    Untrusted(String),
+    /// The disk is full or a quota is used up. Nothing was written.
+    #[error("{0}")]
+    Full(String),
+    /// Not possible on this node as it is set up: it is read-only, in a swarm, or in a cluster with older members.
+    #[error("{0}")]
+    Unsupported(String),
+    /// It may work later: there is no quorum, or the node is stopping. A change may still take effect.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The disk failed, or stored data is damaged.
+    #[error("{0}")]
+    Failed(String),
+}

@@ -1,0 +1,102 @@
+//! The names of volumes.
+
+use std::fmt;
+
+use dockless_oci::{Algorithm, Digest, RepositoryName};
+use serde::{Deserialize, Serialize};
+
+use crate::error::Error;
+
+/// The longest name that CSI may send.
+const NAME_BYTES_MAX: usize = 128;
+
+/// The name of a volume, as docker allows it: `[a-zA-Z0-9][a-zA-Z0-9_.-]*`, at most 128 bytes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct VolumeName(String);
+
+impl VolumeName {
+    /// Parses a name.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] with the grammar.
+    pub fn parse(text: &str) -> Result<Self, Error> {
+        let allowed = |letter: char| letter.is_ascii_alphanumeric() || "_.-".contains(letter);
+        let begins_well = text.starts_with(|letter: char| letter.is_ascii_alphanumeric());
+        if begins_well && text.len() <= NAME_BYTES_MAX && text.chars().all(allowed) {
+            return Ok(Self(text.to_owned()));
+        }
+        let shown: String = text.chars().take(NAME_BYTES_MAX).collect();
+        Err(Error::Invalid(format!(
+            "{shown:?} is not a volume name: use up to {NAME_BYTES_MAX} letters, digits, '_', '.' and '-', and begin \
+             with a letter or digit"
+        )))
+    }
+
+    /// The name as text.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// The repository whose access rules and quotas apply to the volume, and which has its snapshots: `volumes/NAME`.
+    /// If that is no repository name, it is `volumes/LETTERS/HASH`, with the letters and digits in lower case.
+    #[must_use]
+    pub fn repository(&self) -> RepositoryName {
+        RepositoryName::parse(&format!("volumes/{self}")).unwrap_or_else(|_| {
+            let letters: String = self.0.chars().filter(char::is_ascii_alphanumeric).collect();
+            let hash = Digest::of(Algorithm::Sha256, self.0.as_bytes());
+            let name = format!("volumes/{}/{}", letters.to_ascii_lowercase(), &hash.hex()[..16]);
+            RepositoryName::parse(&name).expect("letters and digits make a valid name")
+        })
+    }
+}
+
+impl fmt::Display for VolumeName {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl std::str::FromStr for VolumeName {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        Self::parse(text)
+    }
+}
+
+impl TryFrom<String> for VolumeName {
+    type Error = Error;
+
+    fn try_from(text: String) -> Result<Self, Error> {
+        Self::parse(&text)
+    }
+}
+
+impl From<VolumeName> for String {
+    fn from(name: VolumeName) -> Self {
+        name.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_follow_the_grammar_of_docker() {
+        for bad in ["", ".a", "-a", "a/b", "a b", "ä", &"a".repeat(129)] {
+            assert!(VolumeName::parse(bad).is_err(), "{bad}");
+        }
+        assert!(VolumeName::parse(&"A".repeat(128)).is_ok());
+    }
+
+    #[test]
+    fn different_names_have_different_repositories() {
+        let repository = |name| VolumeName::parse(name).unwrap().repository();
+        assert_eq!(repository("my_data").as_str(), "volumes/my_data");
+        assert!(repository("My_Data").as_str().starts_with("volumes/mydata/"));
+        assert_ne!(repository("My_Data"), repository("MY_DATA"));
+    }
+}
