@@ -6,8 +6,8 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::head::write_head;
 use super::reader::Visitor;
+use super::write_head;
 use super::{ArchiveError, Entry, Kind, padding};
 
 /// The memory for the names of one image: a million files of usual length.
