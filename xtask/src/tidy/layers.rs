@@ -14,6 +14,7 @@ const WITHIN_LAYER: &[(&str, &str)] = &[
     ("base/fuse", "base/runtime"),
     ("base/grpc", "base/runtime"),
     ("base/http", "base/runtime"),
+    ("base/oci", "base/sha256"),
     ("base/telemetry", "base/http"),
     ("base/telemetry", "base/runtime"),
     ("core/registry", "*"),

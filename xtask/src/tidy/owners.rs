@@ -8,6 +8,7 @@ use super::source::{RustFile, words};
 /// dependencies of third-party crates.
 const PACKAGES: &[(&[&str], &[&str])] = &[
     (&["redb"], &["core/meta"]),
+    (&["aws-lc-sys"], &["base/sha256"]),
     (
         &["reqwest"],
         &[

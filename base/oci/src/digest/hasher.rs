@@ -1,7 +1,7 @@
 //! Incremental hashing with any algorithm, and a SHA-256 whose state can be saved and resumed.
 
+use dockless_sha256::{BLOCK_BYTES, compress};
 use sha2::Digest as _;
-use sha2::block_api::compress256;
 
 use super::{Algorithm, Digest};
 
@@ -62,9 +62,6 @@ impl Hasher {
     }
 }
 
-/// The size of the blocks that SHA-256 compresses (FIPS 180-4, section 5.2.1).
-const BLOCK_BYTES: usize = 64;
-
 /// The first chaining value (FIPS 180-4, section 5.3.3).
 const INITIAL: [u32; 8] =
     [0x6a09_e667, 0xbb67_ae85, 0x3c6e_f372, 0xa54f_f53a, 0x510e_527f, 0x9b05_688c, 0x1f83_d9ab, 0x5be0_cd19];
@@ -112,10 +109,10 @@ impl Sha256State {
             if held + taken < BLOCK_BYTES {
                 return;
             }
-            compress256(&mut self.chaining, &[self.tail]);
+            compress(&mut self.chaining, &[self.tail]);
         }
         let (blocks, rest) = bytes.as_chunks::<BLOCK_BYTES>();
-        compress256(&mut self.chaining, blocks);
+        compress(&mut self.chaining, blocks);
         self.tail[..rest.len()].copy_from_slice(rest);
         // Bytes after the tail are never read. Zeroing them makes equal states compare equal.
         self.tail[rest.len()..].fill(0);
@@ -131,7 +128,7 @@ impl Sha256State {
         padded[0][held] = 0x80;
         let blocks = if held < BLOCK_BYTES - 8 { 1 } else { 2 };
         padded[blocks - 1][BLOCK_BYTES - 8..].copy_from_slice(&self.length.wrapping_mul(8).to_be_bytes());
-        compress256(&mut chaining, &padded[..blocks]);
+        compress(&mut chaining, &padded[..blocks]);
         Digest::from_output(Algorithm::Sha256, &words_to_bytes(&chaining))
     }
 
