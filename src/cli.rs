@@ -7,11 +7,13 @@ mod check_config;
 mod client;
 mod client_files;
 mod cluster;
+mod commit;
 mod completion;
 mod du;
 mod encryption;
 mod engines;
 mod export;
+mod files;
 mod fsck;
 mod gc;
 mod healthcheck;
@@ -21,6 +23,7 @@ mod inspect;
 mod ls;
 mod mirror;
 mod missing;
+mod mount;
 mod ndn;
 mod org;
 mod prefetch;
@@ -32,6 +35,7 @@ mod reference;
 mod rm;
 mod serve;
 mod sign;
+mod snapshotter;
 mod status;
 mod stop;
 mod storage;
@@ -108,6 +112,18 @@ enum Commands {
     Tags(tags::Tags),
     /// Show a manifest: its type, its size, what it refers to and what refers to it
     Inspect(inspect::Inspect),
+    /// List the files of an image, without pulling it
+    Files(files::Files),
+    /// Print a file of an image, without pulling it
+    Cat(files::Cat),
+    /// Mount an image before its layers have arrived, or list the mounted images
+    Mount(mount::Mount),
+    /// Unmount an image
+    Unmount(mount::Unmount),
+    /// Make an image from a directory, or from the changes in a mounted image
+    Commit(commit::Commit),
+    /// Let containerd start containers before their images have arrived
+    Snapshotter(snapshotter::Snapshotter),
     /// Give a manifest another tag
     Tag(tag::Tag),
     /// Remove tags, manifests, blobs or repositories
@@ -196,6 +212,7 @@ impl Commands {
                 | Self::Trust(_)
                 | Self::Client(_)
                 | Self::Mirror(_)
+                | Self::Snapshotter(_)
                 | Self::Ndn(_)
                 | Self::HoldMounts(_)
                 | Self::Completion(_)
@@ -294,6 +311,12 @@ pub(crate) fn run() -> ExitCode {
         Commands::Ls(ls) => block_on(ls.run()),
         Commands::Tags(tags) => block_on(tags.run()),
         Commands::Inspect(inspect) => block_on(inspect.run()),
+        Commands::Files(files) => block_on(files.run()),
+        Commands::Cat(cat) => block_on(cat.run()),
+        Commands::Mount(mount) => block_on(mount.run()),
+        Commands::Unmount(unmount) => unmount.run(),
+        Commands::Commit(commit) => block_on(commit.run()),
+        Commands::Snapshotter(snapshotter) => snapshotter.run(),
         Commands::Tag(tag) => block_on(tag.run()),
         Commands::Rm(rm) => block_on(rm.run()),
         Commands::Sign(sign) => block_on(sign.run()),

@@ -6,6 +6,7 @@ pub(crate) mod decryption;
 pub(crate) mod engine;
 mod environment;
 mod file;
+mod index;
 mod keys;
 mod ndn;
 mod openid;
@@ -208,6 +209,7 @@ impl Settings {
         sync::Sync::check(self)?;
         self.access.token.check()?;
         self.ndn.check()?;
+        self.index.check()?;
         self.telemetry.check()?;
         self.cluster.check()?;
         self.swarm.check()

@@ -75,6 +75,17 @@ impl From<dockless_backup::Error> for Failure {
     }
 }
 
+impl From<dockless_mount::Error> for Failure {
+    fn from(error: dockless_mount::Error) -> Self {
+        let (exit, message) = match error {
+            dockless_mount::Error::NotFound(message) => (Exit::NotFound, message),
+            dockless_mount::Error::NoNode(message) => (Exit::Unreachable, message),
+            dockless_mount::Error::Failed(message) => (Exit::Failed, message),
+        };
+        Self { exit, message, hint: None }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use dockless_oci::target::Target;

@@ -135,7 +135,8 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
             continue_trace: Some(dockless_telemetry::continue_trace),
         },
     };
-    let _daemon = mounts::start_daemon(&runtime, &data).await?;
+    let daemon = mounts::start_daemon(&runtime, &data).await?;
+    mounts::serve_images(&runtime, &registry, parts.access.clone(), daemon.clone(), &data).await?;
     let (stop, served) = serve(parts, listeners)?;
     listening.announce(&data, start.json);
     start.notifier.tell(State::Ready);

@@ -17,6 +17,8 @@ mod formats;
 #[cfg(test)]
 mod kill;
 #[cfg(test)]
+mod lazy;
+#[cfg(test)]
 mod mirror;
 #[cfg(test)]
 mod model;

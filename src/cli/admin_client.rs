@@ -82,6 +82,12 @@ impl AdminClient {
         self.ask(Method::GET, &format!("{}/{path}", self.api), None).await
     }
 
+    /// `GET`s `path` of the API without a time limit.
+    pub(crate) async fn download(&mut self, path: &str) -> Result<Incoming, Failure> {
+        let empty = Full::new(Bytes::new()).map_err(|never| match never {}).boxed_unsync();
+        Ok(self.exchange(Request::get(format!("{}/{path}", self.api)).body(empty)).await?.into_body())
+    }
+
     /// `POST`s `body` to `path` of the API.
     pub(crate) async fn post<T: DeserializeOwned>(&mut self, path: &str, body: &Value) -> Result<T, Failure> {
         self.ask(Method::POST, &format!("{}/{path}", self.api), Some(body)).await

@@ -1,7 +1,9 @@
 //! Changes configuration files of other programs on this machine: plans the changes, shows them, records them, and can
 //! undo them.
 
+pub(super) mod edit;
 pub(super) mod record;
+pub(super) mod setup;
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};

@@ -26,7 +26,14 @@ impl HoldMounts {
     /// Runs until nothing is mounted.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let runtime = Runtime::real();
-        let stand_in = |_name: &str| -> BoxFuture<'static, Arc<dyn Filesystem>> {
+        let stand_in = |name: &str| -> BoxFuture<'static, Arc<dyn Filesystem>> {
+            if name.starts_with(dockless_mount::service::NAME_PREFIX) {
+                return Box::pin(dockless_mount::service::stand_in(
+                    runtime.clone(),
+                    self.data.clone(),
+                    name.to_owned(),
+                ));
+            }
             let options = Options { writable: true, immutable: false, direct_io: false };
             let files: Arc<dyn Filesystem> =
                 Arc::new(Unavailable::new(runtime.clock.clone(), PATIENCE, options));

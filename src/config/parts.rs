@@ -60,6 +60,7 @@ impl Settings {
             scrub_every: self.storage.scrub_every.0,
             quotas: self.storage.quotas.iter().map(quota_of).collect(),
             decryption: Vec::new(),
+            index: self.index.parts(),
             retention: self.gc.retention.iter().map(retention_of).collect(),
             signature_api: self.trust.signature_api,
             policy: Vec::new(),

@@ -11,6 +11,7 @@ use super::bucket::{self, Driver};
 use super::cluster::Cluster;
 use super::decryption::Decryption;
 use super::engine::Engine;
+use super::index::Index;
 use super::ndn::Ndn;
 use super::openid::OpenId;
 use super::s3::S3;
@@ -71,6 +72,8 @@ pub(crate) struct Settings {
     pub(crate) tags: Tags,
     /// Signatures of images, and which images are served; see `docs/trust.md`.
     pub(crate) trust: Trust,
+    /// Indexes of layers, for lazy start; see `docs/lazy-start.md`.
+    pub(crate) index: Index,
     /// How much of the disk may be used.
     pub(crate) storage: Storage,
     /// When content that nothing uses any more is removed.

@@ -1,4 +1,4 @@
-//! The node's FUSE daemon.
+//! The node's FUSE daemon, and the images that it serves.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -6,6 +6,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use dockless_fuse::Daemon;
+use dockless_registry::{Access, Registry};
 use dockless_runtime::Runtime;
 
 use crate::failure::Failure;
@@ -28,4 +29,20 @@ pub(super) async fn start_daemon(runtime: &Runtime, data: &Path) -> Result<Arc<D
         Failure::failed(format!("cannot take over the mounts of the previous node: {error}"))
             .hint("end the process `dockless hold-mounts`; what is mounted then fails")
     })
+}
+
+/// Serves mounted images, and starts to index layers.
+pub(super) async fn serve_images(
+    runtime: &Runtime,
+    registry: &Registry,
+    access: Arc<Access>,
+    daemon: Arc<Daemon>,
+    data: &Path,
+) -> Result<(), Failure> {
+    let started = dockless_mount::service::Service::start(runtime, registry, access, daemon, data).await;
+    started.map_err(|error| {
+        Failure::failed(format!("cannot read `{}`: {error}", data.join("mounts").display()))
+    })?;
+    registry.start_indexing();
+    Ok(())
 }

@@ -6,6 +6,7 @@
 
 pub mod client;
 pub mod image;
+pub mod layer;
 pub mod node;
 pub mod process;
 pub mod push;

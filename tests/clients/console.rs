@@ -64,6 +64,8 @@ fn every_page_is_accessible_in_every_form() {
         "/?q=none",
         "/repositories/alice/site",
         "/images/alice/site:v1",
+        "/files/alice/site:v1",
+        "/files/alice/site:v1?path=/etc/passwd",
         "/compare?from=alice/site:v1&to=v2",
         "/delete?image=alice/site:v1",
         "/retention?repository=alice/site&keep=1",

@@ -27,6 +27,7 @@ mod extra;
 mod image;
 mod inside;
 mod large;
+mod lazy;
 mod mirror;
 mod monitoring;
 mod ndn;

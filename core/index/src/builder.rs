@@ -248,7 +248,7 @@ impl Spans {
         self.done.push(Span {
             stored: stored_start..stored_start + stored.len() as u64,
             tar: tar_start..self.entries.position,
-            sha256: span_sha256(checkpoint, stored),
+            sha256: span_sha256(stored),
             checkpoint,
             window: Part::of(window),
         });

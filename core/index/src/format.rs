@@ -15,8 +15,7 @@
 use std::ops::Range;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use dockless_oci::digest::Hasher;
-use dockless_oci::{Algorithm, Digest};
+use dockless_oci::Digest;
 
 use crate::IndexError;
 use crate::builder::{Layout, SPAN_BYTES_MAX, TAR_BYTES_MAX};
@@ -240,7 +239,7 @@ impl LayerIndex {
     #[must_use]
     pub fn verify(&self, span: usize, stored: &[u8]) -> bool {
         let span = &self.spans[span];
-        stored.len() == length(&span.stored) && span_sha256(span.checkpoint, stored) == span.sha256
+        stored.len() == length(&span.stored) && span_sha256(stored) == span.sha256
     }
 
     /// The bytes of the tar archive in a verified span. `window` has the bytes of [`LayerIndex::window_range`].
@@ -269,15 +268,9 @@ impl LayerIndex {
     }
 }
 
-/// The digest of a span includes the byte that it shares with the span before, as in SOCI.
-pub(crate) fn span_sha256(checkpoint: Checkpoint, stored: &[u8]) -> [u8; 32] {
-    let mut hasher = Hasher::new(Algorithm::Sha256);
-    if checkpoint.bits > 0 {
-        hasher.update(&[checkpoint.byte]);
-    }
-    hasher.update(stored);
+pub(crate) fn span_sha256(stored: &[u8]) -> [u8; 32] {
     let mut sha256 = [0; 32];
-    sha256.iter_mut().zip(hasher.finish().bytes()).for_each(|(to, byte)| *to = byte);
+    sha256.iter_mut().zip(Digest::sha256(stored).bytes()).for_each(|(to, byte)| *to = byte);
     sha256
 }
 

@@ -1,7 +1,9 @@
 //! The index as a ztoc: the FlatBuffer that soci-snapshotter reads.
 
+use std::ops::Range;
+
 use bytes::BufMut as _;
-use dockless_oci::{Algorithm, Digest};
+use dockless_oci::Digest;
 use dockless_tar::{Entry, Kind};
 use flatbuffers::{FlatBufferBuilder, TableFinishedWIPOffset, WIPOffset};
 
@@ -25,13 +27,29 @@ pub fn is_supported(index: &LayerIndex) -> bool {
         && (2..=SPANS_MAX).contains(&index.spans.len())
 }
 
-/// The ztoc of an index file for which [`is_supported`] holds.
+/// The first of our spans in each span of SOCI, which has none for the gzip header. Its usual 4 MiB keep the ztoc small.
+fn first_spans(index: &LayerIndex) -> impl Iterator<Item = usize> {
+    (1..index.spans.len()).step_by((4 / index.size.div_ceil(1 << 30).clamp(1, 4)) as usize)
+}
+
+/// The bytes of the layer in each span of SOCI. A byte in which a block begins belongs to two.
+#[must_use]
+pub fn span_ranges(index: &LayerIndex) -> Vec<Range<u64>> {
+    let spans = || first_spans(index).map(|number| &index.spans[number]);
+    let ends = spans().skip(1).map(|next| next.stored.start).chain([index.size]);
+    spans()
+        .zip(ends)
+        .map(|(span, end)| span.stored.start - u64::from(span.checkpoint.bits > 0)..end)
+        .collect()
+}
+
+/// The ztoc of an index file for which [`is_supported`] holds, with the SHA-256 of each of its [`span_ranges`].
 ///
 /// # Errors
 /// [`IndexError::Damaged`].
-pub fn ztoc(file: &[u8]) -> Result<Vec<u8>, IndexError> {
+pub fn ztoc(file: &[u8], digests: &[Digest]) -> Result<Vec<u8>, IndexError> {
     let index = LayerIndex::decode(file)?;
-    let part = |range: std::ops::Range<u64>| &file[range.start as usize..range.end as usize];
+    let part = |range: Range<u64>| &file[range.start as usize..range.end as usize];
     let mut builder = FlatBufferBuilder::new();
     let mut files = Vec::new();
     for next in index.entries(part(index.entries_range()))?.iter() {
@@ -43,20 +61,21 @@ pub fn ztoc(file: &[u8]) -> Result<Vec<u8>, IndexError> {
     builder.push_slot_always(slot(0), files);
     let contents = builder.end_table(table);
 
-    // SOCI has no span for the gzip header.
-    let count =
-        index.spans.len().checked_sub(1).filter(|_| is_supported(&index)).ok_or(IndexError::Damaged)?;
-    let (mut checkpoints, mut digests) = (Vec::with_capacity(12 + count * (17 + WINDOW_BYTES)), Vec::new());
+    let count = first_spans(&index).count();
+    if !is_supported(&index) || digests.len() != count {
+        return Err(IndexError::Damaged);
+    }
+    let mut checkpoints = Vec::with_capacity(12 + count * (17 + WINDOW_BYTES));
     checkpoints.put_u32_le(count as u32);
-    checkpoints.put_u64_le(1 << 20);
-    for (number, span) in index.spans.iter().enumerate().skip(1) {
+    checkpoints.put_u64_le(4 << 20);
+    for number in first_spans(&index) {
+        let span = &index.spans[number];
         checkpoints.put_u64_le(span.stored.start);
         checkpoints.put_u64_le(span.tar.start);
         checkpoints.put_u8(span.checkpoint.bits);
         checkpoints.put_slice(&index.window(number, part(index.window_range(number)))?);
-        let digest = Digest::from_bytes(Algorithm::Sha256, &span.sha256).ok_or(IndexError::Damaged)?;
-        digests.push(builder.create_string(digest.as_str()));
     }
+    let digests: Vec<_> = digests.iter().map(|digest| builder.create_string(digest.as_str())).collect();
     let (digests, checkpoints) = (builder.create_vector(&digests), builder.create_vector(&checkpoints));
     let table = builder.start_table();
     builder.push_slot_always(slot(1), count as i32 - 1);

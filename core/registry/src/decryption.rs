@@ -147,14 +147,17 @@ impl Decrypted<'_> {
         reference: &Reference,
         client: ClientInfo,
     ) -> Result<(Manifest, Delivery), Error> {
-        let encrypted = match reference {
-            Reference::Tag(_) => reference.clone(),
-            Reference::Digest(digest) => Reference::Digest(
-                self.find(digest, Wanted::Manifest).await?.ok_or(Error::ManifestUnknown)?.origin,
-            ),
-        };
+        let encrypted = self.encrypted_reference(reference).await?;
         let (encrypted, delivery) = self.registry.pull_manifest(&self.context, &encrypted, client).await?;
         Ok((self.decrypt(encrypted, 0).await?, delivery))
+    }
+
+    /// The tag or digest in the encrypted repository.
+    pub(crate) async fn encrypted_reference(&self, reference: &Reference) -> Result<Reference, Error> {
+        let Reference::Digest(digest) = reference else { return Ok(reference.clone()) };
+        Ok(Reference::Digest(
+            self.find(digest, Wanted::Manifest).await?.ok_or(Error::ManifestUnknown)?.origin,
+        ))
     }
 
     /// The size of a blob of a decrypted image.

@@ -31,6 +31,7 @@ use self::retention::Pruner;
 use self::uses::{Inquiry, UseTracker};
 use self::wanted::Wanted;
 use crate::error::Error;
+use crate::layers::Layers;
 use crate::local::{FILE_LOCKS, LocalStorage, file_group};
 use crate::mirror::Mirror;
 use crate::page::scan;
@@ -128,6 +129,7 @@ pub(crate) async fn run(
 /// Removes unused content, and protects what unfinished pushes rely on.
 pub(crate) struct GarbageCollector {
     local: Arc<LocalStorage>,
+    layers: Arc<Layers>,
     pub(crate) uses: Arc<UseTracker>,
     pub(crate) wanted: Wanted,
     /// Images with signature tags that users deleted by digest, and when. After a restart these tags stay.
@@ -141,10 +143,10 @@ pub(crate) struct GarbageCollector {
 }
 
 impl GarbageCollector {
-    pub(crate) fn new(local: Arc<LocalStorage>) -> Self {
+    pub(crate) fn new(local: Arc<LocalStorage>, layers: Arc<Layers>) -> Self {
         let (uses, wanted) = (Arc::new(UseTracker::new(local.clone())), Wanted::default());
         let (deleted, running, forecasting, known_space) = Default::default();
-        Self { local, uses, wanted, deleted, running, forecasting, known_space }
+        Self { local, layers, uses, wanted, deleted, running, forecasting, known_space }
     }
 
     /// Lets a later run remove the signature tags of an image that was deleted, unless it is pushed again.
@@ -233,6 +235,7 @@ impl GarbageCollector {
         }
         run.remove_unused(ReferenceKind::Blob).await?;
         run.remove_files().await?;
+        self.layers.trim(&self.local).await?;
         run.done.complete = !run.is_over();
         self.local.statistics.collected(run.done.manifests, run.done.blobs, run.done.files, run.done.bytes);
         run.inquiry.report(&self.uses);
@@ -544,6 +547,7 @@ impl<'a> Run<'a> {
         }
         drop(view);
         self.done.bytes += self.local.blobs.delete(&loose).await?;
+        self.gc.layers.forget(&loose).await?;
         let forgetting = loose.iter().map(|digest| {
             self.local.note_present(digest);
             self.local.submit(Command::ForgetBlob { digest: digest.clone() })

@@ -20,6 +20,7 @@ mod decryption;
 mod delete;
 mod error;
 pub mod gc;
+mod layers;
 mod layout;
 mod local;
 mod maintenance;
@@ -59,6 +60,10 @@ pub use content::{BlobBody, BlobContent, Manifest, ManifestHead};
 pub use decryption::{DECRYPTED_PREFIX, Decrypted};
 pub use delete::Removed;
 pub use error::Error;
+pub use layers::{
+    IfUnindexed, ImageProgress, ImageRecord, IndexSettings, LayerPart, LazyImage, PART_MEDIA_TYPE,
+    PartRequest, SPAN_RANGE_BYTES_MAX,
+};
 pub use layout::LayoutFile;
 pub use local::Membership;
 pub use maintenance::Settled;
@@ -87,6 +92,7 @@ pub use upload::SMALL_BYTES_MAX;
 pub use dockless_access::{
     self as access, Access, Action, Caller, Credentials, IssuedToken, Refusal, Resource, Rule, Scope,
 };
+pub use dockless_index::{self as index, INDEX_BYTES_MAX};
 pub use dockless_meta::command::TagCondition;
-pub use dockless_store::{Blob, StoreError, UploadId, UploadStatus, UploadWriter};
+pub use dockless_store::{Blob, BlobRead, StoreError, UploadId, UploadStatus, UploadWriter};
 pub use dockless_trust::signatures::SIGNATURE_BYTES_MAX;

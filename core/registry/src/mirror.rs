@@ -55,7 +55,7 @@ pub(crate) struct Mirror {
     /// In the configured order. Other code refers to a source by its position here.
     sources: Arc<[Arc<TrackedSource>]>,
     /// Whether a source restricts access. Then users do not share lookups.
-    private: bool,
+    pub(crate) private: bool,
     manifests: SharedLookups<Won<Manifest>>,
     blobs: SharedLookups<Won<Found>>,
     sizes: SharedLookups<Won<u64>>,
@@ -103,6 +103,14 @@ impl Mirror {
     /// Whether there are no sources.
     pub(crate) fn is_empty(&self) -> bool {
         !self.sources.iter().any(|tracked| tracked.source.is_present())
+    }
+
+    /// The sources that may have content of a repository, in the order of their kinds.
+    pub(crate) fn sources_of(&self, repository: &RepositoryName) -> Vec<Arc<dyn Source>> {
+        let mut sources: Vec<_> =
+            self.sources.iter().filter(|tracked| tracked.is_asked_about(repository)).collect();
+        sources.sort_by_key(|tracked| tracked.traits.kind);
+        sources.into_iter().map(|tracked| tracked.source.clone()).collect()
     }
 
     /// Whether a source stands for the other nodes of a swarm.

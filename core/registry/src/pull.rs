@@ -33,6 +33,12 @@ impl Registry {
         let (manifest, origin) = self.mirror.find_manifest(context, reference).await?;
         let warning = self.admit_manifest(context, reference, &manifest.digest).await?;
         self.local.statistics.pull(Content::Manifest);
+        if matches!(origin, Origin::Source(_))
+            && self.serves_clients
+            && !self.is_mirrored(&context.repository)
+        {
+            self.layers.pulled.insert((context.repository.clone(), manifest.digest.clone()), ());
+        }
         self.note_use(&context.repository, reference, &manifest.digest).await;
         let tag = if let Reference::Tag(tag) = reference { Some(tag.clone()) } else { None };
         let size = manifest.bytes.len() as u64;

@@ -12,6 +12,7 @@ use dockless_store::BlobStore;
 use crate::decryption::DecryptionCache;
 use crate::error::Error;
 use crate::gc::{self, GarbageCollector};
+use crate::layers::Layers;
 use crate::local::LocalStorage;
 use crate::mirror::Mirror;
 use crate::mirror::report::{STATUS_MAX, SourceReport};
@@ -62,6 +63,7 @@ pub struct Registry {
     pub(crate) gc: Arc<GarbageCollector>,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) scrubber: Arc<Scrubber>,
+    pub(crate) layers: Arc<Layers>,
     pub(crate) decryption: Arc<DecryptionCache>,
     /// Blobs that only a source had when a client was told that they exist. The client does not upload them.
     pub(crate) promised: Arc<Lru<(RepositoryName, Digest), ()>>,
@@ -91,7 +93,10 @@ impl Registry {
         let mirror =
             Arc::new(Mirror::new(local.clone(), NameSync(parts.names), parts.sources, parts.metrics));
         let pulls = Arc::new(Pulls::new(mirror.labels(), parts.metrics));
-        let gc = Arc::new(GarbageCollector::new(local.clone()));
+        let Settings { data_directory, index, disk_free_min, .. } = local.settings.clone();
+        let layers = Arc::new(Layers::new(local.runtime.clone(), data_directory, index, disk_free_min));
+        layers.register(parts.metrics);
+        let gc = Arc::new(GarbageCollector::new(local.clone(), layers.clone()));
         let quotas = Arc::new(Quotas::new(local.clone()));
         let scrubber = Arc::new(Scrubber::new(local.clone()));
         parts.metrics.register_collector(Box::new(SpaceCollector(Arc::downgrade(&quotas))));
@@ -110,6 +115,7 @@ impl Registry {
             gc,
             quotas,
             scrubber,
+            layers,
             decryption: Arc::default(),
             promised,
             gathered,

@@ -10,6 +10,7 @@ use dockless_trust::encryption::DecryptionKeys;
 use dockless_trust::signatures::Trust;
 
 use crate::access::Pattern;
+use crate::layers::IndexSettings;
 
 /// Settings of a [`Registry`](crate::Registry). The limits of uploads are settings of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +40,8 @@ pub struct Settings {
     pub quotas: Vec<Quota>,
     /// `decryption`: the keys of repositories that are served decrypted too. The first matching rule applies.
     pub decryption: Vec<DecryptionRule>,
+    /// `index`: the indexes of layers, and the span cache.
+    pub index: IndexSettings,
     /// `storage.scrub_every`: how often all blobs are verified; `None` means never.
     pub scrub_every: Option<Duration>,
     /// `limits.cache_bytes_max`: the size of the cache for manifests and small blobs; 0 disables it.
@@ -65,6 +68,7 @@ impl Default for Settings {
             signature_api: false,
             quotas: Vec::new(),
             decryption: Vec::new(),
+            index: IndexSettings::default(),
             cache_bytes_max: 64 << 20,
             data_directory: None,
             disk_free_min: dockless_store::Settings::default().free_bytes_min,

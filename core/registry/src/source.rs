@@ -13,6 +13,7 @@ use dockless_store::{Blob, BlobRead, ChainList};
 use futures_util::stream::BoxStream;
 
 use crate::content::Manifest;
+use crate::layers::PartRequest;
 
 pub use dockless_access::Principal;
 /// The context of a request to a source: the repository and the user.
@@ -202,6 +203,19 @@ pub trait Source: Send + Sync {
         context: &RequestContext,
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError>;
+
+    /// A range of a layer, its index or the order of its reads; `None` if the source does not offer it, so that the whole
+    /// blob must be read. A source of several nodes asks the next one if `is_right` refuses the bytes.
+    ///
+    /// # Errors
+    /// [`SourceError`]: it gave no answer, or wrong bytes.
+    async fn layer_part(
+        &self,
+        _request: &PartRequest,
+        _is_right: &(dyn for<'a> Fn(&'a Bytes) -> bool + Sync),
+    ) -> Result<Option<Bytes>, SourceError> {
+        Ok(None)
+    }
 
     /// The tags of a repository, unsorted and without duplicates; `None` if the source does not have the repository.
     ///

@@ -20,6 +20,7 @@ mod names;
 mod ownership;
 mod pieces;
 mod positions;
+mod ranges;
 mod requests;
 mod settings;
 mod sharing;

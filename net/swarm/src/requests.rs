@@ -44,7 +44,7 @@ pub struct Request {
 /// The response to a [`Request`].
 #[derive(Clone, Debug)]
 pub enum Response {
-    /// JSON.
+    /// JSON, or a part of a layer.
     Json(StatusCode, Vec<u8>),
     /// The content of this blob in the repository.
     Blob(RepositoryName, Digest),
@@ -167,6 +167,9 @@ impl Running {
                     Ok(heartbeat) => Response::json(&self.on_heartbeat(node, &heartbeat)),
                     Err(_) => Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid heartbeat"),
                 })
+            }
+            "layer-part" if request.method == Method::POST => {
+                self.answer_layer_part(member, &request.body).await
             }
             "leave" if request.method == Method::POST => {
                 self.note_departure(*node);

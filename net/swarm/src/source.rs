@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use dockless_oci::{Algorithm, Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus,
-    SourceTraits,
+    Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind,
+    SourceStatus, SourceTraits,
 };
 use dockless_runtime::timeout;
 use dockless_transport::Member;
@@ -18,6 +19,7 @@ use http::header;
 use crate::client::PeerError;
 use crate::download::Download;
 use crate::holders::ASKED_ALONE_FOR;
+use crate::ranges::PartHolders;
 use crate::swarm::{Running, Swarm};
 use crate::wire::Names;
 
@@ -34,6 +36,7 @@ const LISTED_MAX: usize = 100_000;
 pub struct SwarmSource {
     swarm: Arc<Swarm>,
     traits: SourceTraits,
+    parts: PartHolders,
 }
 
 impl SwarmSource {
@@ -46,7 +49,7 @@ impl SwarmSource {
             absence_holds: Duration::ZERO,
             private: false,
         };
-        Arc::new(Self { swarm, traits })
+        Arc::new(Self { swarm, traits, parts: PartHolders::default() })
     }
 
     /// The swarm, if the repository is shared with other members.
@@ -136,6 +139,15 @@ impl Source for SwarmSource {
     ) -> Result<Option<SourceBlob>, SourceError> {
         let Some(running) = self.about(&context.repository) else { return Ok(None) };
         Download::begin(running, context.repository.clone(), digest.clone()).await
+    }
+
+    async fn layer_part(
+        &self,
+        request: &PartRequest,
+        is_right: &(dyn for<'a> Fn(&'a Bytes) -> bool + Sync),
+    ) -> Result<Option<Bytes>, SourceError> {
+        let Some(running) = self.about(&request.repository) else { return Ok(None) };
+        self.parts.ask(&running, request, is_right).await
     }
 
     /// The ledger already has the tags of other members. This returns the tags of images that only their engines have.

@@ -4,6 +4,7 @@
 mod accounts;
 pub mod changes;
 mod digest;
+pub mod files;
 mod gc;
 pub mod health;
 pub mod image;
@@ -83,6 +84,8 @@ pub enum Place {
     Repositories,
     Tags(RepositoryName),
     Inspect(RepositoryName, Reference),
+    Files(RepositoryName, Reference),
+    Content(RepositoryName, Reference),
     Item(RepositoryName, Item),
     Digest(Digest),
     Usage,
@@ -137,6 +140,14 @@ pub async fn answer(
         (Place::Tags(_), _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
         (Place::Inspect(repository, reference), _) if reading => {
             json(&inspect::details(call, &repository, &reference).await?)
+        }
+        (Place::Files(repository, reference), _) if reading => {
+            let ((n, after), is_recursive) =
+                (page(&call.query)?, call.query.get("recursive") == Some("true"));
+            json(&Box::pin(files::find(call, &repository, &reference)).await?.list(is_recursive, n, after)?)
+        }
+        (Place::Content(repository, reference), _) if reading => {
+            Box::pin(files::find(call, &repository, &reference)).await?.download(call)
         }
         (Place::Item(repository, item), &Method::DELETE) => {
             repositories::remove(call, &repository, item).await
@@ -217,10 +228,14 @@ fn place(path: &str) -> Result<Place, ApiError> {
         return Ok(Place::Tags(repository(name)?));
     }
     let (before, last) = rest.rsplit_once('/').ok_or_else(ApiError::no_such_endpoint)?;
-    if let Some(name) = before.strip_suffix("/inspect") {
+    if let Some((name, view @ ("inspect" | "files" | "content"))) = before.rsplit_once('/') {
         let reference = Reference::parse(last)
             .map_err(|error| ApiError::bad(ErrorCode::ManifestInvalid, error.to_string()))?;
-        return Ok(Place::Inspect(repository(name)?, reference));
+        return Ok(match view {
+            "files" => Place::Files(repository(name)?, reference),
+            "content" => Place::Content(repository(name)?, reference),
+            _ => Place::Inspect(repository(name)?, reference),
+        });
     }
     item(path).unwrap_or_else(|| Err(ApiError::no_such_endpoint()))
 }

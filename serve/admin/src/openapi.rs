@@ -179,6 +179,17 @@ fn schemas() -> Value {
         ("size", maybe("integer")),
         ("hides?", flag.clone()),
     ]);
+    let file = object(&[
+        ("path", text.clone()),
+        ("kind", json!({ "enum": ["file", "directory", "symlink", "character", "block", "fifo"] })),
+        ("mode", text.clone()),
+        ("uid", integer.clone()),
+        ("gid", integer.clone()),
+        ("size", integer.clone()),
+        ("modified_ms", integer.clone()),
+        ("target?", text.clone()),
+        ("layer", maybe("string")),
+    ]);
     let reference = object(&[
         ("digest", text.clone()),
         ("size", integer.clone()),
@@ -331,6 +342,7 @@ fn schemas() -> Value {
         "RemovedAccount": object(&[("removed", flag.clone())]),
         "Repositories": object(&[("repositories", list(&repository)), ("next?", text.clone())]),
         "Tags": object(&[("repository", text.clone()), ("tags", list(&tag)), ("next?", text.clone())]),
+        "Files": object(&[("digest", text.clone()), ("file", file.clone()), ("files", list(&file)), ("next?", text.clone())]),
         "NewTag": object(&[
             ("tag", text.clone()),
             ("digest?", text.clone()),

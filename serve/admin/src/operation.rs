@@ -68,6 +68,9 @@ const N: Parameter = Parameter {
     required: false,
 };
 const AFTER: Parameter = parameter("after", "The `next` of the page before");
+const PATH: Parameter = parameter("path", "A path in the image; links are followed within it");
+const ARCHITECTURE: Parameter =
+    parameter("architecture", "Which image of an index; that for the node's machine if it is missing");
 const REPOSITORY: Parameter = Parameter { required: true, ..parameter("repository", "The repository") };
 
 /// All operations of the ordinary port.
@@ -160,6 +163,33 @@ pub(super) static OPERATIONS: &[Operation] = &[
         query: &[],
         body: None,
         answer: "Manifest",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/repositories/{repository}/files/{reference}",
+        summary: "List the files of an image",
+        right: Right::Repository(Action::Pull),
+        query: &[
+            PATH,
+            Parameter {
+                kind: "boolean",
+                ..parameter("recursive", "Whether to list what is below subdirectories too")
+            },
+            ARCHITECTURE,
+            N,
+            AFTER,
+        ],
+        body: None,
+        answer: "Files",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/repositories/{repository}/content/{reference}",
+        summary: "Download a file of an image. The answer is its bytes, not JSON",
+        right: Right::Repository(Action::Pull),
+        query: &[Parameter { required: true, ..PATH }, ARCHITECTURE],
+        body: None,
+        answer: "Any",
     },
     Operation {
         method: Method::GET,
@@ -468,6 +498,8 @@ impl Place {
             Self::Accounts(place) => place.template(),
             Self::Repositories => "/repositories",
             Self::Tags(_) => "/repositories/{repository}/tags",
+            Self::Files(..) => "/repositories/{repository}/files/{reference}",
+            Self::Content(..) => "/repositories/{repository}/content/{reference}",
             Self::Inspect(..) => "/repositories/{repository}/inspect/{reference}",
             Self::Item(_, Item::Named(dockless_oci::Reference::Tag(_))) => {
                 "/repositories/{repository}/tags/{tag}"
@@ -496,7 +528,11 @@ impl Place {
 
     fn repository(&self) -> Option<&RepositoryName> {
         match self {
-            Self::Tags(name) | Self::Inspect(name, _) | Self::Item(name, _) => Some(name),
+            Self::Tags(name)
+            | Self::Inspect(name, _)
+            | Self::Files(name, _)
+            | Self::Content(name, _)
+            | Self::Item(name, _) => Some(name),
             _ => None,
         }
     }

@@ -10,6 +10,7 @@ mod tests;
 
 pub use dockless_admin::{NodeFacts, api_reference};
 pub use dockless_common::objects::{ObjectAnswer, ObjectApi, ObjectBody, ObjectData};
+pub use dockless_common::query::encode_into;
 pub use dockless_common::readable;
 pub use dockless_common::settings::{Protocols, Settings, SettingsError};
 pub use dockless_common::swarm::{SwarmAnswer, SwarmApi, SwarmParts, SwarmRequest};

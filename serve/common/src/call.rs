@@ -127,6 +127,40 @@ impl Call<'_> {
         Err(self.challenge())
     }
 
+    /// Checks that the caller may see the images of a repository decrypted. Who may see ciphertext need not be allowed to see plain text, so what everybody may do does not count.
+    pub fn require_plain_text(&self, encrypted: &RepositoryName) -> Result<(), ApiError> {
+        if self.caller.principal() == dockless_registry::Principal::Owner {
+            return Ok(());
+        }
+        let denied = |why: String| Err(dockless_registry::Error::Denied(why).into());
+        // A mirror or an NDN producer would store what it gets, and serve it to others.
+        if self.header(http::header::USER_AGENT).is_some_and(|agent| agent.starts_with("dockless/")) {
+            return denied(format!(
+                "decrypted images are not passed to other nodes: use {encrypted}, and a key there"
+            ));
+        }
+        if !self.access.required() {
+            return if self.may_see_state() {
+                Ok(())
+            } else {
+                denied(
+                    "without logins, decrypted images are served only to this machine, at localhost"
+                        .to_owned(),
+                )
+            };
+        }
+        if self.caller.user().is_none() {
+            return Err(self.challenge());
+        }
+        if !self.caller.has_own_right(encrypted, Action::Pull) {
+            return denied(format!(
+                "{} has no permission of their own to pull from {encrypted}",
+                self.caller.subject()
+            ));
+        }
+        self.require(encrypted, Action::Pull)
+    }
+
     /// Checks that the caller may manage the node.
     pub fn require_administrator(&self) -> Result<(), ApiError> {
         if self.caller.is_administrator() {

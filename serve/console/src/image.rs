@@ -54,7 +54,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
         (pull_commands(visit, name))
         (trust::signatures(&shown.trust, &shown.digest))
         @if is_index { (platforms(name, &shown)) }
-        @if let Some(image) = &shown.image { (steps(image)) (configuration(image)) }
+        @if let Some(image) = &shown.image { p { a href=(super::files::path(name, "/")) { "Browse the files" } } (steps(image)) (configuration(image)) }
         @else if !is_index { (files(&shown)) }
         (facts(name, &shown))
         @if !shown.referrers.is_empty() {

@@ -5,6 +5,7 @@ mod activity;
 mod compare;
 mod delete;
 mod disk;
+mod files;
 mod frame;
 mod image;
 mod login;
@@ -53,6 +54,7 @@ pub enum Page {
     Repositories,
     Repository(RepositoryName),
     Image(ImageName),
+    Files(ImageName),
     Compare,
     Delete,
     Retention,
@@ -139,6 +141,7 @@ pub fn page(path: &str, parts: &Parts) -> Option<Page> {
             let (kind, name) = path.strip_prefix('/')?.split_once('/')?;
             match kind {
                 "images" => Page::Image(name.parse().ok()?),
+                "files" => Page::Files(name.parse().ok()?),
                 "repositories" => Page::Repository(RepositoryName::parse(name).ok()?),
                 "organisations" => Page::Organisation(name.to_owned()),
                 _ => return None,
@@ -235,6 +238,7 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::Repositories => repositories::show(visit).await,
         Page::Repository(name) => repository::show(visit, &name).await,
         Page::Image(name) => image::show(visit, &name).await,
+        Page::Files(name) => Box::pin(files::show(visit, &name)).await,
         Page::Compare => compare::show(visit).await,
         Page::Delete => delete::ask(visit),
         Page::Login => Ok(login::show(visit)),

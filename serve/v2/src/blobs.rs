@@ -8,7 +8,9 @@ use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::range::{Range, RangeError, parse_range};
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
 use dockless_registry::access::Action;
-use dockless_registry::{BlobBody, BlobContent, RequestContext};
+use dockless_registry::{
+    BlobBody, BlobContent, LayerPart, PART_MEDIA_TYPE, RequestContext, SPAN_RANGE_BYTES_MAX,
+};
 use dockless_runtime::BoxFuture;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 
@@ -20,6 +22,9 @@ const CONTENT_TYPE: &str = "application/octet-stream";
 /// `GET` and `HEAD /v2/<name>/blobs/<digest>`
 pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, digest: &str) -> Answer {
     call.require_read(repository)?;
+    if let Some((digest, part)) = LayerPart::from_path(digest) {
+        return Box::pin(layer_part(call, repository, &digest, &part)).await;
+    }
     let digest = super::digest(digest)?;
     let reference = Reference::Digest(digest.clone());
     let (registry, wanted) = (&*call.registry_for_read(repository, ReferenceKind::Blob), &digest);
@@ -33,12 +38,48 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, digest: &s
         let size = meant::look_for(call, repository, &digest, read).await?;
         return Ok(head(call, &digest, size));
     }
+    let is_small_range = wants_small_range(call, &digest);
     let read = |context: RequestContext| -> BoxFuture<'_, _> {
-        Box::pin(async move { registry.pull_blob(&context, wanted, call.client()).await })
+        Box::pin(async move {
+            if is_small_range
+                && let Some(content) = Box::pin(registry.blob_in_spans(&context, wanted)).await?
+            {
+                return Ok((content, None));
+            }
+            let (content, delivery) = registry.pull_blob(&context, wanted, call.client()).await?;
+            Ok((content, Some(delivery)))
+        })
     };
     let (content, delivery) = meant::read(call, repository, Some(&reference), read).await?;
     let mut response = send(call, &digest, &content)?;
-    response.body_mut().track(delivery);
+    if let Some(delivery) = delivery {
+        response.body_mut().track(delivery);
+    }
+    Ok(response)
+}
+
+/// Whether the client reads a little of a blob, and is not pulling it.
+fn wants_small_range(call: &Call<'_>, digest: &Digest) -> bool {
+    let asked = call.header(header::RANGE).filter(|_| conditions::range_holds(call, digest));
+    let ranges = asked.and_then(|asked| parse_range(asked, u64::MAX).ok()).unwrap_or_default();
+    let bytes = ranges.iter().fold(0, |sum, range| range.len().saturating_add(sum));
+    (1..=SPAN_RANGE_BYTES_MAX).contains(&bytes)
+}
+
+/// `GET /v2/<name>/blobs/<digest>.index` and `.order`, for a node that mirrors this one.
+async fn layer_part(
+    call: &Call<'_>,
+    repository: &RepositoryName,
+    digest: &Digest,
+    part: &LayerPart,
+) -> Answer {
+    call.require(repository, Action::Pull)?;
+    let read = |context: RequestContext| -> BoxFuture<'_, _> {
+        Box::pin(async move { call.registry.pull_layer_part(&context, digest, part.clone()).await })
+    };
+    let bytes = meant::read(call, repository, Some(&Reference::Digest(digest.clone())), read).await?;
+    let mut response = reply::content(StatusCode::OK, PART_MEDIA_TYPE, bytes);
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
 }
 

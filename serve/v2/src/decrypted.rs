@@ -1,4 +1,4 @@
-//! The repositories below `decrypted/`. This is the only way on which plain text leaves the node.
+//! The repositories below `decrypted/`.
 
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
@@ -8,7 +8,6 @@ use dockless_oci::index::referrers_index;
 use dockless_oci::media_type::OCI_INDEX;
 use dockless_oci::reference::ReferenceError;
 use dockless_oci::{Reference, RepositoryName};
-use dockless_registry::access::Action;
 use dockless_registry::{Decrypted, Error};
 use http::{HeaderValue, Method, StatusCode, header};
 
@@ -17,7 +16,7 @@ use super::{Answer, blobs, conditions, lists, manifests};
 /// Answers `GET` and `HEAD` for the decrypted repository `name`.
 pub(super) async fn answer(call: &Call<'_>, endpoint: &Endpoint, name: &RepositoryName) -> Answer {
     let decrypted = &call.registry.decrypted(&call.context(name)).ok_or(Error::NameUnknown)?;
-    authorize(call, &decrypted.context().repository)?;
+    call.require_plain_text(&decrypted.context().repository)?;
     let mut response = match endpoint {
         Endpoint::Manifest { reference, .. } => manifest(call, decrypted, reference).await?,
         Endpoint::Blob { digest, .. } => {
@@ -42,36 +41,6 @@ pub(super) async fn answer(call: &Call<'_>, endpoint: &Endpoint, name: &Reposito
     };
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("private, no-store"));
     Ok(response)
-}
-
-/// Who may see ciphertext need not be allowed to see plain text, so what everybody may do does not count.
-fn authorize(call: &Call<'_>, encrypted: &RepositoryName) -> Result<(), ApiError> {
-    let denied = |why: String| Err(Error::Denied(why).into());
-    // A mirror or an NDN producer would store what it gets, and serve it to others.
-    if call.header(header::USER_AGENT).is_some_and(|agent| agent.starts_with("dockless/")) {
-        return denied(format!(
-            "decrypted images are not passed to other nodes: use {encrypted}, and a key there"
-        ));
-    }
-    if !call.access.required() {
-        return if call.may_see_state() {
-            Ok(())
-        } else {
-            denied(
-                "without logins, decrypted images are served only to this machine, at localhost".to_owned(),
-            )
-        };
-    }
-    if call.caller.user().is_none() {
-        return Err(call.challenge());
-    }
-    if !call.caller.has_own_right(encrypted, Action::Pull) {
-        return denied(format!(
-            "{} has no permission of their own to pull from {encrypted}",
-            call.caller.subject()
-        ));
-    }
-    call.require(encrypted, Action::Pull)
 }
 
 async fn manifest(call: &Call<'_>, decrypted: &Decrypted<'_>, reference: &str) -> Answer {

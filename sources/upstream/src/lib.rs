@@ -12,6 +12,7 @@ mod credential_program;
 mod limits;
 mod login;
 mod name;
+mod parts;
 mod public;
 mod settings;
 #[cfg(test)]

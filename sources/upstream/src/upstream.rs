@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::{
-    Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus,
-    SourceTraits, StreamedBlob, UpstreamName,
+    Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind,
+    SourceStatus, SourceTraits, StreamedBlob, UpstreamName,
 };
 use dockless_runtime::Runtime;
 use dockless_runtime::metric::Family;
@@ -307,6 +308,20 @@ impl Source for UpstreamRegistry {
             Ok(next.map(|bytes| (bytes, (client, answer))))
         });
         Ok(Some(SourceBlob::Foreign { size: None, bytes: bytes.boxed() }))
+    }
+
+    async fn layer_part(
+        &self,
+        request: &PartRequest,
+        is_right: &(dyn for<'a> Fn(&'a Bytes) -> bool + Sync),
+    ) -> Result<Option<Bytes>, SourceError> {
+        let Some(repository) = self.there(&request.repository) else { return Ok(None) };
+        match crate::parts::get(&self.client, &repository, request).await? {
+            Some(bytes) if !is_right(&bytes) => {
+                Err(self.client.refused("sent wrong bytes for a part of a layer"))
+            }
+            answer => Ok(answer),
+        }
     }
 
     async fn tags(&self, context: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {

@@ -3,7 +3,7 @@
 use toml_edit::{Item, Table, value};
 
 use super::clients::{Node, Registry};
-use super::edit::{Edits, prepend, strings, table};
+use crate::cli::client_files::edit::{Edits, prepend, strings, table};
 use crate::failure::Failure;
 
 /// BuildKit has no directory for certificates, so it is pointed to that of docker.

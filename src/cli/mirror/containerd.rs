@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use toml_edit::{Array, Item, Table, Value, value};
 
 use super::clients::{Node, Registry};
-use super::edit::{Edits, parse, prepend, table};
 use crate::cli::client_files::Machine;
+use crate::cli::client_files::edit::{Edits, parse, prepend, table};
 use crate::cli::client_files::record::Record;
 use crate::failure::Failure;
 

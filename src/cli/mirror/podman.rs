@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, value};
 
 use super::clients::{Node, Registry};
-use super::edit::{Edits, parse, strings, unsupported};
 use crate::cli::client_files::Machine;
+use crate::cli::client_files::edit::{Edits, parse, strings, unsupported};
 use crate::cli::client_files::record::Record;
 use crate::failure::Failure;
 

@@ -1,9 +1,12 @@
 //! Tests of the files that `dockless mirror setup` writes and restores, in a temporary root directory.
 
+use std::path::PathBuf;
+
 use clap::Parser;
 use dockless_runtime::disk::{self, Disk as _, RealDisk};
 
 use super::*;
+use crate::failure::Exit;
 
 const HOSTS: &str = "etc/containerd/certs.d/docker.io/hosts.toml";
 const DROP_IN: &str = "etc/containers/registries.conf.d/dockless-mirror.conf";

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use toml_edit::{Item, Table};
 
 use super::clients::Client;
-use super::edit::{Edits, strings};
 use super::{buildkit, containerd};
+use crate::cli::client_files::edit::{Edits, strings};
 use crate::cli::client_files::record::Record;
 use crate::cli::client_files::{Change, Machine, PlannedFile};
 use crate::failure::Failure;

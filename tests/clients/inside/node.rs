@@ -62,6 +62,11 @@ impl Node {
         Self { process, client, runtime: self.runtime }
     }
 
+    /// Ends the node with SIGKILL, and returns its directory.
+    pub(crate) fn kill(self) -> Arc<TempDir> {
+        self.process.kill()
+    }
+
     /// Runs a `dockless` command for this node.
     pub(crate) fn command(&self, words: &str) -> Tool {
         Tool::new(binary()).words(words).env("DOCKLESS_DATA", self.data())

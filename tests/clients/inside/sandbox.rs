@@ -150,7 +150,7 @@ pub(crate) fn unmount_below(folder: &Path) {
         mounts.lines().filter_map(|line| line.split(' ').nth(1)).filter(below).collect();
     paths.sort_by_key(|path| std::cmp::Reverse(path.len()));
     for path in paths {
-        let _ = Command::new("umount").args(["--lazy", path]).status();
+        let _ = Command::new("umount").args(["--lazy", &path.replace("\\040", " ")]).status();
     }
 }
 

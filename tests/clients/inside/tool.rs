@@ -31,6 +31,10 @@ impl Tool {
         self
     }
 
+    pub(crate) fn args<const N: usize>(self, arguments: [&str; N]) -> Self {
+        arguments.into_iter().fold(self, Self::arg)
+    }
+
     /// Adds arguments from one line, separated by spaces.
     pub(crate) fn words(self, line: &str) -> Self {
         line.split_whitespace().fold(self, Self::arg)

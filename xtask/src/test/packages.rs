@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::program::Program;
 
 /// What the tests start, by the file that shows it is there, and the package that brings it.
-const PACKAGES: [(&str, &str); 35] = [
+const PACKAGES: [(&str, &str); 38] = [
     ("/usr/bin/docker", "docker.io"),
     ("/usr/sbin/dockerd", "docker.io"),
     ("/usr/bin/podman", "podman"),
@@ -35,6 +35,9 @@ const PACKAGES: [(&str, &str); 35] = [
     ("/usr/bin/s3cmd", "s3cmd"),
     ("/usr/bin/s3fs", "s3fs"),
     ("/usr/share/doc/python3-venv", "python3-venv"),
+    ("/usr/bin/fusermount3", "fuse3"),
+    ("/usr/bin/getfattr", "attr"),
+    ("/usr/bin/umoci", "umoci"),
     ("/usr/bin/chromium", "chromium"),
     ("/usr/share/gocode/src/github.com/appc/spec", "golang-github-appc-spec-dev"),
     ("/usr/bin/docker-compose", "docker-compose"),

@@ -8,9 +8,9 @@ use crate::program::Program;
 /// The name of the folder among the tools, and of the release.
 const NAME: &str = "trixie";
 /// The packages that the tests want, with what these depend on.
-const PACKAGES: &str = "containerd,docker-cli,docker.io,imgcrypt,podman,runc";
+const PACKAGES: &str = "containerd,docker-cli,docker.io,imgcrypt,podman,runc,soci-snapshotter";
 /// What the tests start of them.
-const STARTED: [&str; 8] = [
+const STARTED: [&str; 9] = [
     "usr/bin/containerd",
     "usr/bin/ctd-decoder",
     "usr/bin/ctr",
@@ -18,6 +18,7 @@ const STARTED: [&str; 8] = [
     "usr/bin/docker",
     "usr/sbin/dockerd",
     "usr/bin/podman",
+    "usr/bin/soci",
     "usr/sbin/runc",
 ];
 /// Where debootstrap puts packages.

@@ -58,14 +58,17 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
     (&["object_store"], &["core/store"]),
     (&["openraft"], &["net/cluster"]),
     (&["libp2p", "libp2p-stream"], &["net/transport"]),
-    (&["fuser"], &["serve/mount"]),
     (&["s3s"], &["serve/s3"]),
     (&["pgp"], &["core/trust"]),
 ];
 
 /// Paths in code that only files with these prefixes may use. Tests may use all.
 const USES: &[(&str, &[&str], &str)] = &[
-    ("std::fs", &["base/runtime/src/disk/real", "xtask/", "testkit/"], "use Disk of dockless_runtime"),
+    (
+        "std::fs",
+        &["base/runtime/src/disk/real", "serve/mount/", "xtask/", "testkit/"],
+        "use Disk of dockless_runtime",
+    ),
     ("reqwest::Client::builder", &["base/http/"], "use dockless_http::client"),
     ("reqwest::Client::new", &[], "use dockless_http::client"),
     ("tokio::fs", &[], "use Disk of dockless_runtime"),

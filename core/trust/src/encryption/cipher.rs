@@ -76,6 +76,29 @@ impl LayerKey {
             .expect("the key and the counter have the sizes of AES-256");
     }
 
+    /// An independent key for data that must be as secret as the layer.
+    #[must_use]
+    pub fn derive(&self, purpose: &[u8]) -> Self {
+        // The layer's own key also authenticates a ciphertext, which others may choose. So it is only hashed here.
+        let key = hmac::Key::new(
+            hmac::HMAC_SHA256,
+            &[b"dockless derived key", &self.key[..], &self.nonce].concat(),
+        );
+        let key = hmac::sign(&key, purpose).as_ref().try_into().expect("the length of SHA-256");
+        Self { key, nonce: [0; BLOCK_BYTES], digest: None }
+    }
+
+    /// The HMAC of `bytes`.
+    pub fn authenticate(&self, bytes: &[u8]) -> [u8; 32] {
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.key), bytes);
+        tag.as_ref().try_into().expect("the length of SHA-256")
+    }
+
+    /// Whether `tag` is the HMAC of `bytes`, in constant time.
+    pub fn has_authenticated(&self, bytes: &[u8], tag: &[u8]) -> bool {
+        hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, &self.key), bytes, tag).is_ok()
+    }
+
     /// Begins the HMAC of the ciphertext.
     pub fn mac(&self) -> Mac {
         Mac(Box::new(hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &self.key))))

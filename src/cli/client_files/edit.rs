@@ -8,31 +8,31 @@ use crate::cli::client_files::{Change, Machine, PlannedFile};
 use crate::failure::Failure;
 
 /// The new contents of files.
-pub(super) struct Edits<'a> {
-    pub(super) machine: &'a Machine<'a>,
+pub(in crate::cli) struct Edits<'a> {
+    pub(in crate::cli) machine: &'a Machine<'a>,
     files: Vec<(PathBuf, String)>,
 }
 
 impl<'a> Edits<'a> {
-    pub(super) fn new(machine: &'a Machine<'a>) -> Self {
+    pub(in crate::cli) fn new(machine: &'a Machine<'a>) -> Self {
         Self { machine, files: Vec::new() }
     }
 
     /// The text of a file with the edits so far; empty if it does not exist.
-    pub(super) fn text(&self, path: &Path) -> Result<String, Failure> {
+    pub(in crate::cli) fn text(&self, path: &Path) -> Result<String, Failure> {
         match self.files.iter().find(|(edited, _)| edited == path) {
             Some((_, text)) => Ok(text.clone()),
             None => Ok(self.machine.text(path)?.unwrap_or_default()),
         }
     }
 
-    pub(super) fn set(&mut self, path: &Path, text: String) {
+    pub(in crate::cli) fn set(&mut self, path: &Path, text: String) {
         self.files.retain(|(edited, _)| edited != path);
         self.files.push((path.to_owned(), text));
     }
 
     /// Changes a TOML file.
-    pub(super) fn toml(
+    pub(in crate::cli) fn toml(
         &mut self,
         path: &Path,
         change: impl FnOnce(&mut Table) -> Result<(), String>,
@@ -44,7 +44,7 @@ impl<'a> Edits<'a> {
     }
 
     /// Compares the results with the files on the disk.
-    pub(super) fn finish(self) -> Result<Vec<PlannedFile>, Failure> {
+    pub(in crate::cli) fn finish(self) -> Result<Vec<PlannedFile>, Failure> {
         let planned = self.files.into_iter().map(|(path, content)| {
             let change = match self.machine.text(&path)? {
                 None => Change::Create,
@@ -61,18 +61,18 @@ impl<'a> Edits<'a> {
 }
 
 /// The error for a file that cannot be merged.
-pub(super) fn unsupported(path: &Path, why: &str) -> Failure {
+pub(in crate::cli) fn unsupported(path: &Path, why: &str) -> Failure {
     Failure::failed(format!("`{}` cannot be extended: {why}", path.display()))
-        .hint("correct it, or add the node there manually")
+        .hint("correct it, or make the change there manually")
 }
 
 /// Parses the text of the TOML file `path`.
-pub(super) fn parse(path: &Path, text: &str) -> Result<DocumentMut, Failure> {
+pub(in crate::cli) fn parse(path: &Path, text: &str) -> Result<DocumentMut, Failure> {
     text.parse().map_err(|error: toml_edit::TomlError| unsupported(path, error.message()))
 }
 
 /// The table `key`, which is created if it is missing.
-pub(super) fn table<'t>(parent: &'t mut Table, key: &str) -> Result<&'t mut Table, String> {
+pub(in crate::cli) fn table<'t>(parent: &'t mut Table, key: &str) -> Result<&'t mut Table, String> {
     let mut new = Table::new();
     new.set_implicit(true);
     let table = parent.entry(key).or_insert(Item::Table(new)).as_table_mut();
@@ -80,13 +80,13 @@ pub(super) fn table<'t>(parent: &'t mut Table, key: &str) -> Result<&'t mut Tabl
 }
 
 /// The strings of a setting that is one string or a list.
-pub(super) fn strings(item: Option<&Item>) -> Vec<&str> {
+pub(in crate::cli) fn strings(item: Option<&Item>) -> Vec<&str> {
     let list = item.and_then(Item::as_array).into_iter().flatten().filter_map(|one| one.as_str());
     list.chain(item.and_then(Item::as_str)).collect()
 }
 
 /// Puts a string first in the list `key`, unless it is there already.
-pub(super) fn prepend(table: &mut Table, key: &str, new: &str) -> Result<(), String> {
+pub(in crate::cli) fn prepend(table: &mut Table, key: &str, new: &str) -> Result<(), String> {
     if strings(table.get(key)).contains(&new) {
         return Ok(());
     }

@@ -1,0 +1,178 @@
+//! One layer in the span cache. All calls block.
+//!
+//! `spans/DIGEST-ID/` has a copy of the `index`, the sparse file `data`, `present` with a byte for each span, the
+//! [order](super::order), and `record`. Nothing is synced: each span is verified whenever it is read.
+
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use dockless_index::{Entries, IndexError, LayerIndex, Layout};
+use dockless_oci::RepositoryName;
+use dockless_runtime::disk::{read_exact_at, read_file, remove_tree, write_all_at};
+use dockless_runtime::{Disk, DiskFile, OpenMode};
+use serde::{Deserialize, Serialize};
+
+use super::found;
+use super::indexes::{read_index, write_derived};
+use super::secret::{Cipher, OpenedIndex};
+
+/// The most repositories in a record. Sources confirm the others at each use.
+const REPOSITORIES_MAX: usize = 64;
+const RECORD_BYTES_MAX: usize = 64 << 10;
+
+/// What is known about a cached layer. The time of its file is that of the last use.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Record {
+    /// The repositories that were found to have the layer. A mention in a manifest does not count.
+    pub(super) repositories: Vec<RepositoryName>,
+    /// Whether this node has checked the index against the whole layer.
+    pub(super) is_verified: bool,
+    /// About how many bytes the directory takes.
+    pub(super) bytes: u64,
+}
+
+impl Record {
+    pub(super) fn path(directory: &Path) -> PathBuf {
+        directory.join("record")
+    }
+
+    pub(super) fn read(disk: &dyn Disk, directory: &Path) -> Option<Self> {
+        serde_json::from_slice(&read_file(disk, &Self::path(directory), RECORD_BYTES_MAX).ok()?).ok()
+    }
+
+    pub(super) fn write(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
+        write_derived(disk, &Self::path(directory), &serde_json::to_vec(self)?, 0)
+    }
+
+    pub(super) fn add(&mut self, repository: &RepositoryName) {
+        self.repositories.retain(|known| known != repository);
+        self.repositories.insert(0, repository.clone());
+        self.repositories.truncate(REPOSITORIES_MAX);
+    }
+}
+
+/// The open files of a cached layer.
+pub(super) struct CachedLayer {
+    pub(super) directory: PathBuf,
+    index: OpenedIndex,
+    index_file: Arc<dyn DiskFile>,
+    data: Arc<dyn DiskFile>,
+    /// The cipher of `data`. For a seekable layer it is the layer's, so `data` has the bytes of the blob.
+    pub(super) data_cipher: Cipher,
+    present_file: Arc<dyn DiskFile>,
+    present: Box<[AtomicBool]>,
+}
+
+impl CachedLayer {
+    /// Replaces the directory with one that has no spans.
+    pub(super) fn create(disk: &dyn Disk, directory: &Path, index: &[u8], record: &Record) -> io::Result<()> {
+        remove_tree(disk, directory)?;
+        write_derived(disk, &directory.join("index"), index, 0)?;
+        record.write(disk, directory)
+    }
+
+    /// `None` if the directory is missing or damaged.
+    pub(super) fn open(disk: &dyn Disk, directory: &Path, cipher: &Cipher) -> io::Result<Option<Self>> {
+        let index_path = directory.join("index");
+        let Some(Ok(index)) = found(read_index(disk, &index_path))?.map(|file| cipher.open(&file)) else {
+            return Ok(None);
+        };
+        let present_file = disk.open(&directory.join("present"), OpenMode::ReadWriteOrCreate)?;
+        let mut present = vec![0; index.head.span_count()];
+        present_file.set_len(present.len() as u64)?;
+        read_exact_at(&*present_file, &mut present, 0)?;
+        Ok(Some(Self {
+            directory: directory.to_owned(),
+            index_file: disk.open(&index_path, OpenMode::Read)?,
+            data: disk.open(&directory.join("data"), OpenMode::ReadWriteOrCreate)?,
+            data_cipher: if index.head.layout == Layout::Seekable {
+                cipher.clone()
+            } else {
+                cipher.derive(b"archive")
+            },
+            present: present.into_iter().map(|byte| AtomicBool::new(byte == 1)).collect(),
+            present_file,
+            index,
+        }))
+    }
+
+    pub(super) fn index(&self) -> &LayerIndex {
+        &self.index.head
+    }
+
+    /// The index as it is stored and sent.
+    pub(super) fn index_file(&self) -> io::Result<Bytes> {
+        read(&*self.index_file, 0..self.index_file.stat()?.size)
+    }
+
+    pub(super) fn index_bytes(&self) -> u64 {
+        self.index_file.stat().map_or(0, |stat| stat.size)
+    }
+
+    pub(super) fn has(&self, span: usize) -> bool {
+        self.present[span].load(Ordering::Acquire)
+    }
+
+    /// The bytes of the spans that are there.
+    pub(super) fn present_bytes(&self) -> u64 {
+        let present = (0..self.present.len()).filter(|span| self.has(*span));
+        present.map(|span| self.index().stored_range(span)).map(|range| range.end - range.start).sum()
+    }
+
+    /// Decrypts the bytes of a span as `data` has them; `None` if they are wrong.
+    pub(super) fn verify(&self, span: usize, stored: Bytes) -> Option<Bytes> {
+        let plain = self.data_cipher.apply(self.index().stored_range(span).start, stored);
+        self.index().verify(span, &plain).then_some(plain)
+    }
+
+    /// A span, verified and decrypted. One that is damaged counts as missing from now on.
+    pub(super) fn read(&self, span: usize) -> Option<Bytes> {
+        if !self.has(span) {
+            return None;
+        }
+        let plain = read(&*self.data, self.index().stored_range(span))
+            .ok()
+            .and_then(|stored| self.verify(span, stored));
+        if plain.is_none() {
+            tracing::warn!(layer = %self.index().digest, span, "a cached span is damaged, and is fetched again");
+            self.present[span].store(false, Ordering::Release);
+        }
+        plain
+    }
+
+    /// Stores a verified span, given decrypted.
+    pub(super) fn write(&self, disk: &dyn Disk, span: usize, plain: Bytes, free_min: u64) -> io::Result<()> {
+        if disk.free_bytes(&self.directory)? < free_min {
+            return Err(ErrorKind::StorageFull.into());
+        }
+        let start = self.index().stored_range(span).start;
+        write_all_at(&*self.data, &self.data_cipher.apply(start, plain), start)?;
+        write_all_at(&*self.present_file, &[1], span as u64)?;
+        self.present[span].store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// The bytes of the tar archive in a verified span.
+    pub(super) fn decompress(&self, span: usize, plain: Bytes) -> Result<Bytes, IndexError> {
+        self.index().decompress(span, plain, &self.read_index(self.index().window_range(span))?)
+    }
+
+    pub(super) fn entries(&self) -> Result<Entries, IndexError> {
+        self.index().entries(&self.read_index(self.index().entries_range())?)
+    }
+
+    fn read_index(&self, range: Range<u64>) -> Result<Bytes, IndexError> {
+        let stored = read(&*self.index_file, self.index.start + range.start..self.index.start + range.end);
+        Ok(self.index.cipher.apply(range.start, stored.map_err(|_| IndexError::Damaged)?))
+    }
+}
+
+fn read(file: &dyn DiskFile, range: Range<u64>) -> io::Result<Bytes> {
+    let mut bytes = vec![0; (range.end - range.start) as usize];
+    read_exact_at(file, &mut bytes, range.start)?;
+    Ok(bytes.into())
+}

@@ -1,0 +1,378 @@
+//! An image whose files can be read before its layers have arrived.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use dockless_index::{Layout, Tree, TreeBuilder};
+use dockless_oci::{Descriptor, Digest, Index, Platform, Reference, RepositoryName, media_type};
+use dockless_runtime::{Backoff, Disk, Runtime};
+use dockless_trust::encryption::{self, CONFIG_BYTES_MAX, is_encrypted};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+use tokio::sync::SemaphorePermit;
+
+use super::layer::{Layer, Origin};
+use super::open::IfUnindexed;
+use super::secret::Cipher;
+use super::{DOWNLOADS_MAX, IndexSettings, Layers, lock, order, refusal};
+use crate::error::Error;
+use crate::registry::Registry;
+use crate::source::RequestContext;
+
+/// The most layers of an image. Engines allow 128.
+const LAYERS_MAX: usize = 256;
+/// Layers that are opened at once.
+const OPENED_AT_ONCE: usize = 16;
+/// The rest of an image is downloaded once no reader has waited for this long.
+const QUIET: Duration = Duration::from_millis(500);
+/// Once readers have waited for this share of the spans, they probably want all, and the download no longer pauses.
+const MISSED_SHARE: u64 = 4;
+/// The same, at least. A start reads most of a small layer.
+const MISSES_MIN: u64 = 64;
+/// The delays between attempts to complete an image.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+
+/// What an image consists of. A mount keeps this, and no longer needs the manifest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageRecord {
+    /// The repository that has its layers.
+    pub repository: RepositoryName,
+    /// Its manifest.
+    pub digest: Digest,
+    /// Its layers, the lowest first.
+    pub layers: Vec<Descriptor>,
+    /// The digests of their tar archives.
+    pub diff_ids: Vec<Digest>,
+}
+
+impl ImageRecord {
+    /// Whether reading it needs a key.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.layers.iter().any(|layer| is_encrypted(&layer.media_type))
+    }
+}
+
+/// How much of an image the span cache has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageProgress {
+    /// The bytes of the spans that are there.
+    pub present_bytes: u64,
+    /// The bytes of all spans.
+    pub bytes: u64,
+}
+
+/// The open layers of an image. They stay in the span cache until this is dropped.
+#[derive(Clone)]
+pub struct LazyImage {
+    shared: Arc<Layers>,
+    /// Without origins while no node runs.
+    layers: Arc<[(Arc<Layer>, Option<Origin>)]>,
+}
+
+impl Registry {
+    /// Finds an image, in an index the one for `architecture` or for this machine. It counts as a pull, and the trust policy
+    /// applies. `decrypted/NAME` means the encrypted image itself.
+    pub async fn resolve_image(
+        &self,
+        context: &RequestContext,
+        reference: &Reference,
+        architecture: Option<&str>,
+    ) -> Result<ImageRecord, Error> {
+        let decrypted = self.decrypted(context);
+        let (context, reference) = match &decrypted {
+            Some(decrypted) => (decrypted.context(), decrypted.encrypted_reference(reference).await?),
+            None => (context, reference.clone()),
+        };
+        self.refresh(&context.repository, &reference).await?;
+        let mut manifest = self.manifest(context, &reference).await?;
+        if media_type::is_index(&manifest.media_type) {
+            let architecture = architecture.unwrap_or(Platform::own_architecture());
+            let index: Index = serde_json::from_slice(&manifest.bytes)
+                .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
+            let entry = index.find("linux", architecture).cloned();
+            let entry = entry.ok_or_else(|| {
+                Error::ManifestInvalid(format!("the index has no image for linux/{architecture}"))
+            })?;
+            manifest = self.manifest(context, &Reference::Digest(entry)).await?;
+        }
+        let no_image = || {
+            Error::ManifestInvalid(format!(
+                "{} is not a container image, so it has no files",
+                manifest.digest
+            ))
+        };
+        let parsed =
+            encryption::Manifest::parse(&manifest.bytes, &manifest.media_type).map_err(|_| no_image())?;
+        let config = parsed.config.filter(is_image_config).ok_or_else(no_image)?;
+        let config = self.read_blob(context, &config.digest, CONFIG_BYTES_MAX).await?.unwrap_or_default();
+        let (layers, diff_ids) = (parsed.children, encryption::diff_ids(&config));
+        if layers.len() != diff_ids.len() {
+            return Err(Error::ManifestInvalid(
+                "the configuration of the image does not list its layers".to_owned(),
+            ));
+        }
+        if layers.len() > LAYERS_MAX {
+            return Err(Error::ManifestInvalid(format!("the image has more than {LAYERS_MAX} layers")));
+        }
+        Ok(ImageRecord { repository: context.repository.clone(), digest: manifest.digest, layers, diff_ids })
+    }
+
+    /// Opens the layers of an image from [`Registry::resolve_image`]. The caller
+    /// checks that the user may see an encrypted image.
+    pub async fn open_image(
+        &self,
+        context: &RequestContext,
+        image: &ImageRecord,
+        otherwise: IfUnindexed,
+    ) -> Result<LazyImage, Error> {
+        let context = &RequestContext { repository: image.repository.clone(), ..context.clone() };
+        let open = |position: usize| async move {
+            let (descriptor, diff_id) = (&image.layers[position], &image.diff_ids[position]);
+            let (cipher, digest) = (self.cipher_of(context, descriptor).await?, &descriptor.digest);
+            let layer = self.open_layer(context, digest, &cipher, otherwise).await?;
+            if layer.index().diff_id != *diff_id {
+                return Err(Error::ManifestInvalid(format!(
+                    "the layer {digest} has the diff ID {}, but the configuration of the image says {diff_id}",
+                    layer.index().diff_id
+                )));
+            }
+            Ok((layer, Some(self.origin(context, digest).await)))
+        };
+        let count = image.layers.len().min(image.diff_ids.len());
+        let layers: Vec<_> = stream::iter(0..count).map(open).buffered(OPENED_AT_ONCE).try_collect().await?;
+        Ok(LazyImage { shared: self.layers.clone(), layers: layers.into() })
+    }
+
+    /// Opens the image of a mount again after a restart, from the directories of [`LazyImage::directories`] as far as they
+    /// are intact.
+    pub async fn reopen_image(
+        &self,
+        image: &ImageRecord,
+        directories: &[PathBuf],
+    ) -> Result<LazyImage, Error> {
+        let (context, mut layers) = (RequestContext::by_owner(&image.repository), Vec::new());
+        for (descriptor, directory) in image.layers.iter().zip(directories) {
+            let (cipher, directory) = (
+                self.cipher_of(&context, descriptor).await?,
+                self.layers.directory("spans")?.join(directory),
+            );
+            match self.layers.open_cached(&directory, &cipher).await? {
+                Some(layer) => layers.push((layer, Some(self.origin(&context, &descriptor.digest).await))),
+                None => return self.open_image(&context, image, IfUnindexed::Download).await,
+            }
+        }
+        Ok(LazyImage { shared: self.layers.clone(), layers: layers.into() })
+    }
+
+    /// Keeps directories of the span cache until the result is dropped, for a mount whose image is not open yet.
+    pub fn keep_span_directories(&self, directories: &[PathBuf]) -> impl Send + use<> {
+        let kept: Arc<[PathBuf]> = directories.into();
+        lock(&self.layers.kept).push(Arc::downgrade(&kept));
+        kept
+    }
+}
+
+impl LazyImage {
+    /// Opens layers in the span cache of a node that does not run. Spans that are missing fail after `read_timeout`.
+    /// `None` if a layer is encrypted or damaged.
+    pub async fn offline(
+        runtime: &Runtime,
+        data: &Path,
+        directories: &[PathBuf],
+        read_timeout: Duration,
+    ) -> Option<Self> {
+        let settings = IndexSettings { read_timeout, ..IndexSettings::default() };
+        let (shared, mut layers) = (Arc::new(Layers::new(runtime.clone(), None, settings, 0)), Vec::new());
+        for directory in directories {
+            layers.push((
+                shared.open_cached(&data.join("spans").join(directory), &Cipher(None)).await.ok()??,
+                None,
+            ));
+        }
+        Some(Self { shared, layers: layers.into() })
+    }
+
+    /// This image with the layers of `upper` on top.
+    #[must_use]
+    pub fn with(&self, upper: &Self) -> Self {
+        Self {
+            shared: self.shared.clone(),
+            layers: self.layers.iter().chain(upper.layers.iter()).cloned().collect(),
+        }
+    }
+
+    /// The names of the layers' directories in the span cache.
+    #[must_use]
+    pub fn directories(&self) -> Vec<PathBuf> {
+        self.layers
+            .iter()
+            .filter_map(|(layer, _)| layer.cached.directory.file_name().map(PathBuf::from))
+            .collect()
+    }
+
+    /// The sizes of the layers' tar archives.
+    #[must_use]
+    pub fn tar_sizes(&self) -> Vec<u64> {
+        self.layers.iter().map(|(layer, _)| layer.index().tar_size()).collect()
+    }
+
+    /// How much the span cache has.
+    #[must_use]
+    pub fn progress(&self) -> ImageProgress {
+        let sum = |bytes: fn(&Layer) -> u64| self.layers.iter().map(|(layer, _)| bytes(layer)).sum();
+        ImageProgress {
+            present_bytes: sum(|layer| layer.cached.present_bytes()),
+            bytes: sum(|layer| layer.index().stored_size()),
+        }
+    }
+
+    /// Merges the entries of the layers.
+    pub async fn tree(&self) -> Result<Tree, Error> {
+        let (_permit, layers) = (self.shared.builds.acquire().await, self.layers.clone());
+        let merge = move || {
+            let mut tree = TreeBuilder::default();
+            for (layer, _) in layers.iter() {
+                let applied = layer.cached.entries().and_then(|entries| tree.apply(&entries));
+                applied.map_err(|error| refusal(&layer.index().digest, &error))?;
+            }
+            Ok(tree.finish())
+        };
+        self.shared.runtime.blocking("merge layers", merge).await?
+    }
+
+    /// Like [`LazyImage::tree`], and keeps it for the next caller.
+    pub async fn cached_tree(&self) -> Result<Arc<Tree>, Error> {
+        let key: Vec<_> = self.layers.iter().map(|(layer, _)| layer.serial).collect();
+        if let Some(tree) = self.shared.trees.get(&key) {
+            return Ok(tree);
+        }
+        let tree = Arc::new(self.tree().await?);
+        self.shared.trees.insert_with_cost(key, tree.clone(), tree.inodes().len() as u64);
+        Ok(tree)
+    }
+
+    /// Reads a range of a layer's tar archive; fewer bytes only at its end. `is_start` records the order of the reads.
+    ///
+    /// # Panics
+    /// If the image has no such layer.
+    pub async fn read(&self, layer: usize, range: Range<u64>, is_start: bool) -> Result<Bytes, Error> {
+        let ((layer, origin), length) = (&self.layers[layer], (range.end - range.start) as usize);
+        let mut bytes = BytesMut::new();
+        while bytes.len() < length {
+            let part = layer.read_tar(origin.as_ref(), range.start + bytes.len() as u64, is_start).await?;
+            match part.len() {
+                0 => break,
+                found if found >= length && bytes.is_empty() => return Ok(part.slice(..length)),
+                found => bytes.extend_from_slice(&part[..found.min(length - bytes.len())]),
+            }
+        }
+        Ok(bytes.freeze())
+    }
+
+    /// Downloads what is missing, first what earlier starts have read, until the image needs no network any more. Then
+    /// checks the indexes that came from other nodes.
+    pub async fn complete(&self) {
+        let (runtime, mut backoff) = (&self.shared.runtime, RETRY);
+        while let Err(error) = self.try_to_complete().await {
+            tracing::debug!(%error, "the rest of a mounted image cannot be downloaded now");
+            runtime.clock.sleep(backoff.next_delay(&*runtime.entropy)).await;
+        }
+    }
+
+    async fn try_to_complete(&self) -> Result<(), Error> {
+        let began = self.shared.runtime.clock.monotonic();
+        let mut failure = self.fetch(self.recorded_spans().await?, None).await.err();
+        let spans = self.layers.iter().enumerate().rev();
+        let rest = spans.flat_map(|(position, (layer, _))| {
+            (0..layer.index().span_count()).map(move |span| (position, span))
+        });
+        failure = self.fetch(rest.collect(), Some(began)).await.err().or(failure);
+        for (layer, origin) in self.layers.iter().filter(|(layer, _)| !layer.is_rejected()) {
+            layer.save().await?;
+            if let Some(origin) =
+                origin.as_ref().filter(|_| failure.is_none() && !lock(&layer.record).is_verified)
+            {
+                layer.check(origin).await?;
+            }
+        }
+        if failure.is_none() {
+            // Otherwise the space of a deleted blob would not come back.
+            self.layers
+                .iter()
+                .filter_map(|(_, origin)| origin.as_ref())
+                .for_each(|origin| *lock(&origin.local) = None);
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// The spans that earlier starts have read, taken from the layers in turn.
+    async fn recorded_spans(&self) -> Result<Vec<(usize, usize)>, Error> {
+        let layers = self.layers.clone();
+        let read = move |disk: &dyn Disk| {
+            let mut spans = Vec::new();
+            for (position, (layer, _)) in layers.iter().enumerate() {
+                let (index, offsets) =
+                    (layer.index(), order::decode(&order::read(disk, &layer.cached.directory)));
+                let known = offsets
+                    .into_iter()
+                    .map(|offset| index.span_at_stored(offset))
+                    .filter(|span| *span < index.span_count());
+                spans.extend(known.enumerate().map(|(turn, span)| (turn, position, span)));
+            }
+            spans.sort_unstable();
+            Ok(spans.into_iter().map(|(_, position, span)| (position, span)).collect())
+        };
+        self.shared.on_disk(read).await
+    }
+
+    /// Gets spans into the cache. With `pauses_since`, it gives way to readers.
+    async fn fetch(&self, spans: Vec<(usize, usize)>, pauses_since: Option<Duration>) -> Result<(), Error> {
+        let get = |(position, span): (usize, usize)| async move {
+            let (layer, Some(origin)) = &self.layers[position] else { return Ok(()) };
+            if layer.cached.has(span) || layer.is_rejected() {
+                return Ok(());
+            }
+            // The stream of a whole layer cannot pause, and would keep a permit for long.
+            let _permit = if lock(&origin.local).is_none() && layer.index().layout == Layout::Seekable {
+                self.take_turn(pauses_since).await
+            } else {
+                None
+            };
+            if !layer.cached.has(span) {
+                layer.get(origin, span, false).await?;
+            }
+            if layer.cached.has(span) {
+                Ok(())
+            } else {
+                Err(Error::Unavailable("a span was not cached".to_owned()))
+            }
+        };
+        stream::iter(spans).map(get).buffer_unordered(DOWNLOADS_MAX).try_collect().await
+    }
+
+    /// Waits for a permit to download a span, and with `pauses_since` until readers have been quiet.
+    async fn take_turn(&self, pauses_since: Option<Duration>) -> Option<SemaphorePermit<'_>> {
+        let clock = &self.shared.runtime.clock;
+        let sum = |count: fn(&Layer) -> u64| self.layers.iter().map(|(layer, _)| count(layer)).sum::<u64>();
+        loop {
+            let permit = self.shared.downloads.acquire().await.ok();
+            let misses = sum(|layer| layer.misses.load(Ordering::Relaxed));
+            let wants_all = misses * MISSED_SHARE
+                >= sum(|layer| layer.index().span_count() as u64).max(MISSES_MIN * MISSED_SHARE);
+            let last_miss = Duration::from_millis(self.shared.shared.last_miss_ms.load(Ordering::Relaxed));
+            let quiet_at = pauses_since.filter(|_| !wants_all).map(|since| last_miss.max(since) + QUIET);
+            let Some(left) = quiet_at.and_then(|at| at.checked_sub(clock.monotonic())) else { return permit };
+            drop(permit);
+            clock.sleep(left + Duration::from_millis(1)).await;
+        }
+    }
+}
+
+pub(super) fn is_image_config(config: &Descriptor) -> bool {
+    matches!(config.media_type.as_str(), media_type::OCI_CONFIG | media_type::DOCKER_CONFIG)
+}

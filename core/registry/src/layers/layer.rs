@@ -1,0 +1,453 @@
+//! An open layer: reads spans from memory, the span cache, the store or a source, and verifies each.
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use dockless_index::{Builder, Compression, Decompressor, IndexError, LayerIndex, Layout};
+use dockless_runtime::{Backoff, Runtime, SingleFlight, timeout};
+use futures_util::FutureExt as _;
+use tokio::sync::watch;
+
+use super::cache::{CachedLayer, Record};
+use super::indexes::Batches;
+use super::parts::{LayerPart, PartRequest};
+use super::secret::Cipher;
+use super::{Layers, Shared, disk_error, lock, order, refusal};
+use crate::content::BlobContent;
+use crate::error::Error;
+use crate::registry::Registry;
+use crate::source::RequestContext;
+
+/// The delays between attempts to get a span.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+/// After a read has timed out, others fail at once for this long. The kernel repeats a failed read several times.
+const FAILING_FOR: Duration = Duration::from_secs(3);
+/// The most spans that are fetched ahead of a sequential reader.
+const READ_AHEAD_MAX: usize = 4;
+
+/// Where a layer gets its spans.
+#[derive(Clone)]
+pub(super) struct Origin {
+    pub(super) registry: Registry,
+    pub(super) context: RequestContext,
+    /// The blob in this node's store. It stays readable if garbage collection deletes it.
+    pub(super) local: Arc<Mutex<Option<BlobContent>>>,
+}
+
+pub(super) struct Layer {
+    pub(super) cached: CachedLayer,
+    pub(super) record: Mutex<Record>,
+    /// Unique in this process.
+    pub(super) serial: u64,
+    /// How often a reader had to wait for a source.
+    pub(super) misses: AtomicU64,
+    cipher: Cipher,
+    runtime: Runtime,
+    shared: Arc<Shared>,
+    read_timeout: Duration,
+    disk_free_min: u64,
+    /// Whether the index has turned out to be wrong.
+    is_rejected: AtomicBool,
+    reader: Mutex<ReaderState>,
+    decompressing: SingleFlight<usize, Result<Bytes, Error>>,
+    fetching: SingleFlight<usize, Result<Option<Bytes>, Error>>,
+    streaming: SingleFlight<(), Result<(), Error>>,
+    /// Changes whenever the stream of the whole layer makes progress.
+    streamed: watch::Sender<()>,
+}
+
+#[derive(Default)]
+struct ReaderState {
+    /// The span after the one that was read last, and how many consecutive ones were read.
+    next: usize,
+    streak: usize,
+    failing_until: Duration,
+    /// The spans that are in the order file.
+    noted: Vec<usize>,
+}
+
+impl Layer {
+    pub(super) fn new(layers: &Layers, cached: CachedLayer, record: Record, cipher: Cipher) -> Arc<Self> {
+        Arc::new(Self {
+            cached,
+            record: Mutex::new(record),
+            serial: layers.shared.next_serial.fetch_add(1, Ordering::Relaxed),
+            misses: AtomicU64::new(0),
+            cipher,
+            runtime: layers.runtime.clone(),
+            shared: layers.shared.clone(),
+            read_timeout: layers.settings.read_timeout,
+            disk_free_min: layers.disk_free_min,
+            is_rejected: AtomicBool::new(false),
+            reader: Mutex::default(),
+            decompressing: SingleFlight::default(),
+            fetching: SingleFlight::default(),
+            streaming: SingleFlight::default(),
+            streamed: watch::Sender::new(()),
+        })
+    }
+
+    pub(super) fn index(&self) -> &LayerIndex {
+        self.cached.index()
+    }
+
+    pub(super) fn is_rejected(&self) -> bool {
+        self.is_rejected.load(Ordering::Relaxed)
+    }
+
+    /// The bytes of the tar archive from `offset` to the end of their span. `is_start` records the order of reads.
+    pub(super) async fn read_tar(
+        self: &Arc<Self>,
+        origin: Option<&Origin>,
+        offset: u64,
+        is_start: bool,
+    ) -> Result<Bytes, Error> {
+        let (index, span) = (self.index(), self.index().span_at_tar(offset));
+        if self.is_rejected() {
+            return Err(Error::Internal(format!(
+                "the index of the layer {} was wrong: mount the image again",
+                index.digest
+            )));
+        }
+        if span == index.span_count() {
+            return Ok(Bytes::new());
+        }
+        let tar = match self.shared.decompressed.get(&(self.serial, span)) {
+            Some(tar) => tar,
+            None => {
+                let (layer, origin) = (self.clone(), origin.cloned());
+                self.decompressing.join(span, || Box::pin(layer.decompress(origin, span, is_start))).await?
+            }
+        };
+        Ok(tar.slice((offset - index.tar_range(span).start) as usize..))
+    }
+
+    async fn decompress(
+        self: Arc<Self>,
+        origin: Option<Origin>,
+        span: usize,
+        is_start: bool,
+    ) -> Result<Bytes, Error> {
+        if let Some(origin) = &origin {
+            self.read_ahead(origin, span);
+        }
+        let (plain, layer) = (self.read_stored(origin.as_ref(), span).await?, self.clone());
+        let decompress = move || {
+            if is_start {
+                layer.note_read(span);
+            }
+            layer.cached.decompress(span, plain)
+        };
+        let tar = self.runtime.blocking("decompress a span", decompress).await?;
+        let tar = tar.map_err(|error| refusal(&self.index().digest, &error))?;
+        self.shared.decompressed.insert_with_cost((self.serial, span), tar.clone(), tar.len() as u64);
+        Ok(tar)
+    }
+
+    fn read_ahead(self: &Arc<Self>, origin: &Origin, span: usize) {
+        let streak = {
+            let mut reader = lock(&self.reader);
+            reader.streak = if span == reader.next { reader.streak + 1 } else { 0 };
+            reader.next = span + 1;
+            reader.streak
+        };
+        if lock(&origin.local).is_some() || self.index().layout != Layout::Seekable {
+            return;
+        }
+        let ahead = (span + 1..self.index().span_count()).take(streak.saturating_sub(1).min(READ_AHEAD_MAX));
+        for span in ahead.filter(|span| !self.cached.has(*span)) {
+            self.runtime.spawn("read ahead", self.fetch(origin, span, true).map(drop));
+        }
+    }
+
+    /// Blocks.
+    fn note_read(&self, span: usize) {
+        let mut reader = lock(&self.reader);
+        if reader.noted.len() < order::OFFSETS_MAX && !reader.noted.contains(&span) {
+            reader.noted.push(span);
+            let offset = self.index().stored_range(span).start;
+            let _: std::io::Result<()> =
+                order::append(&*self.runtime.disk, &self.cached.directory, &[offset]);
+        }
+    }
+
+    /// A span from the cache, decrypted and not decompressed.
+    pub(super) async fn read_cached(self: &Arc<Self>, span: usize) -> Result<Option<Bytes>, Error> {
+        if !self.cached.has(span) {
+            return Ok(None);
+        }
+        let layer = self.clone();
+        Ok(self.runtime.blocking("read a span", move || layer.cached.read(span)).await?)
+    }
+
+    /// A span for a reader who waits. Fails after the read timeout without progress.
+    pub(super) async fn read_stored(
+        self: &Arc<Self>,
+        origin: Option<&Origin>,
+        span: usize,
+    ) -> Result<Bytes, Error> {
+        let (clock, mut progress, mut backoff) = (&*self.runtime.clock, self.streamed.subscribe(), RETRY);
+        let mut deadline = clock.monotonic() + self.read_timeout;
+        let mut error = Error::Unavailable("no source answered in time".to_owned());
+        loop {
+            if let Some(plain) = self.read_cached(span).await? {
+                return Ok(plain);
+            }
+            if progress.has_changed().unwrap_or(false) {
+                progress.mark_unchanged();
+                deadline = clock.monotonic() + self.read_timeout;
+            }
+            let (now, digest) = (clock.monotonic(), &self.index().digest);
+            if now >= deadline {
+                tracing::warn!(layer = %digest, span, %error, "a span cannot be read");
+                lock(&self.reader).failing_until = now + FAILING_FOR;
+            }
+            if now < lock(&self.reader).failing_until {
+                return Err(Error::Unavailable(format!(
+                    "a part of the layer {digest} is unreachable: {error}"
+                )));
+            }
+            let attempt = async {
+                let origin = origin.ok_or_else(|| Error::Unavailable("the node does not run".to_owned()))?;
+                let _waiting = lock(&origin.local).is_none().then(|| Miss::begin(self));
+                self.get(origin, span, true).await
+            };
+            match timeout(clock, deadline.saturating_sub(now), attempt).await {
+                Ok(Ok(Some(plain))) => return Ok(plain),
+                Ok(Ok(None)) | Err(_) => {}
+                Ok(Err(failed)) => {
+                    error = failed;
+                    clock.sleep(backoff.next_delay(&*self.runtime.entropy)).await;
+                }
+            }
+        }
+    }
+
+    /// One attempt to get a span into the cache. `None` if it came with the stream of the whole layer.
+    pub(super) async fn get(
+        self: &Arc<Self>,
+        origin: &Origin,
+        span: usize,
+        is_urgent: bool,
+    ) -> Result<Option<Bytes>, Error> {
+        if self.index().layout == Layout::Seekable
+            && let Some(plain) = self.fetch(origin, span, is_urgent).await?
+        {
+            return Ok(Some(plain));
+        }
+        let (mut progress, mut stream) = (self.streamed.subscribe(), None);
+        while !self.cached.has(span) {
+            let stream = stream.get_or_insert_with(|| self.stream(origin));
+            tokio::select! {
+                ended = stream => return ended.map(|()| None),
+                _ = progress.changed() => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// Gets one span from the store or from a source. `None` if no source sends ranges of this layer.
+    fn fetch(
+        self: &Arc<Self>,
+        origin: &Origin,
+        span: usize,
+        is_urgent: bool,
+    ) -> impl Future<Output = Result<Option<Bytes>, Error>> + use<> {
+        let (layer, origin) = (self.clone(), origin.clone());
+        self.fetching.join(span, || {
+            Box::pin(async move {
+                let (range, local) = (layer.index().stored_range(span), lock(&origin.local).clone());
+                if let Some(content) = local
+                    && let Ok(stored) = read_range(&content, range.clone()).await
+                {
+                    // A reader finds the span in the store again; only a mount copies it.
+                    if let Some(plain) = layer.accept(span, stored, !is_urgent).await? {
+                        return Ok(Some(plain));
+                    }
+                }
+                let request = PartRequest::new(
+                    &origin.context,
+                    &layer.index().digest,
+                    LayerPart::Range { range, is_urgent },
+                );
+                let is_right = |stored: &Bytes| layer.cached.verify(span, stored.clone()).is_some();
+                match origin.registry.ask_sources(&request, &is_right).await? {
+                    Some(stored) => layer.accept(span, stored, true).await,
+                    None => Ok(None),
+                }
+            })
+        })
+    }
+
+    /// Verifies the bytes of a span, and caches them if the disk has room.
+    async fn accept(
+        self: &Arc<Self>,
+        span: usize,
+        stored: Bytes,
+        caches: bool,
+    ) -> Result<Option<Bytes>, Error> {
+        let layer = self.clone();
+        let accept = move || {
+            let plain = layer.cached.verify(span, stored)?;
+            if caches && let Err(error) = layer.write(span, plain.clone()) {
+                tracing::debug!(%error, "a span is not cached");
+            }
+            Some(plain)
+        };
+        Ok(self.runtime.blocking("verify a span", accept).await?)
+    }
+
+    /// Blocks.
+    fn write(&self, span: usize, plain: Bytes) -> std::io::Result<()> {
+        self.shared.written.fetch_add(plain.len() as u64, Ordering::Relaxed);
+        self.cached.write(&*self.runtime.disk, span, plain, self.disk_free_min)
+    }
+
+    /// Fills the cache from the whole layer, read from its beginning. It goes on if the caller gives up.
+    fn stream(self: &Arc<Self>, origin: &Origin) -> impl Future<Output = Result<(), Error>> + Unpin + use<> {
+        let (layer, origin) = (self.clone(), origin.clone());
+        let filling = self.streaming.join((), || Box::pin(async move { layer.fill(&origin).await }));
+        self.runtime.spawn("stream a layer", filling.clone().map(drop));
+        filling
+    }
+
+    async fn fill(self: &Arc<Self>, origin: &Origin) -> Result<(), Error> {
+        let (index, local) = (self.index(), lock(&origin.local).clone());
+        let content = match local {
+            Some(content) => content,
+            None => origin.registry.mirror.open_blob(&origin.context, &index.digest).await?,
+        };
+        let compression =
+            if index.layout == Layout::Unpacked { index.compression } else { Compression::None };
+        let decompressor = Decompressor::new(compression).map_err(|error| refusal(&index.digest, &error))?;
+        let mut filler = Filler { layer: self.clone(), decompressor, span: 0, pending: BytesMut::new() };
+        let mut batches = Batches::new(content, self.cipher.clone());
+        while let Some(batch) = batches.next().await? {
+            let push = move || batch.plain().try_for_each(|piece| filler.push(&piece)).map(|()| filler);
+            filler = self.runtime.blocking("unpack a layer", push).await??;
+            self.streamed.send_replace(());
+        }
+        if filler.span == index.span_count() {
+            Ok(())
+        } else {
+            Err(refusal(&index.digest, &IndexError::Damaged))
+        }
+    }
+
+    /// Checks an index from another node against the complete layer. A wrong one is deleted, and fails all reads.
+    pub(super) async fn check(self: &Arc<Self>, origin: &Origin) -> Result<(), Error> {
+        let index = self.index();
+        let mut builder = Builder::new(index.digest.clone(), index.tar_size(), Layout::Seekable);
+        for span in 0..index.span_count() {
+            let (plain, layer) = (self.read_stored(Some(origin), span).await?, self.clone());
+            let _permit = origin.registry.layers.builds.acquire().await;
+            let push = move || {
+                builder.and_then(|mut builder| {
+                    builder.push(&layer.cached.decompress(span, plain)?).map(|()| builder)
+                })
+            };
+            builder = self.runtime.blocking("check an index", push).await?;
+        }
+        let layer = self.clone();
+        let compare = move || -> Result<bool, IndexError> {
+            let file = builder?.finish()?;
+            let (actual, range) =
+                LayerIndex::decode(&file).map(|actual| (actual.clone(), actual.entries_range()))?;
+            let entries = actual.entries(&file[range.start as usize..range.end as usize])?;
+            Ok(actual.compression == Compression::None
+                && actual.diff_id == layer.index().diff_id
+                && entries == layer.cached.entries()?)
+        };
+        if self.runtime.blocking("check an index", compare).await? == Ok(true) {
+            lock(&self.record).is_verified = true;
+            return self.save().await;
+        }
+        tracing::error!(layer = %index.digest, "the index from another node does not match the layer; its mounts fail now");
+        self.is_rejected.store(true, Ordering::Relaxed);
+        origin.registry.layers.reject(self).await
+    }
+
+    /// Writes the record, which also notes the time of use.
+    pub(super) async fn save(self: &Arc<Self>) -> Result<(), Error> {
+        let layer = self.clone();
+        let save = move || {
+            let mut record = lock(&layer.record);
+            record.bytes = layer.cached.present_bytes() + layer.cached.index_bytes();
+            record.write(&*layer.runtime.disk, &layer.cached.directory)
+        };
+        self.runtime.blocking("note a layer's use", save).await?.map_err(disk_error)
+    }
+}
+
+/// While a reader waits for a source, and shortly after, background downloads pause.
+struct Miss<'a>(&'a Layer);
+
+impl<'a> Miss<'a> {
+    fn begin(layer: &'a Layer) -> Self {
+        layer.misses.fetch_add(1, Ordering::Relaxed);
+        let miss = Self(layer);
+        miss.note();
+        miss
+    }
+
+    fn note(&self) {
+        self.0
+            .shared
+            .last_miss_ms
+            .store(self.0.runtime.clock.monotonic().as_millis() as u64, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Miss<'_> {
+    fn drop(&mut self) {
+        self.note();
+    }
+}
+
+/// Cuts the stream of a whole layer into spans. Blocks.
+struct Filler {
+    layer: Arc<Layer>,
+    decompressor: Decompressor,
+    span: usize,
+    pending: BytesMut,
+}
+
+impl Filler {
+    fn push(&mut self, mut input: &[u8]) -> Result<(), Error> {
+        let index = self.layer.index();
+        let damaged = || refusal(&index.digest, &IndexError::Damaged);
+        while let Some(output) = self.decompressor.step(&mut input).map_err(|_| damaged())? {
+            self.pending.extend_from_slice(output);
+            while !self.pending.is_empty() {
+                let range = (self.span < index.span_count())
+                    .then(|| index.stored_range(self.span))
+                    .ok_or_else(damaged)?;
+                let length = (range.end - range.start) as usize;
+                if self.pending.len() < length {
+                    break;
+                }
+                let plain = self.pending.split_to(length).freeze();
+                if !self.layer.cached.has(self.span) {
+                    index.verify(self.span, &plain).then_some(()).ok_or_else(damaged)?;
+                    self.layer.write(self.span, plain).map_err(disk_error)?;
+                }
+                self.span += 1;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The bytes of a range, which must be within the blob.
+pub(super) async fn read_range(content: &BlobContent, range: Range<u64>) -> Result<Bytes, Error> {
+    let length = (range.end - range.start) as usize;
+    let mut bytes = BytesMut::with_capacity(length);
+    while bytes.len() < length {
+        let piece = content.read(range.start + bytes.len() as u64).await?;
+        bytes.extend_from_slice(&piece[..piece.len().min(length - bytes.len())]);
+    }
+    Ok(bytes.freeze())
+}

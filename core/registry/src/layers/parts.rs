@@ -1,0 +1,223 @@
+//! The parts of layers that nodes exchange: asks sources for them, and answers other nodes.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dockless_index::Layout;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::Disk;
+use serde::{Deserialize, Serialize};
+
+use super::layer::{Layer, read_range};
+use super::secret::Cipher;
+use super::{lock, order};
+use crate::error::Error;
+use crate::registry::Registry;
+use crate::source::RequestContext;
+
+/// The type of a response with an index or an order.
+pub const PART_MEDIA_TYPE: &str = "application/vnd.dockless.layer-part.v1";
+
+/// The longest range, which is the longest span.
+const RANGE_BYTES_MAX: u64 = 16 << 20;
+
+/// A request for a part of a layer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartRequest {
+    /// A repository that has the layer.
+    pub repository: RepositoryName,
+    /// The layer.
+    pub digest: Digest,
+    /// The part.
+    pub part: LayerPart,
+}
+
+/// A part of a layer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LayerPart {
+    /// The order in which containers have read it, which may be empty. An answer shows that the repository has the layer.
+    Order,
+    /// Its index. It must come from a node that has verified the whole layer, and that may write the repository's names.
+    Index {
+        /// Which key it is encrypted with, for an encrypted layer.
+        key_id: Option<String>,
+    },
+    /// Some of its bytes.
+    Range {
+        /// A span.
+        range: Range<u64>,
+        /// Whether a reader waits for them.
+        is_urgent: bool,
+    },
+}
+
+impl LayerPart {
+    /// What follows the digest in the path of a blob, to ask a registry for this part.
+    #[must_use]
+    pub fn path_suffix(&self) -> String {
+        match self {
+            Self::Order => ".order".to_owned(),
+            Self::Index { key_id: None } => ".index".to_owned(),
+            Self::Index { key_id: Some(id) } => format!(".index-{id}"),
+            Self::Range { .. } => String::new(),
+        }
+    }
+
+    /// Splits the last component of such a path into digest and part.
+    #[must_use]
+    pub fn from_path(text: &str) -> Option<(Digest, Self)> {
+        let (digest, suffix) = text.rsplit_once('.')?;
+        let part = match suffix {
+            "order" => Self::Order,
+            "index" => Self::Index { key_id: None },
+            _ => Self::Index { key_id: Some(suffix.strip_prefix("index-")?.to_owned()) },
+        };
+        Some((Digest::parse(digest).ok()?, part))
+    }
+}
+
+impl PartRequest {
+    pub(super) fn new(context: &RequestContext, digest: &Digest, part: LayerPart) -> Self {
+        Self { repository: context.repository.clone(), digest: digest.clone(), part }
+    }
+}
+
+impl Registry {
+    /// Asks one source after the other. An error only if none had the part and one gave no answer.
+    pub(super) async fn ask_sources(
+        &self,
+        request: &PartRequest,
+        is_right: &(dyn Fn(&Bytes) -> bool + Sync),
+    ) -> Result<Option<Bytes>, Error> {
+        let mut failure = None;
+        for source in self.mirror.sources_of(&request.repository) {
+            let label = &source.traits().label;
+            match source.layer_part(request, is_right).await {
+                Ok(None) => {}
+                Ok(Some(bytes)) => {
+                    self.layers
+                        .shared
+                        .received
+                        .get_or_create(&[("source", label.clone())])
+                        .inc_by(bytes.len() as u64);
+                    return Ok(Some(bytes));
+                }
+                Err(error) => failure = Some(Error::Unavailable(format!("{label}: {error}"))),
+            }
+        }
+        failure.map_or(Ok(None), Err)
+    }
+
+    /// Answers a node that mirrors this one. Applies the trust policy, and gets the index from a source if necessary.
+    pub async fn pull_layer_part(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+        part: LayerPart,
+    ) -> Result<Bytes, Error> {
+        self.admit_blob(context, digest).await?;
+        let request = PartRequest::new(context, digest, part);
+        if let Some(bytes) = self.layer_part(&request).await? {
+            return Ok(bytes);
+        }
+        self.ask_sources(&request, &|_| true).await?.ok_or(Error::BlobUnknown)
+    }
+
+    /// Answers another node from the store or the span cache; `None` if this node does not have the part. Asks no source,
+    /// and checks neither access nor the trust policy.
+    pub async fn layer_part(&self, request: &PartRequest) -> Result<Option<Bytes>, Error> {
+        let PartRequest { repository, digest, part } = request;
+        let content = match self.local.blob(repository, digest).await {
+            Ok((content, _)) => content,
+            Err(Error::BlobUnknown) => return self.cached_part(request).await,
+            Err(error) => return Err(error),
+        };
+        let directory = self.layers.index_directory(digest)?;
+        match part {
+            LayerPart::Order => {
+                // Containers on this node record their reads in the span cache.
+                let cached = self.span_directory(repository, digest, None)?;
+                let both = move |disk: &dyn Disk| {
+                    Ok([order::read(disk, &cached), order::read(disk, &directory)].concat().into())
+                };
+                self.layers.on_disk(both).await.map(Some)
+            }
+            LayerPart::Index { key_id: None } => {
+                match self.own_index(repository, digest, &Cipher(None)).await {
+                    Err(Error::ManifestInvalid(_)) => Ok(None),
+                    index => index,
+                }
+            }
+            LayerPart::Index { key_id: Some(id) }
+                if id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()) =>
+            {
+                self.layers.stored_index(digest, Some(id)).await
+            }
+            LayerPart::Range { range, is_urgent }
+                if range.start < range.end
+                    && range.end <= content.size
+                    && range.end - range.start <= RANGE_BYTES_MAX =>
+            {
+                let (bytes, offset) = (read_range(&content, range.clone()).await?, range.start);
+                if *is_urgent {
+                    let _: Result<(), Error> =
+                        self.layers.on_disk(move |disk| order::append(disk, &directory, &[offset])).await;
+                }
+                Ok(Some(bytes))
+            }
+            LayerPart::Index { .. } | LayerPart::Range { .. } => Ok(None),
+        }
+    }
+
+    async fn cached_part(&self, request: &PartRequest) -> Result<Option<Bytes>, Error> {
+        let Some(layer) = self.cached_layer(request).await? else { return Ok(None) };
+        let (index, cached) = (layer.index(), layer.clone());
+        match &request.part {
+            LayerPart::Order => {
+                self.layers
+                    .on_disk(move |disk| Ok(Some(order::read(disk, &cached.cached.directory).into())))
+                    .await
+            }
+            LayerPart::Index { .. } if lock(&layer.record).is_verified => {
+                self.layers.on_disk(move |_| cached.cached.index_file().map(Some)).await
+            }
+            LayerPart::Range { range, .. } if index.layout == Layout::Seekable => {
+                let span = index.span_at_stored(range.start);
+                if span == index.span_count() || index.stored_range(span) != *range {
+                    return Ok(None);
+                }
+                Ok(layer
+                    .read_cached(span)
+                    .await?
+                    .map(|plain| layer.cached.data_cipher.apply(range.start, plain)))
+            }
+            LayerPart::Index { .. } | LayerPart::Range { .. } => Ok(None),
+        }
+    }
+
+    /// A layer that the span cache has for the repository. An encrypted one can be read only while it is open.
+    async fn cached_layer(&self, request: &PartRequest) -> Result<Option<Arc<Layer>>, Error> {
+        let PartRequest { repository, digest, part } = request;
+        let plain = self.span_directory(repository, digest, None)?;
+        let layer = match part {
+            LayerPart::Index { key_id: Some(id) } => {
+                self.layers.open_now(&self.span_directory(repository, digest, Some(id))?)
+            }
+            LayerPart::Index { key_id: None } => self.layers.open_cached(&plain, &Cipher(None)).await?,
+            _ => match self.layers.open_cached(&plain, &Cipher(None)).await? {
+                Some(layer) => Some(layer),
+                None => {
+                    let open: Vec<_> =
+                        lock(&self.layers.open).values().filter_map(std::sync::Weak::upgrade).collect();
+                    open.into_iter().find(|layer| layer.index().digest == *digest && !layer.is_rejected())
+                }
+            },
+        };
+        // The image may have been deleted since.
+        let is_in_use = self.local.view()?.referenced_by(repository, digest)?.is_some();
+        let layer = layer.filter(|layer| is_in_use && lock(&layer.record).repositories.contains(repository));
+        Ok(layer.inspect(|layer| self.layers.recent.insert(layer.cached.directory.clone(), layer.clone())))
+    }
+}

@@ -1,0 +1,83 @@
+//! Answers a client's request for a small range of a remote layer from its spans.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use dockless_index::Layout;
+use dockless_oci::Digest;
+use dockless_runtime::timeout;
+use dockless_store::{Blob, BlobRead, StoreError};
+
+use super::layer::{Layer, Origin};
+use super::lock;
+use super::open::IfUnindexed;
+use super::secret::Cipher;
+use crate::content::{BlobBody, BlobContent};
+use crate::error::Error;
+use crate::registry::Registry;
+use crate::source::RequestContext;
+
+/// The most bytes of a request that is answered from spans. A client that asks for more is pulling the layer.
+pub const SPAN_RANGE_BYTES_MAX: u64 = 8 << 20;
+
+/// How long a source may take to provide the index.
+const INDEX_WITHIN: Duration = Duration::from_secs(10);
+
+impl Registry {
+    /// A layer that this node does not store, read span by span; `None` if it is here or has no index. Applies the trust
+    /// policy.
+    pub async fn blob_in_spans(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+    ) -> Result<Option<BlobContent>, Error> {
+        let is_remote = self.serves_clients
+            && !self.mirror.is_empty()
+            && self.local.blob_size(&context.repository, digest).is_err();
+        if !is_remote || self.mirror.downloads.find(&context.repository, digest).is_some() {
+            return Ok(None);
+        }
+        self.admit_blob(context, digest).await?;
+        let open = self.open_layer(context, digest, &Cipher(None), IfUnindexed::Fail);
+        let layer = timeout(&*self.local.runtime.clock, INDEX_WITHIN, open).await.ok().and_then(Result::ok);
+        let Some(layer) = layer.filter(|layer| layer.index().layout == Layout::Seekable) else {
+            return Ok(None);
+        };
+        let (size, origin) = (layer.index().size, self.origin(context, digest).await);
+        let blob = Blob::new(size, Arc::new(Spans { layer, origin, last: Mutex::default() }));
+        Ok(Some(BlobContent { size, body: BlobBody::File(blob) }))
+    }
+}
+
+struct Spans {
+    layer: Arc<Layer>,
+    origin: Origin,
+    /// The span that was read last, and where it begins.
+    last: Mutex<(u64, Bytes)>,
+}
+
+#[async_trait]
+impl BlobRead for Spans {
+    fn try_read(&self, offset: u64, max: usize) -> Option<Result<Bytes, StoreError>> {
+        let (start, bytes) = &*lock(&self.last);
+        let from = usize::try_from(offset.checked_sub(*start)?).ok().filter(|from| *from < bytes.len())?;
+        Some(Ok(bytes.slice(from..bytes.len().min(from + max))))
+    }
+
+    async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
+        if let Some(read) = self.try_read(offset, max) {
+            return read;
+        }
+        let span = self.layer.index().span_at_stored(offset);
+        let bytes = self.layer.read_stored(Some(&self.origin), span).await;
+        let (start, bytes) = (
+            self.layer.index().stored_range(span).start,
+            bytes.map_err(|error| StoreError::Io(error.to_string()))?,
+        );
+        *lock(&self.last) = (start, bytes.clone());
+        let from = (offset - start) as usize;
+        Ok(bytes.slice(from..bytes.len().min(from + max)))
+    }
+}

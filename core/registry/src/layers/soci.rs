@@ -1,0 +1,125 @@
+//! The SOCI view: stores the indexes of an image once more as a referrer that soci-snapshotter reads. Every node writes
+//! the same bytes, and the referrer is replicated and collected like any other.
+
+use bytes::Bytes;
+use dockless_index::{LayerIndex, soci};
+use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, media_type};
+use serde_json::json;
+
+use super::layer::read_range;
+use super::refusal;
+use super::secret::Cipher;
+use crate::access::Caller;
+use crate::error::Error;
+use crate::push::PutRequest;
+use crate::registry::Registry;
+use crate::source::RequestContext;
+
+const ARTIFACT_TYPE: &str = "application/vnd.amazon.soci.index.v1+json";
+/// A smaller layer is pulled faster than its index is used.
+const LAYER_BYTES_MIN: u64 = 1 << 20;
+/// Repositories and manifests that are read at once.
+const PAGE: usize = 500;
+
+impl Registry {
+    /// A mirror shows what its upstream registry has, and nothing else.
+    pub(super) fn has_soci_view(&self, repository: &RepositoryName) -> bool {
+        self.layers.settings.soci.iter().any(|pattern| pattern.matches(repository.as_str()))
+            && !self.is_mirrored(repository)
+            && !self.settings().read_only
+    }
+
+    /// For the images from before the view was switched on.
+    pub(super) async fn publish_all_soci_indexes(&self) -> Result<(), Error> {
+        let mut last = None::<RepositoryName>;
+        while !self.layers.settings.soci.is_empty() {
+            let page = self.local.view()?.repositories(last.as_ref().map(RepositoryName::as_str), PAGE)?;
+            let Some(end) = page.last().cloned() else { break };
+            for repository in page.iter().filter(|repository| self.has_soci_view(repository)) {
+                let mut after = None;
+                loop {
+                    let manifests = self.local.view()?.manifests(repository, after.as_ref(), PAGE)?;
+                    let Some(end) = manifests.last().cloned() else { break };
+                    for digest in manifests {
+                        self.publish_soci_index(repository, &digest).await;
+                    }
+                    after = Some(end);
+                }
+            }
+            last = Some(end);
+        }
+        Ok(())
+    }
+
+    /// Gives an image its SOCI index, if the view is on and its layers are here.
+    pub(super) async fn publish_soci_index(&self, repository: &RepositoryName, image: &Digest) {
+        if self.has_soci_view(repository)
+            && let Err(error) = self.try_to_publish(repository, image).await
+        {
+            tracing::info!(%repository, %image, %error, "an image gets no SOCI index");
+        }
+    }
+
+    async fn try_to_publish(&self, repository: &RepositoryName, image: &Digest) -> Result<(), Error> {
+        let Some(layers) = self.layers_of(repository, image).await else { return Ok(()) };
+        if !self.referrers(repository, image, &[ARTIFACT_TYPE.to_owned()], None)?.descriptors.is_empty() {
+            return Ok(());
+        }
+        let (caller, mut ztocs) = (Caller::administrator(), Vec::new());
+        let is_gzip = |layer: &&Descriptor| {
+            matches!(layer.media_type.as_str(), media_type::OCI_LAYER_GZIP | media_type::DOCKER_LAYER)
+        };
+        for layer in layers.iter().filter(is_gzip).filter(|layer| layer.size >= LAYER_BYTES_MIN) {
+            let Some(ztoc) = self.ztoc(repository, &layer.digest).await? else { continue };
+            let (size, digest) =
+                (ztoc.len() as u64, self.store_blob(&caller, repository, ztoc.into()).await?);
+            let annotations = [
+                ("com.amazon.soci.image-layer-digest".to_owned(), layer.digest.to_string()),
+                ("com.amazon.soci.image-layer-mediaType".to_owned(), layer.media_type.clone()),
+            ];
+            ztocs.push(Descriptor {
+                annotations: Some(annotations.into()),
+                ..Descriptor::new("application/octet-stream", digest, size)
+            });
+        }
+        if ztocs.is_empty() {
+            return Ok(());
+        }
+        let subject = self.local.manifest_head(repository, &Reference::Digest(image.clone()))?;
+        let config = self.store_blob(&caller, repository, Bytes::from_static(b"{}")).await?;
+        let manifest = json!({
+            "schemaVersion": 2,
+            "mediaType": media_type::OCI_MANIFEST,
+            "config": Descriptor::new(ARTIFACT_TYPE, config, 2),
+            "layers": ztocs,
+            "subject": Descriptor::new(subject.media_type, subject.digest, subject.size),
+            "annotations": { "com.amazon.soci.build-tool-identifier": soci::BUILD_TOOL },
+        });
+        let bytes = Bytes::from(manifest.to_string());
+        let request = PutRequest {
+            reference: Reference::Digest(Digest::sha256(&bytes)),
+            tags: Vec::new(),
+            content_type: Some(media_type::OCI_MANIFEST.to_owned()),
+            bytes,
+            if_match: None,
+        };
+        self.put_manifest(&RequestContext::by_owner(repository), request).await.map(drop)
+    }
+
+    /// `None` for a layer that SOCI cannot read, and therefore pulls.
+    async fn ztoc(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<Vec<u8>>, Error> {
+        let file = self.own_index(repository, digest, &Cipher(None)).await?.ok_or(Error::BlobUnknown)?;
+        let index = LayerIndex::decode_head(&file).map_err(|error| refusal(digest, &error))?;
+        if !soci::is_supported(&index) {
+            return Ok(None);
+        }
+        let ((content, _), runtime) = (self.local.blob(repository, digest).await?, &self.local.runtime);
+        let mut digests = Vec::new();
+        for range in soci::span_ranges(&index) {
+            let bytes = read_range(&content, range).await?;
+            digests.push(runtime.blocking("hash a span", move || Digest::sha256(&bytes)).await?);
+        }
+        let ztoc = runtime.blocking("write a ztoc", move || soci::ztoc(&file, &digests)).await?;
+        ztoc.map(Some).map_err(|error| refusal(digest, &error))
+    }
+}

@@ -1,0 +1,219 @@
+//! Creates the mounts of an image: FUSE, then EROFS, then an overlay that takes the writes.
+//!
+//! The lower mounts are made in a temporary directory, which is detached afterwards. They live as long as the top one, so
+//! a plain `umount` releases everything.
+
+#![expect(clippy::disallowed_methods, reason = "mount points are not data, and cannot be simulated")]
+
+use std::ffi::{CString, OsString};
+use std::os::unix::ffi::OsStringExt as _;
+use std::os::unix::fs::{MetadataExt as _, chown};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{fs, io};
+
+use dockless_fuse::MountOptions;
+use dockless_runtime::Runtime;
+use dockless_runtime::entropy::hex_id;
+use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount};
+
+use crate::client::Client;
+use crate::{Error, Form};
+
+/// What the source of an image's mount begins with; the image's name follows.
+const SOURCE_PREFIX: &str = "dockless:";
+
+/// How to mount an image.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Whether writes are refused. Otherwise they go to memory, until the image is unmounted.
+    pub read_only: bool,
+    /// Whether to use plain FUSE even if the kernel has EROFS.
+    pub plain_fuse: bool,
+}
+
+/// Mounts the image that `node` has opened as `name`. Without root it is read-only plain FUSE.
+///
+/// # Errors
+/// Nothing stays mounted then.
+pub async fn mount_image(
+    runtime: &Runtime,
+    node: &Client,
+    name: &str,
+    target: &Path,
+    options: Options,
+) -> Result<Form, Error> {
+    let source = format!("{SOURCE_PREFIX}{name}");
+    if !rustix::process::geteuid().is_root() {
+        mount_fuse(node, Form::Fuse, (target, target), &source).await?;
+        return Ok(Form::Fuse);
+    }
+    let staging = Staging::new(runtime)?;
+    let [lower, upper, work] = ["lower", "upper", "work"].map(|name| staging.0.join(name));
+    [&lower, &upper, &work].into_iter().try_for_each(fs::create_dir)?;
+    let form = mount_read_only(runtime, node, (&lower, target), options.plain_fuse).await?;
+    let target = target.to_owned();
+    let overlay = move || {
+        copy_metadata(&lower, &upper)?;
+        let data =
+            format!("lowerdir={},upperdir={},workdir={}", lower.display(), upper.display(), work.display());
+        let flags = if options.read_only { MountFlags::RDONLY } else { MountFlags::empty() };
+        mount(source, &target, "overlay", flags, &*CString::new(data)?).map_err(|error| {
+            io::Error::other(format!(
+                "cannot mount an overlay on `{}`: {error}; run `modprobe overlay`",
+                target.display()
+            ))
+        })
+    };
+    runtime.blocking("mount an overlay", overlay).await??;
+    Ok(form)
+}
+
+/// Mounts what `node` has opened on the first path, as EROFS if the kernel can. The second path is for lists.
+pub(crate) async fn mount_read_only(
+    runtime: &Runtime,
+    node: &Client,
+    (target, shown): (&Path, &Path),
+    plain_fuse: bool,
+) -> Result<Form, Error> {
+    if !plain_fuse {
+        let staging = Staging::new(runtime)?;
+        let (device, target) = (staging.0.join("device"), target.to_owned());
+        fs::File::create(&device)?;
+        mount_fuse(node, Form::Erofs, (&device, shown), "dockless").await?;
+        match runtime.blocking("mount EROFS", move || mount_erofs(&device, &target)).await? {
+            Ok(()) => return Ok(Form::Erofs),
+            Err(error) => tracing::info!(%error, "the kernel does not mount EROFS, so plain FUSE is used"),
+        }
+    }
+    mount_fuse(node, Form::Fuse, (target, shown), "dockless").await?;
+    Ok(Form::Fuse)
+}
+
+async fn mount_fuse(
+    node: &Client,
+    form: Form,
+    (target, shown): (&Path, &Path),
+    source: &str,
+) -> Result<(), Error> {
+    let connection = dockless_fuse::mount(target, MountOptions { source, read_only: true, trusted: true })?;
+    let served = node.serve(form, shown, connection).await;
+    if served.is_err() {
+        // Its connection is closed, so it could only give errors.
+        let _: io::Result<()> = dockless_fuse::unmount(target);
+    }
+    served
+}
+
+/// Linux mounts EROFS from a file since 6.12, and through a loop device since 6.4.
+fn mount_erofs(device: &Path, target: &Path) -> io::Result<()> {
+    match mount(device, target, "erofs", MountFlags::RDONLY, None) {
+        Err(rustix::io::Errno::NOTBLK) => {}
+        mounted => return Ok(mounted?),
+    }
+    let output = Command::new("losetup").args(["--find", "--show", "--read-only"]).arg(device).output()?;
+    if !output.status.success() {
+        return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned()));
+    }
+    let looped = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+    let mounted = mount(&looped, target, "erofs", MountFlags::RDONLY, None);
+    // A device in use is detached when its file system is unmounted.
+    Command::new("losetup").args(["--detach", &looped]).output()?;
+    Ok(mounted?)
+}
+
+/// The root of an overlay shows the metadata of its upper directory.
+pub(crate) fn copy_metadata(from: &Path, to: &Path) -> io::Result<()> {
+    let metadata = fs::metadata(from)?;
+    chown(to, Some(metadata.uid()), Some(metadata.gid()))?;
+    fs::set_permissions(to, metadata.permissions())?;
+    fs::File::open(to)?.set_modified(metadata.modified()?)
+}
+
+/// A private tmpfs for mounts that only other mounts will refer to.
+struct Staging(PathBuf);
+
+impl Staging {
+    fn new(runtime: &Runtime) -> Result<Self, Error> {
+        let name = format!("dockless-mount-{}", hex_id(&*runtime.entropy, 8));
+        let mut places = ["/run", "/tmp"].into_iter().map(|parent| Path::new(parent).join(&name));
+        let path = places.find(|path| fs::create_dir(path).is_ok());
+        let staging =
+            Self(path.ok_or_else(|| Error::Failed("neither /run nor /tmp is writable".to_owned()))?);
+        mount("dockless", &staging.0, "tmpfs", MountFlags::empty(), c"mode=700")
+            .and_then(|()| mount_change(&staging.0, MountPropagationFlags::PRIVATE))
+            .map_err(|error| {
+                Error::Failed(format!("cannot mount: {error}; this needs the capability CAP_SYS_ADMIN"))
+            })?;
+        Ok(staging)
+    }
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        let _: Result<(), _> = unmount(&self.0, UnmountFlags::DETACH);
+        let _: io::Result<()> = fs::remove_dir(&self.0);
+    }
+}
+
+/// The image that [`mount_image`] has mounted on a directory, as `REPOSITORY@DIGEST`. `directory` must be canonical.
+///
+/// # Errors
+/// The mount table cannot be read.
+pub fn mounted_image(directory: &Path) -> io::Result<Option<String>> {
+    let table = String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned();
+    let top = table
+        .lines()
+        .rev()
+        .find(|line| line.split(' ').nth(4).is_some_and(|point| unescape(point) == directory));
+    let source = top.and_then(|line| line.split_once(" - ")?.1.split(' ').nth(1));
+    Ok(source.and_then(|source| source.strip_prefix(SOURCE_PREFIX)).map(str::to_owned))
+}
+
+/// The absolute form of a path without links. It does not enter the last directory if that gives errors.
+///
+/// # Errors
+/// The path does not exist.
+pub fn canonical(path: &Path) -> io::Result<PathBuf> {
+    fs::canonicalize(path).or_else(|error| {
+        let absolute = std::path::absolute(path)?;
+        match (absolute.parent(), absolute.file_name()) {
+            (Some(parent), Some(name)) if error.kind() != io::ErrorKind::NotFound => {
+                Ok(fs::canonicalize(parent)?.join(name))
+            }
+            _ => Err(error),
+        }
+    })
+}
+
+/// The canonical path of a directory.
+///
+/// # Errors
+/// It is no directory, or cannot be read.
+pub fn directory(path: &Path) -> io::Result<PathBuf> {
+    fs::read_dir(path)?;
+    fs::canonicalize(path)
+}
+
+/// Creates a mount point, and returns its canonical path.
+///
+/// # Errors
+/// It is not an empty directory.
+pub fn mount_point(path: &Path) -> io::Result<PathBuf> {
+    fs::create_dir_all(path)?;
+    if fs::read_dir(path)?.next().is_some() {
+        return Err(io::Error::new(io::ErrorKind::DirectoryNotEmpty, "it is not empty"));
+    }
+    fs::canonicalize(path)
+}
+
+/// The mount table writes blanks and backslashes as a backslash and three octal digits.
+fn unescape(field: &str) -> PathBuf {
+    let mut parts = field.split('\\');
+    let mut bytes = Vec::from(parts.next().unwrap_or_default());
+    for (digits, rest) in parts.filter_map(|part| part.split_at_checked(3)) {
+        bytes.extend(u8::from_str_radix(digits, 8));
+        bytes.extend(rest.bytes());
+    }
+    OsString::from_vec(bytes).into()
+}

@@ -1,0 +1,320 @@
+//! The snapshots on disk: `snapshots/ID/` has `info.json`, the directory `fs`, and `work` for overlayfs. A directory
+//! without `info.json` is left from a crash. All calls but the lookups block.
+
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the directories hold containers' files, with links and mounts"
+)]
+
+use std::collections::{BTreeMap, HashSet};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fs, io};
+
+use dockless_grpc::Status;
+use dockless_runtime::disk::{create_dir_durable, remove_durable, write_file_durable};
+use dockless_runtime::{DiskFile, OpenMode, Runtime};
+use rustix::mount::{UnmountFlags, unmount};
+use serde::{Deserialize, Serialize};
+
+use super::messages::{Commit, Create, Info, Kind, Timestamp, Update};
+use crate::Error;
+
+const INFO_FILE: &str = "info.json";
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Snapshot {
+    /// The name of its directory. It is short, because the options of an overlay must fit into a page.
+    id: u64,
+    pub(super) name: String,
+    /// Empty for the lowest layer.
+    pub(super) parent: String,
+    pub(super) kind: Kind,
+    labels: BTreeMap<String, String>,
+    created_ms: u64,
+    updated_ms: u64,
+    /// The node's pin, for a lazy snapshot.
+    pub(super) pin: Option<String>,
+}
+
+impl Snapshot {
+    pub(super) fn info(&self) -> Info {
+        let time = |ms: u64| Some(Timestamp { seconds: ms / 1000 });
+        let Self { name, parent, kind, labels, created_ms, updated_ms, .. } = self.clone();
+        Info { name, parent, kind: kind.into(), created: time(created_ms), updated: time(updated_ms), labels }
+    }
+}
+
+pub(super) struct Store {
+    runtime: Runtime,
+    root: PathBuf,
+    state: Mutex<State>,
+    _lock: Arc<dyn DiskFile>,
+}
+
+#[derive(Default)]
+struct State {
+    snapshots: BTreeMap<String, Snapshot>,
+    last_id: u64,
+}
+
+impl State {
+    fn get(&self, name: &str) -> Result<&Snapshot, Status> {
+        self.snapshots.get(name).ok_or_else(|| Status::not_found(format!("there is no snapshot {name}")))
+    }
+
+    fn check_new(&self, name: &str) -> Result<(), Status> {
+        self.get(name).map_or(Ok(()), |_| Err(Status::already_exists(format!("the snapshot {name} exists"))))
+    }
+}
+
+impl Store {
+    pub(super) fn open(runtime: Runtime, root: &Path) -> Result<Self, Error> {
+        create_dir_durable(&*runtime.disk, &root.join("snapshots"))?;
+        let (root, mut state) = (fs::canonicalize(root)?, State::default());
+        if root.to_str().is_none_or(|text| text.contains([':', ',', '\\'])) {
+            return Err(Error::Failed("overlayfs cannot use a path with `:`, `,` or `\\`".to_owned()));
+        }
+        let lock = runtime.disk.open(&root.join("lock"), OpenMode::ReadWriteOrCreate)?;
+        if !lock.try_lock()? {
+            return Err(Error::Failed("another snapshotter uses it".to_owned()));
+        }
+        for entry in fs::read_dir(root.join("snapshots"))? {
+            let directory = entry?.path();
+            match fs::read(directory.join(INFO_FILE)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => remove_directory(&directory)?,
+                read => {
+                    let damaged = |error| {
+                        Error::Failed(format!(
+                            "`{}` is damaged: {error}",
+                            directory.join(INFO_FILE).display()
+                        ))
+                    };
+                    let snapshot: Snapshot = serde_json::from_slice(&read?).map_err(damaged)?;
+                    state.last_id = state.last_id.max(snapshot.id);
+                    state.snapshots.insert(snapshot.name.clone(), snapshot);
+                }
+            }
+        }
+        Ok(Self { runtime, root, state: Mutex::new(state), _lock: lock })
+    }
+
+    /// Tells this snapshotter's pins from those of others on the same node.
+    pub(super) fn owner(&self) -> String {
+        self.root.display().to_string()
+    }
+
+    pub(super) fn files(&self, snapshot: &Snapshot) -> PathBuf {
+        self.directory(snapshot).join("fs")
+    }
+
+    pub(super) fn get(&self, name: &str) -> Result<Snapshot, Status> {
+        self.state().get(name).cloned()
+    }
+
+    pub(super) fn infos(&self) -> Vec<Info> {
+        self.state().snapshots.values().map(Snapshot::info).collect()
+    }
+
+    pub(super) fn has_pin(&self, pin: &str) -> bool {
+        self.state().snapshots.values().any(|snapshot| snapshot.pin.as_deref() == Some(pin))
+    }
+
+    /// A snapshot, its parent, and so on; nothing for the empty name.
+    pub(super) fn ancestors(&self, top: &str) -> Result<Vec<Snapshot>, Status> {
+        let (state, mut found, mut name) = (self.state(), Vec::new(), top);
+        while !name.is_empty() {
+            let snapshot = state.get(name)?;
+            found.push(snapshot.clone());
+            name = &snapshot.parent;
+        }
+        Ok(found)
+    }
+
+    pub(super) fn create(
+        &self,
+        Create { key, parent, labels }: Create,
+        kind: Kind,
+        pin: Option<String>,
+    ) -> Result<Snapshot, Status> {
+        let (mut state, now_ms) = (self.state(), self.runtime.clock.unix_ms());
+        state.check_new(&key)?;
+        if !parent.is_empty() && state.get(&parent)?.kind != Kind::Committed {
+            return Err(Status::invalid_argument(format!("the parent {parent} is not committed")));
+        }
+        state.last_id += 1;
+        let snapshot = Snapshot {
+            id: state.last_id,
+            name: key,
+            parent,
+            kind,
+            labels,
+            created_ms: now_ms,
+            updated_ms: now_ms,
+            pin,
+        };
+        let files = self.files(&snapshot);
+        create_dir_durable(&*self.runtime.disk, &self.directory(&snapshot))?;
+        fs::create_dir(&files)?;
+        fs::set_permissions(&files, fs::Permissions::from_mode(0o755))?;
+        if kind == Kind::Active {
+            fs::create_dir(files.with_file_name("work"))?;
+        }
+        self.put(&mut state, snapshot)
+    }
+
+    pub(super) fn commit(&self, Commit { name, key, labels, parent }: Commit) -> Result<(), Status> {
+        let (mut state, now_ms) = (self.state(), self.runtime.clock.unix_ms());
+        state.check_new(&name)?;
+        let active = state.get(&key)?.clone();
+        if active.kind != Kind::Active {
+            return Err(Status::failed_precondition(format!("the snapshot {key} is not active")));
+        }
+        if !parent.is_empty() && parent != active.parent {
+            return Err(Status::invalid_argument("a snapshot cannot get another parent"));
+        }
+        self.put(
+            &mut state,
+            Snapshot {
+                name,
+                kind: Kind::Committed,
+                labels,
+                created_ms: now_ms,
+                updated_ms: now_ms,
+                ..active
+            },
+        )?;
+        state.snapshots.remove(&key);
+        Ok(())
+    }
+
+    pub(super) fn update(&self, Update { info, mask }: Update) -> Result<Snapshot, Status> {
+        let (info, mut state) = (info.unwrap_or_default(), self.state());
+        let mut snapshot =
+            Snapshot { updated_ms: self.runtime.clock.unix_ms(), ..state.get(&info.name)?.clone() };
+        let paths = mask.map(|mask| mask.paths).filter(|paths| !paths.is_empty());
+        for path in paths.unwrap_or_else(|| vec!["labels".to_owned()]) {
+            match path.strip_prefix("labels.").map(|label| (label, info.labels.get(label))) {
+                Some((label, Some(value))) if !value.is_empty() => {
+                    drop(snapshot.labels.insert(label.to_owned(), value.clone()))
+                }
+                Some((label, _)) => drop(snapshot.labels.remove(label)),
+                None if path == "labels" => snapshot.labels.clone_from(&info.labels),
+                None => return Err(Status::invalid_argument(format!("the field {path} cannot be changed"))),
+            }
+        }
+        self.put(&mut state, snapshot)
+    }
+
+    pub(super) fn remove(&self, name: &str) -> Result<Snapshot, Status> {
+        let mut state = self.state();
+        let snapshot = state.get(name)?.clone();
+        if state.snapshots.values().any(|child| child.parent == name) {
+            return Err(Status::failed_precondition(format!("other snapshots are built on {name}")));
+        }
+        remove_durable(&*self.runtime.disk, &self.directory(&snapshot).join(INFO_FILE))?;
+        state.snapshots.remove(name);
+        drop(state);
+        if let Err(error) = remove_directory(&self.directory(&snapshot)) {
+            tracing::warn!(name, %error, "the files of a snapshot stay until the next start");
+        }
+        Ok(snapshot)
+    }
+
+    /// The bytes and inodes of a snapshot's own files. Those of a lazy one are in the node's span cache.
+    pub(super) fn usage(&self, name: &str) -> Result<(u64, u64), Status> {
+        let snapshot = self.get(name)?;
+        let (mut bytes, mut seen) = (0, HashSet::new());
+        let mut open = Vec::from_iter(snapshot.pin.is_none().then(|| self.files(&snapshot)));
+        // A running container removes files meanwhile.
+        while let Some(path) = open.pop() {
+            let Ok(metadata) = fs::symlink_metadata(&path) else { continue };
+            if seen.insert(metadata.ino()) {
+                bytes += metadata.blocks() * 512;
+            }
+            if metadata.is_dir() {
+                open.extend(fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path()));
+            }
+        }
+        Ok((bytes, seen.len() as u64))
+    }
+
+    fn put(&self, state: &mut State, snapshot: Snapshot) -> Result<Snapshot, Status> {
+        let bytes = serde_json::to_vec(&snapshot).map_err(io::Error::from)?;
+        write_file_durable(&*self.runtime.disk, &self.directory(&snapshot).join(INFO_FILE), &bytes, true)?;
+        state.snapshots.insert(snapshot.name.clone(), snapshot.clone());
+        Ok(snapshot)
+    }
+
+    fn directory(&self, snapshot: &Snapshot) -> PathBuf {
+        self.root.join("snapshots").join(snapshot.id.to_string())
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(super) fn is_mount_point(directory: &Path) -> bool {
+    let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
+    device(directory).is_some_and(|own| Some(own) != directory.parent().and_then(device))
+}
+
+fn remove_directory(directory: &Path) -> io::Result<()> {
+    // It fails if nothing is mounted.
+    let _: Result<(), _> = unmount(directory.join("fs"), UnmountFlags::DETACH | UnmountFlags::NOFOLLOW);
+    fs::remove_dir_all(directory)
+}
+
+#[cfg(test)]
+mod tests {
+    use dockless_grpc::Code;
+
+    use super::super::messages::filter;
+    use super::*;
+
+    fn create(key: &str, parent: &str) -> Create {
+        Create { key: key.to_owned(), parent: parent.to_owned(), labels: BTreeMap::new() }
+    }
+
+    #[tokio::test]
+    async fn snapshots_survive_a_restart_and_keep_their_parents() {
+        let root = tempfile::tempdir().unwrap();
+        let store = Store::open(Runtime::real(), root.path()).unwrap();
+        let active = store.create(create("extract", ""), Kind::Active, None).unwrap();
+        std::os::unix::fs::symlink(root.path(), store.files(&active).join("link")).unwrap();
+        assert_eq!(
+            store.create(create("child", "extract"), Kind::Active, None).unwrap_err().code(),
+            Code::InvalidArgument
+        );
+        let labels = BTreeMap::from([("a.b".to_owned(), "c".to_owned())]);
+        store
+            .commit(Commit {
+                name: "base".to_owned(),
+                key: "extract".to_owned(),
+                labels,
+                parent: String::new(),
+            })
+            .unwrap();
+        store.create(create("child", "base"), Kind::Active, None).unwrap();
+        fs::create_dir_all(root.path().join("snapshots/9/fs")).unwrap();
+        assert!(Store::open(Runtime::real(), root.path()).is_err());
+        drop(store);
+
+        let store = Store::open(Runtime::real(), root.path()).unwrap();
+        let names = |text: &str| {
+            filter(store.infos(), &[text.to_owned()])
+                .map(|infos| Vec::from_iter(infos.into_iter().map(|info| info.name)))
+        };
+        assert_eq!(names(r#"labels."a.b"==c,parent=="""#).unwrap(), ["base"]);
+        assert_eq!(names("name~=b").unwrap_err().code(), Code::InvalidArgument);
+        assert_eq!(store.usage("base").unwrap().1, 2);
+        assert_eq!(store.remove("base").unwrap_err().code(), Code::FailedPrecondition);
+        for name in ["child", "base"] {
+            store.remove(name).unwrap();
+        }
+        assert_eq!(fs::read_dir(root.path().join("snapshots")).unwrap().count(), 0);
+        assert!(root.path().join("lock").exists(), "a link was followed");
+    }
+}

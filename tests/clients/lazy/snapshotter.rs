@@ -1,0 +1,207 @@
+//! containerd and docker of Debian 13 with `dockless snapshotter`, and soci-snapshotter with the SOCI view. They run in
+//! this machine's mount namespace, where the snapshotters mount.
+
+use std::process::Command;
+
+use super::*;
+use crate::inside::Daemon;
+use crate::inside::sandbox::tools;
+
+fn trixie(program: &str) -> PathBuf {
+    tools().join("trixie/usr").join(program)
+}
+
+fn search_path() -> String {
+    format!("/usr/sbin:{}:/usr/bin:/sbin:/bin", trixie("bin").display())
+}
+
+/// A containerd whose configuration `dockless snapshotter setup` has extended.
+struct Engine<'a> {
+    sandbox: &'a Sandbox,
+    _containerd: Daemon,
+}
+
+impl<'a> Engine<'a> {
+    fn start(sandbox: &'a Sandbox, client: &str) -> Self {
+        let folder = sandbox.path("").display().to_string();
+        let config = format!(
+            "version = 2\nroot = '{folder}/containerd'\nstate = '{folder}/state'\ndisabled_plugins = ['io.containerd.grpc.v1.cri']\n\
+             [grpc]\naddress = '{folder}/containerd.sock'\n\
+             [proxy_plugins.soci]\ntype = 'snapshot'\naddress = '{folder}/soci.sock'\n"
+        );
+        fs::create_dir_all(sandbox.path("etc/containerd")).unwrap();
+        let path = sandbox.write("etc/containerd/config.toml", &config);
+        let setup = |words: &str| {
+            let setup =
+                Tool::new(binary()).words("snapshotter setup --yes").words(words).arg("--root").arg(&folder);
+            setup.arg("--socket").arg(sandbox.path("snapshotter.sock")).ok();
+        };
+        setup("--for docker");
+        setup("--undo");
+        assert_eq!(
+            (fs::read_to_string(&path).unwrap(), sandbox.path("etc/docker/daemon.json").exists()),
+            (config, false)
+        );
+        setup(&format!("--for {client}"));
+        let mut command = Command::new(trixie("bin/containerd"));
+        command.arg("--config").arg(path).env("PATH", search_path());
+        let containerd = Daemon::start(command, sandbox.path("containerd.log"), || {
+            sandbox.path("containerd.sock").exists()
+        });
+        Self { sandbox, _containerd: containerd }
+    }
+
+    /// In a namespace of this test's own, because the names of containers are global.
+    fn client(&self, program: &str) -> Tool {
+        let namespace = self.sandbox.path("").file_name().unwrap().to_owned();
+        let client = self
+            .sandbox
+            .tool(trixie(program).to_str().unwrap())
+            .arg("--address")
+            .arg(self.sandbox.path("containerd.sock"));
+        client.arg("--namespace").arg(namespace)
+    }
+
+    fn ctr(&self, words: &str) -> Tool {
+        self.client("bin/ctr").words(words)
+    }
+}
+
+fn snapshotter(node: &Node, sandbox: &Sandbox) -> Daemon {
+    let (mut command, socket) = (Command::new(binary()), sandbox.path("snapshotter.sock"));
+    command
+        .env_clear()
+        .arg("snapshotter")
+        .arg("--data")
+        .arg(node.data())
+        .arg("--socket")
+        .arg(&socket)
+        .arg("--root")
+        .arg(sandbox.path("snapshots"));
+    Daemon::start(command, sandbox.path("snapshotter.log"), || {
+        std::os::unix::net::UnixStream::connect(&socket).is_ok()
+    })
+}
+
+/// Whether a client has pulled one of the image's layers from the node.
+fn has_sent_a_layer(node: &Node, image: &Image) -> bool {
+    let pulls = node.command("pulls --json").ok();
+    image.layers.iter().any(|layer| pulls.contains(layer.digest.as_str()))
+}
+
+#[test]
+fn ctr_starts_an_image_without_pulling_its_layers() {
+    let (origin, sandbox, image) = (Node::start(), Sandbox::new(), runnable());
+    push(&origin, "app", &image);
+    let node = Node::with(&mirror_of(&origin, "30s"));
+    let (mut running, engine) = (snapshotter(&node, &sandbox), Engine::start(&sandbox, "containerd"));
+    let pull = |name: &str| {
+        engine.ctr("images pull --local=false --snapshotter dockless").arg(node.image(name)).ok()
+    };
+    let run = |name: &str, command: &str| {
+        engine
+            .ctr("run --rm --snapshotter dockless")
+            .arg(node.image(name))
+            .arg("test")
+            .args(["/bin/sh", "-c", command])
+            .ok()
+    };
+    pull("lan.test/app:1");
+    assert_eq!(
+        run("lan.test/app:1", "echo written >/new; cat /greeting /new"),
+        format!("{GREETING}written\n")
+    );
+    assert!(!has_sent_a_layer(&node, &image));
+
+    // A layer that cannot be read lazily is unpacked on top of the lazy ones.
+    let refused = image_of(&[(Packing::Gzip, &busybox()), (Packing::Gzip, &[file("a/../odd", "odd\n")])]);
+    push(&node, "odd", &refused);
+    pull("odd:1");
+    assert_eq!(run("odd:1", "cat /odd"), "odd\n");
+    assert!(has_sent_a_layer(&node, &refused));
+
+    until("the rest has arrived", || is_complete(&node));
+    drop((origin, running));
+    running = snapshotter(&node, &sandbox);
+    let expected = dockless_oci::Digest::sha256(&random_bytes(2, LARGE_BYTES));
+    contains_all(&run("lan.test/app:1", "sha256sum /b"), &[expected.hex()]);
+
+    for name in ["lan.test/app:1", "odd:1"] {
+        engine.ctr("images rm --sync").arg(node.image(name)).ok();
+    }
+    until("all is released", || {
+        mounts(&node).is_empty() && fs::read_dir(node.data().join("mounts/pins")).unwrap().count() == 0
+    });
+    drop(running);
+}
+
+#[test]
+fn docker_with_the_containerd_store_starts_an_image_without_pulling_its_layers() {
+    let (node, sandbox, image) = (Node::start(), Sandbox::new(), runnable());
+    push(&node, "app", &image);
+    let (_running, _engine) = (snapshotter(&node, &sandbox), Engine::start(&sandbox, "docker"));
+    let host = format!("unix://{}", sandbox.path("docker.sock").display());
+    let mut command = Command::new(trixie("sbin/dockerd"));
+    command.args(["--bridge=none", "--iptables=false", "-H", &host]).env("PATH", search_path());
+    for (flag, name) in [
+        ("--config-file", "etc/docker/daemon.json"),
+        ("--containerd", "containerd.sock"),
+        ("--data-root", "docker-root"),
+        ("--exec-root", "docker-exec"),
+        ("--pidfile", "docker.pid"),
+    ] {
+        command.arg(flag).arg(sandbox.path(name));
+    }
+    let docker =
+        |words: &str| sandbox.tool(trixie("bin/docker").to_str().unwrap()).args(["-H", &host]).words(words);
+    let _dockerd =
+        Daemon::start(command, sandbox.path("dockerd.log"), || docker("version").run().succeeded());
+    assert_eq!(
+        docker("run --rm --network none").arg(node.image("app:1")).words("cat /greeting").ok(),
+        GREETING
+    );
+    assert!(!has_sent_a_layer(&node, &image));
+}
+
+#[test]
+fn soci_snapshotter_starts_an_image_from_the_soci_view() {
+    let environment = vec![("DOCKLESS_INDEX_SOCI".to_owned(), "**".to_owned())];
+    let (node, sandbox, image) =
+        (Node::with(&Options { environment, ..Options::default() }), Sandbox::new(), runnable());
+    push(&node, "app", &image);
+    let index = || {
+        node.get(&format!("/v2/app/referrers/{}", image.manifest.digest)).json()["manifests"][0]["digest"]
+            .take()
+    };
+    until("the image has a SOCI index", || index().is_string());
+    let (mut command, socket) =
+        (Command::new(trixie("bin/soci-snapshotter-grpc")), sandbox.path("soci.sock"));
+    let config = "no_prometheus = true\n[background_fetch]\ndisable = true\n";
+    command
+        .arg("--address")
+        .arg(&socket)
+        .arg("--root")
+        .arg(sandbox.path("soci"))
+        .arg("--config")
+        .arg(sandbox.write("soci.toml", config));
+    let _soci = Daemon::start(command, sandbox.path("soci.log"), || socket.exists());
+    let (engine, name) = (Engine::start(&sandbox, "containerd"), node.image("app:1"));
+    let before = node.counter("dockless_http_sent_bytes_total");
+    engine
+        .client("bin/soci")
+        .words("image rpull --plain-http --soci-index-digest")
+        .arg(index().as_str().unwrap())
+        .arg(&name)
+        .ok();
+    assert_eq!(
+        engine.ctr("run --rm --snapshotter soci").arg(&name).words("test /bin/cat /greeting").ok(),
+        GREETING
+    );
+    let sent = node.counter("dockless_http_sent_bytes_total") - before;
+    assert!(sent < LARGE_BYTES as u64, "{sent} bytes were sent");
+    let expected = dockless_oci::Digest::sha256(&random_bytes(2, LARGE_BYTES));
+    contains_all(
+        &engine.ctr("run --rm --snapshotter soci").arg(&name).words("test /bin/sha256sum /b").ok(),
+        &[expected.hex()],
+    );
+}

@@ -1,0 +1,191 @@
+//! Spans that come from swarm members and from upstream registries.
+
+use std::os::unix::fs::FileExt as _;
+
+use dockless_store::blob_path;
+
+use super::*;
+use crate::swarm::{Member, member};
+
+/// A small part of the lower layer of [`image`], whose spans have 1 MiB.
+const FEW_BYTES: u64 = 3 << 20;
+
+/// Members that keep no replicas, so that they receive only what is read.
+async fn swarm<const N: usize>(secret: u8, settings: &[(&str, &str)]) -> [Member; N] {
+    let settings =
+        [settings, &[("DOCKLESS_SWARM_COPIES", "1"), ("DOCKLESS_INDEX_READ_TIMEOUT", "2s")]].concat();
+    let mut first = None;
+    let members = [(); N].map(|()| {
+        let member = member(secret, first, &settings, &[]);
+        first.get_or_insert(member.port);
+        member
+    });
+    for member in &members {
+        member.knows(N - 1).await;
+    }
+    members
+}
+
+/// The bytes of indexes and spans that a node has received, if it has not stored the lower layer.
+async fn received(node: &Process, image: &Image) -> u64 {
+    assert!(
+        !blob_path(&node.data().join("store"), &image.layers[0].digest).exists(),
+        "the whole layer was fetched"
+    );
+    let metrics =
+        String::from_utf8(node.client().get("/metrics").send().await.expect(200).body.to_vec()).unwrap();
+    let counters = metrics.lines().filter(|line| line.starts_with("dockless_span_received_bytes"));
+    counters.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+}
+
+#[tokio::test]
+async fn a_small_read_fetches_one_span_which_the_reader_then_serves() {
+    let ([origin, reader, last], image) = (swarm(61, &[]).await, image(Packing::Gzip));
+    origin.process.client().push_image("app", Some("1"), &image).await;
+    assert_eq!(run(&reader.process, "cat app:1 link").expect(0).stdout, "hello\n");
+    assert!((1 << 19..FEW_BYTES).contains(&received(&reader.process, &image).await));
+
+    let layer = &image.layers[0];
+    let range = async |member: &Member| {
+        let request = member.process.client();
+        let response = request
+            .get(&format!("/v2/app/blobs/{}", layer.digest))
+            .header("range", "bytes=7000000-7001023")
+            .send()
+            .await;
+        assert_eq!(response.expect(206).body, layer.bytes[7_000_000..7_001_024]);
+    };
+    range(&last).await;
+    assert!(received(&last.process, &image).await < FEW_BYTES);
+    assert_eq!(paths(&last.process, "app:1").len(), 5);
+
+    drop(origin);
+    assert_eq!(run(&last.process, "cat app:1 link").expect(0).stdout, "hello\n");
+    range(&reader).await;
+    run(&last.process, "cat app:1 first").expect(1);
+}
+
+#[tokio::test]
+async fn a_damaged_span_in_the_cache_is_fetched_again() {
+    let ([origin, reader], image) = (swarm(62, &[]).await, image(Packing::Tar));
+    origin.process.client().push_image("app", Some("1"), &image).await;
+    let (client, range) = (reader.process.client(), "bytes=2000000-2000099");
+    let path = format!("/v2/app/blobs/{}", image.layers[0].digest);
+    for _ in 0..2 {
+        let response = client.get(&path).header("range", range).send().await.expect(206);
+        assert_eq!(response.body, image.layers[0].bytes[2_000_000..2_000_100]);
+        let [data] = &find(&reader.process.data().join("spans"), "data")[..] else {
+            panic!("one layer is cached")
+        };
+        fs::File::options().write(true).open(data).unwrap().write_all_at(b"wrong", 2_000_000).unwrap();
+    }
+    assert!((2 << 20..FEW_BYTES).contains(&received(&reader.process, &image).await));
+}
+
+#[tokio::test]
+async fn a_replica_has_the_index_too() {
+    let settings = [("DOCKLESS_SWARM_COPIES", "2")];
+    let origin = member(63, None, &settings, &[]);
+    let replica = member(63, Some(origin.port), &settings, &[]);
+    origin.knows(1).await;
+    origin.process.client().push_image("app", Some("1"), &image(Packing::Gzip)).await;
+    until("the replica has indexed", async || {
+        find(&replica.process.data().join("index"), "index").len() == 2
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_node_with_users_takes_no_index_from_an_open_member() {
+    let (directory, image) = (tempfile::tempdir().unwrap(), image(Packing::Gzip));
+    let users = directory.path().join("users");
+    fs::write(&users, "you:$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW\n").unwrap();
+    let open = member(64, None, &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
+    let settings = [("DOCKLESS_SWARM_COPIES", "1"), ("DOCKLESS_SWARM_PRIVATE", "members")];
+    let locked = member(64, Some(open.port), &settings, &["--htpasswd", users.to_str().unwrap()]);
+    locked.knows(1).await;
+    open.process.client().push_image("app", Some("1"), &image).await;
+    assert_eq!(
+        run(&locked.process, &format!("cat app@{} link", image.manifest.digest)).expect(0).stdout,
+        "hello\n"
+    );
+    assert!(blob_path(&locked.process.data().join("store"), &image.layers[0].digest).exists());
+}
+
+#[tokio::test]
+async fn a_mirror_reads_spans_of_its_upstream_and_bounds_its_cache() {
+    let (upstream, image) = (Process::start(&Options::default()), image(Packing::Gzip));
+    upstream.client().push_image("library/app", Some("1"), &image).await;
+    let arguments = vec!["--upstream".to_owned(), format!("docker.io=http://{}", upstream.address())];
+    let mirror = Process::start(&Options { arguments, ..with(&[("DOCKLESS_INDEX_CACHE_SIZE", "2MiB")]) });
+    assert_eq!(run(&mirror, "cat docker.io/library/app:1 link").expect(0).stdout, "hello\n");
+    assert!((1 << 19..FEW_BYTES).contains(&received(&mirror, &image).await));
+
+    let whole = content(&mirror.client(), "docker.io/library/app", "first").await.expect(200);
+    assert!(whole.body == random_bytes(1, 4 << 20));
+    let cached = || {
+        find(&mirror.data().join("spans"), "data")
+            .iter()
+            .flat_map(fs::metadata)
+            .map(|file| file.len())
+            .sum::<u64>()
+    };
+    until("the large layer is evicted", async || {
+        run(&mirror, "gc").expect(0);
+        cached() < 2 << 20
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_encrypted_image_is_read_lazily_and_leaves_no_plain_text() {
+    let rules = format!("[{{ repositories = 'secret/**', keys = ['{}'] }}]", key("keys/rsa.key"));
+    let ([origin, reader], image) =
+        (swarm(65, &[("DOCKLESS_DECRYPTION", &rules)]).await, image(Packing::Tar));
+    add_encrypted(&origin.process, "secret/app:1", &image).await;
+    let indexes = || fs::read_dir(origin.process.data().join("index")).into_iter().flatten().flatten();
+    let count = || {
+        indexes()
+            .flat_map(|shard| fs::read_dir(shard.path()).unwrap().flatten())
+            .flat_map(|layer| fs::read_dir(layer.path()).unwrap().flatten())
+    };
+    until("the origin has indexed", async || {
+        count().filter(|file| file.path().extension().is_none()).count() == 2
+    })
+    .await;
+    assert_eq!(run(&reader.process, "cat secret/app:1 link").expect(0).stdout, "hello\n");
+    assert_eq!(run(&reader.process, "cat decrypted/secret/app:1 link").expect(0).stdout, "hello\n");
+    assert!((1 << 19..FEW_BYTES).contains(&received(&reader.process, &image).await));
+    for data in find(&reader.process.data(), "data").into_iter().chain(count().map(|file| file.path())) {
+        let bytes = fs::read(&data).unwrap();
+        assert!(
+            !bytes.starts_with(b"dki1") && !bytes.windows(12).any(|window| window == b"etc/greeting"),
+            "{data:?}"
+        );
+    }
+    let forwarded = reader.process.client();
+    let forwarded =
+        forwarded.get("/api/v1/repositories/secret/app/files/1").header("x-forwarded-for", "192.0.2.1");
+    forwarded.send().await.expect(403);
+
+    let keyless = member(65, Some(origin.port), &[], &[]);
+    keyless.knows(2).await;
+    run(&keyless.process, "files secret/app:1").expect(1).assert_stderr("has no key");
+}
+
+#[tokio::test]
+#[ignore = "long: needs the binary of the previous release"]
+async fn an_older_member_sends_the_whole_layer_instead() {
+    let (port, image) = (dockless_testkit::process::free_port(), image(Packing::Gzip));
+    let environment = crate::swarm::environment(66, port, None, &[("DOCKLESS_SWARM_COPIES", "1")]);
+    let directory = std::sync::Arc::new(tempfile::tempdir().unwrap());
+    let old = Process::start_binary(
+        &dockless_testkit::process::old_binary(),
+        directory,
+        &Options { environment, ..Options::default() },
+    );
+    let new = member(66, Some(port), &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
+    new.knows(1).await;
+    old.client().push_image("app", Some("1"), &image).await;
+    assert_eq!(run(&new.process, "cat app:1 link").expect(0).stdout, "hello\n");
+}
