@@ -23,6 +23,7 @@ mod token;
 mod trust;
 pub(crate) mod units;
 mod upstream;
+mod volume_storage;
 mod webhook;
 
 #[cfg(test)]
@@ -204,6 +205,7 @@ impl Settings {
         self.engine.check()?;
         upstream::Upstream::check(&self.upstream)?;
         self.s3.check()?;
+        self.volumes.check()?;
         bucket::check(&self.storage)?;
         openid::OpenId::check(self)?;
         sync::Sync::check(self)?;

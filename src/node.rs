@@ -20,6 +20,7 @@ pub(crate) mod port_holder;
 pub(crate) mod signals;
 mod swarm;
 mod upstreams;
+mod volume_storage;
 mod workers;
 
 use std::fmt::Display;
@@ -102,6 +103,8 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
         open_registry(&runtime, settings, &directory, &access, (&swarm, others), &metrics, &own_hosts);
     let ((registry, engines, cluster), tls) =
         tokio::try_join!(opened, open_certificates(&runtime, settings, &directory))?;
+    let _volumes =
+        volume_storage::open(&runtime, settings, &directory, (&registry, &swarm, &cluster), &metrics).await?;
     tokio::select! {
         joined = cluster::join(&runtime, settings, &cluster) => joined?,
         () = signals.stop() => return Err(Failure::failed("stopped before the node was in its cluster")),

@@ -2,10 +2,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::Args;
 use dockless_backup::backup::{Copied, LeftOut, Origin, destination};
-use dockless_runtime::Disk as _;
+use dockless_runtime::Disk;
 use dockless_runtime::disk::{RealDisk, remove_tree};
 use dockless_store::DataDirectory;
 use serde::Deserialize;
@@ -21,10 +22,10 @@ use crate::output;
 #[derive(Args)]
 #[command(after_help = "\
 The node keeps working; the backup has its state when the command began.
-It has every image, the node's keys and its place in a swarm, but no htpasswd
-or configuration file. DIR must be empty or hold a backup of the same node. A
-second backup verifies the blobs in DIR, copies what is new or damaged, and
-then removes what was deleted.
+It has every image and volume, the node's keys and its place in a swarm, but no
+htpasswd or configuration file. DIR must be empty or hold a backup of the same
+node. A second backup verifies the blobs in DIR, copies what is new or damaged,
+and then removes what was deleted.
 
 A blob that is damaged on the node is named and left out. The command then
 exits with 1, and DIR keeps its previous state beside the new one.")]
@@ -61,6 +62,13 @@ pub(crate) struct Restore {
 struct Snapshot {
     directory: PathBuf,
     snapshot: u64,
+    volumes: Option<FrozenVolumes>,
+}
+
+#[derive(Deserialize)]
+struct FrozenVolumes {
+    directory: PathBuf,
+    left_out: Vec<(String, String)>,
 }
 
 fn not_written(place: &Path) -> impl Fn(io::Error) -> Failure {
@@ -74,7 +82,13 @@ fn report(copied: &Copied, place: &Path, json: bool, hint: &str) -> Result<(), F
     } else {
         let (blobs, bytes) = (output::count(copied.blobs, "blob"), output::size(copied.bytes));
         let new = output::size(copied.copied_bytes);
-        output::line(&format!("{} holds {bytes} in {blobs}, {new} of it new", place.display()))?;
+        let volumes = match copied.volumes {
+            0 => String::new(),
+            count => {
+                format!(" and {} in {}", output::size(copied.volume_bytes), output::count(count, "volume"))
+            }
+        };
+        output::line(&format!("{} holds {bytes} in {blobs}{volumes}, {new} of it new", place.display()))?;
     }
     if copied.left_out.is_empty() {
         return Ok(());
@@ -91,14 +105,27 @@ impl Backup {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let (disk, data) = (&RealDisk, self.node.data()?);
         let mut client = AdminClient::connect(&data).await?;
-        let Snapshot { directory, snapshot } = client.post("backup", &json!({})).await?;
+        let Snapshot { directory, snapshot, volumes } = client.post("backup", &json!({})).await?;
         let origin = Origin::new(disk, &data, &directory, snapshot);
         // An error is ignored, because the snapshot is small and the next backup replaces it.
         let _left_behind = remove_tree(disk, &directory);
-        let origin = origin?;
-        let to = destination::open(disk, &self.to, &origin)?;
-        let copied = copy(&origin, &to, self.quick).map_err(not_written(&self.to))?;
-        origin.remove_earlier(disk, &to, &copied).map_err(not_written(&self.to))?;
+        let done = origin.map_err(Failure::from).and_then(|origin| self.copy(origin, volumes.as_ref()));
+        // After an error, the node removes it with a later backup.
+        let _left_behind = volumes.map(|volumes| remove_tree(disk, &volumes.directory));
+        done
+    }
+
+    fn copy(&self, mut origin: Origin, volumes: Option<&FrozenVolumes>) -> Result<(), Failure> {
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        origin.volumes = volumes.map(|volumes| dockless_volume::backup::Origin {
+            directory: volumes.directory.clone(),
+            previous: false,
+        });
+        let to = destination::open(&*disk, &self.to, &origin)?;
+        let mut copied = copy(&origin, &to, self.quick).map_err(not_written(&self.to))?;
+        let not_frozen = volumes.into_iter().flat_map(|volumes| volumes.left_out.clone());
+        copied.left_out.extend(not_frozen.map(|(item, error)| LeftOut { item, error }));
+        origin.remove_earlier(&disk, &to, &copied).map_err(not_written(&self.to))?;
         let hint = "if a blob was deleted or still arriving, run the command again; otherwise push its image again or delete it";
         report(&copied, &self.to, self.node.json, hint)
     }
@@ -123,5 +150,5 @@ impl Restore {
 /// Copies with a progress bar.
 fn copy(origin: &Origin, to: &DataDirectory, quick: bool) -> io::Result<Copied> {
     let progress = Progress::of(origin.blobs.values().sum());
-    origin.copy(&RealDisk, to, quick, |bytes| progress.add(bytes))
+    origin.copy(&(Arc::new(RealDisk) as Arc<dyn Disk>), to, quick, |bytes| progress.add(bytes))
 }

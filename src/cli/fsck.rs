@@ -11,7 +11,7 @@ use dockless_meta::{Command, Ledger as _, LedgerError, LocalLedger, Replica, Vie
 use dockless_oci::digest::Hasher;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::Runtime;
-use dockless_runtime::disk::{Disk, OpenMode, rename_durable};
+use dockless_runtime::disk::{Disk, OpenMode, RealDisk, rename_durable};
 use dockless_store::{DataDirectory, DataDirectoryError, blob_path, quarantine_path};
 use serde::Serialize;
 
@@ -35,7 +35,8 @@ const HOLDERS: usize = 3;
 Reads every blob and compares it with its digest. Nothing is changed without
 --repair, which moves damaged and unused files to store/quarantine.
 A blob that is damaged or missing comes back with the next push of its image,
-or from another node of the swarm or cluster.
+or from another node of the swarm or cluster. The chunks and logs of volumes
+are checked, too.
 
 On a member of a cluster, --repair removes nothing: the cluster may use files
 that this node has not listed yet. Garbage collection decides about them later.
@@ -78,6 +79,15 @@ struct Report {
     bytes: u64,
     findings: Vec<Finding>,
     repaired: bool,
+}
+
+/// The report with that of the volumes.
+#[derive(Serialize)]
+struct WholeReport<'a> {
+    #[serde(flatten)]
+    report: &'a Report,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    volumes: Option<&'a dockless_volume::Checked>,
 }
 
 fn broken(error: &LedgerError) -> Failure {
@@ -230,14 +240,39 @@ impl Fsck {
         Ok(report)
     }
 
+    /// Checks the volumes, and prints both results.
     fn tell(&self, report: &Report) -> Result<(), Failure> {
+        let (disk, data): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), self.node.data()?);
+        let repair = self.repair && !is_backup(&*disk, &data);
+        let volumes = dockless_volume::check(&disk, &data.join(dockless_volume::DIRECTORY), repair);
+        let volumes = volumes.map_err(|error| Failure::failed(error.to_string()))?;
+        let of_blobs = self.tell_blobs(report, Some(&volumes).filter(|volumes| volumes.files > 0));
+        let lost = volumes.findings.len() as u64;
+        if !self.node.json && volumes.files > 0 {
+            for dockless_volume::Finding { state, file, volumes } in &volumes.findings {
+                let names: Vec<_> = volumes.iter().map(dockless_volume::VolumeName::as_str).collect();
+                output::line(format!("{state}  {}  {}", file.display(), names.join(", ")).trim_end())?;
+            }
+            let (files, bytes) = (output::count(volumes.files, "file"), output::size(volumes.bytes));
+            output::line(&format!("{files} of volumes read, {bytes}; {lost} damaged or missing"))?;
+        }
+        if lost == 0 {
+            return of_blobs;
+        }
+        Err(Failure::failed(format!("{} of volumes damaged or missing", output::count(lost, "file"))).hint(
+            "restore a snapshot or a backup of these volumes; a member of a cluster copies the files from the others \
+             after --repair",
+        ))
+    }
+
+    fn tell_blobs(&self, report: &Report, volumes: Option<&dockless_volume::Checked>) -> Result<(), Failure> {
         let lost = report
             .findings
             .iter()
             .filter(|finding| matches!(finding.state, State::Missing | State::Damaged))
             .count();
         if self.node.json {
-            output::json(report)?;
+            output::json(&WholeReport { report, volumes })?;
         } else {
             let mut table = Table::new(&["STATE", "DIGEST", "REPOSITORIES"]);
             for Finding { state, digest, repositories } in &report.findings {

@@ -24,6 +24,7 @@ use super::token::Token;
 use super::trust::Trust;
 use super::units::{Period, PeriodOrNever, Size};
 use super::upstream::Upstream;
+use super::volume_storage::Volumes;
 use super::webhook::Webhook;
 
 /// Everything a node can be told. Without any of it a node listens on loopback, port 5000, for anyone on this machine.
@@ -64,6 +65,8 @@ pub(crate) struct Settings {
     pub(crate) openid: OpenId,
     /// Object storage by the protocol of Amazon S3, on a port of its own.
     pub(crate) s3: S3,
+    /// Volumes for containers; see `docs/volumes.md`.
+    pub(crate) volumes: Volumes,
     /// Uploads of blobs.
     pub(crate) uploads: Uploads,
     /// Manifests.

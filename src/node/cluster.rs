@@ -77,6 +77,7 @@ pub(super) async fn administer(cluster: &Arc<Cluster>, request: &SwarmRequest) -
                 | ClusterError::Alone
                 | ClusterError::Swarm
                 | ClusterError::NotEmpty
+                | ClusterError::HasVolumes
                 | ClusterError::Unreachable(_)
                 | ClusterError::NotRemoved(_)
                 | ClusterError::NotRotated(_)

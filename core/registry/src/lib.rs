@@ -51,6 +51,7 @@ mod tag;
 #[cfg(test)]
 mod tests;
 mod upload;
+mod volumes;
 
 pub use accounts::LedgerAccounts;
 pub use backup::REGISTRY_ID_FILE;
@@ -88,6 +89,7 @@ pub use source::{
     SourceTraits, StreamedBlob, Upstream, UpstreamName,
 };
 pub use upload::SMALL_BYTES_MAX;
+pub use volumes::{FrozenVolumes, VolumeStorage};
 
 pub use dockless_access::{
     self as access, Access, Action, Caller, Credentials, IssuedToken, Refusal, Resource, Rule, Scope,

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -19,6 +19,7 @@ use crate::error::Error;
 use crate::local::LocalStorage;
 use crate::settings::Quota;
 use crate::statistics::gauge;
+use crate::volumes::VolumeStorage;
 
 /// How long the sum over many repositories is cached. New bytes are added to it meanwhile.
 const SUM_USED_FOR: Duration = Duration::from_secs(10);
@@ -37,6 +38,7 @@ pub(crate) struct Quotas {
     local: Arc<LocalStorage>,
     rules: Vec<Quota>,
     state: Mutex<State>,
+    pub(crate) volumes: OnceLock<Weak<dyn VolumeStorage>>,
 }
 
 /// The quota by its position, and the repository if each has its own.
@@ -60,7 +62,22 @@ struct Sum {
 
 impl Quotas {
     pub(crate) fn new(local: Arc<LocalStorage>) -> Self {
-        Self { rules: local.settings.quotas.clone(), local, state: Mutex::default() }
+        Self {
+            rules: local.settings.quotas.clone(),
+            local,
+            state: Mutex::default(),
+            volumes: OnceLock::new(),
+        }
+    }
+
+    /// The sizes of the volumes to which a quota applies, by repository.
+    fn volume_sizes(&self, quota: &Quota) -> HashMap<RepositoryName, u64> {
+        let sizes = self.volumes.get().and_then(Weak::upgrade).map(|volumes| volumes.sizes());
+        sizes
+            .into_iter()
+            .flatten()
+            .filter(|(repository, _)| quota.repositories.matches(repository.as_str()))
+            .collect()
     }
 
     /// Whether a quota applies to a repository.
@@ -145,17 +162,19 @@ impl Quotas {
         let view = self.local.view()?;
         let mut uses = Vec::new();
         for (number, quota) in self.rules.iter().enumerate() {
-            let (mut sum, mut largest) = (0, 0);
-            each_usage(&view, quota, &mut |_, usage| {
+            let volumes = self.volume_sizes(quota);
+            let in_volumes: u64 = volumes.values().sum();
+            let (mut sum, mut largest) = (in_volumes, volumes.values().copied().max().unwrap_or(0));
+            each_usage(&view, quota, &mut |repository, usage| {
                 sum += usage.bytes;
-                largest = largest.max(usage.bytes);
+                largest = largest.max(usage.bytes + volumes.get(repository).unwrap_or(&0));
             })?;
             let state = self.state();
             let mut reserved =
                 state.reserved.iter().filter(|((rule, _), _)| *rule == number).map(|(_, bytes)| *bytes);
             let used = match quota.each {
                 true => largest.max(reserved.max().unwrap_or(0)),
-                false if is_all(quota) => view.totals()?.bytes + reserved.next().unwrap_or(0),
+                false if is_all(quota) => view.totals()?.bytes + in_volumes + reserved.next().unwrap_or(0),
                 false => sum + reserved.next().unwrap_or(0),
             };
             uses.push(QuotaUse { quota: quota.clone(), used });
@@ -196,7 +215,10 @@ impl Quotas {
         for pool in &pools {
             let quota = &self.rules[pool.0];
             let more = if is_all(quota) { stored } else { more };
-            let reserved = state.reserved.get(pool).copied().unwrap_or(0);
+            let volumes =
+                self.volume_sizes(quota).into_iter().filter(|(other, _)| !quota.each || other == repository);
+            let reserved =
+                state.reserved.get(pool).copied().unwrap_or(0) + volumes.map(|(_, size)| size).sum::<u64>();
             let mut used = self.used(&mut state, pool, quota, false)?;
             if used + reserved + more > quota.bytes {
                 // Content may have been deleted since the sum was cached.

@@ -32,8 +32,7 @@ pub trait Volumes: Send + Sync {
     /// Where the volumes are known. It changes when the node founds, joins or leaves a cluster.
     fn scope(&self) -> Scope;
 
-    /// Creates a volume, or a clone of a snapshot. A clone shares the chunks; those that only other nodes have are
-    /// copied first.
+    /// Creates a volume, or a clone of a snapshot. A clone shares chunks with other volumes; the rest is copied first.
     async fn create(&self, volume: NewVolume) -> Result<Volume, Error>;
 
     /// All volumes, sorted by name.
@@ -97,9 +96,9 @@ pub trait HolderService: Send + Sync {
 
 /// The blocks of a volume, for the holder of its lease. All methods may be called concurrently.
 ///
-/// Calls wait through elections and partitions instead of failing. When the node stops they end with
-/// [`Error::Unavailable`]: leave such a request unanswered, so that the next node gets it again. Dropping the device
-/// keeps the lease for [`Volumes::resume`].
+/// Calls wait through elections and partitions instead of failing, for up to two minutes. When the node stops they may
+/// end with [`Error::Unavailable`]: leave such a request unanswered, so that the next node gets it again. Dropping the
+/// device keeps the lease for [`Volumes::resume`].
 #[async_trait]
 pub trait Device: Send + Sync {
     /// The fencing token of the lease.

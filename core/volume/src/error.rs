@@ -1,5 +1,9 @@
 //! Errors of volumes, grouped by what the caller can do about them.
 
+use std::io::{self, ErrorKind};
+
+use dockless_runtime::TaskLost;
+
 use crate::name::VolumeName;
 
 /// Errors of volumes. Each message names the cause and the fix, and is meant for the user.
@@ -9,7 +13,7 @@ pub enum Error {
     #[error("{0}")]
     Invalid(String),
     /// The volume does not exist.
-    #[error("no such volume: {0}; `dockless volume ls` lists them")]
+    #[error("no such volume: {0}; outside a cluster, a volume is only on its own node and moves by snapshot")]
     Unknown(VolumeName),
     /// The snapshot does not exist.
     #[error("no such snapshot: {0}")]
@@ -46,4 +50,35 @@ pub enum Error {
     /// The disk failed, or stored data is damaged.
     #[error("{0}")]
     Failed(String),
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Self::Full(
+                "the disk of the node is full, or only `storage.reserve` is left: remove volumes, snapshots or images, \
+                 or give it more room"
+                    .to_owned(),
+            ),
+            _ => Self::Failed(format!("the files of volumes: {error}")),
+        }
+    }
+}
+
+impl From<TaskLost> for Error {
+    fn from(_: TaskLost) -> Self {
+        Self::Unavailable("the node is stopping: try again in a moment".to_owned())
+    }
+}
+
+impl From<dockless_registry::Error> for Error {
+    fn from(error: dockless_registry::Error) -> Self {
+        use dockless_registry::Error as Registry;
+        match error {
+            Registry::DiskFull | Registry::QuotaExceeded(_) => Self::Full(error.to_string()),
+            Registry::ReadOnly | Registry::Denied(_) => Self::Unsupported(error.to_string()),
+            Registry::Unavailable(_) | Registry::TooManyUploads => Self::Unavailable(error.to_string()),
+            _ => Self::Failed(error.to_string()),
+        }
+    }
 }

@@ -1,16 +1,58 @@
 //! Volumes as named block devices. This crate knows nothing about the file system on them.
 //!
 //! [`Volumes`] manages them. The node that holds the lease of a volume reads and writes it through a [`Device`].
+//!
+//! The [`Engine`] appends each write to a local log, and compacts the log into content-addressed chunks. A catalog has
+//! the lease and the compacted state of each volume. Alone, the catalog is a file and a sync syncs the log. In a
+//! cluster, the [`Replicas`] agree on the catalog, and a sync appends the new records to it.
 
 mod api;
+pub mod backup;
+mod catalog;
+mod check;
+mod chunk;
+mod compaction;
+mod device;
+mod engine;
+mod envelope;
 mod error;
+mod extents;
+mod lease_file;
+mod log;
+mod maintenance;
+mod metrics;
 mod name;
+mod record;
+mod replicas;
+mod settings;
+mod signature;
+mod snapshot;
+mod storage;
+mod store;
+#[cfg(test)]
+mod tests;
 mod volume;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 pub use api::{BLOCK_BYTES, CALL_BYTES_MAX, Device, HolderService, IO_BYTES_MAX, Volumes};
+pub use catalog::{Outcome, Refusal};
+pub use check::{Checked, Finding, check};
+pub use chunk::ChunkId;
+pub use engine::Engine;
 pub use error::Error;
 pub use name::VolumeName;
+pub use replicas::Replicas;
+pub use settings::Settings;
+pub use signature::SwarmKeys;
 pub use volume::{
     AccessClass, Holder, LABEL_BYTES_MAX, NewVolume, Node, SIZE_MAX, SIZE_MIN, Scope, Snapshot, SnapshotName,
     Volume,
 };
+
+/// The directory of volumes in a data directory or backup.
+pub const DIRECTORY: &str = "volumes";
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -11,7 +11,7 @@ use crate::name::VolumeName;
 /// The smallest volume. ext4 with a journal needs about half of it.
 pub const SIZE_MIN: u64 = 16 << 20;
 
-/// The largest volume. The list of its chunks must fit into a manifest.
+/// The largest volume. Garbage collection needs 33 MiB of memory for that much data.
 pub const SIZE_MAX: u64 = 1 << 40;
 
 /// The limit for all options and labels of a volume together. All records are kept in memory.
@@ -126,7 +126,7 @@ pub struct Snapshot {
     pub volume: VolumeName,
     /// The size of that volume in bytes.
     pub size: u64,
-    /// The bytes that its chunks take. It shares unchanged chunks with the volume and with other snapshots.
+    /// The bytes that its chunks take. It shares unchanged chunks with other snapshots.
     pub used: u64,
     /// When it was made, in milliseconds since 1970.
     pub created_ms: u64,

@@ -12,6 +12,7 @@ use dockless_runtime::Runtime;
 use dockless_runtime::disk::remove_tree;
 use dockless_store::BlobStore;
 use dockless_transport::{SECRET_BYTES, Secret, SecureChannel, StartError};
+use dockless_volume::Engine;
 use serde::Serialize;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
@@ -28,6 +29,7 @@ use crate::profile::{Profile, Versions};
 use crate::roster::Exclusion;
 use crate::server;
 use crate::settings::Settings;
+use crate::volumes::forget_group;
 use crate::{Token, TokenError};
 
 /// Connections that the kernel queues until they are accepted.
@@ -75,6 +77,12 @@ pub enum ClusterError {
          cluster here with `dockless cluster create` and let the others join"
     )]
     NotEmpty,
+    /// It has volumes.
+    #[error(
+        "this node has volumes, and only an empty node can join: take snapshots, export them and remove the volumes, or \
+         begin the cluster here with `dockless cluster create` and let the others join"
+    )]
+    HasVolumes,
     /// The token is invalid.
     #[error(transparent)]
     Token(#[from] TokenError),
@@ -155,6 +163,7 @@ pub struct Cluster {
     directory: PathBuf,
     ledger: OnceLock<Arc<NodeLedger>>,
     content: Arc<OnceLock<Content>>,
+    volumes: OnceLock<Arc<Engine>>,
     member: RwLock<Option<Arc<Member>>>,
     on_login_key: OnLoginKey,
     /// Held while the node joins, leaves or recovers a cluster.
@@ -225,6 +234,7 @@ impl Cluster {
             directory,
             ledger: OnceLock::new(),
             content: Arc::default(),
+            volumes: OnceLock::new(),
             member: RwLock::default(),
             on_login_key: Arc::default(),
             changing: tokio::sync::Mutex::default(),
@@ -288,6 +298,34 @@ impl Cluster {
         registry.set_membership(Arc::<Self>::downgrade(self));
         // A second call has no effect.
         let _ = self.content.set(Content { registry, blobs });
+    }
+
+    /// Sets the volumes of this node. They are those of its cluster while it is in one.
+    ///
+    /// # Errors
+    /// If their files cannot be used.
+    pub async fn attach_volumes(&self, engine: Arc<Engine>) -> Result<(), ClusterError> {
+        let _alone = self.changing.lock().await;
+        // A second call has no effect.
+        let engine = self.volumes.get_or_init(|| engine).clone();
+        match self.member() {
+            Some(member) => Ok(member.attach_volumes(engine).await?),
+            // It may have been removed since the volumes were opened.
+            None => Ok(engine.leave().await.map_err(io::Error::other)?),
+        }
+    }
+
+    /// Passes the volumes on to a member that has just started.
+    pub(crate) async fn share_volumes(&self, member: &Arc<Member>) {
+        if let Some(engine) = self.volumes.get()
+            && let Err(error) = Box::pin(member.attach_volumes(engine.clone())).await
+        {
+            tracing::error!(%error, "the volumes of the cluster cannot be used here until the node restarts");
+        }
+    }
+
+    pub(crate) fn has_volumes(&self) -> bool {
+        self.volumes.get().is_some_and(|engine| engine.has_volumes())
     }
 
     /// Whether this node is in a cluster.
@@ -354,6 +392,9 @@ impl Cluster {
             member.catch_up().await;
             return Ok(());
         }
+        if self.has_volumes() {
+            return Err(ClusterError::HasVolumes);
+        }
         let identity = Identity::new(&self.runtime, token);
         self.reach(&identity).await?;
         self.enter(&identity, Begin::Joiner).await?;
@@ -414,6 +455,11 @@ impl Cluster {
         let switch = ledger.switch().await;
         switch.pause(member.replica.view());
         self.leave_member(&member).await;
+        if let Some(engine) = self.volumes.get()
+            && let Err(error) = engine.leave().await
+        {
+            tracing::error!(%error, "volumes cannot be used here until the node restarts");
+        }
         let (runtime, directory) = (self.runtime.clone(), self.directory.clone());
         let tables = self.ledger_directory.clone();
         let forget = move || {
@@ -486,7 +532,8 @@ impl Cluster {
         }
         match self.take_over(&alone, identity, begin, listeners).await {
             Ok(member) => {
-                switch.join(RaftLedger(member));
+                switch.join(RaftLedger(member.clone()));
+                self.share_volumes(&member).await;
                 Ok(())
             }
             Err(error) => {
@@ -506,6 +553,7 @@ impl Cluster {
         begin: Begin,
         listeners: Vec<TcpListener>,
     ) -> Result<Arc<Member>, ClusterError> {
+        forget_group(alone).await?;
         let tables = alone.hand_over().await?;
         let (runtime, place) = (self.runtime.clone(), self.ledger_directory.clone());
         let replica = Arc::new(Replica::take_over(runtime.clone(), place, self.tables.clone(), tables)?);

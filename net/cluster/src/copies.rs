@@ -173,8 +173,11 @@ impl Member {
         Ok(())
     }
 
-    /// Checks that the file of every blob is here, and copies those that are not.
+    /// Checks that the file of every blob and every chunk of volumes is here, and copies those that are not.
     pub(crate) async fn hold_all(&self) -> Result<(), String> {
+        if let Some(engine) = self.volumes.engine().filter(|_| self.has_volume_group()) {
+            engine.hold_all().boxed().await.map_err(|error| error.to_string())?;
+        }
         let mut slow_check = self.slow_check.lock().await;
         let (view, began) = (self.replica.view(), self.runtime.clock.monotonic());
         if has_no_blobs(&view) {

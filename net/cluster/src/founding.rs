@@ -104,7 +104,8 @@ impl Cluster {
         work: impl Future<Output = T>,
     ) -> Result<T, ClusterError> {
         let (clock, listeners) = (&*self.runtime.clock, bind(&self.settings.listen)?);
-        let greeting = Greeting { joined: false, has_images: !is_empty(&self.ledger().view()?)? };
+        let greeting =
+            Greeting { joined: false, has_images: !is_empty(&self.ledger().view()?)? || self.has_volumes() };
         let answering: Vec<_> =
             listeners.iter().map(|listener| greet(clock, channel, listener, greeting).boxed()).collect();
         tokio::select! {

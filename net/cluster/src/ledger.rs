@@ -9,10 +9,10 @@ use dockless_meta::record::{self, check_limits};
 use dockless_meta::{Applied, Command, Event, Ledger, LedgerError, View};
 use dockless_runtime::timeout;
 use tokio::sync::oneshot::error::TryRecvError;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use crate::entry::{LeaderId, Proposal};
-use crate::machine::Tickets;
+use crate::machine::Ticket;
 use crate::member::Member;
 use crate::message::{Answer, Proposed, Request};
 
@@ -31,13 +31,6 @@ const OUTCOME_MAX: Duration = Duration::from_secs(30);
 /// The ledger of a member.
 pub(crate) struct RaftLedger(pub(crate) Arc<Member>);
 
-/// A proposal whose outcome is waited for.
-struct Ticket<'a> {
-    tickets: &'a Tickets,
-    number: u64,
-    outcome: oneshot::Receiver<Applied>,
-}
-
 /// What became of a proposal.
 enum Outcome {
     Applied(Applied),
@@ -45,12 +38,6 @@ enum Outcome {
     Lost,
     /// Nobody knows yet, and the leader is still the same.
     Open,
-}
-
-impl Drop for Ticket<'_> {
-    fn drop(&mut self) {
-        self.tickets.forget(self.number);
-    }
 }
 
 fn unconfirmed() -> LedgerError {
@@ -74,7 +61,7 @@ impl RaftLedger {
         let mut number = [0; 8];
         member.runtime.entropy.fill(&mut number);
         let number = u64::from_le_bytes(number);
-        let mut ticket = Ticket { tickets: &member.tickets, number, outcome: member.tickets.wait(number) };
+        let mut ticket = member.tickets.ticket(number);
         let until = clock.monotonic() + OUTCOME_MAX;
         loop {
             member.check()?;

@@ -3,7 +3,7 @@
 //! A [`Cluster`] is a node's part in that. Its [`NodeLedger`] is the ledger of the registry: alone, the node has one of its
 //! own; in a cluster, each command first gets into the log that a majority of the nodes agrees on (raft), and all nodes
 //! apply the same commands. Blobs are copied to every node; until they have arrived, [`ClusterSource`] gives them to the
-//! registry.
+//! registry. Volumes have a raft group of their own.
 
 mod cluster;
 mod copies;
@@ -38,6 +38,7 @@ mod tests;
 mod uploads;
 mod uses;
 mod visible;
+mod volumes;
 
 pub use cluster::{Cluster, ClusterError, MemberStatus, Status};
 pub use dockless_transport::{ClusterToken as Token, TokenError};

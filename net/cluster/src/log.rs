@@ -41,7 +41,7 @@ const FRAME_BYTES: usize = BATCH_BYTES - (64 << 10);
 const SENT_BYTES_MAX: usize = 4 << 20;
 
 /// How often a write is tried again while the disk is full.
-const FULL_RETRY: Duration = Duration::from_secs(1);
+pub(crate) const FULL_RETRY: Duration = Duration::from_secs(1);
 
 /// The first byte of a record.
 const ENTRY: u8 = 1;

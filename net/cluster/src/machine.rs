@@ -5,6 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use bytes::Bytes;
 use dockless_meta::{Applied, LedgerError, Replica, View, record};
 use dockless_runtime::Runtime;
 use futures_util::{Stream, StreamExt as _};
@@ -19,18 +20,32 @@ use crate::entry::{Entry, LogId, Progress, StoredMembership, Types, from_json, t
 const BATCH_ENTRIES: usize = 512;
 
 /// Proposals of this node whose callers wait for the outcome.
-#[derive(Default)]
-pub(crate) struct Tickets(Mutex<HashMap<u64, oneshot::Sender<Applied>>>);
+pub(crate) struct Tickets<T = Applied>(Mutex<HashMap<u64, oneshot::Sender<T>>>);
 
-impl Tickets {
-    pub(crate) fn wait(&self, ticket: u64) -> oneshot::Receiver<Applied> {
-        let (answer, outcome) = oneshot::channel();
-        self.waiting().insert(ticket, answer);
-        outcome
+/// A proposal whose outcome is waited for.
+pub(crate) struct Ticket<'a, T = Applied> {
+    tickets: &'a Tickets<T>,
+    number: u64,
+    pub(crate) outcome: oneshot::Receiver<T>,
+}
+
+impl<T> Drop for Ticket<'_, T> {
+    fn drop(&mut self) {
+        self.tickets.waiting().remove(&self.number);
     }
+}
 
-    pub(crate) fn forget(&self, ticket: u64) {
-        self.waiting().remove(&ticket);
+impl<T> Default for Tickets<T> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<T> Tickets<T> {
+    pub(crate) fn ticket(&self, number: u64) -> Ticket<'_, T> {
+        let (answer, outcome) = oneshot::channel();
+        self.waiting().insert(number, answer);
+        Ticket { tickets: self, number, outcome }
     }
 
     /// Ends all waits without an outcome.
@@ -38,14 +53,14 @@ impl Tickets {
         self.waiting().clear();
     }
 
-    fn answer(&self, ticket: u64, applied: Applied) {
+    pub(crate) fn answer(&self, ticket: u64, applied: T) {
         if let Some(answer) = self.waiting().remove(&ticket) {
             // The caller may be gone.
             let _ = answer.send(applied);
         }
     }
 
-    fn waiting(&self) -> std::sync::MutexGuard<'_, HashMap<u64, oneshot::Sender<Applied>>> {
+    fn waiting(&self) -> std::sync::MutexGuard<'_, HashMap<u64, oneshot::Sender<T>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -67,6 +82,8 @@ pub(crate) enum State {
     View(View),
     /// The number of a snapshot in [`Machine::snapshots`].
     File(u64),
+    /// That of the raft of volumes.
+    Volumes(Bytes),
 }
 
 /// The state at one moment, with what belongs to it.
@@ -180,11 +197,12 @@ impl RaftStateMachine<Types> for Machine {
         let install = move || {
             let index = match state {
                 State::File(index) => index,
-                State::View(view) => replica.write_snapshot(&view, &snapshots)?,
+                State::View(view) => replica.write_snapshot(&view, &snapshots).map_err(failed)?,
+                State::Volumes(_) => return Err(failed("this is no state of a ledger")),
             };
-            replica.install(&snapshots, index, &progress)
+            replica.install(&snapshots, index, &progress).map_err(failed)
         };
-        self.runtime.blocking("raft-install", install).await.map_err(failed)?.map_err(failed)?;
+        self.runtime.blocking("raft-install", install).await.map_err(failed)??;
         // Whether their commands are in the state is not known.
         self.tickets.give_up();
         self.reached(meta.last_log_id, meta.last_membership.clone());

@@ -32,6 +32,7 @@ use crate::rollback::ElectionFloor;
 use crate::roster::{Exclusion, RosterFile};
 use crate::settings::Acknowledge;
 use crate::visible::Visible;
+use crate::volumes::MemberVolumes;
 
 /// The interval of the leader's heartbeats, and how long the others wait for one before they elect another leader.
 const HEARTBEAT_MS: u64 = 100;
@@ -142,6 +143,7 @@ pub(crate) struct Member {
     /// The number of the last entry whose blobs are counted in `missing`.
     pub(crate) compared: AtomicU64,
     pub(crate) visible: Visible,
+    pub(crate) volumes: MemberVolumes,
     proposed: Mutex<ProposedTickets>,
     /// When a slow check of all files ended, and the last entry that it covered.
     pub(crate) slow_check: tokio::sync::Mutex<Option<(Duration, u64)>>,
@@ -166,7 +168,7 @@ pub(crate) struct Member {
     pub(crate) stopping: Shutdown,
 }
 
-fn config() -> Result<Arc<Config>, openraft::ConfigError> {
+pub(crate) fn config() -> Result<Arc<Config>, openraft::ConfigError> {
     let config = Config {
         cluster_name: "dockless".to_owned(),
         heartbeat_interval: HEARTBEAT_MS,
@@ -227,9 +229,8 @@ impl Member {
         let network = Network {
             runtime: runtime.clone(),
             peers: peers.clone(),
-            replica: replica.clone(),
             election_floor: election_floor.clone(),
-            outgoing: directory.join("outgoing"),
+            ledger: Some((replica.clone(), directory.join("outgoing"))),
         };
         let config = config().map_err(io::Error::other)?;
         let raft = Raft::new(id, config, network, log.clone(), machine).await.map_err(io::Error::other)?;
@@ -254,6 +255,7 @@ impl Member {
             missing: AtomicU64::new(0),
             compared: AtomicU64::new(0),
             visible: Visible::default(),
+            volumes: MemberVolumes::new(directory.join("volumes")),
             proposed: Mutex::default(),
             runtime,
             id,
@@ -370,6 +372,7 @@ impl Member {
     /// Ends this node's part in the cluster for good.
     pub(crate) fn exclude(&self, exclusion: Exclusion) {
         self.election_floor.set(None);
+        self.volumes.election_floor.set(None);
         self.roster.update(|roster| roster.exclusion = roster.exclusion.or(Some(exclusion)));
     }
 
@@ -417,6 +420,7 @@ impl Member {
             excludes_you: None,
             excluded: self.exclusion().is_some(),
             last: self.log.last().map(Into::into),
+            volumes_applied: self.volumes.applied(),
             announcement: Some(self.announcement()),
         }
     }
@@ -580,7 +584,9 @@ impl Member {
         if self.leads() {
             self.hand_over().await;
         }
+        self.hand_volumes_over().await;
         self.stop.trigger();
+        self.stop_volumes().await;
         if let Err(error) = self.roster.save().await {
             tracing::warn!(%error, "cannot store what is known about the other members");
         }

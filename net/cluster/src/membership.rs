@@ -15,6 +15,7 @@ use crate::entry::{Members, Node};
 use crate::member::{ANSWERED_WITHIN, Member};
 use crate::message::Request;
 use crate::profile::Versions;
+use crate::volumes::VolumeRequest;
 
 /// How long a new member may take to get the state of the cluster until it has to ask again.
 const CATCH_UP_MAX: Duration = Duration::from_secs(40);
@@ -66,6 +67,13 @@ impl Member {
 
     /// Refuses a node that could not apply the records that the log may contain.
     pub(crate) fn check_joiner(&self, versions: Versions) -> Result<(), String> {
+        let has_volumes =
+            self.has_volume_group() || self.volumes.engine().is_some_and(|engine| engine.has_volumes());
+        if has_volumes && versions.messages < Request::Volumes(VolumeRequest::Found).version() {
+            return Err(
+                "the cluster has volumes, which need a newer release: upgrade the node first".to_owned()
+            );
+        }
         match versions.records >= self.roster.get().records_in_use {
             true => Ok(()),
             false => Err("the cluster runs a newer release: upgrade the node first".to_owned()),
@@ -122,7 +130,9 @@ impl Member {
                 }
             }
         }
-        self.change_members(ChangeMembers::ReplaceAllVoters(voters)).await.map(drop)
+        self.change_members(ChangeMembers::ReplaceAllVoters(voters)).await?;
+        self.align_volume_members().boxed().await;
+        Ok(())
     }
 
     /// The last entry that a node has confirmed to this leader.
@@ -174,6 +184,7 @@ impl Member {
         if !force {
             self.check_complete(&remaining).await?;
         }
+        self.remove_volume_member(id, force).boxed().await?;
         tracing::info!(node = node.name, "a node leaves the cluster");
         let ids = BTreeSet::from([id]);
         let change =

@@ -21,6 +21,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use crate::entry::{Ballot, Node, Position, Progress, from_json, to_json};
 use crate::profile::{Announcement, Versions};
 use crate::roster::Exclusion;
+use crate::volumes::VolumeRequest;
 
 /// The name of the protocol between the nodes (ALPN).
 pub(crate) const PROTOCOL: &[u8] = b"dockless-cluster/1";
@@ -87,6 +88,8 @@ pub(crate) enum Request {
     ReadUpload { id: String },
     /// Delete an upload.
     CancelUpload { id: String },
+    /// Anything about volumes.
+    Volumes(VolumeRequest),
 }
 
 impl Request {
@@ -111,6 +114,7 @@ impl Request {
             | Self::ReadUpload { .. }
             | Self::CancelUpload { .. } => 1,
             Self::Probe { .. } | Self::HoldAll { .. } | Self::Rotate { .. } | Self::Uses { .. } => 2,
+            Self::Volumes(_) => 3,
         }
     }
 }
@@ -140,6 +144,13 @@ pub(crate) enum Answer {
     /// The upload cannot be continued.
     UploadFailed(UploadProblem),
     Uses(Uses),
+    /// The entry of a command for volumes, and what came of it.
+    Applied {
+        index: u64,
+        outcome: dockless_volume::Outcome,
+    },
+    /// The lease of a volume has ended.
+    LeaseLost,
     /// The request is done.
     Done,
     /// The request failed, for this reason.
@@ -194,6 +205,9 @@ pub(crate) struct Seen {
     /// The end of its log.
     #[serde(default)]
     pub(crate) last: Option<Position>,
+    /// The number of the last entry that it applied in the raft of volumes.
+    #[serde(default)]
+    pub(crate) volumes_applied: u64,
     /// Absent in the answers of earlier releases.
     #[serde(default)]
     pub(crate) announcement: Option<Box<Announcement>>,

@@ -25,6 +25,7 @@ use crate::machine::State;
 use crate::message::{self, Answer, Appended, Request};
 use crate::peers::{Peers, exchange};
 use crate::rollback::ElectionFloor;
+use crate::volumes::VolumeRequest;
 
 /// How long a node may take to store entries.
 const APPEND_MAX: Duration = Duration::from_secs(10);
@@ -46,10 +47,9 @@ const PIECE_BYTES: usize = 1 << 20;
 pub(crate) struct Network {
     pub(crate) runtime: Runtime,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) replica: Arc<Replica>,
     pub(crate) election_floor: Arc<ElectionFloor>,
-    /// Where snapshots are written before they are sent.
-    pub(crate) outgoing: PathBuf,
+    /// The tables, and where snapshots are written before they are sent. `None` for the raft of volumes.
+    pub(crate) ledger: Option<(Arc<Replica>, PathBuf)>,
 }
 
 /// The raft's way to one node.
@@ -84,6 +84,12 @@ impl Link {
         limit: Duration,
     ) -> Result<Answer, Unreachable<Types>> {
         let clock = self.network.runtime.clock.clone();
+        let for_volumes = self
+            .network
+            .ledger
+            .is_none()
+            .then(|| Request::Volumes(VolumeRequest::Raft(request.clone().into())));
+        let request = for_volumes.as_ref().unwrap_or(request);
         let asked = async {
             let kept = self.stream.get_mut().unwrap_or_else(PoisonError::into_inner).take();
             let mut stream = match kept {
@@ -124,9 +130,9 @@ impl Link {
 
     /// Writes the state as a file and sends that.
     async fn send_state(&self, vote: Vote, snapshot: SnapshotOf<Types, State>) -> io::Result<Vote> {
-        let Network { runtime, replica, outgoing, .. } = &self.network;
+        let Network { runtime, ledger, .. } = &self.network;
         let progress = Progress::new(snapshot.meta.last_log_id, &snapshot.meta.last_membership);
-        let State::View(view) = snapshot.snapshot else {
+        let (State::View(view), Some((replica, outgoing))) = (snapshot.snapshot, ledger) else {
             return Err(io::Error::other("only the state of this node is sent"));
         };
         // Two nodes may get the same state at the same time.
@@ -223,6 +229,16 @@ impl RaftNetworkV2<Types> for Link {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        if let State::Volumes(state) = snapshot.snapshot {
+            let progress = Progress::new(snapshot.meta.last_log_id, &snapshot.meta.last_membership);
+            return match self
+                .ask(&Request::Install { vote: vote.into(), progress, bytes: 0 }, &[state], APPEND_MAX)
+                .await?
+            {
+                Answer::Installed { vote } => Ok(SnapshotResponse::new(vote.into())),
+                _ => Err(nonsense().into()),
+            };
+        }
         tokio::select! {
             closed = cancel => Err(closed.into()),
             sent = self.send_state(vote, snapshot) => match sent {

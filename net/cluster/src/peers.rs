@@ -39,6 +39,13 @@ impl Dial for SecureChannel {
     }
 }
 
+/// Whether a request is sent again on a new connection after a kept one has failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Repeat {
+    Allowed,
+    Never,
+}
+
 /// Keeps connections for later requests.
 pub(crate) struct Peers {
     runtime: Runtime,
@@ -101,16 +108,27 @@ impl Peers {
         parts: &[Bytes],
         limit: Duration,
     ) -> io::Result<Answer> {
+        Ok(self.exchange(node, (request, parts), limit, Repeat::Allowed).await?.0)
+    }
+
+    /// As [`Peers::ask`], with the parts of the answer.
+    pub(crate) async fn exchange(
+        &self,
+        node: &Node,
+        (request, parts): (&Request, &[Bytes]),
+        limit: Duration,
+        repeat: Repeat,
+    ) -> io::Result<(Answer, Vec<Bytes>)> {
         let asked = async {
             if let Some(mut stream) = self.take_idle(node) {
                 // The node may have closed it since, for example because it was started again.
-                match exchange(&mut stream, request, parts).await {
-                    Ok(answer) => return Ok::<_, io::Error>((answer, stream)),
-                    Err(_) => self.forget(node),
+                match exchange_parts(&mut stream, request, parts).await.inspect_err(|_| self.forget(node)) {
+                    Err(_) if repeat == Repeat::Allowed => {}
+                    answer => return Ok::<_, io::Error>((answer?, stream)),
                 }
             }
             let mut stream = self.connect(node).await?;
-            Ok((exchange(&mut stream, request, parts).await?, stream))
+            Ok((exchange_parts(&mut stream, request, parts).await?, stream))
         };
         let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {limit:?}"));
         let (answer, stream) = timeout(&*self.runtime.clock, limit, asked).await.map_err(late)??;
@@ -148,6 +166,14 @@ pub(crate) async fn exchange(
     request: &Request,
     parts: &[Bytes],
 ) -> io::Result<Answer> {
+    Ok(exchange_parts(stream, request, parts).await?.0)
+}
+
+async fn exchange_parts(
+    stream: &mut PeerStream,
+    request: &Request,
+    parts: &[Bytes],
+) -> io::Result<(Answer, Vec<Bytes>)> {
     message::send(stream, request, parts).await?;
-    Ok(message::receive(stream).await?.0)
+    message::receive(stream).await
 }

@@ -32,6 +32,7 @@ impl Cluster {
         let _alone = self.changing.lock().await;
         let member = self.member().ok_or(ClusterError::Alone)?;
         member.check_survivor().await.map_err(ClusterError::NotRecovered)?;
+        member.prepare_volume_recovery().await?;
         let former = member.others();
         member.roster.update(|roster| roster.superseded.extend(former.keys()));
         member.roster.save().await?;
@@ -43,8 +44,13 @@ impl Cluster {
             member.stop().await?;
             member.keyring.change(|identity| identity.renew_key(&self.runtime)).await?;
             let identity = member.keyring.identity();
-            member.log.force_members(identity.id, Members::only(identity.id, self.node(&identity))).await?;
-            self.resume(&identity).await
+            let only = Members::only(identity.id, self.node(&identity));
+            // First, because a crash in between must leave a cluster that can be recovered again.
+            member.force_volume_members(only.clone()).await?;
+            member.log.force_members(identity.id, only).await?;
+            let recovered = self.resume(&identity).await?;
+            self.share_volumes(&recovered).await;
+            Ok::<_, ClusterError>(recovered)
         };
         match restarted.await {
             Ok(recovered) => switch.join(RaftLedger(recovered)),
@@ -83,7 +89,11 @@ impl Member {
         }
         let own = self.log.last();
         for (id, seen) in &running {
-            if seen.last.map(LogId::from) > own || seen.applied > own.map_or(0, |own| own.index) {
+            let is_level = seen.last.map(LogId::from) == own;
+            if seen.last.map(LogId::from) > own
+                || seen.applied > own.map_or(0, |own| own.index)
+                || is_level && seen.volumes_applied > self.volumes.last()
+            {
                 return Err(format!(
                     "{} has later changes: run the command there",
                     members.nodes[id].label(*id)

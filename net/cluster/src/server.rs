@@ -15,6 +15,7 @@ use dockless_transport::{PeerStream, Secret, SecureChannel};
 use openraft::alias::SnapshotMetaOf;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
+use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, Snapshot, SnapshotMeta};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -25,6 +26,7 @@ use crate::machine::State;
 use crate::member::Member;
 use crate::message::{self, APPLIED_WITHIN, Answer, Appended, Greeting, Request};
 use crate::profile::Versions;
+use crate::rollback::ElectionFloor;
 use crate::roster::Exclusion;
 use crate::visible::SHOWN_WITHIN;
 
@@ -97,6 +99,11 @@ pub(crate) async fn answer_all(
             Request::Read { digest, offset } => member.send_blob(&mut stream, &digest, offset).await?,
             Request::ReadUpload { id } => member.send_upload(&mut stream, &id).await?,
             Request::WriteUpload { id, at } => member.receive_upload(&mut stream, &id, at).await?,
+            Request::Volumes(request) => {
+                let answered = Box::pin(member.answer_volumes(request, parts)).await;
+                let (answer, parts) = answered.unwrap_or_else(|why| (Answer::Refused { why }, Vec::new()));
+                message::send(&mut stream, &answer, &parts).await?;
+            }
             request => {
                 let answer = match member.answer(key, &mut stream, request, parts).await {
                     Ok(answer) => answer,
@@ -108,8 +115,57 @@ pub(crate) async fn answer_all(
     }
 }
 
-fn text(error: impl std::fmt::Display) -> String {
+pub(crate) fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
+}
+
+/// Passes a request to the raft of the ledger or of volumes. `entries` are those of [`Request::Append`].
+pub(crate) async fn answer_raft<M: RaftStateMachine<Types>>(
+    raft: &openraft::Raft<Types, M>,
+    election_floor: &ElectionFloor,
+    request: Request,
+    entries: Vec<Entry>,
+) -> Result<Answer, String> {
+    Ok(match request {
+        Request::Append { vote, previous, committed } => {
+            let request = AppendEntriesRequest {
+                vote: vote.into(),
+                prev_log_id: previous.map(Into::into),
+                leader_commit: committed.map(Into::into),
+                entries,
+            };
+            Answer::Appended(match raft.append_entries(request).await.map_err(text)? {
+                AppendEntriesResponse::Success => Appended::All,
+                AppendEntriesResponse::PartialSuccess(last) => Appended::UpTo(last.map(Into::into)),
+                AppendEntriesResponse::Conflict => Appended::Conflict,
+                AppendEntriesResponse::HigherVote(vote) => Appended::HigherVote(vote.into()),
+            })
+        }
+        Request::Vote { vote, last, transfer, only_asked } => {
+            election_floor.check(last.map(Into::into))?;
+            let request = VoteRequest {
+                vote: vote.into(),
+                last_log_id: last.map(Into::into),
+                leadership_transfer: transfer,
+            };
+            let asked = match only_asked {
+                true => raft.pre_vote(request).await,
+                false => raft.vote(request).await,
+            };
+            let answer = asked.map_err(text)?;
+            Answer::Voted {
+                vote: answer.vote.into(),
+                granted: answer.vote_granted,
+                last: answer.last_log_id.map(Into::into),
+            }
+        }
+        Request::Lead { vote, node, last } => {
+            let request = TransferLeaderRequest::new(vote.into(), node, last.map(Into::into));
+            raft.handle_transfer_leader(request).await.map_err(text)?.map_err(text)?;
+            Answer::Done
+        }
+        _ => return Err("this is no request of a raft".to_owned()),
+    })
 }
 
 impl Member {
@@ -126,48 +182,17 @@ impl Member {
             return Err(format!("the node that was asked says: {exclusion}"));
         }
         Ok(match request {
-            Request::Append { vote, previous, committed } => {
+            Request::Append { previous, .. } => {
                 let entries = parts.iter().map(decode_entry).collect::<Result<Vec<_>, _>>().map_err(text)?;
                 self.check_entries(previous.map(Into::into), &entries)?;
-                let request = AppendEntriesRequest {
-                    vote: vote.into(),
-                    prev_log_id: previous.map(Into::into),
-                    leader_commit: committed.map(Into::into),
-                    entries,
-                };
-                Answer::Appended(match self.raft.append_entries(request).await.map_err(text)? {
-                    AppendEntriesResponse::Success => Appended::All,
-                    AppendEntriesResponse::PartialSuccess(last) => Appended::UpTo(last.map(Into::into)),
-                    AppendEntriesResponse::Conflict => Appended::Conflict,
-                    AppendEntriesResponse::HigherVote(vote) => Appended::HigherVote(vote.into()),
-                })
+                answer_raft(&self.raft, &self.election_floor, request, entries).await?
             }
-            Request::Vote { vote, last, transfer, only_asked } => {
-                self.election_floor.check(last.map(Into::into))?;
-                let request = VoteRequest {
-                    vote: vote.into(),
-                    last_log_id: last.map(Into::into),
-                    leadership_transfer: transfer,
-                };
-                let asked = match only_asked {
-                    true => self.raft.pre_vote(request).await,
-                    false => self.raft.vote(request).await,
-                };
-                let answer = asked.map_err(text)?;
-                Answer::Voted {
-                    vote: answer.vote.into(),
-                    granted: answer.vote_granted,
-                    last: answer.last_log_id.map(Into::into),
-                }
+            Request::Vote { .. } | Request::Lead { .. } => {
+                answer_raft(&self.raft, &self.election_floor, request, Vec::new()).await?
             }
             Request::Install { vote, progress, bytes } => {
                 let installed = self.install(stream, vote.into(), &progress, bytes).await;
                 Answer::Installed { vote: installed.map_err(text)?.into() }
-            }
-            Request::Lead { vote, node, last } => {
-                let request = TransferLeaderRequest::new(vote.into(), node, last.map(Into::into));
-                self.raft.handle_transfer_leader(request).await.map_err(text)?.map_err(text)?;
-                Answer::Done
             }
             Request::Propose { term, leader, ticket } => {
                 let record = parts.into_iter().next().ok_or("the proposal has no command")?;
@@ -224,7 +249,10 @@ impl Member {
                 Ok(()) => Answer::Done,
                 Err(error) => Answer::UploadFailed(error.into()),
             },
-            Request::Read { .. } | Request::ReadUpload { .. } | Request::WriteUpload { .. } => {
+            Request::Volumes(_)
+            | Request::Read { .. }
+            | Request::ReadUpload { .. }
+            | Request::WriteUpload { .. } => {
                 return Err("bytes are no answer".to_owned());
             }
         })

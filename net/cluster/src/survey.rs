@@ -53,7 +53,7 @@ impl Member {
         let others = self.others();
         let asking: Vec<_> = others.values().map(|node| self.announce_to(node).boxed()).collect();
         let answers = join_all(asking).await;
-        let (mut committed, mut is_duplicate, mut silent) = (0, false, Vec::new());
+        let (mut committed, mut of_volumes, mut is_duplicate, mut silent) = (0, 0, false, Vec::new());
         for ((id, node), seen) in others.iter().zip(answers) {
             let Some(seen) = seen else {
                 silent.push(Node::at(node.addresses.clone()));
@@ -65,11 +65,13 @@ impl Member {
             is_duplicate |= seen.excludes_you == Some(Exclusion::Duplicate);
             if !seen.excluded {
                 committed = committed.max(seen.applied);
+                of_volumes = of_volumes.max(seen.volumes_applied);
             }
             self.note_profile(*id, seen.announcement.map(|announcement| announcement.profile));
         }
         self.is_duplicate.store(is_duplicate, Ordering::Relaxed);
         self.election_floor.set(self.exclusion().is_none().then_some(committed));
+        self.volumes.election_floor.set(self.exclusion().is_none().then_some(of_volumes));
         if was_admitted && !silent.is_empty() {
             self.search(silent).await;
         }

@@ -17,6 +17,7 @@ pub mod fuzz;
 mod holders;
 mod membership;
 mod names;
+mod node_keys;
 mod ownership;
 mod pieces;
 mod positions;

@@ -92,7 +92,9 @@ pub async fn warnings(
         Some(("source", named))
     });
     let retention = registry.retention_problem().map(|problem| ("retention", problem));
-    problems.into_iter().chain(retention).chain(failing).collect()
+    let volumes = registry.volumes().into_iter().flat_map(|volumes| volumes.problems());
+    let volumes = volumes.map(|problem| ("volumes", problem));
+    problems.into_iter().chain(retention).chain(volumes).chain(failing).collect()
 }
 
 /// `GET /metrics`

@@ -70,8 +70,16 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
 /// `POST backup`: writes a snapshot of all names. The caller has access to the data directory and copies the rest.
 pub(super) async fn backup(node: &Node<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let directory = node.facts.data.join("backup");
+    let volumes = match node.registry.volumes() {
+        Some(volumes) => volumes.freeze_all().await?,
+        None => dockless_registry::FrozenVolumes::default(),
+    };
     let index = node.registry.write_snapshot(directory.clone()).await?;
-    json(&json!({ "directory": directory, "snapshot": index }))
+    let mut answer = json!({ "directory": directory, "snapshot": index });
+    if volumes.directory.is_some() {
+        answer["volumes"] = json!({ "directory": volumes.directory, "left_out": volumes.left_out });
+    }
+    json(&answer)
 }
 
 /// `GET trust`

@@ -19,6 +19,7 @@ use dockless_runtime::disk::{
 };
 use dockless_runtime::{Disk, DiskFile, OpenMode};
 use dockless_store::{DataDirectory, blob_path};
+use dockless_volume::backup as volumes;
 use serde::Serialize;
 
 use crate::error::Error;
@@ -44,6 +45,8 @@ pub struct Origin {
     index: u64,
     /// The blobs of the snapshot with their sizes.
     pub blobs: BTreeMap<Digest, u64>,
+    /// The volumes, if there are any.
+    pub volumes: Option<volumes::Origin>,
 }
 
 /// The result of a copy.
@@ -53,6 +56,10 @@ pub struct Copied {
     pub blobs: u64,
     /// Their size in bytes.
     pub bytes: u64,
+    /// The number of volumes in the copy.
+    pub volumes: u64,
+    /// The bytes of their chunks.
+    pub volume_bytes: u64,
     /// The number of bytes that the destination did not have.
     pub copied_bytes: u64,
     /// What is missing in the copy.
@@ -105,7 +112,7 @@ impl Origin {
     pub fn new(disk: &dyn Disk, data: &Path, snapshots: &Path, index: u64) -> Result<Self, Error> {
         let blobs = snapshot::blobs(disk, snapshots, index).map_err(unreadable)?;
         let snapshot = disk.open(&snapshot::path_of(snapshots, index), OpenMode::Read).map_err(unreadable)?;
-        Ok(Self { data: data.to_owned(), snapshot, index, blobs })
+        Ok(Self { data: data.to_owned(), snapshot, index, blobs, volumes: None })
     }
 
     /// Uses the newest state of a backup, or the `previous` one that an incomplete backup has kept.
@@ -115,25 +122,27 @@ impl Origin {
             return Err(Error::failed(format!("`{place}` is the data directory of a node, not a backup"))
                 .hint("start the node there, then `dockless backup` copies it"));
         }
-        match (&snapshot::list(disk, &snapshots).map_err(unreadable)?[..], previous) {
+        let origin = match (&snapshot::list(disk, &snapshots).map_err(unreadable)?[..], previous) {
             ([], _) => Err(Error::failed(format!("there is no backup in `{place}`"))),
             ([_], true) => {
                 Err(Error::failed(format!("`{place}` holds only one state")).hint("leave out --previous"))
             }
             ([index, ..], true) | ([.., index], false) => Self::new(disk, data, &snapshots, *index),
-        }
+        };
+        let volumes = volumes::Origin { directory: data.join(dockless_volume::DIRECTORY), previous };
+        Ok(Self { volumes: Some(volumes), ..origin? })
     }
 
     /// Adds everything to `to` and removes nothing. The new state takes effect last, with its snapshot. Blobs that `to`
     /// has already are verified, or with `quick` only compared by size. `progress` gets the bytes that are done.
     pub fn copy(
         &self,
-        disk: &dyn Disk,
+        machine: &Arc<dyn Disk>,
         to: &DataDirectory,
         quick: bool,
         progress: impl Fn(u64),
     ) -> io::Result<Copied> {
-        let mut copied = Copied::default();
+        let (disk, mut copied) = (&**machine, Copied::default());
         // First, so that an interrupted backup is recognised and continued.
         self.copy_small(disk, Path::new(REGISTRY_ID_FILE), to.path(), &mut copied)?;
         for (digest, size) in &self.blobs {
@@ -154,6 +163,12 @@ impl Origin {
             copied.blobs += 1;
             copied.bytes += size;
         }
+        let place = to.path().join(dockless_volume::DIRECTORY);
+        let of_volumes =
+            volumes::copy(machine, self.volumes.as_ref(), &place, quick).map_err(io::Error::other)?;
+        (copied.volumes, copied.volume_bytes) = (of_volumes.volumes, of_volumes.bytes);
+        copied.copied_bytes += of_volumes.copied_bytes;
+        copied.left_out.extend(of_volumes.left_out.into_iter().map(|(item, error)| LeftOut { item, error }));
         for folder in SMALL {
             self.copy_small(disk, Path::new(folder), to.path(), &mut copied)?;
         }
@@ -170,7 +185,15 @@ impl Origin {
 
     /// Removes earlier states from a backup after a copy. If the copy is incomplete, the oldest stays, which is the last
     /// complete one.
-    pub fn remove_earlier(&self, disk: &dyn Disk, to: &DataDirectory, copied: &Copied) -> io::Result<()> {
+    pub fn remove_earlier(
+        &self,
+        disk: &Arc<dyn Disk>,
+        to: &DataDirectory,
+        copied: &Copied,
+    ) -> io::Result<()> {
+        let place = to.path().join(dockless_volume::DIRECTORY);
+        volumes::remove_earlier(disk, &place, copied.left_out.is_empty()).map_err(io::Error::other)?;
+        let disk = &**disk;
         let snapshots = snapshots_in(to.path());
         let mut earlier = snapshot::list(disk, &snapshots).map_err(io::Error::other)?;
         earlier.retain(|index| *index != self.index);

@@ -1,0 +1,446 @@
+//! The catalog: all volumes with their leases and compacted states, and the commands that change it. A cluster agrees
+//! on these commands, so nothing here reads a clock or a disk.
+//!
+//! A command may be applied twice, because it is sent again when its outcome is unknown. The second time it is refused
+//! or changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::chunk::{ChunkId, Root};
+use crate::name::VolumeName;
+use crate::volume::{Holder, LABEL_BYTES_MAX, Node, Volume};
+use crate::{envelope, record};
+
+/// The catalog is in memory, and written and sent as a whole.
+pub(crate) const VOLUMES_MAX: usize = 1_000;
+
+/// The open part of a tail becomes a file at this size, or when those of all volumes together have eight times that.
+const SEAL_BYTES: usize = 1 << 20;
+
+/// The compacted state of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Base {
+    pub(crate) root: Root,
+    /// The last record that it contains.
+    pub(crate) sequence: u64,
+}
+
+/// The records after the base that a cluster has agreed on.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Tail {
+    /// The last record. Never less than that of the base.
+    pub(crate) end: u64,
+    /// Files of the chunk store with the earlier records, and the last record of each.
+    pub(crate) sealed: Vec<(ChunkId, u64)>,
+    /// The later records.
+    #[serde(skip)]
+    pub(crate) open: Vec<Bytes>,
+    open_bytes: usize,
+}
+
+/// The right of one node to write a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Lease {
+    pub(crate) node: Node,
+    /// The id of the node in its cluster.
+    pub(crate) member: Option<u64>,
+    /// The first token of the consecutive leases of this node. They share one log.
+    pub(crate) since: u64,
+    /// Synced writes may be only in that log, because they were made without a cluster.
+    pub(crate) is_local: bool,
+    /// The holder writes no more and only compacts. Any node may take the lease.
+    pub(crate) is_released: bool,
+    /// Another node wants the lease, and the holder has not renewed it since.
+    pub(crate) challenge: Option<u64>,
+}
+
+/// A volume in the catalog.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    /// Without `used` and `holder`.
+    pub(crate) volume: Volume,
+    /// The token of the current or last lease.
+    pub(crate) token: u64,
+    pub(crate) lease: Option<Lease>,
+    pub(crate) base: Base,
+    pub(crate) tail: Tail,
+}
+
+impl Entry {
+    pub(crate) fn new(volume: Volume, root: Root) -> Self {
+        Self { volume, token: 0, lease: None, base: Base { root, sequence: 0 }, tail: Tail::default() }
+    }
+
+    pub(crate) fn describe(&self) -> Volume {
+        let lease = self.lease.as_ref().filter(|lease| !lease.is_released);
+        let holder = lease.map(|lease| Holder { node: lease.node.clone(), token: self.token });
+        Volume { used: self.base.root.used, holder, ..self.volume.clone() }
+    }
+
+    /// The condition that nothing has happened to the lease since now.
+    pub(crate) fn fence(&self) -> Fence {
+        Fence { name: self.volume.name.clone(), id: self.volume.id.clone(), token: self.token }
+    }
+}
+
+/// A volume at the time of one fencing token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fence {
+    pub(crate) name: VolumeName,
+    pub(crate) id: String,
+    pub(crate) token: u64,
+}
+
+/// Why a node may end the lease of a fence: there is none, it is released or its own, or the challenge has expired.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Claim {
+    pub(crate) fence: Fence,
+    pub(crate) node: Node,
+    pub(crate) challenge: Option<u64>,
+}
+
+/// A change of the catalog.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Command {
+    /// No change. Once it is applied, this node has all earlier ones.
+    Nothing,
+    /// Protects the chunks of a root from garbage collection while they are copied to a quorum. A command that sets a
+    /// root needs this first.
+    Stage {
+        name: VolumeName,
+        root: Root,
+        fence: Option<Fence>,
+        at_ms: u64,
+    },
+    /// Gives up a root that was staged at this time.
+    Unstage {
+        name: VolumeName,
+        at_ms: u64,
+    },
+    Create {
+        volume: Volume,
+        root: Root,
+    },
+    Resize {
+        name: VolumeName,
+        size: u64,
+    },
+    SetOptions {
+        name: VolumeName,
+        options: BTreeMap<String, Option<String>>,
+    },
+    Remove {
+        claim: Claim,
+        force: bool,
+    },
+    Restore {
+        claim: Claim,
+        root: Root,
+        size: u64,
+    },
+    /// Begins a lease. Without `member`, it is local.
+    Acquire {
+        claim: Claim,
+        member: Option<u64>,
+    },
+    /// Asks the holder to renew its lease.
+    Challenge(Fence),
+    /// The holder is alive, and the cluster has all that it synced.
+    Renew {
+        fence: Fence,
+        member: u64,
+    },
+    /// Adds the records in the raw bytes to the tail.
+    Append(Fence),
+    Checkpoint {
+        fence: Fence,
+        base: Base,
+    },
+    Release(Fence),
+    /// Ends a released lease whose log is compacted.
+    Close(Fence),
+    /// Accepts snapshots that this key has signed.
+    Trust {
+        key: String,
+    },
+    /// Adds the volumes that a node had before it founded the cluster. Its catalog is in the raw bytes.
+    Import {
+        node: String,
+    },
+}
+
+/// Why a command changed nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Refusal {
+    /// The volume does not exist.
+    Unknown,
+    /// A volume of this name exists.
+    Exists,
+    /// Another node holds the lease.
+    Held,
+    /// The fencing token is not the current one, or records before these are missing.
+    Fenced,
+    /// Another root was staged meanwhile.
+    Unstaged,
+    /// There are too many volumes.
+    TooMany,
+    /// The options and labels are too long.
+    TooLong,
+    /// The volume is larger already.
+    Smaller,
+}
+
+/// The result of a command.
+pub type Outcome = Result<(), Refusal>;
+
+/// All volumes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Catalog {
+    pub(crate) volumes: BTreeMap<VolumeName, Entry>,
+    /// The last number that was given to a lease or a challenge.
+    pub(crate) counter: u64,
+    /// Roots with the time of their staging.
+    pub(crate) staged: BTreeMap<VolumeName, (Root, u64)>,
+    /// The public keys of the nodes that have made snapshots.
+    pub(crate) signers: BTreeSet<String>,
+    pub(crate) imported: BTreeSet<String>,
+}
+
+/// Whether the options and labels of a volume are within their limit.
+fn has_short_labels(volume: &Volume) -> bool {
+    // Each pair costs some bytes beyond its text.
+    let pairs = volume.options.iter().chain(&volume.labels);
+    pairs.map(|(key, value)| key.len() + value.len() + 8).sum::<usize>() <= LABEL_BYTES_MAX
+}
+
+fn require(holds: bool, otherwise: Refusal) -> Outcome {
+    if holds { Ok(()) } else { Err(otherwise) }
+}
+
+impl Catalog {
+    pub(crate) fn encode(&self) -> Bytes {
+        envelope::encode(self, self.volumes.values().flat_map(|entry| &entry.tail.open))
+    }
+
+    pub(crate) fn decode(bytes: &Bytes) -> Option<Self> {
+        let (mut catalog, mut raw) = envelope::decode::<Self>(bytes)?;
+        for Entry { tail, .. } in catalog.volumes.values_mut().filter(|entry| entry.tail.open_bytes > 0) {
+            tail.open.push((tail.open_bytes <= raw.len()).then(|| raw.split_to(tail.open_bytes))?);
+        }
+        Some(catalog)
+    }
+
+    /// The volume whose lease has this token.
+    pub(crate) fn leased(&self, fence: &Fence) -> Option<&Entry> {
+        let is_current = |entry: &&Entry| entry.volume.id == fence.id && entry.token == fence.token;
+        self.volumes.get(&fence.name).filter(is_current).filter(|entry| entry.lease.is_some())
+    }
+
+    fn fenced(&mut self, fence: &Fence) -> Result<&mut Entry, Refusal> {
+        self.leased(fence).ok_or(Refusal::Fenced)?;
+        self.entry(&fence.name)
+    }
+
+    fn lease(&mut self, fence: &Fence) -> Result<&mut Lease, Refusal> {
+        self.fenced(fence)?.lease.as_mut().ok_or(Refusal::Fenced)
+    }
+
+    fn entry(&mut self, name: &VolumeName) -> Result<&mut Entry, Refusal> {
+        self.volumes.get_mut(name).ok_or(Refusal::Unknown)
+    }
+
+    fn check_claim(&mut self, claim: &Claim) -> Outcome {
+        let entry = self.entry(&claim.fence.name)?;
+        require(entry.fence() == claim.fence, Refusal::Fenced)?;
+        let Some(lease) = entry.lease.as_ref().filter(|lease| lease.node.id != claim.node.id) else {
+            return Ok(());
+        };
+        let has_expired = lease.challenge.is_some() && lease.challenge == claim.challenge;
+        require(!lease.is_local && (lease.is_released || has_expired), Refusal::Held)
+    }
+
+    /// Ends the staging of a root. One without pages needs none.
+    fn take_staged(&mut self, name: &VolumeName, root: &Root) -> Outcome {
+        let is_staged = self.staged.get(name).is_some_and(|(staged, _)| staged == root);
+        require(is_staged || root.pages.is_empty(), Refusal::Unstaged)?;
+        self.staged.remove(name);
+        Ok(())
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.counter += 1;
+        self.counter
+    }
+
+    /// Applies a command with its raw bytes.
+    pub(crate) fn apply(&mut self, command: Command, raw: Bytes) -> Outcome {
+        match command {
+            Command::Nothing => {}
+            Command::Stage { name, root, fence, at_ms } => {
+                fence.map(|fence| self.fenced(&fence)).transpose()?;
+                self.staged.insert(name, (root, at_ms));
+            }
+            Command::Unstage { name, at_ms } => {
+                self.staged.retain(|other, (_, at)| (other, *at) != (&name, at_ms))
+            }
+            Command::Create { volume, root } => {
+                require(!self.volumes.contains_key(&volume.name), Refusal::Exists)?;
+                require(self.volumes.len() < VOLUMES_MAX, Refusal::TooMany)?;
+                require(has_short_labels(&volume), Refusal::TooLong)?;
+                self.take_staged(&volume.name, &root)?;
+                self.volumes.insert(volume.name.clone(), Entry::new(volume, root));
+            }
+            Command::Resize { name, size } => {
+                let volume = &mut self.entry(&name)?.volume;
+                require(size >= volume.size, Refusal::Smaller)?;
+                volume.size = size;
+            }
+            Command::SetOptions { name, options } => {
+                let entry = self.entry(&name)?;
+                let mut volume = entry.volume.clone();
+                volume.options.retain(|key, _| !options.contains_key(key));
+                volume.options.extend(options.into_iter().filter_map(|(key, value)| Some((key, value?))));
+                require(has_short_labels(&volume), Refusal::TooLong)?;
+                entry.volume = volume;
+            }
+            Command::Remove { claim, force } => {
+                require(self.entry(&claim.fence.name)?.volume.id == claim.fence.id, Refusal::Unknown)?;
+                if !force {
+                    self.check_claim(&claim)?;
+                }
+                self.volumes.remove(&claim.fence.name);
+                self.staged.remove(&claim.fence.name);
+            }
+            Command::Restore { claim, root, size } => {
+                self.check_claim(&claim)?;
+                self.take_staged(&claim.fence.name, &root)?;
+                let token = self.next_number();
+                let entry = self.entry(&claim.fence.name)?;
+                let volume = Volume { size: size.max(entry.volume.size), ..entry.volume.clone() };
+                *entry = Entry { token, ..Entry::new(volume, root) };
+            }
+            Command::Acquire { claim, member } => self.acquire(claim, member)?,
+            Command::Challenge(fence) => {
+                let number = self.next_number();
+                self.lease(&fence)?.challenge.get_or_insert(number);
+            }
+            Command::Renew { fence, member } => {
+                let lease = self.lease(&fence)?;
+                (lease.challenge, lease.is_local, lease.member) = (None, false, Some(member));
+            }
+            Command::Append(fence) => self.fenced(&fence)?.tail.append(raw)?,
+            Command::Checkpoint { fence, base } => {
+                if base.sequence > self.fenced(&fence)?.base.sequence {
+                    self.take_staged(&fence.name, &base.root)?;
+                    let entry = self.fenced(&fence)?;
+                    entry.tail.trim(base.sequence);
+                    entry.base = base;
+                }
+            }
+            Command::Release(fence) => self.lease(&fence)?.is_released = true,
+            Command::Close(fence) => {
+                self.fenced(&fence)?.lease = None;
+                self.staged.remove(&fence.name);
+            }
+            Command::Trust { key } => drop(self.signers.insert(key)),
+            Command::Import { node } => self.import(node, Self::decode(&raw).ok_or(Refusal::Unknown)?),
+        }
+        Ok(())
+    }
+
+    fn acquire(&mut self, claim: Claim, member: Option<u64>) -> Outcome {
+        self.check_claim(&claim)?;
+        self.staged.remove(&claim.fence.name);
+        let token = self.next_number();
+        let entry = self.entry(&claim.fence.name)?;
+        let own = entry.lease.take().filter(|lease| lease.node.id == claim.node.id);
+        entry.token = token;
+        entry.lease = Some(Lease {
+            node: claim.node,
+            member,
+            since: own.as_ref().map_or(token, |own| own.since),
+            is_local: member.is_none() || own.is_some_and(|own| own.is_local),
+            is_released: false,
+            challenge: None,
+        });
+        Ok(())
+    }
+
+    fn import(&mut self, node: String, other: Self) {
+        if !self.imported.insert(node) {
+            return;
+        }
+        self.counter = self.counter.max(other.counter);
+        self.signers.extend(other.signers);
+        for (name, mut entry) in other.volumes {
+            // Another member has taken the name in the moment since the cluster began. Both volumes are kept.
+            if self.volumes.contains_key(&name)
+                && let Ok(free) = VolumeName::parse(&format!("{:.90}-{}", name.as_str(), entry.volume.id))
+            {
+                entry.volume.name = free;
+            }
+            self.volumes.insert(entry.volume.name.clone(), entry);
+        }
+    }
+
+    /// The open records of a volume, if they are to become a file now.
+    pub(crate) fn due_to_seal(&self, name: &VolumeName) -> Option<Vec<Bytes>> {
+        let tail = &self.volumes.get(name)?.tail;
+        let all: usize = self.volumes.values().map(|entry| entry.tail.open_bytes).sum();
+        let is_due = tail.open_bytes >= SEAL_BYTES || tail.open_bytes > 0 && all >= 8 * SEAL_BYTES;
+        is_due.then(|| tail.open.clone())
+    }
+
+    /// Replaces the open records of a volume by the file that has them.
+    pub(crate) fn seal(&mut self, name: &VolumeName, file: ChunkId) {
+        if let Ok(Entry { tail, .. }) = self.entry(name) {
+            tail.sealed.push((file, tail.end));
+            (tail.open, tail.open_bytes) = (Vec::new(), 0);
+        }
+    }
+
+    /// The roots and the other files of the chunk store that are in use, with their volumes.
+    pub(crate) fn references(&self) -> Vec<(VolumeName, Root, Vec<ChunkId>)> {
+        let current = self
+            .volumes
+            .iter()
+            .map(|(name, entry)| (name.clone(), entry.base.root.clone(), entry.tail.files()));
+        current
+            .chain(self.staged.iter().map(|(name, (root, _))| (name.clone(), root.clone(), Vec::new())))
+            .collect()
+    }
+}
+
+impl Tail {
+    pub(crate) fn files(&self) -> Vec<ChunkId> {
+        self.sealed.iter().map(|(file, _)| *file).collect()
+    }
+
+    fn append(&mut self, raw: Bytes) -> Outcome {
+        let mut records = record::split(raw.clone()).ok_or(Refusal::Fenced)?;
+        records.retain(|(record, _)| record.sequence > self.end);
+        let has_no_gap =
+            records.iter().zip(self.end + 1..).all(|((record, _), next)| record.sequence == next);
+        require(has_no_gap, Refusal::Fenced)?;
+        let bytes: usize = records.iter().map(|(_, bytes)| bytes.len()).sum();
+        if bytes > 0 {
+            self.open.push(raw.slice(raw.len() - bytes..));
+            self.open_bytes += bytes;
+            self.end += records.len() as u64;
+        }
+        Ok(())
+    }
+
+    /// Drops the parts that have only records up to `sequence`.
+    fn trim(&mut self, sequence: u64) {
+        self.sealed.retain(|(_, last)| *last > sequence);
+        if self.end <= sequence {
+            *self = Self { end: sequence, ..Self::default() };
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Checks the volumes of a stopped node or of a backup.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use dockless_runtime::{Disk, OpenMode};
+use serde::Serialize;
+
+use crate::chunk::ChunkId;
+use crate::error::Error;
+use crate::lease_file::LeaseFile;
+use crate::log::{scan, segment_path, segments_in};
+use crate::name::VolumeName;
+use crate::storage::{CATALOG_FILE, LOGS, read_catalog};
+use crate::store::{ReadError, Store};
+
+/// The result of [`check`].
+#[derive(Debug, Default, Serialize)]
+pub struct Checked {
+    /// The number of files that were read.
+    pub files: u64,
+    /// Their size in bytes.
+    pub bytes: u64,
+    /// What is wrong.
+    pub findings: Vec<Finding>,
+}
+
+/// A file that is missing or damaged.
+#[derive(Debug, Serialize)]
+pub struct Finding {
+    /// `missing` or `damaged`.
+    pub state: &'static str,
+    /// The file.
+    pub file: PathBuf,
+    /// The volumes that need it. Unknown on a member of a cluster, which takes the file from the others.
+    pub volumes: Vec<VolumeName>,
+}
+
+/// Reads all chunks and logs in a directory of volumes, which need not exist. With `repair`, damaged chunks that no
+/// volume here is known to need are renamed, so that a member copies them again. Others stay, for their intact blocks.
+/// Blocks.
+///
+/// # Errors
+/// If the catalog is damaged, or the disk fails.
+pub fn check(disk: &Arc<dyn Disk>, directory: &Path, repair: bool) -> Result<Checked, Error> {
+    let (store, mut checked) = (Store::new(disk.clone(), directory), Checked::default());
+    let catalog = read_catalog(&**disk, &directory.join(CATALOG_FILE))?;
+    let present = if catalog.is_none() { store.list(false)? } else { Vec::new() };
+    let mut needed: BTreeMap<ChunkId, Vec<VolumeName>> =
+        present.into_iter().map(|file| (file, Vec::new())).collect();
+    for (name, entry) in catalog.iter().flat_map(|catalog| &catalog.volumes) {
+        let pages = entry.base.root.pages.iter().map(|(_, id)| *id);
+        let chunks = pages
+            .clone()
+            .filter_map(|id| store.read_page(id).ok())
+            .flat_map(|page| page.chunks().collect::<Vec<_>>());
+        for file in pages.chain(chunks).chain(entry.tail.files()) {
+            let volumes = needed.entry(file).or_default();
+            volumes.extend((volumes.last() != Some(name)).then(|| name.clone()));
+        }
+    }
+    for (id, volumes) in needed {
+        checked.files += 1;
+        match store.get(id) {
+            Ok(bytes) => checked.bytes += bytes.len() as u64,
+            Err(ReadError::Other(error)) => return Err(error),
+            Err(ReadError::Lacking(_)) => {
+                let (file, state) =
+                    (store.path(id), if disk.stat(&store.path(id)).is_ok() { "damaged" } else { "missing" });
+                if repair && volumes.is_empty() {
+                    disk.rename(&file, &file.with_extension("damaged"))?;
+                }
+                checked.findings.push(Finding { state, file, volumes });
+            }
+        }
+    }
+    for lease in LeaseFile::read_all(&**disk, &directory.join(LOGS))? {
+        let log = directory.join(LOGS).join(lease.directory());
+        for first in segments_in(&**disk, &log)? {
+            let file = segment_path(&log, first);
+            let end = scan(&*disk.open(&file, OpenMode::Read)?, first, |_, _, _, _| Ok(()))?;
+            checked.files += 1;
+            checked.bytes += end.unwrap_or(0);
+            if end.is_none() {
+                checked.findings.push(Finding {
+                    state: "damaged",
+                    file,
+                    volumes: vec![lease.fence.name.clone()],
+                });
+            }
+        }
+    }
+    Ok(checked)
+}

@@ -1,0 +1,444 @@
+//! A volume on the node that holds its lease: reads, writes and syncs. `device/keeper.rs` works beside them.
+
+mod keeper;
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use dockless_runtime::disk::create_dir_durable;
+use dockless_runtime::timeout;
+use tokio::sync::watch;
+
+use crate::api::{BLOCK_BYTES, Device, IO_BYTES_MAX};
+use crate::catalog::{Command, Fence, Tail};
+use crate::chunk::CHUNK_BLOCKS;
+use crate::error::Error;
+use crate::lease_file::{LeaseFile, lock_directory};
+use crate::lock;
+use crate::log::Log;
+use crate::storage::Storage;
+use crate::store::Pin;
+
+/// How long a call waits for a quorum or for a chunk. One error makes ext4 read-only, so this outlasts the restart of a
+/// machine; but processes that wait for a disk cannot be killed.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// Bytes of records in one command.
+const APPEND_BYTES: u64 = 1 << 20;
+
+/// From this size on, a sync of dense writes replicates their chunks instead of their records, and so only once.
+const BULK_BYTES: u64 = 16 << 20;
+
+/// The free space is checked again after this many bytes.
+const SPACE_CHECK_BYTES: u64 = 1 << 20;
+
+/// How long a release waits for the last compaction, which goes on afterwards.
+const RELEASE_WAIT: Duration = Duration::from_millis(400);
+
+/// How often the lock of a log is tried while its previous device ends.
+const LOCK_RETRY: Duration = Duration::from_millis(5);
+
+/// The progress of compaction.
+#[derive(Clone, Default)]
+struct Progress {
+    /// The last record that somebody wants compacted.
+    wanted: u64,
+    compacted: u64,
+    failures: u64,
+    /// Why the last attempt failed, unless one has succeeded since.
+    problem: Option<Error>,
+}
+
+#[derive(Clone, Default)]
+struct Life {
+    is_released: bool,
+    ended: Option<Error>,
+}
+
+/// What a read needs besides the log.
+struct PinnedBase {
+    lease: LeaseFile,
+    _pin: Pin,
+}
+
+pub(crate) struct OpenVolume {
+    storage: Arc<Storage>,
+    pub(crate) fence: Fence,
+    /// `None` after the end, so that a handle that is kept does not keep the directory locked.
+    parts: Mutex<Option<(Arc<Log>, Arc<PinnedBase>)>>,
+    life: watch::Sender<Life>,
+    progress: watch::Sender<Progress>,
+    /// The last record that a quorum has. Held while more are sent, so that waiting syncs share the next command.
+    replicated: tokio::sync::Mutex<u64>,
+    /// Bytes that may be written before the free space is checked again.
+    allowance: AtomicU64,
+}
+
+/// How a log is opened.
+pub(crate) enum Opening {
+    /// The kernel relies on every answered write, so the log must be complete.
+    Resume,
+    /// The log is made again from the tail if that has more, or if it is damaged and not `is_local`.
+    Acquire { is_local: bool },
+}
+
+impl OpenVolume {
+    /// Opens the log of a lease of this node. `pin` has its base and `tail`.
+    pub(crate) async fn open(
+        storage: &Arc<Storage>,
+        lease: LeaseFile,
+        (tail, pin): (Tail, Pin),
+        opening: Opening,
+    ) -> Result<Arc<Self>, Error> {
+        if let Some(previous) = storage.device(&lease.fence.name) {
+            previous.lose();
+        }
+        let (base, end) = (lease.base.sequence, tail.end.max(lease.base.sequence));
+        let may_rebuild = matches!(opening, Opening::Acquire { .. });
+        let is_replicated = matches!(opening, Opening::Acquire { is_local: false });
+        let log = loop {
+            let (runtime, directory, lease) =
+                (storage.runtime.clone(), storage.logs().join(lease.directory()), lease.clone());
+            let open = move || {
+                let disk = &*runtime.disk;
+                create_dir_durable(disk, directory.parent().unwrap_or(&directory))?;
+                create_dir_durable(disk, &directory)?;
+                let Some(lock) = lock_directory(disk, &directory)? else { return Ok(None) };
+                lease.write(disk, &directory)?;
+                match Log::open(&runtime, &directory, lock.clone(), base) {
+                    Ok(log) if log.last() >= end => return Ok(Some(log)),
+                    Ok(_) if !may_rebuild => return Err(Error::LeaseLost(lease.fence.name)),
+                    Err(error) if !is_replicated => return Err(error),
+                    _ => Log::clear(disk, &directory)?,
+                }
+                Log::open(&runtime, &directory, lock, base).map(Some)
+            };
+            match storage.runtime.blocking("volumes-open", open).await?? {
+                Some(log) => break Arc::new(log),
+                None => storage.runtime.clock.sleep(LOCK_RETRY).await,
+            }
+        };
+        if log.last() < end {
+            storage.replay(&tail, &log).await?;
+        }
+        let base_pin = storage.store.pin(lease.base.root.clone(), Vec::new());
+        let device = Arc::new(Self {
+            storage: storage.clone(),
+            fence: lease.fence.clone(),
+            parts: Mutex::new(Some((log, Arc::new(PinnedBase { lease, _pin: base_pin })))),
+            life: watch::Sender::default(),
+            progress: watch::Sender::new(Progress { compacted: base, ..Progress::default() }),
+            replicated: tokio::sync::Mutex::new(end),
+            allowance: AtomicU64::new(0),
+        });
+        drop(pin);
+        storage.add_device(device.clone());
+        storage.runtime.spawn("volume keeper", device.clone().keep());
+        Ok(device)
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.life.borrow().ended.is_some()
+    }
+
+    /// Whether it may still be written.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.check().is_ok()
+    }
+
+    fn lease_lost(&self) -> Error {
+        Error::LeaseLost(self.fence.name.clone())
+    }
+
+    /// Ends the device as if its lease was lost. The log stays.
+    pub(crate) fn lose(&self) {
+        self.end(self.lease_lost());
+    }
+
+    /// Returns the first reason for the end.
+    fn end(&self, why: Error) -> Error {
+        let mut first = why.clone();
+        self.life.send_modify(|life| first = life.ended.get_or_insert(why).clone());
+        lock(&self.parts).take();
+        first
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        let life = self.life.borrow();
+        match &life.ended {
+            Some(why) => Err(why.clone()),
+            None if life.is_released => Err(self.lease_lost()),
+            None => Ok(()),
+        }
+    }
+
+    fn parts(&self) -> Result<(Arc<Log>, Arc<PinnedBase>), Error> {
+        let parts = lock(&self.parts).clone();
+        parts.ok_or_else(|| self.end(self.lease_lost()))
+    }
+
+    /// The bytes of the log, and why it is not compacted.
+    pub(crate) fn backlog(&self) -> (u64, Option<Error>) {
+        (self.parts().map_or(0, |(log, _)| log.backlog().bytes), self.progress.borrow().problem.clone())
+    }
+
+    /// Runs work until the device ends.
+    async fn while_open<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let mut life = self.life.subscribe();
+        let ended = async { life.wait_for(|life| life.ended.is_some()).await.ok()?.ended.clone() };
+        tokio::select! {
+            biased;
+            done = work => done,
+            why = ended => Err(why.unwrap_or_else(|| self.lease_lost())),
+        }
+    }
+
+    /// Repeats work while the cluster is unavailable, for [`PATIENCE`].
+    async fn patiently<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        work: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let clock = &self.storage.runtime.clock;
+        let mut since = None;
+        self.while_open(async {
+            loop {
+                match work().await {
+                    Err(Error::Unavailable(why))
+                        if clock.monotonic() > *since.get_or_insert(clock.monotonic()) + PATIENCE =>
+                    {
+                        let name = &self.fence.name;
+                        return Err(Error::Failed(format!(
+                            "the volume {name} has waited for two minutes in vain: {why}"
+                        )));
+                    }
+                    Err(Error::Unavailable(_)) => clock.sleep(RETRY_AFTER).await,
+                    done => return done,
+                }
+            }
+        })
+        .await
+    }
+
+    /// Submits a command that needs the lease, and ends the device if it is refused.
+    async fn submit(&self, command: Command, raw: Bytes) -> Result<(), Error> {
+        self.storage.submit_with(command, raw).await?.map_err(|_| self.end(self.lease_lost()))
+    }
+
+    fn size(&self) -> u64 {
+        let known = self.storage.state.borrow().catalog().leased(&self.fence).map(|entry| entry.volume.size);
+        known.unwrap_or(0).max(self.parts().map_or(0, |(_, base)| base.lease.size))
+    }
+
+    async fn read(&self, offset: u64, length: usize) -> Result<Bytes, Error> {
+        self.check()?;
+        if length > IO_BYTES_MAX {
+            return Err(Error::Invalid(format!("a read may have {IO_BYTES_MAX} bytes, not {length}")));
+        }
+        let end = offset.saturating_add(length as u64).min(self.size());
+        if end <= offset {
+            return self.check().map(|()| Bytes::new());
+        }
+        let blocks = (offset / BLOCK_BYTES) as u32..end.div_ceil(BLOCK_BYTES) as u32;
+        let read = self.patiently(|| async {
+            // In this order: a compaction replaces the base before it trims the log.
+            let newer = self.parts()?.0.find(&blocks);
+            let (base, blocks) = (self.parts()?.1, blocks.clone());
+            self.storage.with_files(move |store| store.read(&base.lease.base.root, &newer, &blocks)).await
+        });
+        let skipped = (offset % BLOCK_BYTES) as usize;
+        Ok(Bytes::from(read.await?).slice(skipped..skipped + (end - offset) as usize))
+    }
+
+    fn blocks(&self, offset: u64, length: u64) -> Result<Range<u32>, Error> {
+        let size = self.size();
+        self.check()?;
+        let is_whole = offset.is_multiple_of(BLOCK_BYTES) && length.is_multiple_of(BLOCK_BYTES);
+        match offset.checked_add(length).filter(|end| *end <= size && is_whole) {
+            Some(end) => Ok((offset / BLOCK_BYTES) as u32..(end / BLOCK_BYTES) as u32),
+            None => Err(Error::Invalid(format!(
+                "{length} bytes at {offset} are not whole blocks of {BLOCK_BYTES} bytes within the {size} of the volume"
+            ))),
+        }
+    }
+
+    /// Appends a write, or zeros if `data` is empty.
+    async fn append(&self, blocks: Range<u32>, data: Bytes) -> Result<(), Error> {
+        if blocks.is_empty() {
+            return Ok(());
+        }
+        let (storage, log, bytes) = (self.storage.clone(), self.parts()?.0, data.len() as u64);
+        let backlog = log.backlog().bytes;
+        let oldest = log.last().min(self.progress.borrow().compacted + 1);
+        if backlog >= storage.settings.compact_bytes {
+            self.want(oldest);
+            if backlog >= 4 * storage.settings.compact_bytes {
+                self.patiently(|| self.compacted(oldest)).await?;
+            }
+        }
+        let is_allowed = self
+            .allowance
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes))
+            .is_ok();
+        let append = move || {
+            if !is_allowed {
+                // Compacting the log will take as much again.
+                storage.check_space(SPACE_CHECK_BYTES + backlog.min(storage.settings.compact_bytes))?;
+            }
+            Ok::<(), Error>(log.append(&blocks, &data)?)
+        };
+        let appended = self.storage.runtime.blocking("volumes-write", append).await?;
+        if matches!(appended, Err(Error::Full(_))) {
+            // That frees what was overwritten.
+            self.want(oldest);
+        }
+        appended?;
+        if !is_allowed {
+            self.allowance.store(SPACE_CHECK_BYTES, Ordering::Relaxed);
+        }
+        self.storage.counters.written_bytes.inc_by(bytes);
+        Ok(())
+    }
+
+    fn want(&self, sequence: u64) {
+        self.progress.send_if_modified(|progress| {
+            let is_more = sequence > progress.wanted;
+            progress.wanted = progress.wanted.max(sequence);
+            is_more
+        });
+    }
+
+    /// Waits until the records up to `sequence` are compacted, or an attempt has failed.
+    async fn compacted(&self, sequence: u64) -> Result<(), Error> {
+        let mut progress = self.progress.subscribe();
+        let failures = progress.borrow().failures;
+        self.want(sequence);
+        let over = progress
+            .wait_for(|now| now.compacted >= sequence || now.failures > failures && now.problem.is_some());
+        let now = self.while_open(async { Ok(over.await.map_err(|_| self.lease_lost())?.clone()) }).await?;
+        now.problem.filter(|_| now.compacted < sequence).map_or(Ok(()), Err)
+    }
+
+    /// Compacts all answered writes into the base in the catalog.
+    pub(crate) async fn compact_all(&self) -> Result<(), Error> {
+        self.compacted(self.parts()?.0.last()).await
+    }
+
+    async fn sync(&self) -> Result<(), Error> {
+        let (log, began) = (self.parts()?.0, self.storage.runtime.clock.monotonic());
+        // Before the look at the cluster: a node that founds one sends it all records that exist by then.
+        let last = log.last();
+        let synced = match self.storage.replicas() {
+            Some(_) => self.patiently(|| self.replicate(&log, last)).await,
+            None => {
+                let sync = move || log.sync(last);
+                self.storage.runtime.blocking("volumes-sync", sync).await?.map_err(|error| {
+                    Error::Failed(format!("the log of the volume {} was not synced ({error}): check the disk, then mount it again", self.fence.name))
+                })
+            }
+        };
+        let took = self.storage.runtime.clock.monotonic().saturating_sub(began);
+        self.storage.counters.sync_seconds.observe(took.as_secs_f64());
+        synced.map_err(|why| self.end(why))
+    }
+
+    /// Gets the records up to `last` onto a quorum.
+    async fn replicate(&self, log: &Arc<Log>, last: u64) -> Result<(), Error> {
+        let mut replicated = self.replicated.lock().await;
+        let mut may_compact = true;
+        loop {
+            *replicated = self.progress.borrow().compacted.max(*replicated);
+            let after = *replicated;
+            if after >= last {
+                return Ok(());
+            }
+            let is_dense = |bytes| log.chunk_count() * u64::from(CHUNK_BLOCKS) * BLOCK_BYTES <= 2 * bytes;
+            let bytes = log.bytes_after(after);
+            if std::mem::take(&mut may_compact) && bytes >= BULK_BYTES && is_dense(bytes) {
+                // If that fails, the records are sent.
+                let _ = self.compacted(last).await;
+                continue;
+            }
+            let within = log.clone();
+            let read = self
+                .storage
+                .runtime
+                .blocking("volumes-read", move || within.records_after(after, APPEND_BYTES));
+            if let Some((records, end)) = read.await?? {
+                self.submit(Command::Append(self.fence.clone()), records).await?;
+                *replicated = end;
+            }
+        }
+    }
+
+    pub(crate) async fn release(&self) -> Result<(), Error> {
+        if self.life.borrow().is_released {
+            return Ok(());
+        }
+        self.sync().await?;
+        self.patiently(|| self.renew_if_local()).await?;
+        self.patiently(|| self.submit(Command::Release(self.fence.clone()), Bytes::new())).await?;
+        self.life.send_modify(|life| life.is_released = true);
+        self.progress.send_modify(|_| {});
+        let closed = self.while_open(std::future::pending::<Result<(), Error>>());
+        let _ = timeout(&*self.storage.runtime.clock, RELEASE_WAIT, closed).await;
+        Ok(())
+    }
+}
+
+/// The device as its user has it. Dropping it closes the log, unless it was released and is being compacted.
+pub(crate) struct Handle(pub(crate) Arc<OpenVolume>);
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        if self.0.is_in_use() {
+            self.0.lose();
+        }
+    }
+}
+
+#[async_trait]
+impl Device for Handle {
+    fn token(&self) -> u64 {
+        self.0.fence.token
+    }
+
+    fn size(&self) -> u64 {
+        self.0.size()
+    }
+
+    async fn read(&self, offset: u64, length: usize) -> Result<Bytes, Error> {
+        self.0.read(offset, length).await
+    }
+
+    async fn write(&self, offset: u64, data: Bytes) -> Result<(), Error> {
+        if data.len() > IO_BYTES_MAX {
+            return Err(Error::Invalid(format!("a write may have {IO_BYTES_MAX} bytes, not {}", data.len())));
+        }
+        self.0.append(self.0.blocks(offset, data.len() as u64)?, data).await
+    }
+
+    async fn zero(&self, offset: u64, length: u64) -> Result<(), Error> {
+        self.0.append(self.0.blocks(offset, length)?, Bytes::new()).await
+    }
+
+    async fn sync(&self) -> Result<(), Error> {
+        self.0.check()?;
+        self.0.sync().await
+    }
+
+    async fn release(&self) -> Result<(), Error> {
+        self.0.release().await
+    }
+
+    async fn lost(&self) -> Error {
+        let mut life = self.0.life.subscribe();
+        let _ = life.wait_for(|life| life.is_released || life.ended.is_some()).await;
+        self.0.check().err().unwrap_or_else(|| self.0.lease_lost())
+    }
+}

@@ -1,0 +1,193 @@
+//! The work beside an open volume: it watches and renews the lease, and compacts the log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_runtime::timeout;
+
+use super::{OpenVolume, PinnedBase, RETRY_AFTER};
+use crate::catalog::{Base, Command};
+use crate::error::Error;
+use crate::extents::Extents;
+use crate::lock;
+
+/// How often the log is looked at.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// A log that has not grown for this long is compacted.
+const IDLE: Duration = Duration::from_secs(30);
+
+/// A log that discards this much is compacted a few looks later, so that the space comes back.
+const ZEROED_BYTES: u64 = 8 << 20;
+const ZEROED_LOOKS: u32 = 3;
+
+/// A compaction that failed begins a new segment for each attempt, up to this many.
+const SEGMENTS_MAX: usize = 8;
+
+/// The pause after a compaction has failed for another reason than the cluster.
+const FAILED_PAUSE: Duration = Duration::from_secs(2);
+
+impl OpenVolume {
+    pub(super) async fn keep(self: Arc<Self>) {
+        let work = async {
+            tokio::select! {
+                biased;
+                why = self.watch_lease() => Err::<(), _>(why),
+                why = self.keep_renewing() => Err(why),
+                why = self.keep_compacting() => Err(why),
+            }
+        };
+        let Err(why) = self.while_open(work).await else { return };
+        if self.is_in_use() {
+            tracing::warn!(volume = %self.fence.name, "{why}");
+        }
+        self.end(why);
+    }
+
+    async fn watch_lease(&self) -> Error {
+        let _ = self.storage.state.subscribe().wait_for(|state| state.has_ended(&self.fence)).await;
+        self.lease_lost()
+    }
+
+    /// Answers challenges, and hands a lease from before the cluster over to it.
+    async fn keep_renewing(&self) -> Error {
+        let mut state = self.storage.state.subscribe();
+        loop {
+            let is_due = state.wait_for(|state| {
+                let lease = state.catalog().leased(&self.fence).and_then(|entry| entry.lease.as_ref());
+                let member = state.replicas.as_ref().map(|replicas| replicas.member());
+                lease.zip(member).is_some_and(|(lease, member)| {
+                    lease.challenge.is_some() || lease.is_local || lease.member != Some(member)
+                })
+            });
+            if is_due.await.is_err() {
+                return self.lease_lost();
+            }
+            match self.renew().await {
+                Ok(()) => {}
+                Err(Error::Unavailable(_) | Error::Unsupported(_)) => {
+                    self.storage.runtime.clock.sleep(RETRY_AFTER).await
+                }
+                Err(why) => return why,
+            }
+        }
+    }
+
+    fn is_local(&self) -> bool {
+        let state = self.storage.state.borrow();
+        let lease = state.catalog().leased(&self.fence).and_then(|entry| entry.lease.as_ref());
+        lease.is_none_or(|lease| lease.is_local)
+    }
+
+    pub(super) async fn renew_if_local(&self) -> Result<(), Error> {
+        if self.is_local() { self.renew().await } else { Ok(()) }
+    }
+
+    async fn renew(&self) -> Result<(), Error> {
+        let Some(replicas) = self.storage.replicas() else { return Ok(()) };
+        if self.is_local() {
+            let log = self.parts()?.0;
+            self.replicate(&log, log.last()).await?;
+        }
+        self.submit(Command::Renew { fence: self.fence.clone(), member: replicas.member() }, Bytes::new())
+            .await
+    }
+
+    async fn keep_compacting(&self) -> Error {
+        let clock = &*self.storage.runtime.clock;
+        let mut progress = self.progress.subscribe();
+        let (mut seen, mut grew_at, mut zeroed_looks, mut frozen) = (0, clock.monotonic(), 0, None);
+        loop {
+            let (log, base) = match self.parts() {
+                Ok((log, base)) => (log, base.lease.base.sequence),
+                Err(why) => return why,
+            };
+            if std::mem::replace(&mut seen, log.last()) != seen {
+                grew_at = clock.monotonic();
+            }
+            zeroed_looks = if log.backlog().zeroed >= ZEROED_BYTES { zeroed_looks + 1 } else { 0 };
+            let is_released = self.life.borrow().is_released;
+            let is_due = progress.borrow_and_update().wanted > base
+                || is_released
+                || frozen.is_some()
+                || zeroed_looks > ZEROED_LOOKS
+                || clock.monotonic() >= grew_at + IDLE;
+            let done = match self.adopt().await {
+                Ok(true) => Ok(()),
+                Ok(false) if is_due && seen > base => self.compact(&mut frozen).await,
+                Ok(false) if is_released => {
+                    match self.submit(Command::Close(self.fence.clone()), Bytes::new()).await {
+                        Ok(()) => return self.lease_lost(),
+                        failed => failed,
+                    }
+                }
+                Ok(false) => {
+                    frozen = None;
+                    drop(log);
+                    let _ = timeout(clock, LOOK_EVERY, progress.changed()).await;
+                    continue;
+                }
+                Err(error) => Err(error),
+            };
+            let Err(error) = done else { continue };
+            let pause = if matches!(error, Error::Unavailable(_)) { RETRY_AFTER } else { FAILED_PAUSE };
+            self.progress.send_modify(|progress| {
+                if progress.problem.is_none() {
+                    tracing::warn!(volume = %self.fence.name, %error, "the log of a volume is not compacted");
+                }
+                (progress.failures, progress.problem) = (progress.failures + 1, Some(error));
+            });
+            clock.sleep(pause).await;
+        }
+    }
+
+    /// Compacts the log into a new base of the catalog. `frozen` keeps the work of a failed attempt.
+    async fn compact(&self, frozen: &mut Option<(u64, Extents)>) -> Result<(), Error> {
+        let (storage, (log, old)) = (&self.storage, self.parts()?);
+        let earlier = frozen.take().filter(|(sequence, _)| *sequence > old.lease.base.sequence);
+        let (sequence, extents) = match earlier.filter(|_| log.segment_count() >= SEGMENTS_MAX) {
+            Some(earlier) => frozen.insert(earlier),
+            None => frozen.insert(storage.runtime.blocking("volumes-freeze", move || log.freeze()).await??),
+        };
+        // The chunks of an attempt that cannot be staged would be written in vain.
+        if self.progress.borrow().problem.is_some() {
+            storage.catch_up().await?;
+        }
+        let compacted = storage.compact(&old.lease.base.root, extents).await?;
+        let name = &self.fence.name;
+        storage.stage((name, Some(self.fence.clone())), &compacted.root, &compacted.new).await?;
+        let base = Base { root: compacted.root, sequence: *sequence };
+        storage.change(name, Command::Checkpoint { fence: self.fence.clone(), base }).await?;
+        drop(compacted.pin);
+        *frozen = None;
+        Ok(())
+    }
+
+    /// Takes a newer base or size from the catalog, and trims the log. Returns whether there was one.
+    async fn adopt(&self) -> Result<bool, Error> {
+        let (storage, (log, old)) = (&self.storage, self.parts()?);
+        let new = {
+            let state = storage.state.borrow();
+            let mut lease = old.lease.clone();
+            state.catalog().leased(&self.fence).inspect(|entry| lease.update(entry));
+            if lease == old.lease {
+                return Ok(false);
+            }
+            Arc::new(PinnedBase { _pin: storage.store.pin(lease.base.root.clone(), Vec::new()), lease })
+        };
+        let (disk, directory) = (storage.runtime.disk.clone(), storage.logs().join(new.lease.directory()));
+        let (sequence, lease, locked) = (new.lease.base.sequence, new.lease.clone(), log.clone());
+        let write = move || lease.write(&*disk, &directory).map(|()| drop(locked));
+        storage.runtime.blocking("volumes-adopt", write).await??;
+        if let Some((_, base)) = &mut *lock(&self.parts) {
+            *base = new;
+        }
+        // Before the trim, so that a sync does not look for these records.
+        self.progress.send_modify(|progress| (progress.compacted, progress.problem) = (sequence, None));
+        storage.runtime.blocking("volumes-trim", move || log.trim(sequence)).await??;
+        // The chunks of the old base can go now.
+        storage.state.send_modify(|_| {});
+        Ok(true)
+    }
+}

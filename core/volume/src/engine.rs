@@ -1,0 +1,433 @@
+//! The implementation of [`Volumes`].
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use dockless_oci::Tag;
+use dockless_registry::Registry;
+use dockless_runtime::entropy::hex_id;
+use dockless_runtime::{Runtime, timeout};
+use tokio::sync::OwnedMutexGuard;
+
+use crate::api::{CALL_BYTES_MAX, Device, HolderService, Volumes};
+use crate::catalog::{Claim, Command, Entry, Lease, Tail};
+use crate::chunk::Root;
+use crate::device::{Handle, OpenVolume, Opening};
+use crate::error::Error;
+use crate::lease_file::LeaseFile;
+use crate::lock;
+use crate::name::VolumeName;
+use crate::settings::Settings;
+use crate::signature::SwarmKeys;
+use crate::storage::{State, Storage};
+use crate::store::Pin;
+use crate::volume::{
+    AccessClass, NewVolume, Node, SIZE_MAX, SIZE_MIN, Scope, Snapshot, SnapshotName, Volume,
+};
+
+/// How long a holder has to answer a challenge: longer than a restart of its process, or an election. Safety does not
+/// depend on it, because the fencing token decides.
+const LEASE_EXPIRY: Duration = Duration::from_secs(10);
+
+/// The volumes of a node: alone, or as a member of a cluster after [`Engine::join`].
+pub struct Engine {
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) service: Mutex<Option<Arc<dyn HolderService>>>,
+    /// Has the snapshots and the quotas.
+    registry: OnceLock<Registry>,
+    pub(crate) swarm: OnceLock<Arc<dyn SwarmKeys>>,
+    /// Serialises what this node does to the lease of each volume.
+    busy: Mutex<BTreeMap<VolumeName, Weak<tokio::sync::Mutex<()>>>>,
+    /// Held from the check of a quota until the change.
+    growing: tokio::sync::Mutex<()>,
+    /// The number of the last challenge of each volume, and when this node first saw it.
+    challenges: Mutex<BTreeMap<VolumeName, (u64, Duration)>>,
+}
+
+impl std::fmt::Debug for Engine {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Engine").field("settings", &self.storage.settings).finish_non_exhaustive()
+    }
+}
+
+/// Validates a size and rounds it up to whole chunks.
+fn checked_size(size: u64) -> Result<u64, Error> {
+    if !(SIZE_MIN..=SIZE_MAX).contains(&size) {
+        return Err(Error::Invalid(format!(
+            "a volume cannot have {size} bytes: give a size from 16MiB to 1TiB"
+        )));
+    }
+    Ok(size.next_multiple_of(1 << 20))
+}
+
+impl Engine {
+    /// Opens the volumes of a node. If it `is_member` of a cluster, [`Engine::join`] must follow.
+    ///
+    /// # Errors
+    /// If the files are damaged, or the disk fails.
+    pub async fn open(runtime: Runtime, settings: Settings, is_member: bool) -> Result<Arc<Self>, Error> {
+        let within = runtime.clone();
+        let storage =
+            runtime.blocking("volumes-open", move || Storage::open(within, settings, is_member)).await??;
+        let engine = Arc::new(Self {
+            storage: Arc::new(storage),
+            service: Mutex::default(),
+            registry: OnceLock::new(),
+            swarm: OnceLock::new(),
+            busy: Mutex::default(),
+            growing: tokio::sync::Mutex::default(),
+            challenges: Mutex::default(),
+        });
+        engine.start_maintenance();
+        Ok(engine)
+    }
+
+    /// Connects the registry, which gets the snapshots and counts volumes for its quotas and backups, and the swarm.
+    pub fn attach(self: &Arc<Self>, registry: &Registry, swarm: Arc<dyn SwarmKeys>) {
+        registry.set_volumes(Arc::<Self>::downgrade(self));
+        // A second call has no effect.
+        let _ = (self.registry.set(registry.unverified()), self.swarm.set(swarm));
+    }
+
+    pub(crate) fn registry(&self) -> Result<&Registry, Error> {
+        self.registry.get().ok_or_else(|| Error::Unavailable("the node is starting: try again".to_owned()))
+    }
+
+    pub(crate) async fn lock_volume(&self, name: &VolumeName) -> OwnedMutexGuard<()> {
+        let mutex = {
+            let mut busy = lock(&self.busy);
+            busy.retain(|_, mutex| mutex.strong_count() > 0);
+            let mutex = busy.get(name).and_then(Weak::upgrade).unwrap_or_default();
+            busy.insert(name.clone(), Arc::downgrade(&mutex));
+            mutex
+        };
+        mutex.lock_owned().await
+    }
+
+    /// Refuses on a read-only node. Otherwise the catalog is up to date afterwards.
+    async fn prepare_change(&self) -> Result<(), Error> {
+        if self.storage.settings.read_only {
+            return Err(Error::Unsupported(
+                "the node is read-only: start it without `read_only` to use volumes".to_owned(),
+            ));
+        }
+        self.storage.catch_up().await
+    }
+
+    /// Refuses if a volume cannot grow by `bytes`. Its whole size counts, so that no quota ends a write.
+    async fn check_quota(&self, name: &VolumeName, bytes: u64) -> Result<(), Error> {
+        let Some(registry) = self.registry.get().filter(|_| bytes > 0) else { return Ok(()) };
+        registry.check_quota(&name.repository(), bytes).await.map_err(|error| match error.into() {
+            Error::Full(why) => Error::Full(format!(
+                "a volume counts with its whole size, and {} MiB more do not fit: {why}",
+                bytes >> 20
+            )),
+            other => other,
+        })
+    }
+
+    fn describe(&self, name: &VolumeName) -> Result<Volume, Error> {
+        let state = self.storage.state.borrow();
+        state.catalog().volumes.get(name).map(Entry::describe).ok_or_else(|| Error::Unknown(name.clone()))
+    }
+
+    pub(crate) fn is_own(&self, lease: &Lease) -> bool {
+        lease.node.id == self.storage.node.id
+    }
+
+    fn claim_of(&self, entry: &Entry, challenge: Option<u64>) -> Claim {
+        Claim { fence: entry.fence(), node: self.storage.node.clone(), challenge }
+    }
+
+    /// The right to end the lease of a volume, unless its holder is alive. The caller has locked the volume.
+    async fn claim(&self, name: &VolumeName) -> Result<Claim, Error> {
+        let storage = &self.storage;
+        let entry = storage.entry(name)?;
+        let Some(lease) = &entry.lease else { return Ok(self.claim_of(&entry, None)) };
+        let held = || Error::Held { name: name.clone(), node: lease.node.name.clone() };
+        if self.is_own(lease) {
+            let is_in_use = storage.device(name).is_some_and(|device| device.is_in_use());
+            return if is_in_use { Err(held()) } else { Ok(self.claim_of(&entry, None)) };
+        }
+        if lease.is_local {
+            return Err(held());
+        }
+        let fence = entry.fence();
+        if lease.challenge.is_none() && !lease.is_released {
+            // If it is refused, the lease has changed, which shows below.
+            let _ = storage.submit(Command::Challenge(fence.clone())).await?;
+        }
+        let challenge_in = |state: &State| {
+            let lease = state.catalog().leased(&fence)?.lease.as_ref()?;
+            lease.challenge.filter(|_| !lease.is_released)
+        };
+        let challenge = challenge_in(&storage.state.borrow());
+        if let Some(number) = challenge {
+            let now = storage.runtime.clock.monotonic();
+            let since = {
+                let mut challenges = lock(&self.challenges);
+                challenges.retain(|other, (known, at)| {
+                    if other == name { *known == number } else { now < *at + 60 * LEASE_EXPIRY }
+                });
+                challenges.entry(name.clone()).or_insert((number, now)).1
+            };
+            let mut state = storage.state.subscribe();
+            let answered = async { drop(state.wait_for(|state| challenge_in(state) != challenge).await) };
+            if timeout(&*storage.runtime.clock, (since + LEASE_EXPIRY).saturating_sub(now), answered)
+                .await
+                .is_err()
+            {
+                return Ok(self.claim_of(&entry, challenge));
+            }
+        }
+        let entry = storage.entry(name)?;
+        match entry.describe().holder {
+            Some(holder) => Err(Error::Held { name: name.clone(), node: holder.node.name }),
+            None => Ok(self.claim_of(&entry, None)),
+        }
+    }
+
+    /// Opens the current lease of a volume, which is this node's. The caller has locked the volume.
+    pub(crate) async fn open_own(&self, name: &VolumeName) -> Result<Arc<OpenVolume>, Error> {
+        let (entry, pin) = self.storage.pinned_entry(name)?;
+        let own = entry.lease.as_ref().filter(|lease| self.is_own(lease)).zip(LeaseFile::of(&entry));
+        let (lease, file) = own.ok_or_else(|| Error::LeaseLost(name.clone()))?;
+        let opening = Opening::Acquire { is_local: lease.is_local };
+        OpenVolume::open(&self.storage, file, (entry.tail, pin), opening).await
+    }
+
+    /// The blocks of a volume with all that was synced, and the pins that keep them.
+    pub(crate) async fn freeze(&self, name: &VolumeName) -> Result<(Entry, Root, [Pin; 2]), Error> {
+        let storage = &self.storage;
+        let locked = self.lock_volume(name).await;
+        match storage.entry(name)?.lease {
+            Some(lease) if lease.is_local && self.is_own(&lease) => match storage.device(name) {
+                Some(device) => {
+                    drop(locked);
+                    match device.compact_all().await {
+                        // A released device ends when it has compacted everything.
+                        Err(Error::LeaseLost(_)) if storage.entry(name)?.lease.is_none() => {}
+                        compacted => compacted?,
+                    }
+                }
+                None => Handle(self.open_own(name).await?).0.compact_all().await?,
+            },
+            Some(lease) if lease.is_local => {
+                let node = lease.node.name;
+                return Err(Error::Unavailable(format!(
+                    "only {node} has the last writes of the volume {name}: start it"
+                )));
+            }
+            _ => drop(locked),
+        }
+        let (entry, pin) = storage.pinned_entry(name)?;
+        let compacted = storage.compact_tail(&entry).await?;
+        Ok((entry, compacted.root, [pin, compacted.pin]))
+    }
+
+    /// The lease with this token, unless it has ended.
+    pub(crate) async fn holder_of(&self, name: &VolumeName, token: u64) -> Result<Lease, Error> {
+        let find = || {
+            let state = self.storage.state.borrow();
+            let entry = state.catalog().volumes.get(name).filter(|entry| entry.token == token)?;
+            entry.lease.clone().filter(|lease| !lease.is_released)
+        };
+        if find().is_none() {
+            self.storage.catch_up().await?;
+        }
+        find().ok_or_else(|| Error::LeaseLost(name.clone()))
+    }
+}
+
+#[async_trait]
+impl Volumes for Engine {
+    fn node(&self) -> Node {
+        self.storage.node.clone()
+    }
+
+    fn scope(&self) -> Scope {
+        if self.storage.replicas().is_some() { Scope::Global } else { Scope::Local }
+    }
+
+    async fn create(&self, new: NewVolume) -> Result<Volume, Error> {
+        let NewVolume { name, size, access, options, labels, from } = new;
+        let size = if size == 0 && from.is_some() { 0 } else { checked_size(size)? };
+        if access == AccessClass::Shared && self.swarm.get().is_some_and(|swarm| swarm.is_joined()) {
+            return Err(Error::Unsupported(
+                "a swarm cannot grant leases, so a volume is written on its own node and moves by snapshot: leave out \
+                 `access=shared`, or use a cluster"
+                    .to_owned(),
+            ));
+        }
+        self.prepare_change().await?;
+        if self.describe(&name).is_ok() {
+            return Err(Error::Exists(name));
+        }
+        let source = match &from {
+            Some(snapshot) => Some(self.verified_snapshot(snapshot).await?),
+            None => None,
+        };
+        let size = size.max(source.as_ref().map_or(0, |source| source.size));
+        self.check_quota(&name, size).await?;
+        let (root, _pin) = match &source {
+            Some(source) => (source.root.clone(), Some(self.import_snapshot(source, &name).await?)),
+            None => (Root::default(), None),
+        };
+        let runtime = &self.storage.runtime;
+        let (id, created_ms) = (hex_id(&*runtime.entropy, 16), runtime.clock.unix_ms());
+        let volume = Volume {
+            name: name.clone(),
+            id,
+            size,
+            used: 0,
+            access,
+            options,
+            labels,
+            created_ms,
+            holder: None,
+        };
+        let _growing = self.growing.lock().await;
+        self.check_quota(&name, size).await?;
+        self.storage.change(&name, Command::Create { volume, root }).await?;
+        self.describe(&name)
+    }
+
+    async fn list(&self) -> Result<Vec<Volume>, Error> {
+        if !self.storage.is_current() {
+            // Without a quorum, what is known here is the best answer.
+            let _ = self.storage.catch_up().await;
+        }
+        Ok(self.storage.state.borrow().catalog().volumes.values().map(Entry::describe).collect())
+    }
+
+    async fn inspect(&self, name: &VolumeName) -> Result<Volume, Error> {
+        if self.describe(name).is_err() {
+            // Another member may have created it a moment ago.
+            let caught_up = self.storage.catch_up().await;
+            if !self.storage.is_current() {
+                caught_up?;
+            }
+        }
+        self.describe(name)
+    }
+
+    async fn resize(&self, name: &VolumeName, size: u64) -> Result<Volume, Error> {
+        let size = checked_size(size)?;
+        self.prepare_change().await?;
+        let _growing = self.growing.lock().await;
+        self.check_quota(name, size.saturating_sub(self.describe(name)?.size)).await?;
+        self.storage.change(name, Command::Resize { name: name.clone(), size }).await?;
+        self.describe(name)
+    }
+
+    async fn set_options(
+        &self,
+        name: &VolumeName,
+        options: BTreeMap<String, Option<String>>,
+    ) -> Result<Volume, Error> {
+        self.prepare_change().await?;
+        self.storage.change(name, Command::SetOptions { name: name.clone(), options }).await?;
+        self.describe(name)
+    }
+
+    async fn remove(&self, name: &VolumeName, force: bool) -> Result<(), Error> {
+        self.prepare_change().await?;
+        let _locked = self.lock_volume(name).await;
+        let claim =
+            if force { self.claim_of(&self.storage.entry(name)?, None) } else { self.claim(name).await? };
+        self.storage.change(name, Command::Remove { claim, force }).await
+    }
+
+    async fn acquire(&self, name: &VolumeName) -> Result<Arc<dyn Device>, Error> {
+        self.prepare_change().await?;
+        let _locked = self.lock_volume(name).await;
+        let claim = self.claim(name).await?;
+        self.storage.keep_key().await?;
+        let member = self.storage.replicas().map(|replicas| replicas.member());
+        self.storage.change(name, Command::Acquire { claim, member }).await?;
+        Ok(Arc::new(Handle(self.open_own(name).await?)))
+    }
+
+    async fn resume(&self, name: &VolumeName, token: u64) -> Result<Arc<dyn Device>, Error> {
+        let (storage, lost) = (&self.storage, || Error::LeaseLost(name.clone()));
+        let _locked = self.lock_volume(name).await;
+        if storage.device(name).is_some_and(|device| device.is_in_use() && device.fence.token == token) {
+            return Err(Error::Held { name: name.clone(), node: storage.node.name.clone() });
+        }
+        let (disk, logs) = (storage.runtime.disk.clone(), storage.logs());
+        let files =
+            storage.runtime.blocking("volumes-resume", move || LeaseFile::read_all(&*disk, &logs)).await??;
+        let mut file = files
+            .into_iter()
+            .find(|file| file.fence.name == *name && file.fence.token == token)
+            .ok_or_else(lost)?;
+        let tail = {
+            let state = storage.state.borrow();
+            let entry = state.catalog().leased(&file.fence);
+            if state.has_ended(&file.fence) || entry.is_some_and(|entry| entry.describe().holder.is_none()) {
+                return Err(lost());
+            }
+            entry.inspect(|entry| file.update(entry));
+            let tail = entry.map_or_else(Tail::default, |entry| entry.tail.clone());
+            (tail, storage.store.pin(file.base.root.clone(), Vec::new()))
+        };
+        Ok(Arc::new(Handle(OpenVolume::open(storage, file, tail, Opening::Resume).await?)))
+    }
+
+    async fn snapshot(&self, name: &VolumeName, tag: &Tag) -> Result<Snapshot, Error> {
+        self.prepare_change().await?;
+        self.export_snapshot(name, tag).await
+    }
+
+    async fn snapshots(&self, name: &VolumeName) -> Result<Vec<Snapshot>, Error> {
+        self.list_snapshots(name).await
+    }
+
+    async fn restore(&self, name: &VolumeName, snapshot: &SnapshotName) -> Result<Volume, Error> {
+        self.prepare_change().await?;
+        let _locked = self.lock_volume(name).await;
+        let size = self.describe(name)?.size;
+        let source = self.verified_snapshot(snapshot).await?;
+        self.check_quota(name, source.size.saturating_sub(size)).await?;
+        let claim = self.claim(name).await?;
+        // Its last compaction would take the place of the root that is staged here.
+        self.storage.device(name).inspect(|device| device.lose());
+        let restore = Command::Restore { claim, root: source.root.clone(), size: source.size };
+        let mut _pin = self.import_snapshot(&source, name).await?;
+        match self.storage.submit(restore.clone()).await? {
+            Ok(()) => {}
+            // The last holder on another node has done so.
+            Err(_) => {
+                _pin = self.import_snapshot(&source, name).await?;
+                self.storage.change(name, restore).await?;
+            }
+        }
+        self.describe(name)
+    }
+
+    fn serve_calls(&self, service: Arc<dyn HolderService>) {
+        *lock(&self.service) = Some(service);
+    }
+
+    async fn call_holder(&self, name: &VolumeName, token: u64, request: Bytes) -> Result<Bytes, Error> {
+        if request.len() > CALL_BYTES_MAX {
+            return Err(Error::Invalid(format!(
+                "a request may have {CALL_BYTES_MAX} bytes, not {}",
+                request.len()
+            )));
+        }
+        // The device may be resumed before the catalog has its lease.
+        if self.storage.device(name).is_none_or(|device| device.fence.token != token) {
+            let lease = self.holder_of(name, token).await?;
+            if let Some((replicas, member)) =
+                self.storage.replicas().zip(lease.member).filter(|_| !self.is_own(&lease))
+            {
+                return replicas.call(member, name, token, request).await;
+            }
+        }
+        self.answer_call(name, token, request).await
+    }
+}

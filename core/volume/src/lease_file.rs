@@ -1,0 +1,81 @@
+//! The file beside a log that says what the log continues. With it, a node resumes a lease before it has caught up with
+//! its cluster.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::Arc;
+
+use dockless_runtime::disk::{read_file, write_file_durable};
+use dockless_runtime::{Disk, DiskFile, OpenMode};
+use serde::{Deserialize, Serialize};
+
+use crate::catalog::{Base, Entry, Fence};
+use crate::envelope;
+
+const FILE: &str = "lease";
+const LOCK_FILE: &str = "lock";
+
+/// The root of the largest volume takes some 80 KiB.
+const FILE_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LeaseFile {
+    pub(crate) fence: Fence,
+    /// The first token of the leases that share the log.
+    pub(crate) since: u64,
+    pub(crate) size: u64,
+    pub(crate) base: Base,
+}
+
+impl LeaseFile {
+    pub(crate) fn of(entry: &Entry) -> Option<Self> {
+        let since = entry.lease.as_ref()?.since;
+        Some(Self { fence: entry.fence(), since, size: entry.volume.size, base: entry.base.clone() })
+    }
+
+    /// The name of the directory of the log.
+    pub(crate) fn directory(&self) -> String {
+        format!("{}-{}", self.fence.id, self.since)
+    }
+
+    /// Takes what is newer in the catalog.
+    pub(crate) fn update(&mut self, entry: &Entry) {
+        self.size = self.size.max(entry.volume.size);
+        if entry.base.sequence > self.base.sequence {
+            self.base = entry.base.clone();
+        }
+    }
+
+    /// Blocks.
+    pub(crate) fn write(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
+        write_file_durable(disk, &directory.join(FILE), &envelope::encode(self, []), true)
+    }
+
+    /// The files of all logs that can be read. Blocks.
+    pub(crate) fn read_all(disk: &dyn Disk, logs: &Path) -> io::Result<Vec<Self>> {
+        let read = |name| {
+            let bytes = read_file(disk, &logs.join(name).join(FILE), FILE_BYTES_MAX).ok()?;
+            Some(envelope::decode(&bytes.into())?.0)
+        };
+        Ok(directories_in(disk, logs)?.into_iter().filter_map(read).collect())
+    }
+}
+
+/// The names of the directories in one that need not exist. Blocks.
+pub(crate) fn directories_in(disk: &dyn Disk, parent: &Path) -> io::Result<Vec<String>> {
+    let entries = match disk.list(parent) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        entries => entries?,
+    };
+    Ok(entries
+        .into_iter()
+        .filter(|entry| entry.is_dir)
+        .filter_map(|entry| entry.name.into_string().ok())
+        .collect())
+}
+
+/// Locks the directory of a log; `None` if it is in use. Blocks.
+pub(crate) fn lock_directory(disk: &dyn Disk, directory: &Path) -> io::Result<Option<Arc<dyn DiskFile>>> {
+    let file = disk.open(&directory.join(LOCK_FILE), OpenMode::ReadWriteOrCreate)?;
+    Ok(file.try_lock()?.then_some(file))
+}

@@ -1,0 +1,372 @@
+//! The log of a lease: the writes that are not compacted yet, in segment files that are named by their first record.
+//!
+//! ```text
+//! segment: synced bytes u64 | CRC-32 u32 of that | zeros up to byte 4096 | records
+//! ```
+//! A record is written before its write is answered, and synced only on request. After a power cut, the log ends at
+//! the first record that is not intact. If that is before "synced bytes", which is updated now and then, it is damage.
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_runtime::disk::{read_exact_at, write_all_at, write_all_vectored_at};
+use dockless_runtime::{Disk, DiskFile, OpenMode, Runtime};
+
+use crate::chunk::{BLOCK, CHUNK_BLOCKS};
+use crate::error::Error;
+use crate::extents::{Extent, Extents};
+use crate::lock;
+use crate::record::{self, Record};
+
+/// The header has a page of its own, so that updating it cannot tear a record.
+const RECORDS_OFFSET: u64 = 4096;
+
+/// How often "synced bytes" is updated. Each update adds a page to the next sync.
+const MARK_EVERY: Duration = Duration::from_secs(1);
+
+const SUFFIX: &str = ".log";
+
+struct Segment {
+    first: u64,
+    file: Arc<dyn DiskFile>,
+    /// Where each record ends.
+    ends: Vec<u64>,
+    backlog: Backlog,
+}
+
+impl Segment {
+    /// The sequence number of the next record.
+    fn next(&self) -> u64 {
+        self.first + self.ends.len() as u64
+    }
+
+    /// Where a record of this segment begins, or the next one would.
+    fn offset(&self, sequence: u64) -> u64 {
+        (sequence - self.first).checked_sub(1).map_or(RECORDS_OFFSET, |before| self.ends[before as usize])
+    }
+}
+
+/// How much a log has.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Backlog {
+    /// Bytes, counting at least a block for each record, so that this bounds the index too.
+    pub(crate) bytes: u64,
+    /// Bytes of the volume that were zeroed.
+    pub(crate) zeroed: u64,
+}
+
+#[derive(Default)]
+struct Index {
+    /// Oldest first. An open log has at least one.
+    segments: Vec<Segment>,
+    extents: Extents,
+}
+
+impl Index {
+    fn active(&self) -> &Segment {
+        self.segments.last().expect("an open log has a segment")
+    }
+
+    fn add(&mut self, record: &Record) {
+        let segment = self.segments.last_mut().expect("an open log has a segment");
+        let offset = segment.offset(record.sequence);
+        segment.ends.push(offset + record.bytes() as u64);
+        segment.backlog.bytes += record.bytes().max(BLOCK) as u64;
+        segment.backlog.zeroed += if record.is_zero { u64::from(record.blocks) * BLOCK as u64 } else { 0 };
+        let data = (!record.is_zero).then(|| (segment.file.clone(), offset + record::HEADER_BYTES as u64));
+        let blocks = record.block..record.block + record.blocks;
+        self.extents.insert(Extent { blocks, sequence: record.sequence, data });
+    }
+}
+
+#[derive(Default)]
+struct Synced {
+    sequence: u64,
+    marked_at: Option<Duration>,
+    has_failed: bool,
+}
+
+/// An open log. The methods that return a `Result` block.
+pub(crate) struct Log {
+    runtime: Runtime,
+    directory: PathBuf,
+    /// Keeps the next device out until the last write of this one has ended.
+    _lock: Arc<dyn DiskFile>,
+    /// Held while a record or segment is added. True if a failed write may have left bytes behind.
+    appending: Mutex<bool>,
+    synced: Mutex<Synced>,
+    index: Mutex<Index>,
+}
+
+/// The first sequence numbers of the segments in a directory, in order.
+pub(crate) fn segments_in(disk: &dyn Disk, directory: &Path) -> io::Result<Vec<u64>> {
+    let entries = disk.list(directory)?;
+    let numbers = entries.iter().filter_map(|entry| entry.name.to_str()?.strip_suffix(SUFFIX)?.parse().ok());
+    let mut numbers: Vec<u64> = numbers.collect();
+    numbers.sort_unstable();
+    Ok(numbers)
+}
+
+pub(crate) fn segment_path(directory: &Path, first: u64) -> PathBuf {
+    directory.join(format!("{first:020}{SUFFIX}"))
+}
+
+/// Passes the intact records of a segment to `visit`, with their offset and whether they are known to be synced.
+/// Returns where they end, or `None` if that is before what was synced.
+pub(crate) fn scan(
+    file: &dyn DiskFile,
+    first: u64,
+    mut visit: impl FnMut(&Record, &[u8], u64, bool) -> io::Result<()>,
+) -> io::Result<Option<u64>> {
+    let (size, mut mark) = (file.stat()?.size, [0; 12]);
+    if size >= mark.len() as u64 {
+        read_exact_at(file, &mut mark, 0)?;
+    }
+    let synced = mark.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
+    let synced = synced.filter(|synced| encode_mark(*synced) == mark).unwrap_or(0);
+    let (mut offset, mut sequence, mut bytes) = (RECORDS_OFFSET, first, Vec::new());
+    while offset + record::HEADER_BYTES as u64 <= size {
+        let mut header = [0; record::HEADER_BYTES];
+        read_exact_at(file, &mut header, offset)?;
+        let fits = |record: &Record| record.sequence == sequence && offset + record.bytes() as u64 <= size;
+        let Some(record) = Record::decode(&header).filter(fits) else { break };
+        bytes.resize(record.bytes(), 0);
+        read_exact_at(file, &mut bytes, offset)?;
+        if !record::is_intact(&bytes) {
+            break;
+        }
+        visit(&record, &bytes, offset, offset < synced)?;
+        (offset, sequence) = (offset + bytes.len() as u64, sequence + 1);
+    }
+    Ok((offset >= synced).then_some(offset))
+}
+
+fn encode_mark(synced: u64) -> Vec<u8> {
+    [&synced.to_le_bytes()[..], &crc32fast::hash(&synced.to_le_bytes()).to_le_bytes()].concat()
+}
+
+impl Log {
+    /// Opens the log in a locked directory, with the records after `base`.
+    pub(crate) fn open(
+        runtime: &Runtime,
+        directory: &Path,
+        lock: Arc<dyn DiskFile>,
+        base: u64,
+    ) -> Result<Self, Error> {
+        let (disk, mut index, mut next) = (&*runtime.disk, Index::default(), base + 1);
+        for first in segments_in(disk, directory)? {
+            let path = segment_path(directory, first);
+            // It was compacted, or records before it were lost with the power.
+            if first != next {
+                disk.remove(&path)?;
+                continue;
+            }
+            let file = disk.open(&path, OpenMode::ReadWrite)?;
+            index.segments.push(Segment {
+                first,
+                file: file.clone(),
+                ends: Vec::new(),
+                backlog: Backlog::default(),
+            });
+            let end = scan(&*file, first, |record, bytes, offset, is_synced| {
+                index.add(record);
+                // After a failed sync the kernel has the bytes, but takes them for written.
+                if is_synced { Ok(()) } else { write_all_at(&*file, bytes, offset) }
+            })?;
+            let end = end.ok_or_else(|| {
+                Error::Failed(format!(
+                    "`{}` is damaged, so synced writes are lost: restore a snapshot of the volume, or remove it",
+                    path.display()
+                ))
+            })?;
+            file.set_len(end)?;
+            file.sync_data()?;
+            next = index.active().next();
+        }
+        disk.sync_dir(directory)?;
+        let is_empty = index.segments.is_empty();
+        let log = Self {
+            runtime: runtime.clone(),
+            directory: directory.to_owned(),
+            _lock: lock,
+            appending: Mutex::default(),
+            synced: Mutex::new(Synced { sequence: next - 1, ..Synced::default() }),
+            index: Mutex::new(index),
+        };
+        if is_empty {
+            log.begin_segment(next)?;
+        }
+        Ok(log)
+    }
+
+    /// Removes all segments of a locked directory.
+    pub(crate) fn clear(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
+        for first in segments_in(disk, directory)? {
+            disk.remove(&segment_path(directory, first))?;
+        }
+        disk.sync_dir(directory)
+    }
+
+    fn begin_segment(&self, first: u64) -> io::Result<()> {
+        let (disk, path) = (&*self.runtime.disk, segment_path(&self.directory, first));
+        let file = disk.open(&path, OpenMode::CreateNewPrivate)?;
+        if let Err(error) = disk.sync_dir(&self.directory) {
+            let _ = disk.remove(&path);
+            return Err(error);
+        }
+        lock(&self.index).segments.push(Segment {
+            first,
+            file,
+            ends: Vec::new(),
+            backlog: Backlog::default(),
+        });
+        Ok(())
+    }
+
+    /// The sequence number of the last record.
+    pub(crate) fn last(&self) -> u64 {
+        lock(&self.index).active().next() - 1
+    }
+
+    pub(crate) fn backlog(&self) -> Backlog {
+        lock(&self.index).segments.iter().fold(Backlog::default(), |sum, segment| Backlog {
+            bytes: sum.bytes + segment.backlog.bytes,
+            zeroed: sum.zeroed + segment.backlog.zeroed,
+        })
+    }
+
+    pub(crate) fn segment_count(&self) -> usize {
+        lock(&self.index).segments.len()
+    }
+
+    pub(crate) fn find(&self, blocks: &Range<u32>) -> Vec<Extent> {
+        lock(&self.index).extents.find(blocks)
+    }
+
+    /// The bytes of the records after `sequence`.
+    pub(crate) fn bytes_after(&self, sequence: u64) -> u64 {
+        let index = lock(&self.index);
+        let later = index.segments.iter().filter(|segment| segment.next() > sequence + 1);
+        later
+            .map(|segment| segment.offset(segment.next()) - segment.offset(segment.first.max(sequence + 1)))
+            .sum()
+    }
+
+    /// About how many chunks the log changes.
+    pub(crate) fn chunk_count(&self) -> u64 {
+        let mut chunks: Vec<u32> =
+            lock(&self.index).extents.iter().map(|extent| extent.blocks.start / CHUNK_BLOCKS).collect();
+        chunks.dedup();
+        chunks.len() as u64
+    }
+
+    /// Appends a write, or zeros if `data` is empty.
+    pub(crate) fn append(&self, blocks: &Range<u32>, data: &[u8]) -> io::Result<()> {
+        let mut is_torn = lock(&self.appending);
+        let (file, sequence, offset) = {
+            let index = lock(&self.index);
+            let active = index.active();
+            (active.file.clone(), active.next(), active.offset(active.next()))
+        };
+        // What a failed write left must not be read as records later.
+        if *is_torn {
+            file.set_len(offset)?;
+        }
+        let record = Record {
+            sequence,
+            block: blocks.start,
+            blocks: blocks.end - blocks.start,
+            is_zero: data.is_empty(),
+        };
+        let header = record.encode(data);
+        let written = write_all_vectored_at(&*file, &mut [IoSlice::new(&header), IoSlice::new(data)], offset);
+        *is_torn = written.is_err();
+        written?;
+        lock(&self.index).add(&record);
+        Ok(())
+    }
+
+    /// Makes the records up to `sequence` durable. Callers that wait for one sync share the next.
+    pub(crate) fn sync(&self, sequence: u64) -> io::Result<()> {
+        let mut synced = lock(&self.synced);
+        if synced.has_failed {
+            return Err(io::Error::other("an earlier sync has failed"));
+        }
+        if synced.sequence >= sequence {
+            return Ok(());
+        }
+        let (files, last) = {
+            let index = lock(&self.index);
+            let unsynced = index.segments.iter().filter(|segment| segment.next() - 1 > synced.sequence);
+            let files = unsynced.map(|segment| (segment.file.clone(), segment.offset(segment.next())));
+            (files.collect::<Vec<_>>(), index.active().next() - 1)
+        };
+        if let Err(error) = files.iter().try_for_each(|(file, _)| file.sync_data()) {
+            synced.has_failed = true;
+            return Err(error);
+        }
+        synced.sequence = last;
+        let now = self.runtime.clock.monotonic();
+        if synced.marked_at.is_none_or(|at| now >= at + MARK_EVERY) {
+            synced.marked_at = Some(now);
+            for (file, end) in files {
+                // Without the mark, damage would only be taken for a power cut.
+                let _ = write_all_at(&*file, &encode_mark(end), 0);
+            }
+        }
+        Ok(())
+    }
+
+    /// The records after `sequence`, at least one and up to about `bytes_max`, with the number of the last. `None` if
+    /// there are none, or they were compacted.
+    pub(crate) fn records_after(&self, sequence: u64, bytes_max: u64) -> io::Result<Option<(Bytes, u64)>> {
+        let (file, range, last) = {
+            let index = lock(&self.index);
+            let has_next = |segment: &&Segment| (segment.first..segment.next()).contains(&(sequence + 1));
+            let Some(segment) = index.segments.iter().find(has_next) else { return Ok(None) };
+            let start = segment.offset(sequence + 1);
+            let fitting = segment.ends.partition_point(|end| *end <= start + bytes_max) as u64;
+            let next = (segment.first + fitting).max(sequence + 2);
+            (segment.file.clone(), start..segment.offset(next), next - 1)
+        };
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        read_exact_at(&*file, &mut bytes, range.start)?;
+        let bytes = Bytes::from(bytes);
+        match record::split(bytes.clone()) {
+            Some(records) if records.iter().all(|(_, bytes)| record::is_intact(bytes)) => {
+                Ok(Some((bytes, last)))
+            }
+            _ => Err(io::Error::other("the log is damaged")),
+        }
+    }
+
+    /// Ends the current segment. Returns the number of its last record, and the index up to that.
+    pub(crate) fn freeze(&self) -> io::Result<(u64, Extents)> {
+        let _appending = lock(&self.appending);
+        let (next, is_empty) = {
+            let index = lock(&self.index);
+            (index.active().next(), index.active().ends.is_empty())
+        };
+        if !is_empty {
+            self.begin_segment(next)?;
+        }
+        Ok((next - 1, lock(&self.index).extents.clone()))
+    }
+
+    /// Removes the records up to a number that [`Log::freeze`] returned.
+    pub(crate) fn trim(&self, sequence: u64) -> io::Result<()> {
+        let compacted: Vec<Segment> = {
+            let mut index = lock(&self.index);
+            index.extents.trim(sequence);
+            let older = index.segments.len() - 1;
+            index.segments.extract_if(..older, |segment| segment.first <= sequence).collect()
+        };
+        let remove =
+            |segment: &Segment| self.runtime.disk.remove(&segment_path(&self.directory, segment.first));
+        compacted.iter().try_for_each(remove)
+    }
+}

@@ -1,0 +1,266 @@
+//! Background work on all volumes: garbage collection of chunks and logs, copies of what this member lacks, leases
+//! that nobody resumed, and the scrub.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_registry::RequestContext;
+use dockless_runtime::disk::{read_file, remove_tree, write_file_durable};
+use dockless_runtime::timeout;
+use futures_util::{StreamExt as _, stream};
+
+use crate::catalog::Command;
+use crate::chunk::{ChunkId, FILE_BYTES_MAX};
+use crate::device::Handle;
+use crate::engine::Engine;
+use crate::error::Error;
+use crate::lease_file::{LeaseFile, directories_in, lock_directory};
+use crate::name::VolumeName;
+use crate::storage::{CHUNKS_AT_ONCE, Need, Storage};
+use crate::store::{ReadError, Store};
+
+/// The least pause between two rounds. It is twenty times as long as the last collection took if that is more.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The time between two rounds while the catalog does not change.
+const IDLE_PAUSE: Duration = Duration::from_secs(20);
+
+/// How long a lease of this node may be without a device. The front end resumes its mounts at the start.
+const RESUMED_WITHIN: Duration = Duration::from_secs(60);
+
+/// How long a root may stay staged, in milliseconds: enough to copy the largest volume to a quorum.
+const STAGED_MAX_MS: u64 = 12 * 3_600_000;
+
+/// Lacking files that one round finds.
+const LACKING_MAX: usize = 10_000;
+
+/// The pause of the scrub after each file: about 20 MiB a second.
+const SCRUB_PAUSE: Duration = Duration::from_millis(50);
+
+/// When the last scrub ended, in milliseconds since 1970.
+const SCRUB_FILE: &str = "scrubbed";
+
+impl Storage {
+    /// Deletes the files and logs that nothing uses, and returns files that are in use but missing or damaged.
+    pub(crate) async fn collect(self: &Arc<Self>) -> Result<Vec<ChunkId>, Error> {
+        let (this, alone) = (self.clone(), self.collecting.clone().lock_owned().await);
+        let collect = move || {
+            this.store.set_collecting(true);
+            let lacking = this.collect_files();
+            this.store.set_collecting(false);
+            drop(alone);
+            this.collect_logs()?;
+            lacking
+        };
+        self.runtime.blocking("volumes-collect", collect).await?
+    }
+
+    /// Blocks.
+    fn collect_files(&self) -> Result<Vec<ChunkId>, Error> {
+        let files = self.store.list(false)?;
+        let (mut is_complete, references) = {
+            let state = self.state.borrow();
+            let of_catalog =
+                state.catalog().references().into_iter().map(|(_, root, files)| (root, files, true));
+            let of_pins = self.store.pinned().into_iter().map(|(root, files)| (root, files, false));
+            (self.is_current_in(&state), of_catalog.chain(of_pins).collect::<Vec<_>>())
+        };
+        let (damaged, mut is_used) = (self.store.damaged(), vec![false; files.len()]);
+        let (mut lacking, mut pages) = (BTreeSet::new(), BTreeSet::new());
+        for (root, others, is_in_catalog) in references {
+            let mut mark = |file: ChunkId| {
+                let position = files.binary_search(&file).inspect(|position| is_used[*position] = true);
+                if is_in_catalog
+                    && (position.is_err() || damaged.contains(&file))
+                    && lacking.len() < LACKING_MAX
+                {
+                    lacking.insert(file);
+                }
+            };
+            others.into_iter().for_each(&mut mark);
+            for (_, id) in root.pages.into_iter().filter(|(_, id)| pages.insert(*id)) {
+                mark(id);
+                match self.store.read_page(id) {
+                    Ok(page) => page.chunks().for_each(&mut mark),
+                    // Any file may be one of its chunks.
+                    Err(ReadError::Lacking(_)) => is_complete = false,
+                    Err(ReadError::Other(error)) => return Err(error),
+                }
+            }
+        }
+        if is_complete {
+            for (file, _) in files.iter().zip(is_used).filter(|(_, is_used)| !is_used) {
+                self.store.delete(*file)?;
+            }
+        }
+        Ok(lacking.into_iter().collect())
+    }
+
+    /// Blocks.
+    fn collect_logs(&self) -> Result<(), Error> {
+        let disk = &*self.runtime.disk;
+        // Before the look at the catalog, which has a lease before its directory exists.
+        let directories = directories_in(disk, &self.logs())?;
+        let leased: BTreeSet<String> = {
+            let state = self.state.borrow();
+            if !self.is_current_in(&state) {
+                return Ok(());
+            }
+            state.catalog().volumes.values().filter_map(LeaseFile::of).map(|file| file.directory()).collect()
+        };
+        for directory in
+            directories.iter().filter(|name| !leased.contains(*name)).map(|name| self.logs().join(name))
+        {
+            if let Some(_locked) = lock_directory(disk, &directory)? {
+                remove_tree(disk, &directory)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Verifies all files if that is due.
+    async fn scrub(self: &Arc<Self>, every: Duration) -> Result<(), Error> {
+        let (runtime, path) = (&self.runtime, self.settings.directory.join(SCRUB_FILE));
+        let (this, place) = (self.clone(), path.clone());
+        let look = move || {
+            let text =
+                read_file(&*this.runtime.disk, &place, 64).ok().and_then(|text| String::from_utf8(text).ok());
+            let last_ms: u64 = text.and_then(|text| text.parse().ok()).unwrap_or(0);
+            let is_due = Duration::from_millis(this.runtime.clock.unix_ms().abs_diff(last_ms)) >= every;
+            if is_due { this.store.list(false) } else { Ok(Vec::new()) }
+        };
+        let files = runtime.blocking("volumes-scrub", look).await??;
+        for file in files.iter().copied() {
+            let this = self.clone();
+            // The store remembers what is damaged.
+            runtime.blocking("volumes-scrub", move || drop(this.store.get(file))).await?;
+            runtime.clock.sleep(SCRUB_PAUSE).await;
+        }
+        if !files.is_empty() {
+            let (disk, now) = (runtime.disk.clone(), runtime.clock.unix_ms().to_string());
+            runtime
+                .blocking("volumes-scrub", move || write_file_durable(&*disk, &path, now.as_bytes(), true))
+                .await??;
+            self.state.send_modify(|_| {});
+        }
+        Ok(())
+    }
+}
+
+impl Engine {
+    pub(crate) fn start_maintenance(self: &Arc<Self>) {
+        let (storage, runtime) = (self.storage.clone(), &self.storage.runtime);
+        runtime.spawn("volume chunks", self.clone().keep_chunks());
+        if !storage.settings.read_only {
+            runtime.spawn("volume leases", self.clone().keep_leases());
+        }
+        if let Some(every) = storage.settings.scrub_every {
+            runtime.spawn("volume scrub", async move {
+                loop {
+                    storage.runtime.clock.sleep(every.clamp(PAUSE, Duration::from_secs(3_600))).await;
+                    if let Err(error) = storage.scrub(every).await {
+                        tracing::warn!(%error, "the chunks of volumes were not all verified");
+                    }
+                }
+            });
+        }
+    }
+
+    async fn keep_chunks(self: Arc<Self>) {
+        let (storage, clock) = (&self.storage, &*self.storage.runtime.clock);
+        let (mut state, mut pause) = (storage.state.subscribe(), PAUSE);
+        loop {
+            clock.sleep(pause).await;
+            state.mark_unchanged();
+            if !storage.is_current() && storage.catch_up().await.is_err() {
+                continue;
+            }
+            let began = clock.monotonic();
+            let lacking = storage.collect().await.unwrap_or_else(|error| {
+                tracing::warn!(%error, "unused chunks of volumes were not all deleted");
+                Vec::new()
+            });
+            pause = PAUSE.max(clock.monotonic().saturating_sub(began) * 20);
+            let fetching: Vec<_> = lacking.iter().map(|file| self.repair(*file)).collect();
+            let mut fetching = stream::iter(fetching).buffer_unordered(CHUNKS_AT_ONCE);
+            let mut left = 0;
+            storage.counters.lacking_files.set(lacking.len() as i64);
+            while let Some(is_repaired) = fetching.next().await {
+                left += usize::from(!is_repaired);
+            }
+            storage.counters.lacking_files.set(left as i64);
+            if left < lacking.len() {
+                // A page that has arrived names more files.
+                let _ = storage.sync_files().await;
+            } else {
+                let _ = timeout(clock, IDLE_PAUSE, state.changed()).await;
+            }
+        }
+    }
+
+    /// Gets a file from another member, or from a snapshot in the registry.
+    async fn repair(&self, file: ChunkId) -> bool {
+        if self.storage.obtain(file, Need::Copy).await.is_ok() {
+            return true;
+        }
+        let from_snapshot = async {
+            let (registry, digest) = (self.registry().ok()?, file.digest());
+            let repository = registry.snapshot().ok()?.blob_holders(&digest, None, 1).ok()?.pop()?;
+            let context = RequestContext::by_owner(&repository);
+            let bytes = registry.read_blob(&context, &digest, FILE_BYTES_MAX).await.ok()??;
+            let store =
+                move |store: &Store| Ok(ChunkId::of(&bytes) == file && store.put(file, &bytes).is_ok());
+            self.storage.with_files(store).await.ok()
+        };
+        from_snapshot.await.unwrap_or(false)
+    }
+
+    /// Releases the leases of this node that have no device, which also compacts their logs.
+    async fn keep_leases(self: Arc<Self>) {
+        let (storage, clock) = (&self.storage, &*self.storage.runtime.clock);
+        let mut closed_since: BTreeMap<(VolumeName, u64), Duration> = BTreeMap::new();
+        loop {
+            clock.sleep(5 * PAUSE).await;
+            if !storage.is_current() {
+                continue;
+            }
+            let (now, now_ms) = (clock.monotonic(), clock.unix_ms());
+            let catalog = storage.state.borrow().catalog().clone();
+            let own = catalog
+                .volumes
+                .iter()
+                .filter(|(_, entry)| entry.lease.as_ref().is_some_and(|lease| self.is_own(lease)));
+            let closed = own
+                .filter(|(name, _)| storage.device(name).is_none())
+                .map(|(name, entry)| (name.clone(), entry.token));
+            closed_since = closed
+                .map(|lease| (lease.clone(), closed_since.get(&lease).copied().unwrap_or(now)))
+                .collect();
+            for ((name, token), since) in
+                closed_since.iter_mut().filter(|(_, since)| now >= **since + RESUMED_WITHIN)
+            {
+                *since = now;
+                if let Err(error) = self.release_closed(name, *token).await {
+                    tracing::warn!(volume = %name, %error, "a lease that is not in use was not released");
+                }
+            }
+            for (name, (_, at_ms)) in
+                catalog.staged.into_iter().filter(|(_, (_, at_ms))| now_ms > at_ms + STAGED_MAX_MS)
+            {
+                // It is tried again in the next round.
+                let _ = storage.submit(Command::Unstage { name, at_ms }).await;
+            }
+        }
+    }
+
+    async fn release_closed(&self, name: &VolumeName, token: u64) -> Result<(), Error> {
+        let _locked = self.lock_volume(name).await;
+        if self.storage.device(name).is_some() || self.storage.entry(name)?.token != token {
+            return Ok(());
+        }
+        let device = Handle(self.open_own(name).await?);
+        let released = timeout(&*self.storage.runtime.clock, 5 * PAUSE, device.0.release()).await;
+        released.unwrap_or_else(|_| Err(Error::Unavailable("the cluster does not answer".to_owned())))
+    }
+}

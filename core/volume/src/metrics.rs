@@ -1,0 +1,109 @@
+//! Metrics of volumes.
+
+use std::sync::Weak;
+
+use dockless_runtime::MetricRegistry;
+use dockless_runtime::metric::collector::Collector;
+use dockless_runtime::metric::encoding::{DescriptorEncoder, EncodeMetric as _};
+use dockless_runtime::metric::{Counter, Gauge, Histogram, exponential_buckets};
+
+use crate::engine::Engine;
+use crate::storage::Storage;
+
+pub(crate) struct Counters {
+    pub(crate) written_bytes: Counter,
+    pub(crate) compacted_bytes: Counter,
+    pub(crate) fetched_bytes: Counter,
+    pub(crate) sync_seconds: Histogram,
+    pub(crate) lacking_files: Gauge,
+}
+
+impl Default for Counters {
+    fn default() -> Self {
+        Self {
+            written_bytes: Counter::default(),
+            compacted_bytes: Counter::default(),
+            fetched_bytes: Counter::default(),
+            // From 250 µs to 16 s.
+            sync_seconds: Histogram::new(exponential_buckets(0.000_25, 4.0, 9)),
+            lacking_files: Gauge::default(),
+        }
+    }
+}
+
+impl Engine {
+    /// Registers the metrics of volumes.
+    pub fn register(&self, metrics: &MetricRegistry) {
+        let Counters { written_bytes, compacted_bytes, fetched_bytes, sync_seconds, lacking_files } =
+            &self.storage.counters;
+        metrics.register(
+            "volume_written_bytes",
+            "Bytes that were written to volumes on this node",
+            written_bytes.clone(),
+        );
+        metrics.register(
+            "volume_compacted_bytes",
+            "Bytes of the chunks that compaction made",
+            compacted_bytes.clone(),
+        );
+        metrics.register(
+            "volume_fetched_bytes",
+            "Bytes of volumes that were copied from other members",
+            fetched_bytes.clone(),
+        );
+        metrics.register(
+            "volume_sync_seconds",
+            "The time until a sync of a volume was durable",
+            sync_seconds.clone(),
+        );
+        metrics.register(
+            "volume_lacking_chunks",
+            "Chunks of volumes that are missing or damaged on this node",
+            lacking_files.clone(),
+        );
+        metrics.register_collector(Box::new(Totals(std::sync::Arc::downgrade(&self.storage))));
+    }
+}
+
+/// Reads the catalog when the metrics are requested.
+#[derive(Debug)]
+struct Totals(Weak<Storage>);
+
+impl Collector for Totals {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+        let Some(storage) = self.0.upgrade() else { return Ok(()) };
+        let sizes: Vec<_> = storage
+            .state
+            .borrow()
+            .catalog()
+            .volumes
+            .values()
+            .map(|entry| (entry.volume.size, entry.base.root.used))
+            .collect();
+        let devices = storage.devices();
+        for (name, help, value) in [
+            ("volumes", "Volumes", sizes.len() as u64),
+            (
+                "volumes_held",
+                "Volumes that this node writes",
+                devices.iter().filter(|device| device.is_in_use()).count() as u64,
+            ),
+            ("volume_size_bytes", "The sizes of all volumes", sizes.iter().map(|(size, _)| size).sum()),
+            (
+                "volume_used_bytes",
+                "Bytes of the chunks of all volumes",
+                sizes.iter().map(|(_, used)| used).sum(),
+            ),
+            (
+                "volume_log_bytes",
+                "Bytes in the logs of this node that are not compacted",
+                devices.iter().map(|device| device.backlog().0).sum(),
+            ),
+        ] {
+            let gauge: Gauge = Gauge::default();
+            gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
+            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
+        }
+        Ok(())
+    }
+}

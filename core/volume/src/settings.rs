@@ -1,0 +1,40 @@
+//! Settings of volumes.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Settings of an [`Engine`](crate::Engine).
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The directory of volumes. It is created with the first one.
+    pub directory: PathBuf,
+    /// The name of this node for people.
+    pub name: String,
+    /// Refuse all changes, and new leases.
+    pub read_only: bool,
+    /// Writes are refused when fewer bytes than this are free on the disk.
+    pub free_bytes_min: u64,
+    /// How often all chunks are verified; `None` means never.
+    pub scrub_every: Option<Duration>,
+    /// Public keys of other nodes whose snapshots are accepted, in hexadecimal.
+    pub trusted_keys: Vec<String>,
+    /// The size of a log at which it is compacted. Writes wait at four times that.
+    pub compact_bytes: u64,
+}
+
+impl Settings {
+    /// The defaults for a directory.
+    #[must_use]
+    pub fn new(directory: PathBuf) -> Self {
+        Self {
+            directory,
+            name: String::new(),
+            read_only: false,
+            free_bytes_min: 0,
+            scrub_every: None,
+            trusted_keys: Vec::new(),
+            // More would rewrite fewer chunks, but a fail-over has to copy the log.
+            compact_bytes: 128 << 20,
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! Snapshots as OCI artifacts: an index with one manifest for each page, whose configuration is the page and whose
+//! layers are its chunks. An annotation of the index describes the root, and another one has its signatures.
+
+use bytes::Bytes;
+use dockless_oci::{Digest, Reference, RepositoryName, Tag, hex};
+use dockless_registry::{Caller, Error as RegistryError, Manifest, PutRequest, RequestContext, TagCondition};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::catalog::Command;
+use crate::chunk::{ChunkId, FILE_BYTES_MAX, Root};
+use crate::engine::Engine;
+use crate::error::Error;
+use crate::name::VolumeName;
+use crate::signature::signers;
+use crate::store::Pin;
+use crate::volume::{Snapshot, SnapshotName};
+
+const INDEX: &str = "application/vnd.oci.image.index.v1+json";
+const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+const SNAPSHOT: &str = "application/vnd.dockless.volume.snapshot.v1";
+const PAGE: &str = "application/vnd.dockless.volume.page.v1";
+const CHUNK: &str = "application/vnd.dockless.volume.chunk.v1";
+
+/// Annotations of the index.
+const DESCRIPTION: &str = "dev.dockless.volume.snapshot";
+const SIGNATURES: &str = "dev.dockless.volume.signatures";
+
+/// Blobs that are copied at the same time, and so share the syncs of the ledger.
+const BLOBS_AT_ONCE: usize = 8;
+
+/// What is signed.
+#[derive(Serialize, Deserialize)]
+struct Description {
+    volume: VolumeName,
+    size: u64,
+    created_ms: u64,
+    root: Root,
+}
+
+/// A snapshot of a trusted node.
+pub(crate) struct Verified {
+    name: SnapshotName,
+    digest: Digest,
+    pub(crate) size: u64,
+    pub(crate) root: Root,
+}
+
+/// The prefix keeps these signatures apart from anything else that the same key signs.
+fn signed_bytes(description: &str) -> Vec<u8> {
+    format!("{SNAPSHOT}\n{description}").into_bytes()
+}
+
+/// The description of a snapshot, its text, and its signatures.
+fn read_index(index: &Manifest) -> Option<(Description, String, String)> {
+    let index: Value = serde_json::from_slice(&index.bytes).ok()?;
+    let annotation = |key: &str| Some(index["annotations"][key].as_str()?.to_owned());
+    let text = annotation(DESCRIPTION).filter(|_| index["artifactType"] == SNAPSHOT)?;
+    Some((serde_json::from_str(&text).ok()?, text, annotation(SIGNATURES)?))
+}
+
+fn descriptor(media_type: &str, digest: &Digest, size: usize) -> Value {
+    json!({ "mediaType": media_type, "digest": digest, "size": size })
+}
+
+impl Description {
+    fn into_snapshot(self, name: SnapshotName, digest: Digest) -> Snapshot {
+        let Self { volume, size, created_ms, root } = self;
+        Snapshot { name, digest, volume, size, used: root.used, created_ms }
+    }
+}
+
+impl Engine {
+    pub(crate) async fn export_snapshot(&self, name: &VolumeName, tag: &Tag) -> Result<Snapshot, Error> {
+        let (storage, registry, repository) = (&self.storage, self.registry()?, name.repository());
+        let snapshot =
+            SnapshotName { repository: repository.clone(), reference: Reference::Tag(tag.clone()) };
+        storage.entry(name)?;
+        registry.check_not_mirrored(&repository)?;
+        match self.find_index(&snapshot).await {
+            Ok(_) => return Err(Error::SnapshotExists(snapshot.to_string())),
+            // In a swarm, an absent member must not prevent a snapshot. The push has the condition, too.
+            Err(Error::SnapshotUnknown(_) | Error::Unavailable(_)) => {}
+            Err(error) => return Err(error),
+        }
+        let key = storage.key.public();
+        if !storage.state.borrow().catalog().signers.contains(&key) {
+            storage.keep_key().await?;
+            storage.change(name, Command::Trust { key }).await?;
+        }
+        let (entry, root, _pins) = self.freeze(name).await?;
+        let mut manifests = Vec::new();
+        for (_, page) in &root.pages {
+            manifests.push(self.export_page(&repository, *page).await?);
+        }
+        let created_ms = storage.runtime.clock.unix_ms();
+        let description = Description { volume: name.clone(), size: entry.volume.size, created_ms, root };
+        let text = json!(description).to_string();
+        let signatures = storage.key.sign(&signed_bytes(&text), self.swarm.get().map(|swarm| &**swarm));
+        let index = json!({
+            "schemaVersion": 2,
+            "mediaType": INDEX,
+            "artifactType": SNAPSHOT,
+            "manifests": manifests,
+            "annotations": { DESCRIPTION: text, SIGNATURES: signatures },
+        });
+        let digest = self.put(&snapshot, INDEX, index.to_string().into()).await?;
+        Ok(description.into_snapshot(snapshot, digest))
+    }
+
+    /// Pushes a page with the chunks that the repository lacks; returns the descriptor of its manifest.
+    async fn export_page(&self, repository: &RepositoryName, id: ChunkId) -> Result<Value, Error> {
+        let page = self.storage.with_files(move |store| store.page(id)).await?;
+        let pushing: Vec<_> =
+            page.chunks().chain([id]).map(|file| self.export_file(repository, file)).collect();
+        stream::iter(pushing).buffer_unordered(BLOBS_AT_ONCE).try_collect::<()>().await?;
+        let layers: Vec<_> =
+            page.0.values().map(|(id, size)| descriptor(CHUNK, &id.digest(), *size as usize)).collect();
+        let config = descriptor(PAGE, &id.digest(), page.encode().len());
+        let manifest =
+            json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers });
+        let bytes = Bytes::from(manifest.to_string());
+        let reference = Reference::Digest(Digest::sha256(&bytes));
+        let digest = self
+            .put(&SnapshotName { repository: repository.clone(), reference }, MANIFEST, bytes.clone())
+            .await?;
+        Ok(descriptor(MANIFEST, &digest, bytes.len()))
+    }
+
+    async fn export_file(&self, repository: &RepositoryName, file: ChunkId) -> Result<(), Error> {
+        let (registry, digest) = (self.registry()?, file.digest());
+        if registry.want_everywhere(repository, &digest).await.is_ok()
+            && registry.stores_blob(repository, &digest).await?
+        {
+            return Ok(());
+        }
+        let bytes = self.storage.with_files(move |store| store.get(file)).await?;
+        registry.store_blob(&Caller::administrator(), repository, bytes).await?;
+        Ok(())
+    }
+
+    async fn put(&self, name: &SnapshotName, media_type: &str, bytes: Bytes) -> Result<Digest, Error> {
+        let request = PutRequest {
+            reference: name.reference.clone(),
+            tags: Vec::new(),
+            content_type: Some(media_type.to_owned()),
+            bytes,
+            if_match: matches!(name.reference, Reference::Tag(_)).then_some(TagCondition::Absent),
+        };
+        match self.registry()?.put_manifest(&RequestContext::by_owner(&name.repository), request).await {
+            Ok(done) if done.missing == 0 => Ok(done.digest),
+            Ok(_) => Err(Error::Unavailable(format!(
+                "parts of {name} were deleted while it was made: remove it and try again"
+            ))),
+            Err(RegistryError::TagChanged | RegistryError::TagImmutable) => {
+                Err(Error::SnapshotExists(name.to_string()))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn find_index(&self, name: &SnapshotName) -> Result<Manifest, Error> {
+        let registry = self.registry()?;
+        let found = async {
+            registry.refresh(&name.repository, &name.reference).await?;
+            Ok(registry.look_up(&RequestContext::by_owner(&name.repository), &name.reference).await?.0)
+        };
+        found.await.map_err(|error| match error {
+            RegistryError::ManifestUnknown | RegistryError::NameUnknown => {
+                Error::SnapshotUnknown(name.to_string())
+            }
+            error => error.into(),
+        })
+    }
+
+    pub(crate) async fn list_snapshots(&self, volume: &VolumeName) -> Result<Vec<Snapshot>, Error> {
+        let (repository, mut snapshots, mut last) = (volume.repository(), Vec::new(), None);
+        let context = RequestContext::by_owner(&repository);
+        loop {
+            let page = match self.registry()?.tags(&context, None, last.as_deref()).await {
+                Err(RegistryError::NameUnknown) => break,
+                page => page?,
+            };
+            for tag in page.items {
+                let name = SnapshotName { repository: repository.clone(), reference: Reference::Tag(tag) };
+                let index = match self.find_index(&name).await {
+                    Err(Error::SnapshotUnknown(_)) => continue,
+                    index => index?,
+                };
+                snapshots
+                    .extend(read_index(&index).map(|(found, ..)| found.into_snapshot(name, index.digest)));
+            }
+            let Some(next) = page.next else { break };
+            last = Some(next);
+        }
+        snapshots.sort_by_key(|snapshot| snapshot.created_ms);
+        Ok(snapshots)
+    }
+
+    /// Finds a snapshot, and refuses it unless a trusted node has signed it.
+    pub(crate) async fn verified_snapshot(&self, name: &SnapshotName) -> Result<Verified, Error> {
+        let index = self.find_index(name).await?;
+        let Some((description, text, signatures)) = read_index(&index) else {
+            return Err(Error::Untrusted(format!(
+                "{name} is not a snapshot of a volume: name one that `dockless volume snapshot` made"
+            )));
+        };
+        let keys = signers(&signed_bytes(&text), &signatures);
+        let is_trusted = |key: &[u8; 32]| {
+            let (storage, text) = (&self.storage, hex::encode(key));
+            text == storage.key.public()
+                || storage.settings.trusted_keys.contains(&text)
+                || storage.state.borrow().catalog().signers.contains(&text)
+                || self.swarm.get().is_some_and(|swarm| swarm.is_member(key))
+        };
+        match keys.first() {
+            None => Err(Error::Untrusted(format!(
+                "{name} has no valid signature of a node: it was changed after it was made; take another snapshot"
+            ))),
+            Some(key) if !keys.iter().any(is_trusted) => Err(Error::Untrusted(format!(
+                "{name} was made by a node that this one does not trust, and a crafted file system can attack the kernel: \
+                 if you trust that node, add \"{}\" to `volumes.trusted_keys`",
+                hex::encode(key)
+            ))),
+            Some(_) => Ok(Verified {
+                name: name.clone(),
+                digest: index.digest,
+                size: description.size,
+                root: description.root,
+            }),
+        }
+    }
+
+    /// Copies the files of a snapshot into the chunk store, and stages its root for a volume. Only what the signed
+    /// root names is read, whatever the manifests list.
+    pub(crate) async fn import_snapshot(&self, source: &Verified, volume: &VolumeName) -> Result<Pin, Error> {
+        let storage = &self.storage;
+        // Chunks without a catalog would be taken for those of a former cluster.
+        storage.change(volume, Command::Nothing).await?;
+        storage.keep_key().await?;
+        // Counts as a pull, so that it does not expire meanwhile.
+        let context = RequestContext::by_owner(&source.name.repository);
+        self.registry()?.manifest(&context, &Reference::Digest(source.digest.clone())).await?;
+        let (pin, mut files) = (storage.store.pin(Root::default(), Vec::new()), Vec::new());
+        for (_, id) in source.root.pages.iter().copied() {
+            self.import_file(source, id, &pin).await?;
+            let page = storage.with_files(move |store| store.page(id)).await?;
+            let copying: Vec<_> = page.chunks().map(|file| self.import_file(source, file, &pin)).collect();
+            stream::iter(copying).buffer_unordered(BLOBS_AT_ONCE).try_collect::<()>().await?;
+            files.extend(page.chunks().chain([id]));
+        }
+        storage.stage((volume, None), &source.root, &files).await?;
+        Ok(pin)
+    }
+
+    async fn import_file(&self, source: &Verified, file: ChunkId, pin: &Pin) -> Result<(), Error> {
+        let (storage, registry, digest) = (&self.storage, self.registry()?, file.digest());
+        let incomplete = || {
+            Error::Failed(format!(
+                "{} lacks the blob {digest}: copy the snapshot again with all its manifests",
+                source.name
+            ))
+        };
+        let context = RequestContext::by_owner(&source.name.repository);
+        storage.store.keep(file, Some(pin));
+        // The repository must have it even so: a copy of the index alone gives no access to the content.
+        if registry.stores_blob(&context.repository, &digest).await?
+            && storage.with_files(move |store| Ok(store.get(file).is_ok() && store.has(file))).await?
+        {
+            return Ok(());
+        }
+        let bytes = match registry.read_blob(&context, &digest, FILE_BYTES_MAX).await {
+            Ok(None) | Err(RegistryError::BlobUnknown) => return Err(incomplete()),
+            read => read?.unwrap_or_default(),
+        };
+        let within = storage.clone();
+        let store = move || {
+            within.check_space(bytes.len() as u64)?;
+            let is_intact = ChunkId::of(&bytes) == file;
+            Ok::<_, Error>(is_intact.then(|| within.store.put(file, &bytes)).transpose()?)
+        };
+        storage.runtime.blocking("volumes-store", store).await??.ok_or_else(incomplete)
+    }
+}

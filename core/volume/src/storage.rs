@@ -1,0 +1,400 @@
+//! What all parts of the engine share: the catalog and the chunk store, of this node alone or of its cluster.
+//!
+//! ```text
+//! node.key          the key that identifies this node and signs its snapshots
+//! catalog           the catalog, unless the node is in a cluster
+//! chunks/           the chunk store
+//! logs/ID-TOKEN/    the log of a lease
+//! backups/          states that a backup is copying
+//! ```
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use dockless_runtime::disk::{create_dir_durable, read_file, remove_durable, write_file_durable};
+use dockless_runtime::{Disk, Runtime};
+use tokio::sync::watch;
+
+use crate::catalog::{Catalog, Command, Entry, Fence, Outcome, Refusal, VOLUMES_MAX};
+use crate::chunk::{ChunkId, Root};
+use crate::device::OpenVolume;
+use crate::error::Error;
+use crate::metrics::Counters;
+use crate::name::VolumeName;
+use crate::replicas::Replicas;
+use crate::settings::Settings;
+use crate::signature::Key;
+use crate::store::{Pin, ReadError, Store};
+use crate::volume::{LABEL_BYTES_MAX, Node};
+use crate::{envelope, lock};
+
+pub(crate) const CATALOG_FILE: &str = "catalog";
+pub(crate) const LOGS: &str = "logs";
+
+/// Enough for the most volumes with the longest labels, and petabytes in them.
+pub(crate) const CATALOG_BYTES_MAX: usize = 256 << 20;
+
+/// Chunks that one job reads, writes or fetches at the same time, each with up to 2 MiB of memory.
+pub(crate) const CHUNKS_AT_ONCE: usize = 4;
+
+/// Files in one request to the members, which have to fetch them within its time limit.
+const SPREAD_AT_ONCE: usize = 32;
+
+/// Files that one read may lack: two pages and two chunks, and each of them once more if it was damaged.
+const FETCHES_MAX: usize = 8;
+
+/// Why a file is fetched.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// A volume is being read, which may use the reserve of the disk.
+    Read,
+    /// This member is to have a copy.
+    Copy,
+}
+
+/// The catalogs.
+#[derive(Default)]
+pub(crate) struct State {
+    /// That of this node alone. In a cluster it stays in force, and unchanged, until it is imported.
+    pub(crate) own: Option<Catalog>,
+    /// That of the cluster, as far as this node has applied it.
+    pub(crate) shared: Catalog,
+    pub(crate) replicas: Option<Arc<dyn Replicas>>,
+}
+
+impl State {
+    pub(crate) fn catalog(&self) -> &Catalog {
+        self.own.as_ref().unwrap_or(&self.shared)
+    }
+
+    /// Whether a lease has surely ended. After a restart, the catalog of a cluster may not have reached it yet.
+    pub(crate) fn has_ended(&self, fence: &Fence) -> bool {
+        let catalog = self.catalog();
+        catalog.leased(fence).is_none() && (self.own.is_some() || catalog.counter >= fence.token)
+    }
+}
+
+pub(crate) struct Storage {
+    pub(crate) runtime: Runtime,
+    pub(crate) settings: Settings,
+    pub(crate) key: Key,
+    pub(crate) node: Node,
+    pub(crate) store: Store,
+    /// Appends change it without a notification.
+    pub(crate) state: watch::Sender<State>,
+    /// Held while the files of the key or the catalog change.
+    pub(crate) writing: Mutex<()>,
+    /// Whether the catalog of the cluster has caught up since the start. Before, it may lack files that are in use.
+    pub(crate) is_current: AtomicBool,
+    pub(crate) counters: Counters,
+    /// Held by a garbage collection.
+    pub(crate) collecting: Arc<tokio::sync::Mutex<()>>,
+    open: Mutex<BTreeMap<VolumeName, Arc<OpenVolume>>>,
+    /// Concurrent reads of a lacking file share one fetch. One lock for each first byte of a hash.
+    fetching: Vec<tokio::sync::Mutex<()>>,
+}
+
+/// Reads a catalog, if the file exists. Blocks.
+pub(crate) fn read_catalog(disk: &dyn Disk, path: &Path) -> Result<Option<Catalog>, Error> {
+    let bytes = match read_file(disk, path, CATALOG_BYTES_MAX) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        read => Bytes::from(read?),
+    };
+    Catalog::decode(&bytes).map(Some).ok_or_else(|| {
+        Error::Failed(format!(
+            "`{}` is damaged, or a later release wrote it: put its directory back from a backup, or move it away",
+            path.display()
+        ))
+    })
+}
+
+impl Storage {
+    /// Blocks.
+    pub(crate) fn open(runtime: Runtime, settings: Settings, is_member: bool) -> Result<Self, Error> {
+        let (disk, directory) = (&*runtime.disk, &settings.directory);
+        let key = Key::open(&runtime, directory)?;
+        if disk.stat(directory).is_ok() {
+            // The last process may have died before its catalog was durable.
+            disk.sync_dir(directory)?;
+        }
+        let own = read_catalog(disk, &directory.join(CATALOG_FILE))?;
+        let has_catalog = own.is_some();
+        let storage = Self {
+            node: Node { id: key.public()[..32].to_owned(), name: settings.name.clone() },
+            store: Store::new(runtime.disk.clone(), directory),
+            state: watch::Sender::new(State {
+                own: own.or_else(|| (!is_member).then(Catalog::default)),
+                ..State::default()
+            }),
+            writing: Mutex::default(),
+            is_current: AtomicBool::new(false),
+            counters: Counters::default(),
+            collecting: Arc::default(),
+            open: Mutex::default(),
+            fetching: (0..=u8::MAX).map(|_| tokio::sync::Mutex::default()).collect(),
+            runtime,
+            settings,
+            key,
+        };
+        if !has_catalog && !is_member {
+            storage.set_aside(None)?;
+        }
+        storage.store.list(true)?;
+        Ok(storage)
+    }
+
+    /// Moves chunks and logs that no catalog here refers to into a directory of their own, with their catalog if it is
+    /// known. Garbage collection would delete them otherwise. Blocks.
+    pub(crate) fn set_aside(&self, catalog: Option<Catalog>) -> Result<(), Error> {
+        let (disk, directory) = (&*self.runtime.disk, &self.settings.directory);
+        let aside = directory.join(format!("set-aside-{}", self.runtime.clock.unix_ms()));
+        if disk.stat(self.store.directory()).is_ok()
+            && catalog.as_ref().is_none_or(|catalog| !catalog.volumes.is_empty())
+        {
+            create_dir_durable(disk, &aside)?;
+            if let Some(mut catalog) = catalog {
+                catalog.volumes.values_mut().for_each(|entry| entry.lease = None);
+                write_file_durable(disk, &aside.join(CATALOG_FILE), &catalog.encode(), true)?;
+            } else if disk.stat(&self.logs()).is_ok() {
+                disk.rename(&self.logs(), &aside.join(LOGS))?;
+            }
+            self.store.move_to(&aside)?;
+            tracing::warn!(directory = %aside.display(), "data of volumes that are not this node's any more was set aside");
+        }
+        Ok(())
+    }
+
+    pub(crate) fn logs(&self) -> PathBuf {
+        self.settings.directory.join(LOGS)
+    }
+
+    pub(crate) fn replicas(&self) -> Option<Arc<dyn Replicas>> {
+        self.state.borrow().replicas.clone()
+    }
+
+    pub(crate) fn entry(&self, name: &VolumeName) -> Result<Entry, Error> {
+        self.state.borrow().catalog().volumes.get(name).cloned().ok_or_else(|| Error::Unknown(name.clone()))
+    }
+
+    /// A volume, and a pin for its base and tail.
+    pub(crate) fn pinned_entry(&self, name: &VolumeName) -> Result<(Entry, Pin), Error> {
+        // While the catalog is borrowed, no garbage collection can see a later one without the pin.
+        let state = self.state.borrow();
+        let entry = state.catalog().volumes.get(name).ok_or_else(|| Error::Unknown(name.clone()))?;
+        Ok((entry.clone(), self.store.pin(entry.base.root.clone(), entry.tail.files())))
+    }
+
+    /// The device of a volume, unless it has ended.
+    pub(crate) fn device(&self, name: &VolumeName) -> Option<Arc<OpenVolume>> {
+        lock(&self.open).get(name).filter(|device| !device.has_ended()).cloned()
+    }
+
+    pub(crate) fn devices(&self) -> Vec<Arc<OpenVolume>> {
+        let mut open = lock(&self.open);
+        open.retain(|_, device| !device.has_ended());
+        open.values().cloned().collect()
+    }
+
+    pub(crate) fn add_device(&self, device: Arc<OpenVolume>) {
+        lock(&self.open).insert(device.fence.name.clone(), device);
+    }
+
+    /// Whether the catalog has everything that is in use on this node.
+    pub(crate) fn is_current(&self) -> bool {
+        self.is_current_in(&self.state.borrow())
+    }
+
+    pub(crate) fn is_current_in(&self, state: &State) -> bool {
+        match state.replicas {
+            Some(_) => state.own.is_none() && self.is_current.load(Ordering::SeqCst),
+            None => state.own.is_some(),
+        }
+    }
+
+    /// Waits until the catalog has every change that was acknowledged anywhere.
+    pub(crate) async fn catch_up(self: &Arc<Self>) -> Result<(), Error> {
+        let Some(replicas) = self.replicas() else { return Ok(()) };
+        self.import(&*replicas).await?;
+        replicas.catch_up(envelope::encode(&Command::Nothing, [])).await?;
+        self.is_current.store(true, Ordering::SeqCst);
+        Ok(())
+    }
+
+    /// Hands the volumes that this node had alone to its cluster.
+    async fn import(self: &Arc<Self>, replicas: &dyn Replicas) -> Result<(), Error> {
+        let Some(own) = self.state.borrow().own.as_ref().map(Catalog::encode) else { return Ok(()) };
+        let command = envelope::encode(&Command::Import { node: self.node.id.clone() }, [&own]);
+        let outcome = replicas.submit(command, false).await?;
+        outcome.map_err(|_| Error::Failed("the cluster cannot read the volumes of this node".to_owned()))?;
+        let this = self.clone();
+        let forget = move || {
+            let _writing = lock(&this.writing);
+            if this.replicas().is_some() {
+                remove_durable(&*this.runtime.disk, &this.settings.directory.join(CATALOG_FILE))?;
+                this.state.send_modify(|state| state.own = None);
+            }
+            Ok(())
+        };
+        self.runtime.blocking("volumes-import", forget).await?
+    }
+
+    /// Makes the key of this node durable. It must be before the catalog names the node.
+    pub(crate) async fn keep_key(self: &Arc<Self>) -> Result<(), Error> {
+        let this = self.clone();
+        let keep = move || {
+            let _writing = lock(&this.writing);
+            this.key.keep(&*this.runtime.disk, &this.settings.directory)
+        };
+        Ok(self.runtime.blocking("volumes-key", keep).await??)
+    }
+
+    /// Applies a command durably. It runs to its end even if the caller goes away.
+    pub(crate) async fn submit(self: &Arc<Self>, command: Command) -> Result<Outcome, Error> {
+        self.submit_with(command, Bytes::new()).await
+    }
+
+    pub(crate) async fn submit_with(
+        self: &Arc<Self>,
+        command: Command,
+        raw: Bytes,
+    ) -> Result<Outcome, Error> {
+        loop {
+            if let Some(replicas) = self.replicas() {
+                self.import(&*replicas).await?;
+                let is_repeatable = matches!(command, Command::Append(_));
+                return replicas.submit(envelope::encode(&command, [&raw]), is_repeatable).await;
+            }
+            let (this, command, raw) = (self.clone(), command.clone(), raw.clone());
+            if let Some(outcome) =
+                self.runtime.blocking("volumes-change", move || this.apply_alone(command, raw)).await??
+            {
+                return Ok(outcome);
+            }
+        }
+    }
+
+    /// `None` if the node has joined a cluster meanwhile. Blocks.
+    fn apply_alone(&self, command: Command, raw: Bytes) -> Result<Option<Outcome>, Error> {
+        let _writing = lock(&self.writing);
+        if self.replicas().is_some() {
+            return Ok(None);
+        }
+        let own = self.state.borrow().own.clone();
+        let mut catalog =
+            own.ok_or_else(|| Error::Unavailable("the node is starting: try again".to_owned()))?;
+        let outcome = catalog.apply(command, raw);
+        if outcome.is_ok() {
+            let (disk, directory) = (&*self.runtime.disk, &self.settings.directory);
+            self.key.keep(disk, directory)?;
+            write_file_durable(disk, &directory.join(CATALOG_FILE), &catalog.encode(), true)?;
+            self.state.send_modify(|state| state.own = Some(catalog));
+        }
+        Ok(Some(outcome))
+    }
+
+    /// Like [`Storage::submit`], with a refusal as the error for the user.
+    pub(crate) async fn change(self: &Arc<Self>, name: &VolumeName, command: Command) -> Result<(), Error> {
+        self.submit(command).await?.map_err(|refusal| match refusal {
+            Refusal::Unknown => Error::Unknown(name.clone()),
+            Refusal::Exists => Error::Exists(name.clone()),
+            Refusal::Held | Refusal::Fenced | Refusal::Unstaged => match self
+                .entry(name)
+                .map(|entry| entry.describe().holder)
+            {
+                Ok(Some(holder)) if holder.node.id != self.node.id => {
+                    Error::Held { name: name.clone(), node: holder.node.name }
+                }
+                _ => Error::Unavailable(format!("the volume {name} was changed at the same time: try again")),
+            },
+            Refusal::TooMany => {
+                Error::Full(format!("there are {VOLUMES_MAX} volumes, which is the limit: remove some"))
+            }
+            Refusal::TooLong => Error::Invalid(format!(
+                "the options and labels of a volume may have {LABEL_BYTES_MAX} bytes: shorten them"
+            )),
+            Refusal::Smaller => Error::Invalid(format!(
+                "the volume {name} cannot shrink: create a smaller one and copy the files"
+            )),
+        })
+    }
+
+    /// Stages a root, and makes its new files durable on a quorum.
+    pub(crate) async fn stage(
+        self: &Arc<Self>,
+        (name, fence): (&VolumeName, Option<Fence>),
+        root: &Root,
+        new: &[ChunkId],
+    ) -> Result<(), Error> {
+        self.sync_files().await?;
+        let at_ms = self.runtime.clock.unix_ms();
+        self.change(name, Command::Stage { name: name.clone(), root: root.clone(), fence, at_ms }).await?;
+        if let Some(replicas) = self.replicas() {
+            for files in new.chunks(SPREAD_AT_ONCE) {
+                replicas.spread(files).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn sync_files(self: &Arc<Self>) -> Result<(), Error> {
+        let this = self.clone();
+        Ok(self.runtime.blocking("volumes-sync", move || this.store.sync()).await??)
+    }
+
+    /// Makes sure that a file is here. Its name is durable after [`Storage::sync_files`].
+    pub(crate) async fn obtain(self: &Arc<Self>, file: ChunkId, need: Need) -> Result<(), Error> {
+        let _alone = self.fetching[usize::from(file.0[0])].lock().await;
+        let this = self.clone();
+        let look = move || match this.store.has(file) {
+            false if need == Need::Copy => this.check_space(0).map(|()| false),
+            has => Ok(has),
+        };
+        if self.runtime.blocking("volumes-look", look).await?? {
+            return Ok(());
+        }
+        let Some(replicas) = self.replicas() else {
+            return Err(Error::Failed(format!(
+                "`{}` is missing or damaged: restore a snapshot of the volume, or copy that file from a backup",
+                self.store.path(file).display()
+            )));
+        };
+        let (this, bytes) = (self.clone(), replicas.fetch(file).await?);
+        self.counters.fetched_bytes.inc_by(bytes.len() as u64);
+        Ok(self.runtime.blocking("volumes-store", move || this.store.put(file, &bytes)).await??)
+    }
+
+    /// Runs work that reads the chunk store, and again after fetching what it lacked.
+    pub(crate) async fn with_files<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Store) -> Result<T, ReadError> + Clone + Send + 'static,
+    ) -> Result<T, Error> {
+        for _ in 0..FETCHES_MAX {
+            let (this, work) = (self.clone(), work.clone());
+            match self.runtime.blocking("volumes-read", move || work(&this.store)).await? {
+                Ok(done) => return Ok(done),
+                Err(ReadError::Lacking(file)) => self.obtain(file, Need::Read).await?,
+                Err(ReadError::Other(error)) => return Err(error),
+            }
+        }
+        Err(Error::Failed("chunks are damaged again as soon as they are stored: check the disk".to_owned()))
+    }
+
+    /// Refuses unless the disk keeps its reserve after `bytes` more. Blocks.
+    pub(crate) fn check_space(&self, bytes: u64) -> Result<(), Error> {
+        // A compaction needs room before it frees any.
+        const MARGIN: u64 = 16 << 20;
+        let (disk, directory) = (&self.runtime.disk, &self.settings.directory);
+        // The directory does not exist before the first file.
+        let free = disk
+            .free_bytes(directory)
+            .or_else(|_| disk.free_bytes(directory.parent().unwrap_or(directory)))?;
+        if free < self.settings.free_bytes_min + MARGIN + bytes {
+            return Err(io::Error::from(ErrorKind::StorageFull).into());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,345 @@
+//! The chunk store: files that are named by their SHA-256, in 16 directories. All methods block.
+//!
+//! A file gets its name only after it was synced. It stays as long as the catalog or a [`Pin`] refers to it.
+
+use std::collections::{BTreeSet, HashSet};
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+
+use bytes::Bytes;
+use dockless_runtime::disk::{create_dir_durable, read_exact_at, read_file, write_all_at};
+use dockless_runtime::{Disk, DiskFile, Lru, OpenMode};
+
+use crate::chunk::{
+    BLOCK, CHUNK_BLOCKS, ChunkHeader, ChunkId, FILE_BYTES_MAX, HEADER_BYTES_MAX, PAGE_CHUNKS, Page, Root,
+};
+use crate::error::Error;
+use crate::extents::{Extent, byte_range};
+use crate::lock;
+
+/// Chunks that stay open, each with a descriptor and 4 KiB.
+const OPEN_MAX: usize = 128;
+
+/// Pages that stay in memory, each up to 70 KiB.
+const PAGES_MAX: usize = 128;
+
+/// Damaged files that are remembered. Others are found again when they are read.
+const DAMAGED_MAX: usize = 10_000;
+
+const DIRECTORY: &str = "chunks";
+const UNFINISHED: &str = "new";
+
+/// Why blocks cannot be read.
+#[derive(Debug)]
+pub(crate) enum ReadError {
+    /// This file is missing or damaged.
+    Lacking(ChunkId),
+    Other(Error),
+}
+
+impl From<io::Error> for ReadError {
+    fn from(error: io::Error) -> Self {
+        Self::Other(error.into())
+    }
+}
+
+/// Keeps files from garbage collection until it is dropped.
+#[derive(Clone)]
+pub(crate) struct Pin(Arc<Mutex<Pinned>>);
+
+type Pinned = (Root, Vec<ChunkId>);
+
+type OpenChunk = Arc<(Arc<dyn DiskFile>, ChunkHeader)>;
+
+pub(crate) struct Store {
+    disk: Arc<dyn Disk>,
+    directory: PathBuf,
+    open: Lru<ChunkId, OpenChunk>,
+    pages: Lru<ChunkId, Arc<Page>>,
+    pins: Mutex<Vec<Weak<Mutex<Pinned>>>>,
+    /// During a garbage collection: the files that were stored or relied on since it began.
+    touched: Mutex<Option<HashSet<ChunkId>>>,
+    /// Directories with names that are not durable yet.
+    unsynced: Mutex<BTreeSet<PathBuf>>,
+    /// Held during a sync of them, so that nobody returns before the names that another caller took are durable.
+    syncing: Mutex<()>,
+    /// Directories that are known to be durable themselves.
+    created: Mutex<BTreeSet<PathBuf>>,
+    damaged: Mutex<BTreeSet<ChunkId>>,
+    unfinished: AtomicU64,
+}
+
+impl Store {
+    /// The store of a directory of volumes. Nothing is created before the first file.
+    pub(crate) fn new(disk: Arc<dyn Disk>, volumes: &Path) -> Self {
+        Self {
+            disk,
+            directory: volumes.join(DIRECTORY),
+            open: Lru::new(OPEN_MAX),
+            pages: Lru::new(PAGES_MAX),
+            pins: Mutex::default(),
+            touched: Mutex::default(),
+            unsynced: Mutex::default(),
+            syncing: Mutex::default(),
+            created: Mutex::default(),
+            damaged: Mutex::default(),
+            unfinished: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    fn shard(&self, number: u8) -> PathBuf {
+        self.directory.join(format!("{number:x}"))
+    }
+
+    pub(crate) fn path(&self, id: ChunkId) -> PathBuf {
+        self.shard(id.0[0] >> 4).join(id.to_string())
+    }
+
+    /// Moves all files into another directory of volumes.
+    pub(crate) fn move_to(&self, volumes: &Path) -> io::Result<()> {
+        let mut created = lock(&self.created);
+        created.clear();
+        lock(&self.unsynced).clear();
+        lock(&self.damaged).clear();
+        dockless_runtime::disk::rename_durable(&*self.disk, &self.directory, &volumes.join(DIRECTORY))
+    }
+
+    /// Pins a root and other files. They must be in use already, by the catalog or by another pin.
+    pub(crate) fn pin(&self, root: Root, files: Vec<ChunkId>) -> Pin {
+        let pin = Arc::new(Mutex::new((root, files)));
+        let mut pins = lock(&self.pins);
+        pins.retain(|pin| pin.strong_count() > 0);
+        pins.push(Arc::downgrade(&pin));
+        Pin(pin)
+    }
+
+    pub(crate) fn pinned(&self) -> Vec<Pinned> {
+        lock(&self.pins).iter().filter_map(Weak::upgrade).map(|pin| lock(&pin).clone()).collect()
+    }
+
+    /// Keeps a file from the garbage collection that is running, and with a pin from later ones.
+    pub(crate) fn keep(&self, id: ChunkId, pin: Option<&Pin>) {
+        if let Some(pin) = pin {
+            lock(&pin.0).1.push(id);
+        }
+        if let Some(touched) = &mut *lock(&self.touched) {
+            touched.insert(id);
+        }
+    }
+
+    /// Whether a file exists and is not known to be damaged. Its name is durable after [`Store::sync`].
+    pub(crate) fn has(&self, id: ChunkId) -> bool {
+        self.keep(id, None);
+        let has = !lock(&self.damaged).contains(&id) && self.disk.stat(&self.path(id)).is_ok();
+        if has {
+            lock(&self.unsynced).insert(self.shard(id.0[0] >> 4));
+        }
+        has
+    }
+
+    /// Stores the bytes of `id`, unless they are there. The name is durable after [`Store::sync`].
+    pub(crate) fn put(&self, id: ChunkId, bytes: &[u8]) -> io::Result<()> {
+        let path = self.path(id);
+        if self.has(id) && read_file(&*self.disk, &path, FILE_BYTES_MAX).is_ok_and(|old| old == bytes) {
+            return Ok(());
+        }
+        let shard = self.create_shard(id)?;
+        let number = self.unfinished.fetch_add(1, Ordering::Relaxed);
+        let unfinished = path.with_extension(format!("{number}.{UNFINISHED}"));
+        let stored = self.disk.open(&unfinished, OpenMode::CreateNewPrivate).and_then(|file| {
+            write_all_at(&*file, bytes, 0)?;
+            file.sync_data()?;
+            self.disk.rename(&unfinished, &path)
+        });
+        if stored.is_err() {
+            // Otherwise the next start removes it.
+            let _ = self.disk.remove(&unfinished);
+            return stored;
+        }
+        lock(&self.unsynced).insert(shard);
+        lock(&self.damaged).remove(&id);
+        self.open.remove(&id);
+        Ok(())
+    }
+
+    /// Hashes, pins and stores bytes.
+    pub(crate) fn add(&self, bytes: &[u8], pin: &Pin) -> io::Result<ChunkId> {
+        let id = ChunkId::of(bytes);
+        self.keep(id, Some(pin));
+        self.put(id, bytes).map(|()| id)
+    }
+
+    /// Creates the directory of a file.
+    pub(crate) fn create_shard(&self, id: ChunkId) -> io::Result<PathBuf> {
+        let (shard, mut created) = (self.shard(id.0[0] >> 4), lock(&self.created));
+        if !created.contains(&shard) {
+            // An earlier process may have died before it synced them.
+            for directory in [self.directory.parent().unwrap_or(&self.directory), &self.directory, &shard] {
+                create_dir_durable(&*self.disk, directory)?;
+            }
+            created.insert(shard.clone());
+        }
+        Ok(shard)
+    }
+
+    /// Makes the names of all files durable that were stored or found.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        let _alone = lock(&self.syncing);
+        let shards = std::mem::take(&mut *lock(&self.unsynced));
+        let synced = shards.iter().try_for_each(|shard| self.disk.sync_dir(shard));
+        if synced.is_err() {
+            lock(&self.unsynced).extend(shards);
+        }
+        synced
+    }
+
+    fn note_damaged(&self, id: ChunkId) -> ReadError {
+        self.open.remove(&id);
+        let mut damaged = lock(&self.damaged);
+        if damaged.len() < DAMAGED_MAX && damaged.insert(id) {
+            tracing::error!(file = %self.path(id).display(), "a chunk of a volume is damaged");
+        }
+        ReadError::Lacking(id)
+    }
+
+    pub(crate) fn damaged(&self) -> BTreeSet<ChunkId> {
+        lock(&self.damaged).clone()
+    }
+
+    fn failed(&self, id: ChunkId, error: io::Error) -> ReadError {
+        /// An unreadable sector.
+        const EIO: i32 = 5;
+        match error.kind() {
+            ErrorKind::NotFound => ReadError::Lacking(id),
+            ErrorKind::UnexpectedEof | ErrorKind::FileTooLarge => self.note_damaged(id),
+            _ if error.raw_os_error() == Some(EIO) => self.note_damaged(id),
+            _ => error.into(),
+        }
+    }
+
+    /// A whole file, verified.
+    pub(crate) fn get(&self, id: ChunkId) -> Result<Bytes, ReadError> {
+        let bytes =
+            read_file(&*self.disk, &self.path(id), FILE_BYTES_MAX).map_err(|error| self.failed(id, error))?;
+        if ChunkId::of(&bytes) == id { Ok(bytes.into()) } else { Err(self.note_damaged(id)) }
+    }
+
+    pub(crate) fn page(&self, id: ChunkId) -> Result<Arc<Page>, ReadError> {
+        if let Some(page) = self.pages.get(&id) {
+            return Ok(page);
+        }
+        let page = Arc::new(self.read_page(id)?);
+        self.pages.insert(id, page.clone());
+        Ok(page)
+    }
+
+    /// A page from its file, which may be lacking although the page is in memory.
+    pub(crate) fn read_page(&self, id: ChunkId) -> Result<Page, ReadError> {
+        let unknown =
+            || Error::Failed(format!("a later release wrote the page {id} of a volume: upgrade this node"));
+        Page::decode(&self.get(id)?).ok_or_else(|| ReadError::Other(unknown()))
+    }
+
+    /// Reads blocks of a volume: from `newer` where it has them, otherwise from the chunks of `root`.
+    pub(crate) fn read(
+        &self,
+        root: &Root,
+        newer: &[Extent],
+        blocks: &Range<u32>,
+    ) -> Result<Vec<u8>, ReadError> {
+        let mut buffer = vec![0; byte_range(blocks.start, blocks).end];
+        let mut next = blocks.start;
+        for covered in newer.iter().map(|extent| &extent.blocks).chain([&(blocks.end..blocks.end)]) {
+            while next < covered.start {
+                let chunk = next / CHUNK_BLOCKS;
+                let part = next..covered.start.min((chunk + 1) * CHUNK_BLOCKS);
+                if let Some(page) = root.page(chunk / PAGE_CHUNKS)
+                    && let Some((id, _)) = self.page(page)?.0.get(&Page::position(chunk))
+                {
+                    self.read_chunk(
+                        *id,
+                        (next % CHUNK_BLOCKS) as usize,
+                        &mut buffer[byte_range(blocks.start, &part)],
+                    )?;
+                }
+                next = part.end;
+            }
+            next = covered.end;
+        }
+        newer.iter().try_for_each(|extent| extent.read(blocks.start, &mut buffer))?;
+        Ok(buffer)
+    }
+
+    /// Fills a buffer of zeros with the blocks of a chunk from position `first` on.
+    fn read_chunk(&self, id: ChunkId, first: usize, buffer: &mut [u8]) -> Result<(), ReadError> {
+        let chunk = self.open_chunk(id)?;
+        let (file, header) = &*chunk;
+        let rank = |position: usize| header.blocks.partition_point(|(stored, _)| *stored < position);
+        let mut offset = header.bytes + rank(first) * BLOCK;
+        let wanted = &header.blocks[rank(first)..rank(first + buffer.len() / BLOCK)];
+        for run in wanted.chunk_by(|(one, _), (next, _)| one + 1 == *next) {
+            let part = &mut buffer[(run[0].0 - first) * BLOCK..][..run.len() * BLOCK];
+            read_exact_at(&**file, part, offset as u64).map_err(|error| self.failed(id, error))?;
+            if part.chunks(BLOCK).zip(run).any(|(block, (_, checksum))| crc32fast::hash(block) != *checksum) {
+                return Err(self.note_damaged(id));
+            }
+            offset += part.len();
+        }
+        Ok(())
+    }
+
+    fn open_chunk(&self, id: ChunkId) -> Result<OpenChunk, ReadError> {
+        if let Some(chunk) = self.open.get(&id) {
+            return Ok(chunk);
+        }
+        let file = self.disk.open(&self.path(id), OpenMode::Read).map_err(|error| self.failed(id, error))?;
+        // Each chunk has a block, so it is longer than this.
+        let mut header = [0; HEADER_BYTES_MAX];
+        read_exact_at(&*file, &mut header, 0).map_err(|error| self.failed(id, error))?;
+        let chunk = Arc::new((file, ChunkHeader::decode(&header).ok_or_else(|| self.note_damaged(id))?));
+        self.open.insert(id, chunk.clone());
+        Ok(chunk)
+    }
+
+    /// All files, sorted. With `tidy`, what an earlier process left unfinished is removed; nothing may be stored then.
+    pub(crate) fn list(&self, tidy: bool) -> io::Result<Vec<ChunkId>> {
+        let mut files = Vec::new();
+        for shard in (0..16).map(|number| self.shard(number)) {
+            let entries = match self.disk.list(&shard) {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                entries => entries?,
+            };
+            for name in entries.iter().filter_map(|entry| entry.name.to_str()) {
+                files.extend(ChunkId::parse(name));
+                if tidy && name.ends_with(UNFINISHED) {
+                    self.disk.remove(&shard.join(name))?;
+                }
+            }
+        }
+        files.sort_unstable();
+        Ok(files)
+    }
+
+    /// Begins or ends a garbage collection. What is in use must be determined after it began.
+    pub(crate) fn set_collecting(&self, is_collecting: bool) {
+        *lock(&self.touched) = is_collecting.then(HashSet::new);
+    }
+
+    /// Deletes a file, unless it was used since the garbage collection began.
+    pub(crate) fn delete(&self, id: ChunkId) -> io::Result<()> {
+        let touched = lock(&self.touched);
+        if touched.as_ref().is_some_and(|touched| !touched.contains(&id)) {
+            self.open.remove(&id);
+            lock(&self.damaged).remove(&id);
+            self.disk.remove(&self.path(id))?;
+        }
+        Ok(())
+    }
+}

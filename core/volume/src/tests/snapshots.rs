@@ -1,0 +1,185 @@
+//! Snapshots, quotas and backups, with a registry in memory and real files.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_meta::MemoryLedger;
+use dockless_oci::{Reference, Tag};
+use dockless_registry::access::Pattern;
+use dockless_registry::gc::Wait;
+use dockless_registry::{Caller, Parts, PutRequest, Quota, Registry, RequestContext, VolumeStorage as _};
+use dockless_runtime::{MetricRegistry, Runtime};
+use dockless_store::MemoryStore;
+use tempfile::TempDir;
+
+use super::{MIB, fill, name, new_volume};
+use crate::backup::{self, Origin};
+use crate::{Device, Engine, Error, NewVolume, Settings, SnapshotName, SwarmKeys, Volumes as _, check};
+
+struct NoSwarm;
+
+impl SwarmKeys for NoSwarm {
+    fn is_joined(&self) -> bool {
+        false
+    }
+
+    fn sign(&self, _: &[u8]) -> Option<([u8; 32], [u8; 64])> {
+        None
+    }
+
+    fn is_member(&self, _: &[u8; 32]) -> bool {
+        false
+    }
+}
+
+fn registry(settings: dockless_registry::Settings) -> Registry {
+    let runtime = Runtime::real();
+    let ledger = MemoryLedger::new();
+    let blobs = MemoryStore::new(runtime.clone(), dockless_store::Settings::default());
+    Registry::new(Parts {
+        ledger,
+        blobs,
+        runtime,
+        settings,
+        sources: Vec::new(),
+        names: None,
+        metrics: &MetricRegistry::new(),
+    })
+}
+
+async fn engine(registry: &Registry, directory: &TempDir, trusted_keys: Vec<String>) -> Arc<Engine> {
+    let settings = Settings { trusted_keys, ..Settings::new(directory.path().join("volumes")) };
+    let engine = Engine::open(Runtime::real(), settings, false).await.unwrap();
+    engine.attach(registry, Arc::new(NoSwarm));
+    engine
+}
+
+/// A node whose volume `v` is in use and has 3 MiB.
+async fn node(registry: &Registry) -> (TempDir, Arc<Engine>, Arc<dyn Device>) {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = engine(registry, &directory, Vec::new()).await;
+    engine.create(new_volume("v", 64 * MIB)).await.unwrap();
+    let device = engine.acquire(&name("v")).await.unwrap();
+    for mib in 0..3 {
+        fill(&*device, mib).await.unwrap();
+    }
+    (directory, engine, device)
+}
+
+/// The first byte of each of the first five MiB.
+async fn sample(engine: &Engine, volume: &str) -> Vec<u8> {
+    let (device, mut bytes) = (engine.acquire(&name(volume)).await.unwrap(), Vec::new());
+    for mib in 0..5 {
+        bytes.extend(device.read(mib * MIB, 1).await.unwrap());
+    }
+    device.release().await.unwrap();
+    bytes
+}
+
+fn tag(text: &str) -> Tag {
+    Tag::parse(text).unwrap()
+}
+
+fn clone_of(snapshot: &SnapshotName) -> NewVolume {
+    NewVolume { from: Some(snapshot.clone()), ..new_volume("clone", 0) }
+}
+
+#[tokio::test]
+async fn snapshots_are_incremental_and_outlive_the_volume_and_garbage_collection() {
+    let registry = registry(dockless_registry::Settings { gc_grace: Duration::ZERO, ..Default::default() });
+    let (_directory, engine, device) = node(&registry).await;
+    let stored = || registry.snapshot().unwrap().totals().unwrap().bytes / MIB;
+    let one = engine.snapshot(&name("v"), &tag("one")).await.unwrap();
+    fill(&*device, 3).await.unwrap();
+    let two = engine.snapshot(&name("v"), &tag("two")).await.unwrap();
+    assert_eq!((one.used / MIB, two.used / MIB, stored()), (3, 4, 4));
+    assert!(matches!(engine.snapshot(&name("v"), &tag("one")).await, Err(Error::SnapshotExists(_))));
+    assert_eq!(engine.snapshots(&name("v")).await.unwrap(), [one.clone(), two.clone()]);
+    assert!(matches!(engine.restore(&name("v"), &one.name).await, Err(Error::Held { .. })));
+    device.release().await.unwrap();
+    engine.restore(&name("v"), &one.name).await.unwrap();
+    assert_eq!(sample(&engine, "v").await, [1, 2, 3, 0, 0]);
+    engine.remove(&name("v"), false).await.unwrap();
+    engine.storage.collect().await.unwrap();
+    registry.collect(Wait::None, Duration::from_secs(60)).await.unwrap();
+    assert_eq!(engine.create(clone_of(&two.name)).await.unwrap().size, 64 * MIB);
+    assert_eq!(sample(&engine, "clone").await, [1, 2, 3, 4, 0]);
+}
+
+#[tokio::test]
+async fn only_unchanged_snapshots_of_trusted_nodes_are_accepted() {
+    let registry = registry(dockless_registry::Settings::default());
+    let (_directory, maker, _device) = node(&registry).await;
+    let snapshot = maker.snapshot(&name("v"), &tag("one")).await.unwrap().name;
+    let (directory, key) = (tempfile::tempdir().unwrap(), maker.storage.key.public());
+    let refused = engine(&registry, &directory, Vec::new()).await.create(clone_of(&snapshot)).await;
+    assert!(matches!(refused, Err(Error::Untrusted(why)) if why.contains(&key)));
+    let trusting = engine(&registry, &directory, vec![key]).await;
+
+    let context = RequestContext::by_owner(&snapshot.repository);
+    let index = registry.manifest(&context, &snapshot.reference).await.unwrap();
+    let text = String::from_utf8(index.bytes.to_vec()).unwrap();
+    let push = async |repository: &str, text: String| {
+        let pushed = SnapshotName {
+            repository: name(repository).repository(),
+            reference: Reference::Tag(tag("pushed")),
+        };
+        let (reference, content_type) = (pushed.reference.clone(), Some(index.media_type.clone()));
+        let request =
+            PutRequest { reference, tags: Vec::new(), content_type, bytes: text.into(), if_match: None };
+        registry.put_manifest(&RequestContext::by_owner(&pushed.repository), request).await.unwrap();
+        maker.create(clone_of(&pushed)).await.unwrap_err().to_string()
+    };
+    assert!(push("v", text.replace("67108864", "67108865")).await.contains("no valid signature"));
+    assert!(push("v", text.replace("snapshot.v1", "other.v1")).await.contains("not a snapshot"));
+    // The chunk store has the content, but this repository does not.
+    assert!(push("other", text).await.contains("lacks the blob"));
+    assert_eq!(maker.list().await.unwrap().len(), 1);
+
+    trusting.create(clone_of(&snapshot)).await.unwrap();
+    assert_eq!(sample(&trusting, "clone").await, [1, 2, 3, 0, 0]);
+}
+
+#[tokio::test]
+async fn volumes_and_images_share_a_quota() {
+    let quota = Quota { repositories: Pattern::parse("volumes/**").unwrap(), bytes: 81 * MIB, each: false };
+    let registry = registry(dockless_registry::Settings { quotas: vec![quota], ..Default::default() });
+    let (_directory, engine, _device) = node(&registry).await;
+    assert!(
+        matches!(engine.create(new_volume("w", 32 * MIB)).await, Err(Error::Full(why)) if why.contains("quota"))
+    );
+    assert!(matches!(engine.resize(&name("v"), 96 * MIB).await, Err(Error::Full(_))));
+    engine.create(new_volume("w", 16 * MIB)).await.unwrap();
+    assert_eq!(registry.quotas().unwrap()[0].used, 80 * MIB);
+    let pushed =
+        registry.store_blob(&Caller::administrator(), &name("x").repository(), vec![1; 2 << 20].into()).await;
+    assert!(matches!(pushed, Err(dockless_registry::Error::QuotaExceeded(_))));
+}
+
+#[tokio::test]
+async fn a_backup_has_a_volume_that_is_in_use_and_keeps_its_last_complete_state() {
+    let registry = registry(dockless_registry::Settings::default());
+    let (_directory, live, device) = node(&registry).await;
+    let (disk, backup) = (Runtime::real().disk, tempfile::tempdir().unwrap());
+    let back_up = async |is_complete| {
+        let directory = live.freeze_all().await.unwrap().directory.unwrap();
+        let copied =
+            backup::copy(&disk, Some(&Origin { directory, previous: false }), backup.path(), false).unwrap();
+        backup::remove_earlier(&disk, backup.path(), is_complete).unwrap();
+        (copied.volumes, copied.copied_bytes / MIB, copied.left_out.len())
+    };
+    assert_eq!(back_up(true).await, (1, 3, 0));
+    device.zero(0, MIB).await.unwrap();
+    fill(&*device, 4).await.unwrap();
+    assert_eq!(back_up(false).await, (1, 1, 0));
+    for (previous, content) in [(false, [0, 2, 3, 0, 5]), (true, [1, 2, 3, 0, 0])] {
+        let (restored, origin) =
+            (tempfile::tempdir().unwrap(), Origin { directory: backup.path().to_owned(), previous });
+        backup::copy(&disk, Some(&origin), &restored.path().join("volumes"), false).unwrap();
+        assert_eq!(sample(&*engine(&registry, &restored, Vec::new()).await, "v").await, content);
+    }
+    assert_eq!(back_up(true).await, (1, 0, 0));
+    let checked = check(&disk, backup.path(), false).unwrap();
+    assert!(checked.findings.is_empty() && checked.files == 4);
+    assert_eq!(crate::store::Store::new(disk.clone(), backup.path()).list(false).unwrap().len(), 4);
+}

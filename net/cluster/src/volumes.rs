@@ -1,0 +1,203 @@
+//! Volumes have a second raft group, with its own log and connections, so that their writes do not queue up before
+//! the commands of the registry. A cluster founds it with its first volume. Its members follow those of the ledger.
+
+mod machine;
+mod membership;
+mod replicas;
+mod server;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use dockless_volume::{Engine, Outcome};
+use openraft::Config;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use tokio::sync::{OnceCell, watch};
+
+use self::machine::VolumeMachine;
+pub(crate) use self::membership::forget_group;
+pub(crate) use self::server::VolumeRequest;
+use crate::entry::{Members, Types};
+use crate::log::RaftLog;
+use crate::machine::Tickets;
+use crate::member::{Member, config};
+use crate::network::Network;
+use crate::rollback::ElectionFloor;
+
+/// Longer than those of the ledger, because large writes keep disks and links busy.
+const ELECTION_MIN_MS: u64 = 500;
+const ELECTION_MAX_MS: u64 = 1_000;
+
+/// The log is in memory, too. At this size, its older half is cut.
+const CUT_AT_BYTES: usize = 16 << 20;
+
+/// The least time between two cuts.
+const CUT_PAUSE: Duration = Duration::from_millis(50);
+
+/// How long a leader that stops waits for the next one.
+const HAND_OVER_MAX: Duration = Duration::from_secs(1);
+
+/// The part of a member that serves volumes.
+pub(crate) struct MemberVolumes {
+    directory: PathBuf,
+    attached: OnceLock<(Arc<Engine>, Weak<Member>)>,
+    group: OnceCell<Group>,
+    pub(crate) election_floor: Arc<ElectionFloor>,
+}
+
+/// This node in the raft group of volumes.
+struct Group {
+    raft: openraft::Raft<Types, VolumeMachine>,
+    log: RaftLog,
+    tickets: Arc<Tickets<Outcome>>,
+    /// The number of the last applied entry.
+    applied: watch::Receiver<u64>,
+    /// Held by the leader while it changes the members.
+    changing_members: tokio::sync::Mutex<()>,
+}
+
+impl MemberVolumes {
+    pub(crate) fn new(directory: PathBuf) -> Self {
+        let election_floor = Arc::new(ElectionFloor::unknown());
+        Self { directory, attached: OnceLock::new(), group: OnceCell::new(), election_floor }
+    }
+
+    pub(crate) fn engine(&self) -> Option<&Arc<Engine>> {
+        self.attached.get().map(|(engine, _)| engine)
+    }
+
+    /// The number of the last applied entry; 0 without a group.
+    pub(crate) fn applied(&self) -> u64 {
+        self.group.get().map_or(0, |group| *group.applied.borrow())
+    }
+
+    /// The number of the last entry in the log; 0 without a group.
+    pub(crate) fn last(&self) -> u64 {
+        self.group.get().and_then(|group| group.log.last()).map_or(0, |last| last.index)
+    }
+}
+
+impl Group {
+    fn members(&self) -> Members {
+        self.raft.metrics().borrow_watched().membership_config.membership().into()
+    }
+
+    fn leader(&self) -> Option<u64> {
+        self.raft.metrics().borrow_watched().current_leader
+    }
+
+    /// The last entry that each other node has confirmed to this leader.
+    fn replicated(&self) -> Vec<(u64, u64)> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.replication.iter().flatten().filter_map(|(id, at)| Some((*id, at.as_ref()?.index))).collect()
+    }
+}
+
+impl Member {
+    /// Makes the volumes of this node those of its cluster.
+    pub(crate) async fn attach_volumes(self: &Arc<Self>, engine: Arc<Engine>) -> io::Result<()> {
+        if self.volumes.attached.set((engine.clone(), Arc::downgrade(self))).is_err() {
+            return Ok(());
+        }
+        engine.join(replicas::of(self)).await.map_err(io::Error::other)?;
+        let (disk, directory) = (self.runtime.disk.clone(), self.volumes.directory.clone());
+        // The tables may not show the founding yet after a crash.
+        let has_log = self.runtime.blocking("volumes-look", move || disk.stat(&directory).is_ok());
+        if has_log.await.map_err(io::Error::other)? {
+            self.start_volume_group().await?;
+        }
+        self.runtime.spawn("cluster volumes", self.clone().keep_volume_group());
+        Ok(())
+    }
+
+    /// Starts the raft, unless it runs.
+    async fn start_volume_group(&self) -> io::Result<&Group> {
+        let (engine, member) =
+            self.volumes.attached.get().ok_or_else(|| io::Error::other("the node is starting"))?;
+        let start = async || {
+            let (runtime, directory) = (self.runtime.clone(), self.volumes.directory.clone());
+            let (engine, tickets) = (engine.clone(), Arc::new(Tickets::default()));
+            let waiting = tickets.clone();
+            let open = move || {
+                let log = RaftLog::open(&runtime, &directory.join("log"), &mut |_| {}, || Ok(()))
+                    .map_err(io::Error::other)?;
+                Ok::<_, io::Error>((log, VolumeMachine::open(runtime, engine, &directory, waiting)?))
+            };
+            let (log, machine) =
+                self.runtime.blocking("volumes-open", open).await.map_err(io::Error::other)??;
+            let network = Network {
+                runtime: self.runtime.clone(),
+                peers: self.peers.clone(),
+                election_floor: self.volumes.election_floor.clone(),
+                ledger: None,
+            };
+            let config = Config {
+                election_timeout_min: ELECTION_MIN_MS,
+                election_timeout_max: ELECTION_MAX_MS,
+                // The leader's own sync and those of the others then overlap.
+                broadcast_submitted_on_append: Some(true),
+                ..Config::clone(&*config().map_err(io::Error::other)?)
+            };
+            let applied = machine.applied();
+            let raft = openraft::Raft::new(self.id, Arc::new(config), network, log.clone(), machine);
+            let raft = Box::pin(raft).await.map_err(io::Error::other)?;
+            if let Some(member) = member.upgrade() {
+                self.runtime.spawn("cluster volume log", member.cut_volume_log(applied.clone()));
+            }
+            Ok(Group { raft, log, tickets, applied, changing_members: tokio::sync::Mutex::default() })
+        };
+        self.volumes.group.get_or_try_init(start).await
+    }
+
+    /// Keeps the log short. The newer half stays, for members that are a little behind.
+    async fn cut_volume_log(self: Arc<Self>, mut applied: watch::Receiver<u64>) {
+        let mut half = None;
+        while !self.stopping.is_requested() {
+            let index = *applied.borrow_and_update();
+            let group = self.volumes.group.get();
+            let bytes = group.map_or(0, |group| group.log.bytes());
+            let cut = if bytes >= CUT_AT_BYTES / 2 { *half.get_or_insert(index) } else { 0 };
+            if let Some(Group { raft, .. }) = group.filter(|_| bytes >= CUT_AT_BYTES) {
+                let is_saved =
+                    || raft.metrics().borrow_watched().snapshot.is_some_and(|saved| saved.index >= cut);
+                // Errors mean that the raft has ended, which the next command reports.
+                if !is_saved() {
+                    let _ = raft.trigger().snapshot().await;
+                    self.wait_until(100 * CUT_PAUSE, is_saved).await;
+                }
+                let _ = raft.trigger().purge_log(cut).await;
+                half = Some(index);
+                self.pause(CUT_PAUSE).await;
+            } else if applied.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Lets the voter with the longest log lead, if this node does.
+    pub(crate) async fn hand_volumes_over(&self) {
+        let Some(group) = self.volumes.group.get().filter(|group| group.leader() == Some(self.id)) else {
+            return;
+        };
+        let members = group.members();
+        let others = group.replicated().into_iter().filter(|(id, _)| *id != self.id && members.is_voter(*id));
+        if let Some((next, _)) = others.max_by_key(|(_, index)| *index)
+            && group.raft.trigger().transfer_leader(next).await.is_ok()
+        {
+            self.wait_until(HAND_OVER_MAX, || group.leader().is_some_and(|leader| leader != self.id)).await;
+        }
+    }
+
+    /// Ends the raft.
+    pub(crate) async fn stop_volumes(&self) {
+        // Waits for a start that is under way.
+        if let Ok(group) = self.volumes.group.get_or_try_init(async || Err(())).await
+            && let Err(error) = group.raft.shutdown().await
+        {
+            tracing::warn!(%error, "the raft of volumes did not end cleanly");
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! Founds the raft group of volumes, and keeps its members those of the ledger. The leader of the ledger decides both
+//! while it holds the lock for changes of members.
+//!
+//! The first members are a row of the ledger, so that all nodes begin the group with the same ones. A node leaves the
+//! group of volumes before it leaves that of the ledger, because it stops at once then.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_meta::{AccountChange, Command, Ledger, LedgerError, View};
+use dockless_runtime::timeout;
+use futures_util::FutureExt as _;
+use futures_util::future::select_ok;
+use openraft::ChangeMembers;
+
+use super::{Group, VolumeRequest};
+use crate::entry::{Members, Node};
+use crate::ledger::RaftLedger;
+use crate::member::Member;
+use crate::message::Request;
+
+/// The key of the row. The record format is frozen, so it is in the table that holds the accounts.
+const FOUNDERS: &str = "volumes/founders";
+
+/// How often the members of both groups are compared.
+const COMPARE_EVERY: Duration = Duration::from_secs(1);
+
+/// How long a new member may take to get the state, and a change to be committed. It is tried again afterwards.
+const CHANGE_MAX: Duration = Duration::from_secs(5);
+
+/// How long a removal waits for a leader of the group.
+const REMOVED_WITHIN: Duration = Duration::from_secs(10);
+
+fn row(view: &View) -> Result<Option<String>, LedgerError> {
+    Ok(view.accounts(FOUNDERS, None, 1)?.pop().filter(|(key, _)| key == FOUNDERS).map(|(_, value)| value))
+}
+
+fn change_row(before: Option<String>, after: Option<String>) -> Command {
+    Command::ChangeAccounts { changes: vec![AccountChange { key: FOUNDERS.to_owned(), before, after }] }
+}
+
+/// Removes the row of an earlier cluster from the ledger of a node that founds a new one.
+pub(crate) async fn forget_group(ledger: &dyn Ledger) -> Result<(), LedgerError> {
+    if let Some(founders) = row(&ledger.view()?)? {
+        ledger.submit(change_row(Some(founders), None)).await?;
+    }
+    Ok(())
+}
+
+fn voters_of(members: Members) -> BTreeMap<u64, Node> {
+    let Members { voters, mut nodes } = members;
+    nodes.retain(|id, _| voters.last().is_some_and(|voters| voters.contains(id)));
+    nodes
+}
+
+impl Member {
+    /// Whether the cluster has a group of volumes. That is assumed if the ledger cannot be read.
+    pub(crate) fn has_volume_group(&self) -> bool {
+        self.volumes.group.initialized() || !matches!(row(&self.replica.view()), Ok(None))
+    }
+
+    /// Refuses while a member may know nothing of volumes.
+    pub(super) fn check_volume_releases(&self) -> Result<(), String> {
+        let request = Request::Volumes(VolumeRequest::Found);
+        match self.members().nodes.iter().find(|(id, _)| !self.understands(**id, &request)) {
+            Some((id, node)) => {
+                Err(format!("volumes need a newer release on {}: upgrade all members first", node.label(*id)))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Makes the voters the first members of the group, unless it exists.
+    pub(super) async fn found_volume_group(self: &Arc<Self>) -> Result<(), String> {
+        if !self.leads() {
+            return self.ask_leader(&Request::Volumes(VolumeRequest::Found)).await;
+        }
+        let _alone = self.changing_members.lock().await;
+        self.check_volume_releases()?;
+        let founders =
+            serde_json::to_string(&voters_of(self.members())).map_err(|error| error.to_string())?;
+        // It is refused if the row exists.
+        let founded = RaftLedger(self.clone()).submit(change_row(None, Some(founders))).await;
+        founded.map(drop).map_err(|error| error.to_string())
+    }
+
+    /// Starts the raft once the group is founded. Returns whether it runs.
+    pub(super) async fn enter_volume_group(&self) -> io::Result<bool> {
+        let Some(founders) = row(&self.replica.view()).map_err(io::Error::other)? else { return Ok(false) };
+        let founders: BTreeMap<u64, Node> = serde_json::from_str(&founders)?;
+        let group = self.start_volume_group().await?;
+        if founders.contains_key(&self.id) && group.log.last().is_none() {
+            // It is refused if another founder has reached this one first.
+            let _ = group.raft.initialize(founders).await;
+        }
+        Ok(true)
+    }
+
+    pub(super) async fn keep_volume_group(self: Arc<Self>) {
+        let mut applied = self.replica.applied();
+        while !self.stopping.is_requested() {
+            match self.enter_volume_group().await {
+                Ok(true) => break,
+                Ok(false) => tokio::select! {
+                    () = self.stopping.requested() => {}
+                    changed = applied.changed() => if changed.is_err() { return },
+                },
+                Err(error) => {
+                    tracing::error!(%error, "this node cannot serve volumes");
+                    self.pause(30 * COMPARE_EVERY).await;
+                }
+            }
+        }
+        while !self.stopping.is_requested() {
+            if self.leads() && !self.volume_members_match() {
+                let _alone = self.changing_members.lock().await;
+                self.align_volume_members().await;
+            }
+            self.pause(COMPARE_EVERY).await;
+        }
+    }
+
+    fn volume_members_match(&self) -> bool {
+        let voters = voters_of(self.members());
+        let wanted = Members { voters: vec![voters.keys().copied().collect()], nodes: voters };
+        self.volumes.group.get().is_none_or(|group| group.members() == wanted)
+    }
+
+    /// Asks the leader of the group to take the voters of the ledger. The caller holds the lock for changes of members.
+    pub(crate) async fn align_volume_members(&self) {
+        if !self.volume_members_match()
+            && let Err(why) = self
+                .ask_volume_leader(VolumeRequest::SetMembers(voters_of(self.members()).into_iter().collect()))
+                .await
+        {
+            tracing::debug!(why, "the members for volumes are not those of the cluster yet");
+        }
+    }
+
+    /// Takes a node out of the group. Unless `force` is set, it must not hold a lease. The caller holds the lock for
+    /// changes of members.
+    pub(crate) async fn remove_volume_member(&self, id: u64, force: bool) -> Result<(), String> {
+        let Some(engine) = self.volumes.engine().filter(|_| self.has_volume_group()) else { return Ok(()) };
+        if let Some(volume) = engine.held_by(id).first().filter(|_| !force) {
+            return Err(format!(
+                "the volume {volume} is in use there: unmount it, or remove the node all the same with --force"
+            ));
+        }
+        let until = self.runtime.clock.monotonic() + REMOVED_WITHIN;
+        loop {
+            match self.ask_volume_leader(VolumeRequest::RemoveMember(id)).await {
+                Err(why) if self.runtime.clock.monotonic() > until => {
+                    return Err(format!("it still keeps volumes: {why}"));
+                }
+                Err(_) => self.pause(COMPARE_EVERY / 4).await,
+                Ok(()) => return Ok(()),
+            }
+        }
+    }
+
+    /// Sends a request to all members, because this node may not be in the group yet. Only its leader takes it.
+    async fn ask_volume_leader(&self, request: VolumeRequest) -> Result<(), String> {
+        let (others, sent) = (self.others(), Request::Volumes(request.clone()));
+        let here = self.answer_volumes(request, Vec::new()).map(|answer| answer.map(drop)).boxed();
+        let asking = others.values().map(|node| self.peers.order(node, &sent, 4 * CHANGE_MAX).boxed());
+        select_ok(asking.chain([here]).collect::<Vec<_>>()).await.map(drop)
+    }
+
+    /// As the leader of the group, makes these nodes its voters.
+    pub(super) async fn set_volume_members(
+        &self,
+        group: &Group,
+        wanted: BTreeMap<u64, Node>,
+    ) -> Result<(), String> {
+        let _alone = group.changing_members.lock().await;
+        let index = self.change_volume_members(group, ChangeMembers::SetNodes(wanted.clone())).await?;
+        let members = group.members();
+        let ready = || -> BTreeSet<u64> {
+            let replicated = group.replicated();
+            let has_state = |id: &u64| replicated.iter().any(|(other, at)| other == id && *at >= index);
+            wanted.keys().copied().filter(|id| members.is_voter(*id) || has_state(id)).collect()
+        };
+        let is_complete = self.wait_until(CHANGE_MAX, || ready().len() == wanted.len()).await;
+        let learners = members
+            .nodes
+            .keys()
+            .filter(|id| !wanted.contains_key(id) && !members.voters.iter().any(|set| set.contains(id)));
+        let learners: BTreeSet<u64> = learners.copied().collect();
+        if !learners.is_empty() {
+            self.change_volume_members(group, ChangeMembers::RemoveNodes(learners)).await?;
+        }
+        if members.voters != [ready()] {
+            self.change_volume_members(group, ChangeMembers::ReplaceAllVoters(ready())).await?;
+        }
+        if is_complete { Ok(()) } else { Err("a new member does not have the volumes yet".to_owned()) }
+    }
+
+    /// As the leader of the group, removes a node.
+    pub(super) async fn drop_volume_member(&self, group: &Group, id: u64) -> Result<(), String> {
+        if id == self.id {
+            self.hand_volumes_over().await;
+            return Err("another node has to lead first".to_owned());
+        }
+        let _alone = group.changing_members.lock().await;
+        let ids = BTreeSet::from([id]);
+        let is_voter = group.members().voters.iter().any(|voters| voters.contains(&id));
+        let change =
+            if is_voter { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
+        self.change_volume_members(group, change).await.map(drop)
+    }
+
+    async fn change_volume_members(
+        &self,
+        group: &Group,
+        change: ChangeMembers<u64, Node>,
+    ) -> Result<u64, String> {
+        let changed =
+            timeout(&*self.runtime.clock, CHANGE_MAX, group.raft.change_membership(change, false)).await;
+        let changed = changed.map_err(|_| "the members did not confirm the change in time")?;
+        Ok(changed.map_err(|error| error.to_string())?.log_id.index)
+    }
+
+    /// Makes sure that the log has an entry, after which [`Member::force_volume_members`] can append one.
+    pub(crate) async fn prepare_volume_recovery(&self) -> io::Result<()> {
+        if self.volumes.engine().is_some()
+            && self.enter_volume_group().await?
+            && let Some(group) = self.volumes.group.get()
+        {
+            if group.log.last().is_none() {
+                group
+                    .raft
+                    .initialize(BTreeMap::from([(self.id, self.node.clone())]))
+                    .await
+                    .map_err(io::Error::other)?;
+            }
+            self.wait_until(CHANGE_MAX, || group.log.last().is_some()).await;
+        }
+        Ok(())
+    }
+
+    /// Makes these the members without agreement, after the stop.
+    pub(crate) async fn force_volume_members(&self, members: Members) -> io::Result<()> {
+        match self.volumes.group.get() {
+            Some(group) => group.log.force_members(self.id, members).await,
+            None => Ok(()),
+        }
+    }
+}

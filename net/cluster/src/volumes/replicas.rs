@@ -1,0 +1,289 @@
+//! The members of the cluster as the engine of volumes uses them.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use dockless_oci::Digest;
+use dockless_runtime::timeout;
+use dockless_volume::{ChunkId, Error, Outcome, Replicas, VolumeName};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use openraft::async_runtime::watch::WatchReceiver as _;
+
+use super::{Group, VolumeRequest};
+use crate::entry::{Members, Node, Proposal};
+use crate::member::Member;
+use crate::message::{APPLIED_WITHIN, Answer, Request};
+use crate::peers::Repeat;
+
+/// Work that takes longer than the first of these goes on only while a quorum answers within the second.
+const CHECK_AFTER: Duration = Duration::from_millis(200);
+const QUORUM_WITHIN: Duration = Duration::from_millis(650);
+
+/// How long a command may take while a quorum answers: several elections.
+const COMMAND_MAX: Duration = Duration::from_secs(15);
+
+/// How long a quorum may take to copy the files of one request, or a holder to answer.
+const TRANSFER_MAX: Duration = Duration::from_secs(30);
+
+/// How soon a command or request that was refused is sent again.
+const RETRY_AFTER: Duration = Duration::from_millis(25);
+
+/// How soon the next member is asked for a file while the one before has not answered.
+const HEDGE_AFTER: Duration = Duration::from_millis(300);
+
+struct ClusterReplicas {
+    id: u64,
+    member: Weak<Member>,
+    /// The member that had the last file.
+    likeliest: AtomicU64,
+}
+
+pub(super) fn of(member: &Arc<Member>) -> Arc<dyn Replicas> {
+    Arc::new(ClusterReplicas { id: member.id, member: Arc::downgrade(member), likeliest: AtomicU64::new(0) })
+}
+
+fn unavailable(why: impl std::fmt::Display) -> Error {
+    Error::Unavailable(why.to_string())
+}
+
+impl ClusterReplicas {
+    fn running(&self) -> Result<Arc<Member>, Error> {
+        let member = self.member.upgrade().filter(|member| !member.stopping.is_requested());
+        let member = member.ok_or_else(|| unavailable("the node is stopping: try again in a moment"))?;
+        match member.exclusion() {
+            Some(exclusion) => Err(unavailable(exclusion)),
+            None => Ok(member),
+        }
+    }
+}
+
+/// Waits until a quorum of `members` has succeeded; false if that cannot happen any more.
+async fn quorum_of<'a, F>(members: &'a Members, attempt: impl Fn(u64, &'a Node) -> F) -> bool
+where
+    F: Future<Output = bool> + Send,
+{
+    let attempts = members.nodes.iter().map(|(id, node)| (*id, attempt(*id, node)));
+    let mut attempts: FuturesUnordered<_> =
+        attempts.map(|(id, attempt)| attempt.map(move |done| done.then_some(id))).collect();
+    let mut done = BTreeSet::new();
+    while let Some(id) = attempts.next().await {
+        done.extend(id);
+        if members.is_quorum(&done) {
+            return true;
+        }
+    }
+    false
+}
+
+impl Member {
+    /// Runs work for at most `limit`. An election is waited for, but without a quorum it ends within a second.
+    async fn with_quorum<T>(
+        &self,
+        limit: Duration,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let clock = &*self.runtime.clock;
+        let until = clock.monotonic() + limit;
+        let watch = async {
+            while clock.monotonic() < until && !self.stopping.is_requested() {
+                clock.sleep(CHECK_AFTER).await;
+                let members = self.members();
+                let answers =
+                    quorum_of(&members, |_, node| self.look_at(node).map(|seen| seen.is_some()).boxed())
+                        .boxed();
+                if timeout(clock, QUORUM_WITHIN, answers).await != Ok(true) {
+                    return "most nodes of the cluster do not answer, and volumes need them: start them, and try again";
+                }
+            }
+            "the cluster did not confirm the change of a volume in time: it may still take effect; try again"
+        };
+        tokio::select! {
+            biased;
+            done = work => done,
+            why = watch => Err(unavailable(why)),
+        }
+    }
+
+    /// The group, which is founded if it does not exist.
+    async fn volume_group(self: &Arc<Self>) -> Result<&Group, Error> {
+        loop {
+            if let Some(group) = self.volumes.group.get() {
+                return Ok(group);
+            }
+            if !self.has_volume_group() {
+                self.check_volume_releases().map_err(Error::Unsupported)?;
+                if let Err(why) = self.found_volume_group().await {
+                    tracing::debug!(why, "the cluster has no volumes yet");
+                }
+            }
+            self.runtime.clock.sleep(RETRY_AFTER).await;
+        }
+    }
+
+    async fn submit_to_volumes(
+        self: &Arc<Self>,
+        record: Bytes,
+        is_repeatable: bool,
+    ) -> Result<Outcome, Error> {
+        let (group, mut number) = (self.volume_group().boxed().await?, [0; 8]);
+        self.runtime.entropy.fill(&mut number);
+        let proposal = Proposal { ticket: u64::from_le_bytes(number), record };
+        let mut ticket = group.tickets.ticket(proposal.ticket);
+        loop {
+            if let Err(fatal) = &group.raft.metrics().borrow_watched().running_state {
+                return Err(unavailable(format!(
+                    "this node does not follow the volumes any more ({fatal}): restart it"
+                )));
+            }
+            let leader = group.leader();
+            let offered = async {
+                let answered = self.offer_to_volumes(group, leader?, &proposal).await;
+                let (index, outcome) = answered
+                    .inspect_err(|why| tracing::debug!(why, "a command for volumes is sent again"))
+                    .ok()?;
+                if !is_repeatable {
+                    self.reach_volumes(group, index, APPLIED_WITHIN).await.ok()?;
+                }
+                outcome
+            };
+            let replaced = async {
+                while group.leader() == leader {
+                    self.runtime.clock.sleep(RETRY_AFTER).await;
+                }
+            };
+            // An offer is not given up for an outcome, because that would close its connection.
+            let outcome = tokio::select! {
+                biased;
+                outcome = offered => outcome,
+                () = replaced => None,
+            };
+            // This node knows what came of the first time, unless it has taken over the state of another since.
+            if let Some(outcome) = ticket.outcome.try_recv().ok().or(outcome) {
+                return Ok(outcome);
+            }
+            self.runtime.clock.sleep(RETRY_AFTER).await;
+        }
+    }
+
+    /// The number of the entry, and its outcome if another node leads.
+    async fn offer_to_volumes(
+        &self,
+        group: &Group,
+        leader: u64,
+        proposal: &Proposal,
+    ) -> Result<(u64, Option<Outcome>), String> {
+        if leader == self.id {
+            return Ok((group.append(self.id, proposal.clone()).await?, None));
+        }
+        let node = group.members().nodes.remove(&leader).ok_or("the leader is not known")?;
+        let request = Request::Volumes(VolumeRequest::Propose { ticket: proposal.ticket });
+        match self.peers.ask(&node, &request, std::slice::from_ref(&proposal.record), APPLIED_WITHIN).await {
+            Ok(Answer::Applied { index, outcome }) => Ok((index, Some(outcome))),
+            Ok(answer) => Err(format!("{answer:?}")),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    async fn fetch_from(&self, id: u64, node: Node, file: ChunkId) -> Result<(u64, Bytes), String> {
+        let request = Request::Volumes(VolumeRequest::Fetch(file));
+        let answer = self.peers.exchange(&node, (&request, &[]), APPLIED_WITHIN, Repeat::Allowed).await;
+        let bytes = match answer.map_err(|error| format!("{}: {error}", node.name))? {
+            (Answer::Refused { why }, _) => return Err(format!("{}: {why}", node.name)),
+            (_, mut parts) => parts.pop().unwrap_or_default(),
+        };
+        let verify = move || (Digest::sha256(&bytes) == file.digest()).then_some((id, bytes));
+        let verified = self.runtime.blocking("volumes-verify", verify).await.ok().flatten();
+        verified.ok_or_else(|| format!("{} sent other bytes", node.name))
+    }
+}
+
+#[async_trait]
+impl Replicas for ClusterReplicas {
+    fn member(&self) -> u64 {
+        self.id
+    }
+
+    async fn submit(&self, command: Bytes, is_repeatable: bool) -> Result<Outcome, Error> {
+        let member = self.running()?;
+        member.with_quorum(COMMAND_MAX, member.submit_to_volumes(command, is_repeatable).boxed()).await
+    }
+
+    async fn catch_up(&self, nothing: Bytes) -> Result<(), Error> {
+        let member = self.running()?;
+        let follows = async {
+            while member.check().is_err() && !member.has_volume_group() {
+                member.runtime.clock.sleep(RETRY_AFTER).await;
+            }
+            Ok(())
+        };
+        member.with_quorum(COMMAND_MAX, follows).await?;
+        if member.has_volume_group() { self.submit(nothing, false).await.map(drop) } else { Ok(()) }
+    }
+
+    async fn spread(&self, files: &[ChunkId]) -> Result<(), Error> {
+        let member = self.running()?;
+        let members = member.volumes.group.get().map(Group::members).unwrap_or_default();
+        let request = Request::Volumes(VolumeRequest::Hold {
+            files: files.to_vec(),
+            applied: member.volumes.applied(),
+        });
+        let (member, request) = (&member, &request);
+        let held = quorum_of(&members, |id, node| {
+            async move {
+                // This node has made them durable before.
+                while id != member.id && member.peers.order(node, request, TRANSFER_MAX).await.is_err() {
+                    member.runtime.clock.sleep(CHECK_AFTER).await;
+                }
+                true
+            }
+            .boxed()
+        });
+        let held = held.map(|held| {
+            held.then_some(()).ok_or_else(|| unavailable("the node does not have the volumes yet"))
+        });
+        member.with_quorum(TRANSFER_MAX, held.boxed()).await
+    }
+
+    async fn fetch(&self, file: ChunkId) -> Result<Bytes, Error> {
+        let member = self.running()?;
+        let mut others: Vec<_> = member.others().into_iter().collect();
+        others.sort_by_key(|(id, _)| *id == self.likeliest.load(Ordering::Relaxed));
+        let (mut asking, mut problems) = (FuturesUnordered::new(), Vec::new());
+        loop {
+            asking.extend(others.pop().map(|(id, node)| member.fetch_from(id, node, file).boxed()));
+            match timeout(&*member.runtime.clock, HEDGE_AFTER, asking.next()).await {
+                Ok(Some(Ok((id, bytes)))) => {
+                    self.likeliest.store(id, Ordering::Relaxed);
+                    return Ok(bytes);
+                }
+                Ok(Some(Err(why))) => problems.push(why),
+                Ok(None) => {
+                    let problems = problems.join("; ");
+                    return Err(unavailable(format!(
+                        "no member has the chunk {file} of a volume ({problems}): start those that are away"
+                    )));
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    async fn call(&self, id: u64, name: &VolumeName, token: u64, request: Bytes) -> Result<Bytes, Error> {
+        let member = self.running()?;
+        let failed =
+            |why: &str| unavailable(format!("the holder of the volume {name} does not answer: {why}"));
+        let node = member.others().remove(&id).ok_or_else(|| failed("it is no member any more"))?;
+        let call = Request::Volumes(VolumeRequest::Call { name: name.clone(), token });
+        match member.peers.exchange(&node, (&call, &[request]), TRANSFER_MAX, Repeat::Never).await {
+            Ok((Answer::LeaseLost, _)) => Err(Error::LeaseLost(name.clone())),
+            Ok((Answer::Refused { why }, _)) => Err(failed(&why)),
+            Ok((_, mut parts)) => parts.pop().ok_or_else(|| failed("its response is empty")),
+            Err(error) => Err(failed(&error.to_string())),
+        }
+    }
+}

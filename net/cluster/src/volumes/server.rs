@@ -1,0 +1,146 @@
+//! Answers the requests of other members about volumes.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_runtime::timeout;
+use dockless_volume::{ChunkId, Error, Outcome, VolumeName};
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::{Instant as _, Snapshot, SnapshotMeta};
+use serde::{Deserialize, Serialize};
+
+use super::{CUT_AT_BYTES, Group};
+use crate::entry::{LogId, Node, Proposal, decode_entry};
+use crate::machine::State;
+use crate::member::{ANSWERED_WITHIN, Member};
+use crate::message::{APPLIED_WITHIN, Answer, Request};
+use crate::server::{answer_raft, text};
+
+/// A leader takes no commands while its log has this many bytes, as it may while it sends them to a slow member.
+const LOG_BYTES_MAX: usize = 3 * CUT_AT_BYTES;
+
+/// A request about volumes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum VolumeRequest {
+    /// For the raft of volumes. The state of [`Request::Install`] is in the parts.
+    Raft(Box<Request>),
+    /// For the leader of the ledger: found the group.
+    Found,
+    /// For the leader of the group: make these nodes its voters.
+    SetMembers(Vec<(u64, Node)>),
+    /// For the leader of the group: remove this node.
+    RemoveMember(u64),
+    /// For the leader of the group: put the command in the parts into the log, and answer once it is applied.
+    Propose { ticket: u64 },
+    /// Copy these files, once the entries up to `applied` are applied; answered when they are on the disk.
+    Hold { files: Vec<ChunkId>, applied: u64 },
+    /// Send a file in the parts.
+    Fetch(ChunkId),
+    /// Pass the request in the parts to the holder of a lease, and send its response in the parts.
+    Call { name: VolumeName, token: u64 },
+}
+
+impl Group {
+    /// Whether node `id` leads, and a majority answered it a moment ago.
+    fn is_led_by(&self, id: u64) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let is_alone = metrics.membership_config.membership().voter_ids().eq([id]);
+        metrics.current_leader == Some(id)
+            && (is_alone || metrics.last_quorum_acked.is_none_or(|at| at.elapsed() < ANSWERED_WITHIN))
+    }
+
+    /// As the leader `id`, appends a command and waits until it is applied; returns the number of its entry.
+    pub(super) async fn append(&self, id: u64, proposal: Proposal) -> Result<u64, String> {
+        if !self.is_led_by(id) || self.log.bytes() > LOG_BYTES_MAX {
+            return Err("this node takes no commands for volumes at present".to_owned());
+        }
+        Ok(self.raft.client_write(proposal).await.map_err(text)?.log_id.index)
+    }
+}
+
+impl Member {
+    /// Waits until this node has applied the entries of the group up to `index`.
+    pub(super) async fn reach_volumes(
+        &self,
+        group: &Group,
+        index: u64,
+        limit: Duration,
+    ) -> Result<(), String> {
+        let mut applied = group.applied.clone();
+        let reached =
+            timeout(&*self.runtime.clock, limit, applied.wait_for(|applied| *applied >= index)).await;
+        reached.map_err(|_| "this node is behind")?.map(drop).map_err(text)
+    }
+
+    pub(crate) async fn answer_volumes(
+        &self,
+        request: VolumeRequest,
+        parts: Vec<Bytes>,
+    ) -> Result<(Answer, Vec<Bytes>), String> {
+        if let Some(exclusion) = self.exclusion() {
+            return Err(format!("the node that was asked says: {exclusion}"));
+        }
+        let (engine, member) = self.volumes.attached.get().ok_or("the node is starting")?;
+        let group = || self.volumes.group.get().ok_or("the node does not have the volumes yet");
+        let led = || {
+            group()
+                .ok()
+                .filter(|group| group.is_led_by(self.id))
+                .ok_or("the volumes have no leader at present")
+        };
+        let part = || parts.first().cloned().ok_or("the request has no content");
+        let answer = match request {
+            VolumeRequest::Raft(request) => match *request {
+                Request::Install { vote, progress, .. } => {
+                    let last_membership = progress.membership().map_err(text)?;
+                    let meta =
+                        SnapshotMeta { last_log_id: progress.applied.map(LogId::from), last_membership };
+                    let snapshot = Snapshot { meta, snapshot: State::Volumes(part()?) };
+                    let installed = group()?.raft.install_full_snapshot(vote.into(), snapshot).await;
+                    Answer::Installed { vote: installed.map_err(text)?.vote.into() }
+                }
+                request => {
+                    let entries =
+                        parts.iter().map(decode_entry).collect::<Result<Vec<_>, _>>().map_err(text)?;
+                    answer_raft(&group()?.raft, &self.volumes.election_floor, request, entries).await?
+                }
+            },
+            VolumeRequest::Found => {
+                Box::pin(member.upgrade().ok_or("the node is stopping")?.found_volume_group()).await?;
+                Answer::Done
+            }
+            VolumeRequest::SetMembers(nodes) => {
+                Box::pin(self.set_volume_members(led()?, nodes.into_iter().collect())).await?;
+                Answer::Done
+            }
+            VolumeRequest::RemoveMember(id) => {
+                Box::pin(self.drop_volume_member(led()?, id)).await?;
+                Answer::Done
+            }
+            VolumeRequest::Propose { ticket } => {
+                let mut waiting = led()?.tickets.ticket(ticket);
+                let appended = led()?.append(self.id, Proposal { ticket, record: part()? });
+                let index = timeout(&*self.runtime.clock, APPLIED_WITHIN, appended).await.map_err(text)??;
+                let outcome: Outcome =
+                    waiting.outcome.try_recv().map_err(|_| "the command was sent again")?;
+                Answer::Applied { index, outcome }
+            }
+            VolumeRequest::Hold { files, applied } => {
+                self.reach_volumes(group()?, applied, APPLIED_WITHIN).await?;
+                engine.hold(&files).await.map_err(text)?;
+                Answer::Done
+            }
+            VolumeRequest::Fetch(file) => {
+                return Ok((Answer::Done, vec![engine.file(file).await.ok_or("it lacks the chunk")?]));
+            }
+            VolumeRequest::Call { name, token } => match engine.answer_call(&name, token, part()?).await {
+                Ok(response) => return Ok((Answer::Done, vec![response])),
+                Err(Error::LeaseLost(_)) => Answer::LeaseLost,
+                Err(error) => return Err(error.to_string()),
+            },
+        };
+        Ok((answer, Vec::new()))
+    }
+}

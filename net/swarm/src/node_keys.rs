@@ -1,0 +1,23 @@
+//! Signatures by the keys that the members know each other by.
+
+use dockless_meta::NodeId;
+
+use crate::swarm::Swarm;
+
+impl Swarm {
+    /// The public key of this node and its signature of `message`, which must begin with a prefix for its purpose.
+    /// `None` outside a swarm.
+    #[must_use]
+    pub fn sign(&self, message: &[u8]) -> Option<([u8; 32], [u8; 64])> {
+        self.running().map(|running| (running.key.id().0, running.key.sign(message)))
+    }
+
+    /// Whether a current member has this public key.
+    #[must_use]
+    pub fn has_member(&self, key: &[u8; 32]) -> bool {
+        let node = NodeId(*key);
+        self.running().is_some_and(|running| {
+            running.discovery.member(&node).is_some() && !running.membership.has_left(&node)
+        })
+    }
+}
