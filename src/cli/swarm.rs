@@ -208,13 +208,15 @@ fn members(members: &[Value]) -> String {
             (Value::Bool(true), ..) => "this node",
             (_, Value::Bool(true), Value::Bool(true)) => "relayed",
             (_, Value::Bool(true), _) => "connected",
+            _ if member["idle"] == true => "idle",
             _ => "away",
         };
         let ping =
             member["round_trip_ms"].as_f64().map_or_else(|| "-".to_owned(), |time| format!("{time:.1} ms"));
         let address = member["addresses"][0].as_str().unwrap_or("-").to_owned();
+        let state = if member["role"] == "cache" { format!("{state} (cache)") } else { state.to_owned() };
         let id = word("id");
-        let mut row = vec![word("name"), id[..id.len().min(8)].to_owned(), state.to_owned(), ping, address];
+        let mut row = vec![word("name"), id[..id.len().min(8)].to_owned(), state, ping, address];
         row.extend(has_zones.then(|| word("zone")));
         table.row(row);
     }

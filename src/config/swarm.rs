@@ -46,6 +46,9 @@ pub(crate) struct Swarm {
     pub(crate) bootstrap: Vec<String>,
     /// Find members in the same LAN with multicast DNS.
     pub(crate) mdns: bool,
+    /// What this node does for the swarm: `storage` keeps replicas; `cache` only pulls and passes on, and may come and go
+    /// without moving data. A push to a cache returns when a storage member has it.
+    pub(crate) role: Role,
     /// How many nodes store each pushed repository; 1 stores it only where it was pushed.
     pub(crate) copies: usize,
     /// How many nodes must have a push before it is acknowledged. Without them, the push fails with 503 after 50
@@ -67,7 +70,7 @@ pub(crate) struct Swarm {
     #[schemars(with = "Vec<String>")]
     pub(crate) engines: Vec<Pattern>,
     /// Where this node is, such as a site or a rack. Members with the same text are preferred, and one of them fetches what
-    /// only other zones have for all of them. Letters, digits, `-`, `.` and `_`.
+    /// only other zones have for all of them. Copies go to different zones. Letters, digits, `-`, `.` and `_`.
     pub(crate) zone: String,
     /// How much this node sends to other members per second at most, for example `20MiB`; at least 1 MiB. Its own clients
     /// are not limited.
@@ -82,6 +85,17 @@ pub(crate) struct Swarm {
     /// A node that requires logins ignores pushes from members that do not, except from those whose ids begin with one
     /// of these prefixes.
     pub(crate) writers: Vec<String>,
+}
+
+/// What a node does for its swarm.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Role {
+    /// It keeps replicas.
+    #[default]
+    Storage,
+    /// It keeps none.
+    Cache,
 }
 
 /// Who gets private repositories.
@@ -105,6 +119,7 @@ impl Default for Swarm {
             advertise: Vec::new(),
             bootstrap: Vec::new(),
             mdns: true,
+            role: Role::default(),
             copies: 3,
             acknowledge: 1,
             absent_after: Period(Duration::from_secs(600)),
@@ -201,6 +216,10 @@ impl Settings {
             bootstrap: swarm.bootstrap.iter().filter_map(|name| dockless_swarm::address(name)).collect(),
             mdns: swarm.mdns,
             name: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+            role: match swarm.role {
+                Role::Storage => dockless_swarm::Role::Storage,
+                Role::Cache => dockless_swarm::Role::Cache,
+            },
             zone: swarm.zone.clone(),
             copies: swarm.copies,
             acknowledge: swarm.acknowledge,

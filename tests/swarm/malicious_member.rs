@@ -87,6 +87,7 @@ impl MaliciousMember {
             mdns: false,
             name: "malicious".to_owned(),
             accounts: true,
+            is_cache: false,
             zone: String::new(),
             upstreams: Vec::new(),
             lookups: LookupCounters::default(),

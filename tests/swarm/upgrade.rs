@@ -72,7 +72,7 @@ async fn a_swarm_is_upgraded_member_by_member() {
                             .filter(|one| one["protocol"] == protocol)
                             .count()
                     };
-                    (with(1), with(2)) == (3 - upgraded, upgraded - 1)
+                    (with(1), with(dockless_transport::PROTOCOL)) == (3 - upgraded, upgraded - 1)
                 })
                 .await;
         }

@@ -9,12 +9,15 @@ use std::time::Duration;
 use dockless_meta::NodeId;
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_overlay::ASKED_MAX;
+use dockless_overlay::absence::{Presence, keepers_lost_together};
+use dockless_overlay::placement::Candidate;
 use dockless_registry::Error;
 use dockless_runtime::Lru;
 use dockless_transport::Member;
 
-use crate::holders::{ASK_ALL_MAX, key_of};
-use crate::names::QueryPurpose;
+use crate::directory::position;
+use crate::standing::JOINED_WITHIN;
 use crate::swarm::Running;
 
 /// How long the outcome of a query or lookup counts for the request that caused it.
@@ -23,14 +26,11 @@ const REUSED_FOR: Duration = Duration::from_secs(1);
 /// The number of remembered queries, lookups and announcements.
 const REMEMBERED_MAX: usize = 10_000;
 
-/// How long a node needs from its first connection until it has met the other members.
-const JOINED_WITHIN_MS: u64 = 10_000;
-
 /// How long lost members cast doubt on names that nobody knows. After that, pushes of new names must work again.
 const DOUBTED_FOR_MS: u64 = 24 * 3_600_000;
 
 /// Members that fail together are noticed within this time, which is that of a ping and its timeout.
-const NOTICED_WITHIN: Duration = Duration::from_secs(35);
+pub(crate) const NOTICED_WITHIN: Duration = Duration::from_secs(35);
 
 /// Which members a query about names has reached.
 #[derive(Clone, Default)]
@@ -40,7 +40,7 @@ pub(crate) struct Coverage {
     pub(crate) silent: BTreeSet<NodeId>,
     /// Whether another member reported that the holders may be away.
     pub(crate) holders_away: bool,
-    /// The largest number of connections that a member reported.
+    /// If too few directories have answered, the largest number of storage members that another one reaches.
     pub(crate) swarm_size: usize,
 }
 
@@ -83,6 +83,16 @@ impl Running {
         self.evidence.announced.insert((repository.clone(), name.clone()), node);
     }
 
+    /// The member that last announced a change of a name.
+    pub(crate) fn writer_of(&self, repository: &RepositoryName, name: &Reference) -> Option<NodeId> {
+        self.evidence.announced.get(&(repository.clone(), name.clone()))
+    }
+
+    /// The number of storage members that this node reaches.
+    pub(crate) fn storage_members(&self) -> usize {
+        self.discovery.select(|member| (member.is_reachable() && !member.is_cache).then_some(())).len()
+    }
+
     /// See [`dockless_registry::Names::confirm_absent`].
     pub(crate) async fn confirm_absent(
         &self,
@@ -101,11 +111,7 @@ impl Running {
         let now = self.runtime.clock.monotonic();
         let coverage = match self.evidence.queries.get(&(repository.clone(), name.clone())) {
             Some((at, coverage)) if now < at + REUSED_FOR => coverage,
-            _ => {
-                self.ask_members(repository, name.as_ref().map(std::slice::from_ref), QueryPurpose::Read)
-                    .await
-                    .coverage
-            }
+            _ => self.read_names(repository, name.as_ref().map(std::slice::from_ref)).await.coverage,
         };
         let view = self.registry.snapshot()?;
         let change = name.as_ref().map(|name| view.change(repository, name)).transpose()?.flatten();
@@ -114,21 +120,21 @@ impl Running {
         }
         // A node without connections lists what it has, as it serves the tags that it has.
         let lists_own_copy = name.is_none() && view.usage(repository)?.manifests > 0;
-        let members = self.discovery.members();
-        if !lists_own_copy && (coverage.answered == 0 || self.is_joining(&members, &coverage)) {
+        if !lists_own_copy && (coverage.answered == 0 || self.is_joining(&coverage)) {
             return Err(Error::Unavailable(
                 "it is not here, and this node has not reached the other members of its swarm: try again, or see \
                  `dockless swarm status`".to_owned(),
             ));
         }
-        let mut is_doubtful = coverage.holders_away
-            || self.holders_may_be_away(&members, repository, name.as_ref(), &coverage.silent);
+        let mut is_doubtful =
+            coverage.holders_away || self.holders_may_be_away(repository, name.as_ref(), &coverage.silent);
         if let Some(digest) = &digest
             && self.must_exist(repository, digest)?
         {
-            is_doubtful |= members.iter().any(|member| !member.connected)
-                || !coverage.silent.is_empty()
-                || self.evidence.failed_lookups.get(digest).is_some_and(|at| now < at + REUSED_FOR);
+            is_doubtful |=
+                !self.discovery.select(|one| (!one.is_reachable() && !one.is_cache).then_some(())).is_empty()
+                    || !coverage.silent.is_empty()
+                    || self.evidence.failed_lookups.get(digest).is_some_and(|at| now < at + REUSED_FOR);
         }
         if is_doubtful {
             return Err(Error::Unavailable(
@@ -140,7 +146,7 @@ impl Running {
     }
 
     /// Whether a tag points to a digest, or an image has it as a layer. An index may lack platforms.
-    fn must_exist(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+    pub(crate) fn must_exist(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
         let view = self.registry.snapshot()?;
         if !view.tags_of(repository, digest, 1)?.is_empty() {
             return Ok(true);
@@ -153,20 +159,18 @@ impl Running {
     }
 
     /// Whether this node has just connected, and asked fewer members than others know.
-    fn is_joining(&self, members: &[Member], coverage: &Coverage) -> bool {
-        let sessions = members.iter().filter(|member| member.connected).map(|member| member.session_ms);
-        members.len() <= ASK_ALL_MAX
-            && coverage.answered + coverage.silent.len() < coverage.swarm_size
-            && sessions
-                .min()
-                .is_none_or(|first_ms| self.runtime.clock.unix_ms() < first_ms + JOINED_WITHIN_MS)
+    fn is_joining(&self, coverage: &Coverage) -> bool {
+        let sessions = self.discovery.select(|member| member.is_reachable().then_some(member.session_ms));
+        let joined_ms =
+            sessions.into_iter().min().map(|first_ms| first_ms + JOINED_WITHIN.as_millis() as u64);
+        coverage.answered + coverage.silent.len() < coverage.swarm_size.min(ASKED_MAX)
+            && joined_ms.is_none_or(|joined_ms| self.runtime.clock.unix_ms() < joined_ms)
     }
 
     /// Whether all copies of something in a repository may be on members that are disconnected or `silent`: its writer
     /// was lost before it made copies, or the keepers were lost together, before others could replace them.
     pub(crate) fn holders_may_be_away(
         &self,
-        members: &[Member],
         repository: &RepositoryName,
         name: Option<&Reference>,
         silent: &BTreeSet<NodeId>,
@@ -174,29 +178,53 @@ impl Running {
         let settings = &self.sharing.settings;
         let now_ms = self.runtime.clock.unix_ms();
         let together_ms = settings.absent_after.max(NOTICED_WITHIN).as_millis() as u64;
-        let seen_ms = |member: &Member| if member.connected { now_ms } else { member.seen_ms };
-        let lost = members.iter().filter(|member| !member.connected || silent.contains(&member.node));
-        let lost: Vec<&Member> = lost.filter(|member| now_ms < seen_ms(member) + DOUBTED_FOR_MS).collect();
-        let writer = name.and_then(|name| self.evidence.announced.get(&(repository.clone(), name.clone())));
-        if lost.iter().any(|member| Some(member.node) == writer && now_ms < seen_ms(member) + together_ms) {
+        let seen_ms = |member: &Member| if member.is_reachable() { now_ms } else { member.seen_ms };
+        let is_lost = |member: &Member| {
+            (!member.is_reachable() || silent.contains(&member.node))
+                && now_ms < seen_ms(member) + DOUBTED_FOR_MS
+        };
+        // Members that others have named, and this node has never reached.
+        let unmet = silent
+            .iter()
+            .filter(|node| self.discovery.member(node).is_none() && !self.membership.has_left(node));
+        let mut unmet: Vec<Member> = unmet.map(|node| self.member(node)).collect();
+        unmet.iter_mut().for_each(|member| member.seen_ms = now_ms);
+        let mut lost =
+            self.discovery.select(|member| is_lost(member).then(|| (member.node, seen_ms(member))));
+        lost.extend(unmet.iter().map(|member| (member.node, now_ms)));
+        let writer = name.and_then(|name| self.writer_of(repository, name));
+        if lost.iter().any(|(node, seen_ms)| Some(*node) == writer && now_ms < seen_ms + together_ms) {
             return true;
         }
         if lost.len() < settings.copies {
             return false;
         }
-        let nodes = members.iter().map(|member| member.node).chain([self.discovery.id()]);
-        let ranked = self.discovery.closest_of(&key_of(repository), nodes, usize::MAX);
-        lost.iter().any(|first| {
-            let at_ms = seen_ms(first);
-            let group = lost.iter().filter(|member| (at_ms..=at_ms + together_ms).contains(&seen_ms(member)));
-            let group: Vec<NodeId> = group.map(|member| member.node).collect();
-            let was_there = |node: &&NodeId| {
-                let member = members.iter().find(|member| member.node == **node);
-                member.is_none_or(|member| (member.met_ms..=seen_ms(member)).contains(&at_ms))
-            };
-            // One keeper is the writer, which may be any member.
-            let mut keepers = ranked.iter().filter(was_there).take(settings.copies - 1);
-            group.len() >= settings.copies && keepers.all(|node| group.contains(node))
-        })
+        let mut members = self.discovery.members();
+        members.append(&mut unmet);
+        let presences = members.iter().filter(|member| !member.is_cache).map(|member| Presence {
+            candidate: Candidate {
+                node: member.node,
+                position: member.position,
+                zone: &member.zone,
+                is_crowded: false,
+            },
+            met_ms: member.met_ms,
+            seen_ms: seen_ms(member),
+            is_lost: is_lost(member),
+        });
+        let own = Candidate {
+            node: self.discovery.id(),
+            position: self.position,
+            zone: &settings.zone,
+            is_crowded: false,
+        };
+        let own = (!self.is_cache()).then_some(Presence {
+            candidate: own,
+            met_ms: 0,
+            seen_ms: u64::MAX,
+            is_lost: false,
+        });
+        let presences: Vec<_> = presences.chain(own).collect();
+        keepers_lost_together(position(repository), &presences, settings.copies, together_ms)
     }
 }

@@ -1,18 +1,19 @@
-//! Announces to a large swarm which repositories this node has. In a small swarm, nodes ask all members instead.
+//! Lists the repositories of this node, and announces them by Kademlia provider records while a large swarm has members
+//! of releases without directories.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_oci::RepositoryName;
-use dockless_registry::{Error, Principal};
+use dockless_registry::Error;
 use dockless_runtime::Shutdown;
 
-use crate::holders::{ASK_ALL_MAX, key_of};
+use crate::directory::key_of;
 use crate::swarm::Running;
 
-/// Half of the size up to which all members are asked, because another member may know more members than this one.
-const MEMBERS_MIN: usize = ASK_ALL_MAX / 2;
+/// Half of the size up to which those releases ask all members, because another member may know more members than this one.
+const MEMBERS_MIN: usize = 16;
 
 /// How often the node looks for new repositories.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -37,11 +38,13 @@ impl Running {
                 () = shutdown.requested() => return,
                 () = clock.sleep(LOOK_EVERY) => {}
             }
-            if self.discovery.members().len() < MEMBERS_MIN {
+            if self.discovery.members().len() < MEMBERS_MIN || !self.has_earlier_releases() {
                 continue;
             }
             let had = std::mem::take(&mut announced);
-            for repository in self.offered().await {
+            let mut offered = self.engine_repositories().await;
+            offered.extend(self.shared_here().unwrap_or_default());
+            for repository in offered {
                 let now = clock.monotonic();
                 let last = had.get(&repository).copied().filter(|at| now < *at + REPEATED_AFTER);
                 if last.is_none() {
@@ -81,18 +84,5 @@ impl Running {
             after = Some(last.to_string());
             found.extend(page.into_iter().filter(&is_wanted));
         }
-    }
-
-    /// The repositories that other members may read, from the registry and from engines.
-    async fn offered(&self) -> Vec<RepositoryName> {
-        let mut offered = self.shared_here().unwrap_or_default();
-        for engine in &self.engines {
-            // An engine that does not respond now is asked again soon.
-            offered.extend(engine.repositories(&Principal::Anonymous).await.unwrap_or_default());
-        }
-        offered.retain(|repository| self.sharing.is_shared(repository));
-        offered.sort();
-        offered.dedup();
-        offered
     }
 }

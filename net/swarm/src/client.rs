@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_meta::NodeId;
+use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{Runtime, timeout};
 use dockless_transport::{Discovery, PeerStream};
 use http::{Method, Request, Response, StatusCode, header};
@@ -17,6 +18,13 @@ use serde::de::DeserializeOwned;
 
 /// The maximum number of idle connections to a member: as many as a pull uses at the same time.
 const IDLE_MAX: usize = 8;
+
+/// The number of idle connections to all members that outlast a pause, and the length of that pause.
+const KEPT_MAX: usize = 8;
+const PAUSE: Duration = Duration::from_secs(5);
+
+/// The time after which these are closed too.
+const UNUSED_MAX: Duration = Duration::from_secs(30);
 
 /// The maximum size of an answer that is read at once: a page of changes, or the largest manifest.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
@@ -35,8 +43,11 @@ pub(crate) enum PeerError {
     Refused(StatusCode),
 }
 
-/// Connections without a request, by member.
-type Idle = HashMap<NodeId, Vec<SendRequest<Full<Bytes>>>>;
+/// Connections without a request, by member, each with the time of its last use.
+type Idle = HashMap<NodeId, Vec<(Duration, SendRequest<Full<Bytes>>)>>;
+
+/// The requests that were sent, by the first word of their path.
+pub(crate) type Sent = Family<[(&'static str, String); 1], Counter>;
 
 /// Sends requests to members.
 #[derive(Clone)]
@@ -44,11 +55,18 @@ pub(crate) struct MemberClient {
     runtime: Runtime,
     discovery: Discovery,
     idle: Arc<Mutex<Idle>>,
+    sent: Sent,
 }
 
 impl MemberClient {
-    pub(crate) fn new(runtime: Runtime, discovery: Discovery) -> Self {
-        Self { runtime, discovery, idle: Arc::default() }
+    pub(crate) fn new(runtime: Runtime, discovery: Discovery, sent: Sent) -> Self {
+        Self { runtime, discovery, idle: Arc::default(), sent }
+    }
+
+    fn count(&self, request: &Request<Full<Bytes>>) {
+        let path = request.uri().path();
+        let kind = path.strip_prefix("/peer/v1").unwrap_or(path).split('/').nth(1).unwrap_or_default();
+        self.sent.get_or_create(&[("kind", kind.to_owned())]).inc();
     }
 
     /// Sends a request. The headers of the answer must arrive within `limit`.
@@ -67,6 +85,8 @@ impl MemberClient {
         node: &NodeId,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, PeerError> {
+        self.count(&request);
+        self.discovery.touch(node);
         // The member may have closed an idle connection: then a new one is used.
         while let Some(mut sender) = self.take_idle(node) {
             if sender.is_closed() || sender.ready().await.is_err() {
@@ -92,6 +112,7 @@ impl MemberClient {
         request: Request<Full<Bytes>>,
         limit: Duration,
     ) -> Result<Option<(Response<()>, Bytes)>, PeerError> {
+        self.count(&request);
         let whole = async {
             let mut sender = dockless_http::handshake(&self.runtime, stream).await.map_err(broken)?;
             read(sender.send_request(request).await.map_err(broken)?).await
@@ -99,13 +120,41 @@ impl MemberClient {
         timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::TooLate(limit)))
     }
 
+    /// Like [`MemberClient::ask`], within the libp2p connection. For rare small requests that saves a connection.
+    pub(crate) async fn ask_in_passing(
+        &self,
+        node: &NodeId,
+        request: Request<Full<Bytes>>,
+        limit: Duration,
+    ) -> Result<Option<(Response<()>, Bytes)>, PeerError> {
+        let whole = async {
+            let stream = self.discovery.open_stream(node).await;
+            let stream = stream.map_err(|error| PeerError::Unreachable(error.to_string()))?;
+            self.ask_over(stream, request, limit).await
+        };
+        timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::TooLate(limit)))
+    }
+
+    /// Closes the connections that have been idle for too long.
+    pub(crate) fn close_unused(&self) {
+        let (now, mut idle) = (self.runtime.clock.monotonic(), self.idle());
+        let mut uses: Vec<Duration> = idle.values().flatten().map(|(used, _)| *used).collect();
+        uses.sort_unstable();
+        let displaced = uses.iter().rev().nth(KEPT_MAX).copied();
+        idle.retain(|_, senders| {
+            senders
+                .retain(|(used, _)| now < *used + if Some(*used) <= displaced { PAUSE } else { UNUSED_MAX });
+            !senders.is_empty()
+        });
+    }
+
     fn take_idle(&self, node: &NodeId) -> Option<SendRequest<Full<Bytes>>> {
-        self.idle().get_mut(node)?.pop()
+        self.idle().get_mut(node)?.pop().map(|(_, sender)| sender)
     }
 
     /// Keeps a connection after its answer was read completely.
     fn keep(&self, node: NodeId, mut sender: SendRequest<Full<Bytes>>) {
-        let idle = self.idle.clone();
+        let (idle, clock) = (self.idle.clone(), self.runtime.clock.clone());
         self.runtime.spawn("connection to keep", async move {
             if sender.ready().await.is_err() {
                 return;
@@ -113,7 +162,7 @@ impl MemberClient {
             let mut idle = idle.lock().unwrap_or_else(PoisonError::into_inner);
             let of_node = idle.entry(node).or_default();
             if of_node.len() < IDLE_MAX {
-                of_node.push(sender);
+                of_node.push((clock.monotonic(), sender));
             }
         });
     }

@@ -9,6 +9,7 @@ mod offer;
 mod protocol1;
 mod receive;
 mod release;
+pub(crate) mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,15 +19,20 @@ use std::time::Duration;
 use dockless_meta::event::Event;
 use dockless_meta::{LedgerError, NodeId, View};
 use dockless_oci::{Reference, RepositoryName};
+use dockless_overlay::placement::{self, Candidate, CopyState, Ranking};
+use dockless_overlay::{Position, Purpose};
 use dockless_registry::Error;
 use dockless_runtime::{Backoff, timeout};
 use dockless_transport::Member;
+use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use self::offer::Proof;
 use self::receive::Jobs;
-use crate::holders::{ASK_ALL_MAX, key_of};
+use crate::directory::position;
 use crate::lock;
+use crate::lookup::Subject;
+use crate::membership::Sessions;
 use crate::swarm::{RECONNECTING, Running};
 
 /// The time limit for copying the content of one request: 100 GB at 30 MB/s.
@@ -86,6 +92,7 @@ struct Tracker {
 
 /// The copies of one repository.
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 struct Tracked {
     /// The ledger index of its last change.
     changed: u64,
@@ -94,6 +101,16 @@ struct Tracked {
     is_keeper: bool,
     /// Whether each keeper has confirmed its copy or has failed repeatedly.
     is_settled: bool,
+    /// Whether enough other members are keepers and have confirmed their copies.
+    is_handed_over: bool,
+    /// Whether this node is a cache and has only pulled it.
+    is_exempt: bool,
+    /// The position of the repository and the horizon of its ranking.
+    reach: Option<(Position, u64)>,
+    writer: Option<NodeId>,
+    /// Whether a lookup for the closest members is running, and when the last one ended.
+    is_locating: bool,
+    located_at: Option<Duration>,
     /// When a member last reported that it is still copying.
     copying_at: Option<Duration>,
 }
@@ -122,6 +139,24 @@ impl Copies {
     pub(crate) fn is_leaving(&self) -> bool {
         self.leaving.load(Ordering::SeqCst)
     }
+
+    /// Whether this node is a keeper of a repository, and whether the keepers have everything without it.
+    pub(crate) fn role_in(&self, repository: &RepositoryName) -> (bool, bool) {
+        let tracker = lock(&self.tracker);
+        tracker.repositories.get(repository).map_or((false, false), |one| (one.is_keeper, one.is_handed_over))
+    }
+
+    /// The members that get offers, and whether this node must notice their loss. The keepers watch each other, so one
+    /// that has handed over need not.
+    pub(crate) fn partners(&self) -> BTreeMap<NodeId, bool> {
+        let mut partners = BTreeMap::new();
+        for tracked in lock(&self.tracker).repositories.values() {
+            for node in tracked.replicas.keys() {
+                *partners.entry(*node).or_default() |= !tracked.is_handed_over;
+            }
+        }
+        partners
+    }
 }
 
 impl Tracker {
@@ -140,7 +175,23 @@ impl Tracker {
     fn note_change(&mut self, repository: &RepositoryName, index: u64, at: Duration) {
         let tracked = self.schedule(repository, at);
         tracked.changed = tracked.changed.max(index);
-        tracked.is_settled = false;
+        (tracked.is_settled, tracked.is_handed_over, tracked.is_exempt) = (false, false, false);
+    }
+
+    /// Checks the repositories whose keepers may change with some members.
+    fn schedule_affected(&mut self, moved: &[(NodeId, Position)], at: Duration) {
+        let is_affected = |tracked: &Tracked| {
+            moved.iter().any(|(node, position)| {
+                tracked.reach.is_none_or(|(key, horizon)| key.distance(*position) <= horizon)
+                    || tracked.writer == Some(*node)
+                    || tracked.replicas.contains_key(node)
+            })
+        };
+        let affected =
+            self.repositories.iter().filter(|(_, tracked)| !tracked.is_exempt && is_affected(tracked));
+        for repository in affected.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            self.schedule(&repository, at).is_settled = false;
+        }
     }
 
     fn schedule_all(&mut self, at: Duration) {
@@ -181,16 +232,14 @@ impl Running {
     pub(crate) async fn keep_copies(self: Arc<Self>) {
         let clock = &*self.runtime.clock;
         let (mut progress, mut membership) = (self.copies.progress.subscribe(), self.discovery.changes());
-        let (mut known, mut listed_at) = (Vec::new(), clock.monotonic());
+        let (mut sessions, mut listed_at) = (Sessions::default(), clock.monotonic());
         loop {
             self.forget_departed();
             let (members, now) = (self.present(), clock.monotonic());
-            let sessions: Vec<_> =
-                members.values().map(|one| (one.node, one.session_ms, one.connected, one.protocol)).collect();
-            if sessions != known {
-                known = sessions;
+            let moved = sessions.changed(members.values());
+            if !moved.is_empty() {
                 // Members often arrive together, and the first of them would get copies that they need not keep.
-                lock(&self.copies.tracker).schedule_all(now + CHECK_EVERY);
+                lock(&self.copies.tracker).schedule_affected(&moved, now + CHECK_EVERY);
             }
             // A repository can become shared without a change of its content.
             let lists = now > listed_at + RETRY_MAX;
@@ -221,9 +270,10 @@ impl Running {
         let index = self.registry.snapshot().map_err(|error| error.to_string())?.index();
         lock(&self.copies.tracker).note_change(repository, index, Duration::ZERO);
         self.copies.progress.send_replace(());
-        // The copy of a node that is leaving is not enough.
-        let wanted = self.sharing.settings.acknowledge.max(1 + usize::from(self.copies.is_leaving()));
-        if wanted == 1 {
+        // The copy of a node that is leaving is not enough, and that of a cache does not count.
+        let own = usize::from(!self.is_cache());
+        let wanted = self.sharing.settings.acknowledge.max(own + usize::from(self.copies.is_leaving()));
+        if wanted == own {
             return Ok(());
         }
         let clock = &*self.runtime.clock;
@@ -233,8 +283,13 @@ impl Running {
             let (copies, copying_at, problem) = {
                 let mut tracker = lock(&self.copies.tracker);
                 let tracked = tracker.repositories.entry(repository.clone()).or_default();
-                let others = tracked.proven(&members, index).filter(|(member, _)| member.connected);
-                (1 + others.count(), tracked.copying_at, tracked.problem())
+                let others = tracked.proven(&members, index).filter(|(member, _)| member.is_reachable());
+                // A cache owes nothing if the request has changed nothing.
+                (
+                    if tracked.is_exempt { wanted } else { own + others.count() },
+                    tracked.copying_at,
+                    tracked.problem(),
+                )
             };
             if copies >= wanted {
                 return Ok(());
@@ -265,9 +320,10 @@ impl Running {
             // A node that is no keeper may have pulled only some layers.
             let is_whole_here = partial.is_empty()
                 && (whole.is_empty() || tracked.is_keeper && self.copies.senders(repository).is_empty());
-            let own = usize::from(is_whole_here);
-            let reachable = own + whole.iter().filter(|(member, _)| member.connected).count();
+            let own = usize::from(is_whole_here && !self.is_cache());
+            let reachable = own + whole.iter().filter(|(member, _)| member.is_reachable()).count();
             if reachable < self.sharing.settings.copies
+                && !tracked.is_exempt
                 && self.needs_copies(repository)
                 && view.usage(repository)?.manifests > 0
             {
@@ -286,20 +342,22 @@ impl Running {
 
     fn needs_copies(&self, repository: &RepositoryName) -> bool {
         // Content mirrored from another registry can be pulled again.
-        (self.sharing.settings.copies > 1 || self.copies.is_leaving())
+        (self.sharing.settings.copies > 1 || self.copies.is_leaving() || self.is_cache())
             && self.sharing.is_shared(repository)
             && !self.registry.is_mirrored(repository)
     }
 
-    /// Members whose copies count: those that are connected, or were until recently.
+    /// Members whose copies count: the storage members that are reachable, or were until recently.
     fn present(&self) -> Members {
         let now_ms = self.runtime.clock.unix_ms();
         let absent_after =
             if self.copies.is_leaving() { 0 } else { self.sharing.settings.absent_after.as_millis() };
-        let present = self.discovery.members().into_iter().filter(|member| {
-            member.connected || u128::from(now_ms.saturating_sub(member.seen_ms)) < absent_after
+        let present = self.discovery.select(|member| {
+            let is_there =
+                member.is_reachable() || u128::from(now_ms.saturating_sub(member.seen_ms)) < absent_after;
+            (is_there && !member.is_cache).then(|| (member.node, member.clone()))
         });
-        present.map(|member| (member.node, member)).collect()
+        present.into_iter().collect()
     }
 
     /// Reads from the ledger which repositories have changed, by whatever operation. With `lists`, also looks for
@@ -317,10 +375,9 @@ impl Running {
                 events => events?,
             };
             for (index, event) in &events {
-                if let Some(repository) = changed_repository(&view, event)?
-                    && self.needs_copies(repository)
-                    && view.usage(repository)?.manifests > 0
-                {
+                let Some(repository) = changed_repository(&view, event)? else { continue };
+                self.claims.note_change(repository);
+                if self.needs_copies(repository) && view.usage(repository)?.manifests > 0 {
                     tracker.note_change(repository, *index, at);
                 }
             }
@@ -337,9 +394,13 @@ impl Running {
         Ok(())
     }
 
-    /// This node and the members that may read a repository, in the order in which they become its keepers: its writer,
-    /// then those whose ids are closest to its key.
-    fn ranking(&self, repository: &RepositoryName, members: &Members) -> Result<Vec<NodeId>, Error> {
+    /// This node and the members that may read a repository, in the order in which they become its keepers, and its
+    /// writer if it has only one.
+    fn ranking(
+        &self,
+        repository: &RepositoryName,
+        members: &Members,
+    ) -> Result<(Ranking, Option<NodeId>), Error> {
         let view = self.registry.snapshot()?;
         let (mut changes, _) = view.changes(repository, None, SAMPLE)?;
         for digest in view.manifests(repository, None, SAMPLE)? {
@@ -351,58 +412,143 @@ impl Running {
             self.sharing.settings.copies == 1 || changes.iter().all(|change| change.stamp.node == *writer)
         });
         let readers = members.values().filter(|member| self.sharing.may_read(Some(member), repository));
-        let own = (!self.copies.is_leaving()).then(|| self.discovery.id());
-        let nodes = readers.map(|member| member.node).chain(own);
-        let mut ranking = self.discovery.closest_of(&key_of(repository), nodes, usize::MAX);
-        ranking.sort_by_key(|node| Some(*node) != writer);
-        Ok(ranking)
+        let holders = self.known_claims(repository);
+        let candidates = readers.map(|member| Candidate {
+            node: member.node,
+            position: member.position,
+            zone: &member.zone,
+            is_crowded: self.standings.of(member).is_crowded && !holders.contains(&member.node),
+        });
+        let (node, zone) = (self.discovery.id(), &*self.sharing.settings.zone);
+        let own = Candidate { node, position: self.position, zone, is_crowded: false };
+        let candidates = candidates.chain((!self.copies.is_leaving() && !self.is_cache()).then_some(own));
+        Ok((placement::rank(position(repository), writer, candidates.collect()), writer))
+    }
+
+    /// The members that are known to have a repository.
+    fn known_claims(&self, repository: &RepositoryName) -> BTreeSet<NodeId> {
+        let mut holders = self.last_holders(repository);
+        if let Some(tracked) = lock(&self.copies.tracker).repositories.get(repository) {
+            holders.extend(
+                tracked.replicas.iter().filter(|(_, one)| one.proof.is_some()).map(|(node, _)| *node),
+            );
+        }
+        holders
+    }
+
+    /// Connects to those of the members that a lookup has named which may become keepers of a repository.
+    pub(crate) async fn meet_keepers(&self, repository: &RepositoryName, named: &[NodeId]) {
+        let mut members = self.present();
+        let new: BTreeSet<NodeId> =
+            named.iter().copied().filter(|node| self.discovery.member(node).is_none()).collect();
+        for node in &new {
+            let mut member = self.member(node);
+            // Whether it may read the repository is checked once it has described itself.
+            member.accounts = true;
+            members.insert(*node, member);
+        }
+        let Ok((ranking, _)) = self.ranking(repository, &members) else { return };
+        // One more, in case a keeper refuses or the writer is not known yet.
+        let first = ranking.nodes.iter().take(self.sharing.settings.copies + 1);
+        join_all(first.filter(|node| new.contains(node)).map(|node| self.discovery.reach(node))).await;
+    }
+
+    /// Whether this node has lately met the members closest to a repository.
+    fn is_placed(&self, repository: &RepositoryName) -> bool {
+        let located_at =
+            lock(&self.copies.tracker).repositories.get(repository).and_then(|one| one.located_at);
+        let at = located_at.max(self.claims.registered_at(repository));
+        at.is_some_and(|at| self.runtime.clock.monotonic() < at + CONFIRMED_EVERY)
+    }
+
+    /// Whether a cache has nothing of a repository that it must hand over. If so, notes that.
+    fn exempt(&self, repository: &RepositoryName) -> bool {
+        let Some(view) = self.registry.snapshot().ok().filter(|_| self.is_pure_cache) else { return false };
+        if self.has_own_changes(repository).unwrap_or(true) {
+            return false;
+        }
+        let mut tracker = lock(&self.copies.tracker);
+        let tracked = tracker.repositories.entry(repository.clone()).or_default();
+        // After a later change it is scheduled again.
+        if tracked.changed <= view.index() {
+            (tracked.is_exempt, tracked.is_settled, tracked.is_handed_over) = (true, true, true);
+        }
+        true
+    }
+
+    /// Looks for the members closest to a repository, and then checks it again.
+    fn locate(self: &Arc<Self>, repository: &RepositoryName) {
+        let mut tracker = lock(&self.copies.tracker);
+        if std::mem::replace(
+            &mut tracker.repositories.entry(repository.clone()).or_default().is_locating,
+            true,
+        ) {
+            return;
+        }
+        tracker.active += 1;
+        let (running, repository) = (self.clone(), repository.clone());
+        self.spawn("find the keepers", async move {
+            running.look_up(Subject::new(&repository, Some(&[]), Purpose::Register)).await;
+            {
+                let mut tracker = lock(&running.copies.tracker);
+                tracker.active -= 1;
+                let tracked = tracker.schedule(&repository, Duration::ZERO);
+                (tracked.is_locating, tracked.located_at) = (false, Some(running.runtime.clock.monotonic()));
+            }
+            running.copies.progress.send_replace(());
+        });
     }
 
     /// Starts an offer to each keeper of a repository whose proof is missing or outdated.
     fn replicate(self: &Arc<Self>, repository: &RepositoryName, members: &Members) {
+        if !self.needs_copies(repository) {
+            lock(&self.copies.tracker).repositories.remove(repository);
+            return;
+        }
+        if self.exempt(repository) {
+            return;
+        }
+        if !self.is_placed(repository) {
+            return self.locate(repository);
+        }
         let now = self.runtime.clock.monotonic();
         let ranking = self.ranking(repository, members);
         let mut tracker = lock(&self.copies.tracker);
-        if !self.needs_copies(repository) {
-            tracker.repositories.remove(repository);
-            return;
-        }
-        let Ok(ranking) = ranking else {
+        let Ok((ranking, writer)) = ranking else {
             tracker.schedule(repository, now + RETRY_MAX);
             return;
         };
         let tracked = tracker.repositories.entry(repository.clone()).or_default();
-        (tracked.is_keeper, tracked.is_settled) = (false, true);
-        let (mut keepers, mut chosen, mut offers, mut next) =
-            (0, Vec::new(), Vec::new(), now + CONFIRMED_EVERY);
-        for node in ranking {
-            if keepers == self.sharing.settings.copies {
-                break;
-            }
-            let Some(member) = members.get(&node) else {
-                tracked.is_keeper = true;
-                keepers += 1;
-                continue;
-            };
-            chosen.push(node);
-            let replica = tracked.replicas.entry(node).or_default();
+        let (mut offers, mut next) = (Vec::new(), now + CONFIRMED_EVERY);
+        let plan = placement::plan(&ranking.nodes, self.sharing.settings.copies, |node| {
+            let Some(member) = members.get(node) else { return CopyState::Own };
+            let replica = tracked.replicas.entry(*node).or_default();
             let proof = replica.proof.as_ref().filter(|proof| proof.covers(member, tracked.changed));
-            let is_awaited = proof.is_none() && member.connected && replica.failures < FAILURES_MAX;
-            keepers += usize::from(proof.is_some() || is_awaited);
-            tracked.is_settled &= !is_awaited;
-            if !member.connected || member.protocol == 0 || replica.is_active {
-                continue;
+            if (member.idle || member.connected && member.protocol > 0) && !replica.is_active {
+                let due = proof.map_or(Duration::ZERO, Proof::due).max(replica.retry_at);
+                if due <= now {
+                    replica.is_active = true;
+                    offers.push((member.clone(), replica.proof.clone()));
+                } else {
+                    next = next.min(due);
+                }
             }
-            let due = proof.map_or(Duration::ZERO, Proof::due).max(replica.retry_at);
-            if due <= now {
-                replica.is_active = true;
-                offers.push((member.clone(), replica.proof.clone()));
-            } else {
-                next = next.min(due);
+            match proof {
+                Some(_) => CopyState::Proven,
+                None if member.is_reachable() && replica.failures < FAILURES_MAX => CopyState::Awaited,
+                None => CopyState::Unavailable,
             }
+        });
+        let role = (plan.is_keeper, plan.is_full && !plan.is_keeper && !plan.is_waiting);
+        if role != (tracked.is_keeper, tracked.is_handed_over) {
+            self.claims.note_change(repository);
         }
+        (tracked.is_keeper, tracked.is_handed_over) = role;
+        (tracked.is_settled, tracked.writer) = (!plan.is_waiting, writer);
+        let is_within = plan.is_full && plan.chosen.len() < placement::WINDOW;
+        tracked.reach = is_within.then(|| (position(repository), ranking.horizon));
         // Other members may remove their copies as surplus.
-        tracked.replicas.retain(|node, replica| replica.is_active || chosen.contains(node));
+        tracked.replicas.retain(|node, replica| replica.is_active || plan.chosen.contains(node));
         tracker.schedule(repository, next);
         tracker.active += offers.len();
         drop(tracker);
@@ -417,7 +563,7 @@ impl Running {
         member: Member,
         earlier: Option<Proof>,
     ) {
-        let (is_first, was_leaving) = (earlier.is_none(), self.copies.is_leaving());
+        let was_leaving = self.copies.is_leaving();
         let proof = self.prove(&member, &repository, earlier).await;
         let now = self.runtime.clock.monotonic();
         {
@@ -442,10 +588,6 @@ impl Running {
             };
         }
         self.copies.progress.send_replace(());
-        if is_first && self.connected().len() > ASK_ALL_MAX {
-            // Closer members may exist that are not connected yet. They become keepers once they are.
-            self.look_up_holders(&repository).await;
-        }
     }
 }
 

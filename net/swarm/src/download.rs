@@ -245,8 +245,25 @@ async fn find(
     digest: &Digest,
     without: &[NodeId],
 ) -> Result<Option<(Member, u64)>, SourceError> {
-    let mut members = running.holders(repository).await;
-    members.retain(|member| !without.contains(&member.node));
+    let mut search = running.search(repository, running.stated(repository, digest).is_some());
+    let (mut absent, mut failed) = (false, None);
+    while let Some(mut members) = search.next().await {
+        members.retain(|member| !without.contains(&member.node));
+        match find_among(running, repository, digest, members).await {
+            Ok(None) => absent = true,
+            Err(error) => failed = Some(error),
+            found => return found,
+        }
+    }
+    failed.filter(|_| !absent && !running.was_answered(repository)).map_or(Ok(None), Err)
+}
+
+async fn find_among(
+    running: &Arc<Running>,
+    repository: &RepositoryName,
+    digest: &Digest,
+    mut members: Vec<Member>,
+) -> Result<Option<(Member, u64)>, SourceError> {
     let weight = |member: &Member| (running.suspects.weight(digest, &member.node), !running.is_near(member));
     members.sort_by_key(weight);
     let ask = async |member: &Member| {

@@ -6,7 +6,8 @@ use serde::de::DeserializeOwned;
 use crate::copies::expiries::Expiries;
 use crate::state::{FormerToken, parse_members};
 use crate::wire::{
-    Change, Changes, CopyRequest, FetchRequest, Heartbeat, HeartbeatReply, Names, Offer, Receipt, Rotation,
+    Change, Changes, CopyRequest, FetchRequest, HandedClaim, Heartbeat, HeartbeatReply, Names, Offer,
+    Receipt, Rotation, Summary,
 };
 use crate::{BesideAddress, Token};
 
@@ -40,6 +41,8 @@ fn message(bytes: &[u8]) {
     round_trip::<Names>(bytes);
     round_trip::<CopyRequest>(bytes);
     round_trip::<FetchRequest>(bytes);
+    round_trip::<Vec<HandedClaim>>(bytes);
+    round_trip::<Summary>(bytes);
     round_trip::<Rotation>(bytes);
 }
 

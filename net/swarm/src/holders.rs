@@ -1,41 +1,103 @@
-//! Chooses the members to ask for a repository.
+//! Chooses the members to ask for content of a repository.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
-use dockless_runtime::timeout;
-use dockless_transport::Member;
+use dockless_overlay::table::closest;
+use dockless_overlay::{ANSWERS_REUSED_FOR, ASKED_MAX, Claim, Findings, Position, Purpose};
+use dockless_runtime::{Lru, timeout};
+use dockless_transport::{DIRECTORIES, Member};
+use futures_util::future::join_all;
 
+use crate::directory::{key_of, position};
+use crate::lookup::Subject;
 use crate::swarm::Running;
+use crate::wire::Standing;
 
-/// With up to this many connected members, all are asked. That costs each of them some 50 µs, and makes announcements
-/// unnecessary.
-pub(crate) const ASK_ALL_MAX: usize = 32;
+/// How long the holders that a lookup has found are asked before a new lookup is made.
+const KNOWN_FOR: Duration = Duration::from_secs(60);
 
-/// In a larger swarm, the time limit for a lookup of further members.
-const LOOKUP_MAX: Duration = Duration::from_millis(300);
+/// The number of repositories whose holders are remembered.
+const REMEMBERED_MAX: usize = 2_000;
 
-/// The maximum number of members that are asked there.
-const FOUND_MAX: usize = 12;
-
-/// The number of close members that are asked there besides the keepers, since new keepers may not have their copies yet.
-const FORMER_KEEPERS: usize = 4;
+/// The time limit for a lookup of provider records, and the number of providers that are asked.
+const PROVIDERS_WITHIN: Duration = Duration::from_millis(300);
+const PROVIDERS_MAX: usize = 12;
 
 /// How long only the likeliest member is asked, before all others are.
 pub(crate) const ASKED_ALONE_FOR: Duration = Duration::from_millis(200);
 
-/// The key under which members announce that they have a repository.
-pub(crate) fn key_of(repository: &RepositoryName) -> Vec<u8> {
-    format!("repository:{repository}").into_bytes()
+/// The result of the last lookup of each repository, and when it began.
+pub(crate) struct Located(Lru<RepositoryName, (Duration, Arc<Findings>)>);
+
+impl Default for Located {
+    fn default() -> Self {
+        Self(Lru::new(REMEMBERED_MAX))
+    }
+}
+
+/// The members that are asked for content, in the order of their cost.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Circle {
+    /// Those that offer it, or that an earlier lookup has found.
+    Known,
+    /// Those that the directory names now.
+    Listed,
+    /// Any near members, which may have it in another repository or from an upload.
+    Near,
+    Done,
+}
+
+/// A search for content that widens until it is found.
+pub(crate) struct Search<'a> {
+    running: &'a Running,
+    repository: &'a RepositoryName,
+    is_expected: bool,
+    next: Circle,
+    asked: BTreeSet<NodeId>,
+}
+
+impl Search<'_> {
+    /// The next members to ask; `None` if there are no more.
+    pub(crate) async fn next(&mut self) -> Option<Vec<Member>> {
+        let Self { running, repository, is_expected, .. } = *self;
+        // A member that has only pulled has nothing of which the keepers do not know.
+        let least = (!is_expected).then_some(Claim::Engine);
+        loop {
+            let (mut members, next) = match self.next {
+                Circle::Known => (running.known_holders(repository, least).await, Circle::Listed),
+                Circle::Listed => (running.listed_holders(repository, least).await, Circle::Near),
+                Circle::Near if is_expected => (running.near_members(), Circle::Done),
+                Circle::Near | Circle::Done => return None,
+            };
+            self.next = next;
+            members.retain(|member| self.asked.insert(member.node));
+            if !members.is_empty() {
+                return Some(members);
+            }
+        }
+    }
 }
 
 impl Running {
-    /// The connected members, the nearest ones first.
+    /// The reachable members: connected ones before idle ones, and the nearest first.
     pub(crate) fn connected(&self) -> Vec<Member> {
-        let mut members = self.discovery.members();
-        members.retain(|member| member.connected);
-        members.sort_by_key(|member| (!self.is_near(member), member.round_trip.unwrap_or(Duration::MAX)));
+        let mut members = self.discovery.select(|member| member.is_reachable().then(|| member.clone()));
+        self.sort_by_nearness(&mut members);
+        members
+    }
+
+    fn sort_by_nearness(&self, members: &mut [Member]) {
+        members
+            .sort_by_key(|one| (!self.is_near(one), !one.connected, one.round_trip.unwrap_or(Duration::MAX)));
+    }
+
+    fn near_members(&self) -> Vec<Member> {
+        let mut members = self.connected();
+        members.truncate(ASKED_MAX);
         members
     }
 
@@ -58,59 +120,172 @@ impl Running {
         members: &'a [Member],
     ) -> Option<&'a Member> {
         let node = self.likeliest.get(repository)?;
-        members.iter().find(|member| member.node == node && member.connected)
-    }
-
-    /// Members that may have content of a repository.
-    pub(crate) async fn holders(&self, repository: &RepositoryName) -> Vec<Member> {
-        let mut members = self.connected();
-        let mut nodes = self.asked.changing(repository, self.runtime.clock.monotonic());
-        if members.len() > ASK_ALL_MAX {
-            members.clear();
-            // These may be far from the key and not have announced the repository yet.
-            let senders = self.copies.senders(repository);
-            nodes.extend(self.likeliest.get(repository));
-            nodes.extend(&senders);
-            if senders.is_empty() {
-                nodes.extend(self.look_up_holders(repository).await);
-            } else {
-                nodes.extend(self.close_members(repository));
-            }
-        } else {
-            nodes.extend(self.copies.senders(repository));
-            nodes.retain(|node| self.discovery.member(node).is_none() && !self.membership.has_left(node));
-        }
-        nodes.remove(&self.discovery.id());
-        members.extend(nodes.iter().map(|node| self.member(node)));
-        members
+        members.iter().find(|member| member.node == node && member.is_reachable())
     }
 
     /// A member by its id, even if nothing else is known of it.
     pub(crate) fn member(&self, node: &NodeId) -> Member {
-        self.discovery.member(node).unwrap_or_else(|| Member::new(*node))
+        self.discovery.member_or_introduced(node)
     }
 
-    fn close_members(&self, repository: &RepositoryName) -> Vec<NodeId> {
-        self.discovery.closest_connected(&key_of(repository), self.sharing.settings.copies + FORMER_KEEPERS)
+    /// Begins a search for a digest or tag. It `is_expected` if something refers to it, unlike most that clients ask
+    /// for before they push.
+    pub(crate) fn search<'a>(&'a self, repository: &'a RepositoryName, is_expected: bool) -> Search<'a> {
+        let is_expected = is_expected || self.asked.is_pushing(repository, self.runtime.clock.monotonic());
+        Search { running: self, repository, is_expected, next: Circle::Known, asked: BTreeSet::new() }
     }
 
-    /// The members close to the key of a repository, and some that announced it. The lookup also connects to close members.
-    pub(crate) async fn look_up_holders(&self, repository: &RepositoryName) -> Vec<NodeId> {
-        let key = key_of(repository);
-        let mut nodes = self.close_members(repository);
-        let search = async {
-            let mut found = self.discovery.find(&key).await;
-            while nodes.len() < FOUND_MAX
-                && let Some(node) = found.recv().await
-            {
-                if !nodes.contains(&node) {
+    /// Members that may have content of a repository.
+    pub(crate) async fn holders(&self, repository: &RepositoryName) -> Vec<Member> {
+        self.listed_holders(repository, None).await
+    }
+
+    /// Members that may have tags or referrers of a repository that the others lack.
+    pub(crate) async fn sources_of_names(&self, repository: &RepositoryName) -> Vec<Member> {
+        self.listed_holders(repository, Some(Claim::Engine)).await
+    }
+
+    /// When the last lookup of a repository began, unless it found members that are changing it.
+    pub(crate) fn reusable_since(&self, repository: &RepositoryName) -> Option<Duration> {
+        self.located.0.get(repository).filter(|(_, found)| found.writers.is_empty()).map(|(at, _)| at)
+    }
+
+    /// Members that may be receiving a blob of a repository, or have it: those that were seen with it, then any near ones.
+    pub(crate) async fn exchange_partners(&self, repository: &RepositoryName) -> Vec<Member> {
+        let mut members = self.known_holders(repository, None).await;
+        let mut others = self.near_members();
+        others.retain(|other| members.iter().all(|member| member.node != other.node));
+        members.extend(others);
+        members
+    }
+
+    pub(crate) fn note_holders(&self, repository: &RepositoryName, found: &Findings, begun: Duration) {
+        self.located.0.insert(repository.clone(), (begun, Arc::new(found.clone())));
+    }
+
+    /// Whether the last lookup of a repository found so many readers that this node need not add to them.
+    pub(crate) fn is_hot(&self, repository: &RepositoryName) -> bool {
+        self.located.0.get(repository).is_some_and(|(_, found)| found.is_hot || found.lease.is_some())
+    }
+
+    /// Whether a member that has nothing of a repository answered its last lookup.
+    pub(crate) fn was_answered(&self, repository: &RepositoryName) -> bool {
+        let found = self.located_within(repository, KNOWN_FOR);
+        found.is_some_and(|found| found.answered.iter().any(|node| !found.holders.contains_key(node)))
+    }
+
+    /// The holders that the last lookup of a repository has found.
+    pub(crate) fn last_holders(&self, repository: &RepositoryName) -> BTreeSet<NodeId> {
+        self.located
+            .0
+            .get(repository)
+            .map(|(_, found)| found.holders.keys().copied().collect())
+            .unwrap_or_default()
+    }
+
+    fn located_within(&self, repository: &RepositoryName, age: Duration) -> Option<Arc<Findings>> {
+        let (at, found) = self.located.0.get(repository)?;
+        (self.runtime.clock.monotonic() < at + age).then_some(found)
+    }
+
+    async fn known_holders(&self, repository: &RepositoryName, least: Option<Claim>) -> Vec<Member> {
+        let senders = self.copies.senders(repository);
+        match self.located_within(repository, KNOWN_FOR) {
+            // The keepers of a hot repository are spared as long as its other readers can serve.
+            Some(found) if found.lease.is_some() && least.is_none() => {
+                self.members_of(found.readers.iter().chain(&found.answered).copied().collect())
+            }
+            Some(found) => self.holders_in(repository, &found, least).await,
+            None => self.members_of(senders.into_iter().collect()),
+        }
+    }
+
+    async fn listed_holders(&self, repository: &RepositoryName, least: Option<Claim>) -> Vec<Member> {
+        let recent =
+            self.located_within(repository, ANSWERS_REUSED_FOR).filter(|found| found.lease.is_none());
+        let found = match recent {
+            Some(found) => found,
+            None => Arc::new(self.look_up(Subject::new(repository, Some(&[]), Purpose::Locate)).await.found),
+        };
+        let mut members = self.holders_in(repository, &found, least).await;
+        if self.unregistered(|_| false).len() > ASKED_MAX {
+            let mut providers = self.providers_of_earlier_releases(repository).await;
+            providers.retain(|node| members.iter().all(|member| member.node != *node));
+            members.extend(providers.iter().map(|node| self.member(node)));
+        }
+        members
+    }
+
+    /// The holders with at least a claim, or with `None` also readers, and the members of which the directory cannot know.
+    async fn holders_in(
+        &self,
+        repository: &RepositoryName,
+        found: &Findings,
+        least: Option<Claim>,
+    ) -> Vec<Member> {
+        let has_keeper = found.holders.values().any(|claim| *claim >= Claim::Replica);
+        let claimed = found.holders.iter().filter(|(_, claim)| !has_keeper || Some(**claim) >= least);
+        let claimed: BTreeSet<NodeId> = claimed.map(|(node, _)| *node).collect();
+        let mut nodes = claimed.clone();
+        nodes.extend(found.readers.iter().filter(|_| least.is_none()).take(ASKED_MAX / 2));
+        nodes.extend(found.writers.iter().copied().chain(self.writers(repository)));
+        nodes.extend(self.copies.senders(repository).into_iter().chain(self.likeliest.get(repository)));
+        let unlisted = self.unregistered(|standing| standing.has_engines);
+        nodes.extend(closest(position(repository), unlisted.into_iter(), ASKED_MAX));
+        // A silent holder is worth waiting for if there is no other.
+        let silent = self.standings.silent();
+        let has_other = claimed.iter().any(|node| !silent.contains(node))
+            || self.claim(repository) >= Some(Claim::Replica);
+        nodes.retain(|node| !silent.contains(node) || !has_other && claimed.contains(node));
+        // Whether their tags are trusted depends on their descriptions.
+        let engines =
+            found.holders.iter().filter(|(node, claim)| **claim == Claim::Engine && nodes.contains(node));
+        join_all(engines.map(|(node, _)| self.discovery.reach(node))).await;
+        self.members_of(nodes)
+    }
+
+    /// The members with some ids, nearest first, without those that are known to be gone.
+    fn members_of(&self, mut nodes: BTreeSet<NodeId>) -> Vec<Member> {
+        nodes.remove(&self.discovery.id());
+        nodes.retain(|node| {
+            self.discovery.member(node).map_or(!self.membership.has_left(node), |one| one.is_reachable())
+        });
+        let mut members: Vec<Member> = nodes.iter().map(|node| self.member(node)).collect();
+        self.sort_by_nearness(&mut members);
+        members
+    }
+
+    /// The connected members that have not said that all they hold is registered, and those for which `also` is true.
+    /// Members of earlier releases never say it.
+    pub(crate) fn unregistered(&self, also: impl Fn(Standing) -> bool) -> Vec<(NodeId, Position)> {
+        self.discovery.select(|member| {
+            let standing = member.connected.then(|| self.standings.of(member))?;
+            (!standing.is_registered || also(standing)).then_some((member.node, member.position))
+        })
+    }
+
+    /// Whether a member is connected whose release finds holders by Kademlia provider records.
+    pub(crate) fn has_earlier_releases(&self) -> bool {
+        let is_earlier = |member: &Member| member.connected && (1..DIRECTORIES).contains(&member.protocol);
+        !self.discovery.select(|member| is_earlier(member).then_some(())).is_empty()
+    }
+
+    /// Members of such releases that have announced a repository, for when there are too many to ask all.
+    pub(crate) async fn providers_of_earlier_releases(&self, repository: &RepositoryName) -> Vec<NodeId> {
+        let mut nodes = Vec::new();
+        if self.has_earlier_releases() {
+            let search = async {
+                let mut found = self.discovery.find(&key_of(repository)).await;
+                while nodes.len() < PROVIDERS_MAX
+                    && let Some(node) = found.recv().await
+                {
                     nodes.push(node);
                 }
-            }
-        };
-        // The members found until then are enough. A complete lookup would wait long for members that do not respond.
-        let _ = timeout(&*self.runtime.clock, LOOKUP_MAX, search).await;
-        nodes.extend(self.close_members(repository));
+            };
+            // A complete lookup would wait long for members that do not respond.
+            let _ = timeout(&*self.runtime.clock, PROVIDERS_WITHIN, search).await;
+        }
+        nodes.retain(|node| *node != self.discovery.id());
         nodes
     }
 }

@@ -5,11 +5,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dockless_meta::NodeId;
+use dockless_overlay::Position;
 use dockless_runtime::Lru;
-use dockless_transport::Member;
+use dockless_transport::{DIRECTORIES, Member};
 use futures_util::future::join_all;
 
-use crate::client::post;
+use crate::client::{PeerError, post};
 use crate::lock;
 use crate::swarm::{Running, Swarm};
 use crate::wire::{Heartbeat, HeartbeatReply, OFFERS_AND_HEARTBEATS};
@@ -20,7 +21,10 @@ const HEARTBEAT_EVERY: Duration = Duration::from_secs(3);
 /// The number of members closest to its id that get every heartbeat of a node. A clone chooses the same ones.
 const WITNESSES: usize = 2;
 
-/// The number of departures and senders that are remembered: as many as members.
+/// The number of members of unknown standing, and of silent ones, that get each heartbeat.
+const UNCERTAIN_MAX: usize = 16;
+
+/// The number of departures and senders that are remembered.
 const REMEMBERED_MAX: usize = 1_000;
 
 /// The number of starts of one member that a witness compares.
@@ -36,6 +40,29 @@ pub(crate) struct Membership {
     witnessed: Lru<NodeId, Arc<Mutex<Witness>>>,
     /// The last sequence number from each member, by its instance.
     echoes: Lru<u64, u64>,
+}
+
+/// The storage members as they were when a task last looked: position, session, reachability and protocol.
+#[derive(Default)]
+pub(crate) struct Sessions(BTreeMap<NodeId, (Position, u64, bool, u32)>);
+
+impl Sessions {
+    /// The storage members that have come, gone or changed since the last call.
+    pub(crate) fn changed<'a>(
+        &mut self,
+        members: impl Iterator<Item = &'a Member>,
+    ) -> Vec<(NodeId, Position)> {
+        let state =
+            |one: &Member| (one.node, (one.position, one.session_ms, one.is_reachable(), one.protocol));
+        let before = std::mem::replace(&mut self.0, members.filter(|one| !one.is_cache).map(state).collect());
+        let new = self.0.iter().filter(|(node, state)| before.get(node) != Some(state));
+        let gone = before.iter().filter(|(node, _)| !self.0.contains_key(node));
+        new.chain(gone).map(|(node, (position, ..))| (*node, *position)).collect()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 }
 
 /// The heartbeats that arrived with one key.
@@ -124,7 +151,7 @@ impl Running {
         let searches_lan = self.sharing.settings.mdns
             && self.joined_at.is_some_and(|at| self.runtime.clock.monotonic() < at + FOUND_ON_LAN_WITHIN);
         let has_met_others = !lock(&self.membership.departed).is_empty();
-        self.discovery.members().is_empty()
+        self.discovery.select(|_| Some(())).is_empty()
             && (has_met_others || !(searches_lan || self.discovery.expects_members()))
     }
 
@@ -156,6 +183,7 @@ impl Running {
     pub(crate) fn on_heartbeat(&self, node: &NodeId, heartbeat: &Heartbeat) -> HeartbeatReply {
         let is_current = heartbeat.departed == self.membership.checksum();
         let departed = if is_current { BTreeMap::new() } else { self.membership.departed() };
+        let standing = self.standing(self.discovery.member(node).as_ref());
         let witness = self.membership.witnessed.get_or_insert_with(node, 0, Arc::default);
         let mut witness = lock(&witness);
         let is_clone = if *node == self.discovery.id() {
@@ -163,7 +191,7 @@ impl Running {
         } else {
             witness.is_clone(heartbeat.instance, heartbeat.echo)
         };
-        HeartbeatReply { sequence: witness.sequence, is_clone, departed }
+        HeartbeatReply { sequence: witness.sequence, is_clone, departed, standing }
     }
 
     fn heartbeat_receivers(&self) -> Vec<Member> {
@@ -172,7 +200,7 @@ impl Running {
         members
     }
 
-    /// Sends a heartbeat to the witnesses and to one more member in turn. Returns whether this node is a clone.
+    /// Sends a heartbeat to the witnesses, to one more member in turn, and to those of uncertain standing. Returns whether this node is a clone.
     async fn heartbeat(&self, round: usize) -> bool {
         let request = |echo| {
             let (instance, departed) = (self.discovery.instance(), self.membership.checksum());
@@ -180,17 +208,32 @@ impl Running {
         };
         let members = self.heartbeat_receivers();
         let nodes = members.iter().map(|member| member.node);
-        let mut chosen = self.discovery.closest_of(&self.discovery.id().0, nodes, WITNESSES);
+        let witnesses = self.discovery.closest_of(&self.discovery.id().0, nodes, WITNESSES);
+        let mut chosen = witnesses.clone();
         chosen.extend(round.checked_rem(members.len()).map(|turn| members[turn].node));
+        chosen.extend(self.standings.silent().into_iter().take(UNCERTAIN_MAX));
+        let uncertain =
+            members.iter().filter(|one| one.protocol >= DIRECTORIES && !self.standings.of(one).is_registered);
+        chosen.extend(uncertain.take(UNCERTAIN_MAX).map(|member| member.node));
+        let witnesses = &witnesses;
         let sending =
             members.iter().filter(|member| chosen.contains(&member.node)).map(|member| async move {
-                let echo = self.membership.echoes.get(&member.instance).unwrap_or(0);
-                let (_, body) =
-                    self.client.ask(&member.node, request(echo), HEARTBEAT_EVERY).await.ok()??;
-                let reply: HeartbeatReply = serde_json::from_slice(&body).ok()?;
+                let request = request(self.membership.echoes.get(&member.instance).unwrap_or(0));
+                let answer = if witnesses.contains(&member.node) {
+                    self.client.ask(&member.node, request, HEARTBEAT_EVERY).await
+                } else {
+                    self.client.ask_in_passing(&member.node, request, HEARTBEAT_EVERY).await
+                };
+                match answer {
+                    Err(PeerError::TooLate(_)) => self.standings.note_silence(member.node),
+                    _ => self.standings.note_heard(&member.node),
+                }
+                let reply: HeartbeatReply = serde_json::from_slice(&answer.ok()??.1).ok()?;
                 self.membership.echoes.insert(member.instance, reply.sequence);
+                self.standings.note(member, reply.standing);
                 Some(reply)
             });
+        self.client.close_unused();
         let mut replies = join_all(sending).await;
         // If all machines are clones of one, there is no witness.
         for stream in self.discovery.connect_to_own_key().await {

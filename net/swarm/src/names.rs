@@ -1,40 +1,30 @@
 //! Asks other members for newer changes of tags and manifests.
 
-use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use dockless_meta::{NameChange, NodeId};
 use dockless_oci::{Digest, Index, Reference, RepositoryName};
+use dockless_overlay::{ANSWERS_REUSED_FOR, ASKED_MAX, Leasing, Purpose};
 use dockless_registry::{Error, Freshness, Names};
 use dockless_runtime::timeout;
 use dockless_transport::Member;
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
 use crate::absence::Coverage;
 use crate::client::PeerError;
-use crate::clocks;
+use crate::directory::position;
+use crate::lookup::{ANSWER_MAX, Subject};
 use crate::swarm::{RECONNECTING, Running, Swarm};
-use crate::wire::{Change, Changes};
-
-/// How long a pull waits for other members' answers about a tag. On a LAN they answer in a millisecond. Members that
-/// are slower are ignored.
-const ANSWERS_MAX: Duration = Duration::from_millis(500);
-
-/// How long a pull waits if nothing is known of the tag so far, which a busy member may have, and for members that have
-/// announced a change. Lists of signatures wait as long.
-const NEEDED_ANSWERS_MAX: Duration = Duration::from_secs(3);
-
-/// How long answers are reused: clients request the same tag several times in one pull.
-const REUSED_FOR: Duration = Duration::from_secs(1);
+use crate::wire::{Change, Changes, Entry};
+use crate::{clocks, lock};
 
 /// The maximum number of names whose answers are kept.
 const REMEMBERED_MAX: usize = 10_000;
-
-/// The maximum number of members that a query asks in addition, because others name them as writers.
-pub(crate) const WRITERS_MAX: usize = 8;
 
 /// The maximum number of referrers of a manifest that are copied when a client lists them; images have a few signatures
 /// and SBOMs.
@@ -43,9 +33,8 @@ const REFERRERS_MAX: usize = 100;
 /// How long listing referrers waits for them to be copied.
 const REFERRERS_WITHIN: Duration = Duration::from_secs(5);
 
-/// How long answers about a repository are not reused after another member announced changes there: longer than the
-/// rest of any push takes.
-const CHANGING_FOR: Duration = Duration::from_secs(60);
+/// How long a change on this node may take after its announcement.
+const PUSHING_FOR: Duration = Duration::from_secs(60);
 
 /// How soon after its announcement another member has pushed or deleted a manifest.
 const DONE_WITHIN: Duration = Duration::from_secs(2);
@@ -61,10 +50,12 @@ pub(crate) struct RecentQueries(Mutex<Memory>);
 struct Memory {
     /// When members were asked about a name, or about all names of a repository, and whether they answered.
     answered: HashMap<(RepositoryName, Option<Reference>), (Duration, Freshness)>,
-    /// Until when names of a repository may be changing, and the members that change them.
-    changing: HashMap<RepositoryName, (Duration, BTreeSet<NodeId>)>,
-    /// Manifests that another member is about to push or delete, and when it announced that.
-    manifests: HashMap<(RepositoryName, Digest), Duration>,
+    /// Names that another member is about to change, and when it announced that.
+    expected: HashMap<(RepositoryName, Reference), Duration>,
+    /// When this node last announced a change that is not done yet.
+    pushing: HashMap<RepositoryName, Duration>,
+    /// Manifests that this node may be about to delete, and when it announced that.
+    deleting: BTreeMap<(RepositoryName, Digest), Duration>,
 }
 
 impl RecentQueries {
@@ -74,13 +65,10 @@ impl RecentQueries {
         names: Option<&[Reference]>,
         now: Duration,
     ) -> Option<Freshness> {
-        let memory = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if memory.changing.get(repository).is_some_and(|(until, _)| *until > now) {
-            return None;
-        }
+        let memory = lock(&self.0);
         let one = |name: Option<&Reference>| {
             let (at, freshness) = memory.answered.get(&(repository.clone(), name.cloned()))?;
-            (now.saturating_sub(*at) < REUSED_FOR).then_some(*freshness)
+            (now.saturating_sub(*at) < ANSWERS_REUSED_FOR).then_some(*freshness)
         };
         if let Some(freshness) = one(None) {
             return Some(freshness);
@@ -97,9 +85,9 @@ impl RecentQueries {
         now: Duration,
         freshness: Freshness,
     ) {
-        let mut memory = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut memory = lock(&self.0);
         if memory.answered.len() >= REMEMBERED_MAX {
-            memory.answered.retain(|_, (at, _)| now.saturating_sub(*at) < REUSED_FOR);
+            memory.answered.retain(|_, (at, _)| now.saturating_sub(*at) < ANSWERS_REUSED_FOR);
         }
         let names: Vec<Option<Reference>> =
             names.map_or_else(|| vec![None], |names| names.iter().cloned().map(Some).collect());
@@ -108,60 +96,54 @@ impl RecentQueries {
         }
     }
 
-    /// Another member is about to change names of a repository, so previous answers are no longer valid.
-    pub(crate) fn changes(&self, member: &NodeId, repository: &RepositoryName, now: Duration) {
-        let mut memory = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if memory.changing.len() >= REMEMBERED_MAX {
-            memory.changing.retain(|_, (until, _)| *until > now);
+    /// This node is about to change names.
+    fn begins_change(&self, repository: &RepositoryName, names: &[Reference], now: Duration) {
+        let mut memory = lock(&self.0);
+        memory.pushing.retain(|_, at| now < *at + PUSHING_FOR);
+        memory.pushing.insert(repository.clone(), now);
+        if let [Reference::Digest(digest)] = names {
+            memory.deleting.retain(|_, at| now < *at + PUSHING_FOR);
+            memory.deleting.insert((repository.clone(), digest.clone()), now);
         }
-        let (until, members) = memory.changing.entry(repository.clone()).or_default();
-        if *until <= now {
-            members.clear();
-        }
-        *until = now + CHANGING_FOR;
-        members.insert(*member);
     }
 
-    /// The members that may be changing names of a repository.
-    pub(crate) fn changing(&self, repository: &RepositoryName, now: Duration) -> BTreeSet<NodeId> {
-        let memory = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let changing = memory.changing.get(repository).filter(|(until, _)| *until > now);
-        changing.map(|(_, members)| members.clone()).unwrap_or_default()
+    /// This node has changed names. Returns the manifests that `is_done` is true for, of those that it announced alone.
+    fn ends_change(&self, repository: &RepositoryName, is_done: impl Fn(&Digest) -> bool) -> Vec<Digest> {
+        let mut memory = lock(&self.0);
+        memory.pushing.remove(repository);
+        let done = memory.deleting.extract_if(.., |(of, digest), _| of == repository && is_done(digest));
+        done.map(|((_, digest), _)| digest).collect()
     }
 
-    /// Another member is about to push or delete a manifest.
-    pub(crate) fn puts_or_deletes(&self, repository: &RepositoryName, digest: &Digest, now: Duration) {
-        let mut memory = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Whether a manifest is being pushed to this node, whose layers may have been uploaded to any member.
+    pub(crate) fn is_pushing(&self, repository: &RepositoryName, now: Duration) -> bool {
+        lock(&self.0).pushing.get(repository).is_some_and(|at| now < *at + PUSHING_FOR)
+    }
+
+    /// Another member is about to change a name, and may not send the result.
+    pub(crate) fn expect(&self, repository: &RepositoryName, name: &Reference, now: Duration) {
+        let mut memory = lock(&self.0);
         // If there are too many, this node learns of the rest later, like nodes that were away.
-        if memory.manifests.len() < REMEMBERED_MAX {
-            memory.manifests.insert((repository.clone(), digest.clone()), now);
+        if memory.expected.len() < REMEMBERED_MAX {
+            memory.expected.insert((repository.clone(), name.clone()), now);
         }
     }
 
-    /// Removes and returns manifests that should have been pushed or deleted by now.
-    fn take_done(&self, now: Duration) -> Vec<(RepositoryName, Digest)> {
-        let mut memory = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        memory.manifests.extract_if(|_, at| *at + DONE_WITHIN <= now).map(|(manifest, _)| manifest).collect()
+    /// Removes and returns names that should have been changed by now.
+    fn take_done(&self, now: Duration) -> Vec<(RepositoryName, Reference)> {
+        lock(&self.0).expected.extract_if(|_, at| *at + DONE_WITHIN <= now).map(|(name, _)| name).collect()
     }
-}
-
-/// Why members are asked.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum QueryPurpose {
-    /// To read what a name points to.
-    Read,
-    /// To change it: the other members will then ask again.
-    Change,
 }
 
 /// What a member is asked about a repository.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct Question<'a> {
     /// Some names, or all.
     pub(crate) names: Option<&'a [Reference]>,
-    pub(crate) purpose: QueryPurpose,
     /// Of all names, only what has changed since this position of the member.
     pub(crate) since: Option<u64>,
+    /// Further parameters of the query, each with `&`.
+    pub(crate) parameters: &'a str,
 }
 
 /// The answer of one member.
@@ -174,9 +156,10 @@ pub(crate) struct MemberChanges {
     /// Its position before the answer.
     pub(crate) position: Option<u64>,
     /// See [`Changes`].
-    writers: Vec<NodeId>,
-    holders_away: bool,
-    connected: usize,
+    pub(crate) writers: Vec<NodeId>,
+    pub(crate) holders_away: bool,
+    pub(crate) connected: usize,
+    pub(crate) entry: Option<Entry>,
 }
 
 /// The answers of the members about some names.
@@ -184,85 +167,100 @@ pub(crate) struct NameAnswers {
     freshness: Freshness,
     /// The clocks of those that answered, in milliseconds since 1970.
     clocks: Vec<u64>,
+    /// Whether no member was changing names, so that the next one will tell this node.
+    is_reusable: bool,
     pub(crate) coverage: Coverage,
 }
 
 impl Running {
     /// Merges the changes that other members know of some names, or all names, of a repository.
-    pub(crate) async fn ask_members(
+    pub(crate) async fn ask_members(&self, subject: Subject<'_>) -> NameAnswers {
+        let Subject { repository, names, purpose, .. } = subject;
+        let begun = self.runtime.clock.monotonic();
+        let mut outcome = self.look_up(subject).await;
+        let found = &mut outcome.found;
+        if let Some(newest) = outcome.changes.iter().max_by_key(|change| change.stamp.time_ms) {
+            self.has_content(newest.stamp.node, repository);
+        }
+        if purpose == Purpose::Change && found.is_hot {
+            lock(&self.directory).note_leases((position(repository), repository), begun);
+        }
+        match (self.merge(outcome.changes).await, names) {
+            (Ok(true), None) => {
+                for (member, position) in &outcome.positions {
+                    self.merged.reached(member, repository, *position);
+                }
+            }
+            (Ok(true), Some([name])) if subject.leasing != Leasing::Never && !outcome.is_cut_short => {
+                self.leases.extend(repository, name, begun, found.lease);
+            }
+            (Ok(_), _) => {}
+            (Err(error), _) => {
+                tracing::warn!(%repository, %error, "changes of other members are not kept");
+                found.silent.append(&mut found.answered);
+            }
+        }
+        let coverage = Coverage {
+            answered: if outcome.is_cut_short { 0 } else { found.answered.len() },
+            silent: &found.silent | &self.standings.silent(),
+            holders_away: outcome.holders_away || found.keepers_away >= self.sharing.settings.copies,
+            swarm_size: if found.horizon.is_some() { 0 } else { outcome.swarm_size },
+        };
+        let is_passed_on = found.lease.is_some_and(|(giver, _)| giver.is_some());
+        if purpose == Purpose::Read && !is_passed_on {
+            self.note_coverage(repository, names, &coverage);
+        }
+        let is_current = coverage.answered > 0 || self.is_only_member();
+        let freshness = if is_current { Freshness::Current } else { Freshness::Unconfirmed };
+        let is_reusable = found.writers.is_empty() && !is_passed_on;
+        NameAnswers { freshness, clocks: outcome.clocks, is_reusable, coverage }
+    }
+
+    /// Asks the keepers about some names, or all names, of a repository.
+    pub(crate) async fn read_names(
         &self,
         repository: &RepositoryName,
         names: Option<&[Reference]>,
-        purpose: QueryPurpose,
     ) -> NameAnswers {
-        let members = self.holders(repository).await;
-        let clock = &*self.runtime.clock;
-        let begun = clock.monotonic();
-        let is_unknown = purpose == QueryPurpose::Read && !self.knows(repository, names);
-        let mut asked: BTreeSet<NodeId> = members.iter().map(|member| member.node).collect();
-        let asked_max = asked.len() + WRITERS_MAX;
-        let mut needed = &self.asked.changing(repository, begun) & &asked;
-        let ask = |member: Member| async move {
-            let question = Question { names, purpose, since: self.merged.find(&member, repository) };
-            let answer = self.changes_of(&member, repository, question, NEEDED_ANSWERS_MAX).await;
-            (member, answer)
+        self.ask_members(Subject::new(repository, names, Purpose::Read)).await
+    }
+
+    /// An earlier answer that still holds.
+    fn reusable(&self, repository: &RepositoryName, names: Option<&[Reference]>) -> Option<Freshness> {
+        let now = self.runtime.clock.monotonic();
+        if let Some([name]) = names
+            && self.leases.left(repository, name, now).is_some()
+        {
+            return Some(Freshness::Current);
+        }
+        self.asked.fresh(repository, names, now).filter(|_| self.writers(repository).is_empty())
+    }
+
+    /// Tells the holders and the connected members of manifests that this node has just deleted, because a pull by
+    /// digest asks nobody.
+    fn announce_deletions(self: &Arc<Self>, repository: &RepositoryName) {
+        let Ok(view) = self.registry.snapshot() else { return };
+        let is_deleted = |digest: &Digest| {
+            let change = view.change(repository, &Reference::Digest(digest.clone()));
+            change.is_ok_and(|change| change.is_some_and(|change| change.target.is_none()))
         };
-        let mut asking: FuturesUnordered<_> = members.into_iter().map(ask).collect();
-        let (mut received, mut clocks, mut positions) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut answered, mut coverage) = (BTreeSet::new(), Coverage::default());
-        loop {
-            // Without any answer, a change from a slow clock would lose against the one that it replaces.
-            let is_blind = purpose == QueryPurpose::Change && answered.is_empty();
-            let waits = !needed.is_empty() || is_blind || is_unknown && received.is_empty();
-            let until = begun + if waits { NEEDED_ANSWERS_MAX } else { ANSWERS_MAX };
-            let left = until.saturating_sub(clock.monotonic());
-            // Members that have not answered by then are ignored.
-            let Ok(Some((member, answer))) = timeout(clock, left, asking.next()).await else { break };
-            let node = member.node;
-            needed.remove(&node);
-            let answer = match answer {
-                Ok(answer) => answer,
-                Err(error) => {
-                    tracing::debug!(%repository, ?node, %error, "a member did not answer which tags changed");
-                    continue;
-                }
-            };
-            answered.insert(node);
-            received.extend(answer.changes);
-            clocks.extend(answer.clock);
-            positions.extend(answer.position.map(|position| (member, position)));
-            coverage.holders_away |= answer.holders_away;
-            coverage.swarm_size = coverage.swarm_size.max(answer.connected);
-            for writer in answer.writers {
-                if writer != self.discovery.id() && asked.len() < asked_max && asked.insert(writer) {
-                    needed.insert(writer);
-                    asking.push(ask(self.member(&writer)));
-                }
-            }
+        let names: Vec<_> =
+            self.asked.ends_change(repository, is_deleted).into_iter().map(Reference::Digest).collect();
+        if names.is_empty() {
+            return;
         }
-        drop(asking);
-        if let Some(newest) = received.iter().max_by_key(|change| change.stamp.time_ms) {
-            self.has_content(newest.stamp.node, repository);
-        }
-        match self.merge(received).await {
-            Ok(true) if names.is_none() => {
-                positions
-                    .iter()
-                    .for_each(|(member, position)| self.merged.reached(member, repository, *position));
-            }
-            Ok(_) => {}
-            Err(error) => {
-                tracing::warn!(%repository, %error, "changes of other members are not kept");
-                answered.clear();
-            }
-        }
-        (coverage.answered, coverage.silent) = (answered.len(), &asked - &answered);
-        if purpose == QueryPurpose::Read {
-            self.note_coverage(repository, names, &coverage);
-        }
-        let is_current = !answered.is_empty() || self.is_only_member();
-        let freshness = if is_current { Freshness::Current } else { Freshness::Unconfirmed };
-        NameAnswers { freshness, clocks, coverage }
+        let (running, repository) = (self.clone(), repository.clone());
+        self.spawn("announce a deletion", async move {
+            let mut members = running.holders(&repository).await;
+            let mut others = running.connected();
+            others.retain(|other| other.connected && members.iter().all(|member| member.node != other.node));
+            members.extend(others.into_iter().take(ASKED_MAX));
+            let question = Question { names: Some(&names), since: None, parameters: "&changing" };
+            join_all(
+                members.iter().map(|member| running.changes_of(member, &repository, question, ANSWER_MAX)),
+            )
+            .await;
+        });
     }
 
     /// The valid changes of a repository that this node accepts. Its own are among them, because it may have been restored
@@ -292,7 +290,8 @@ impl Running {
         let clock = &self.runtime.clock;
         let (mut asked, mut refreshed_at) = (BTreeSet::new(), clock.monotonic());
         loop {
-            let connected: BTreeSet<NodeId> = self.connected().iter().map(|member| member.node).collect();
+            let connected = self.discovery.select(|member| member.is_reachable().then_some(member.node));
+            let connected: BTreeSet<NodeId> = connected.into_iter().collect();
             // If most connected members are new, this node was away. Otherwise, members report their changes themselves.
             // Nodes that only pulled an image learn here that it was deleted.
             let now = clock.monotonic();
@@ -301,7 +300,7 @@ impl Running {
             {
                 for repository in self.shared_here().unwrap_or_default() {
                     self.merged.forget(&repository);
-                    self.ask_members(&repository, None, QueryPurpose::Read).await;
+                    self.read_names(&repository, None).await;
                 }
                 refreshed_at = now;
             }
@@ -312,7 +311,7 @@ impl Running {
     }
 
     /// Whether this node has heard of one of the names, or of the repository.
-    fn knows(&self, repository: &RepositoryName, names: Option<&[Reference]>) -> bool {
+    pub(crate) fn knows(&self, repository: &RepositoryName, names: Option<&[Reference]>) -> bool {
         let Ok(view) = self.registry.snapshot() else { return false };
         match names {
             Some(names) => {
@@ -322,13 +321,17 @@ impl Running {
         }
     }
 
-    /// Asks which of this node's manifests other members have deleted, because a pull by digest does not ask.
+    /// Asks what became of the names of this node that other members were about to change.
     async fn ask_about_deletions(&self) {
-        for (repository, digest) in self.asked.take_done(self.runtime.clock.monotonic()) {
-            let head =
-                self.registry.snapshot().and_then(|view| Ok(view.manifest_head(&repository, &digest)?));
-            if head.is_ok_and(|head| head.is_some()) {
-                self.ask_members(&repository, Some(&[Reference::Digest(digest)]), QueryPurpose::Read).await;
+        for (repository, name) in self.asked.take_done(self.runtime.clock.monotonic()) {
+            let is_here = self.registry.snapshot().and_then(|view| {
+                Ok(match &name {
+                    Reference::Digest(digest) => view.manifest_head(&repository, digest)?.is_some(),
+                    Reference::Tag(tag) => view.tag(&repository, tag)?.is_some(),
+                })
+            });
+            if is_here.is_ok_and(|is_here| is_here) {
+                self.read_names(&repository, Some(&[name])).await;
             }
         }
     }
@@ -345,9 +348,7 @@ impl Running {
         for name in question.names.unwrap_or_default() {
             path.push_str(&format!("&name={name}"));
         }
-        if question.purpose == QueryPurpose::Change {
-            path.push_str("&changing");
-        }
+        path.push_str(question.parameters);
         if question.names.is_none()
             && let Some(since) = question.since
         {
@@ -361,7 +362,7 @@ impl Running {
             let Some(page) = page else { return Ok(answer) };
             answer.clock = Some(page.now_ms);
             if after.is_none() {
-                answer.position = page.position;
+                (answer.position, answer.entry) = (page.position, page.entry);
             }
             self.note_clock(member.node, page.now_ms);
             answer.writers = page.writers.iter().filter_map(|writer| writer.parse().ok()).collect();
@@ -384,13 +385,19 @@ impl Names for Swarm {
         if !running.sharing.is_shared(repository) {
             return Freshness::Current;
         }
-        let now = running.runtime.clock.monotonic();
-        if let Some(freshness) = running.asked.fresh(repository, names, now) {
+        if let Some(freshness) = running.reusable(repository, names) {
             return freshness;
         }
-        let freshness = running.ask_members(repository, names, QueryPurpose::Read).await.freshness;
-        running.asked.note(repository, names, running.runtime.clock.monotonic(), freshness);
-        freshness
+        // Writers tell only those members that have asked within the time of reuse, so it counts from before the lookup.
+        let begun = running.runtime.clock.monotonic();
+        let leasing =
+            if matches!(names, Some([Reference::Tag(_)])) { Leasing::Takes } else { Leasing::Never };
+        let answers =
+            running.ask_members(Subject { leasing, ..Subject::new(repository, names, Purpose::Read) }).await;
+        if answers.is_reusable {
+            running.asked.note(repository, names, begun, answers.freshness);
+        }
+        answers.freshness
     }
 
     async fn before_change(&self, repository: &RepositoryName, names: &[Reference]) -> Result<(), String> {
@@ -401,13 +408,23 @@ impl Names for Swarm {
         if running.copies.is_leaving() {
             return Err("this node is leaving its swarm: use another member".to_owned());
         }
-        let answers = running.ask_members(repository, Some(names), QueryPurpose::Change).await;
+        let answers = running.ask_members(Subject::new(repository, Some(names), Purpose::Change)).await;
+        running.asked.begins_change(repository, names, running.runtime.clock.monotonic());
         clocks::check(running.runtime.clock.unix_ms(), &answers.clocks)
     }
 
     async fn changed(&self, repository: &RepositoryName) -> Result<(), String> {
         match self.running() {
-            Some(running) => running.acknowledge(repository).await,
+            Some(running) => {
+                running.claims.note_own_change(repository);
+                running.announce_deletions(repository);
+                let (clock, leased_until) = (&running.runtime.clock, running.leased_until(repository));
+                let acknowledged = running.acknowledge(repository).await;
+                if let Some(until) = leased_until {
+                    clock.sleep(until.saturating_sub(clock.monotonic())).await;
+                }
+                acknowledged
+            }
             None if self.is_reconnecting() && self.settings.acknowledge > 1 => Err(RECONNECTING.to_owned()),
             None => Ok(()),
         }
@@ -438,13 +455,12 @@ impl Names for Swarm {
         }
         let name = [Reference::Digest(subject.clone())];
         let now = running.runtime.clock.monotonic();
-        if running.asked.fresh(repository, Some(&name), now).is_some() {
+        if running.reusable(repository, Some(&name)).is_some() {
             return Ok(());
         }
         let path = format!("/v2/{repository}/referrers/{subject}");
-        let members = running.holders(repository).await;
-        let asking =
-            members.iter().map(|member| running.client.json(&member.node, &path, NEEDED_ANSWERS_MAX));
+        let members = running.sources_of_names(repository).await;
+        let asking = members.iter().map(|member| running.client.json(&member.node, &path, ANSWER_MAX));
         let mut asking: FuturesUnordered<_> = asking.collect();
         let mut found: Vec<Digest> = Vec::new();
         while let Some(answer) = asking.next().await {
@@ -470,7 +486,9 @@ impl Names for Swarm {
         // If copying takes longer, the referrers are listed the next time.
         let copied = timeout(&*running.runtime.clock, REFERRERS_WITHIN, copy).await;
         copied.map_err(|_| "the referrers of other members are still being copied")??;
-        running.asked.note(repository, Some(&name), running.runtime.clock.monotonic(), Freshness::Current);
+        if let Some(at) = running.reusable_since(repository) {
+            running.asked.note(repository, Some(&name), at.min(now), Freshness::Current);
+        }
         Ok(())
     }
 }

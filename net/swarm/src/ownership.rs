@@ -12,8 +12,8 @@ impl Running {
         if !self.sharing.is_shared(repository) {
             return Vec::new();
         }
-        let mirrors = self.discovery.members().into_iter().filter(|member| mirrors(member, repository));
-        mirrors.filter(|member| self.sharing.trusts_names_of(member)).map(|member| member.node).collect()
+        let mirrors = |member: &Member| mirrors(member, repository) && self.sharing.trusts_names_of(member);
+        self.discovery.select(|member| mirrors(member).then_some(member.node))
     }
 
     /// Whether a member may resolve tags of a repository. For a mirrored one it must be a mirror too: at any other

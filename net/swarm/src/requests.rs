@@ -2,17 +2,18 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_meta::{NameChange, NodeId, View};
 use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_overlay::Query;
 use dockless_registry::{Error, Principal, RequestContext};
 use dockless_transport::Member;
 use http::{Method, StatusCode};
 use serde::Serialize;
 
-use crate::names::WRITERS_MAX;
+use crate::copies::summary::Differences;
+use crate::rotation::ROTATION_DELAY;
 use crate::swarm::{Running, Swarm};
 use crate::wire::{Changes, FetchRequest, Names, OFFERS_AND_HEARTBEATS};
 
@@ -84,9 +85,8 @@ impl Swarm {
         if request.path == "rotate" && request.method == Method::POST {
             let Ok(rotation) = serde_json::from_slice(&request.body) else { return Response::unknown() };
             let swarm = self.clone();
-            // The response uses the old connection, so the secret changes after it was sent.
             self.runtime.spawn("new secret of the swarm", async move {
-                swarm.runtime.clock.sleep(Duration::from_millis(200)).await;
+                swarm.runtime.clock.sleep(ROTATION_DELAY).await;
                 if let Err(error) = swarm.follow(rotation).await {
                     tracing::warn!(%error, "the new secret of the swarm cannot be used");
                 }
@@ -96,7 +96,22 @@ impl Swarm {
         let Some(running) = self.running() else {
             return Response::refusal(StatusCode::SERVICE_UNAVAILABLE, "this node is in no swarm now");
         };
-        let member = running.discovery.member(node);
+        running.standings.note_heard(node);
+        running.discovery.touch(node);
+        let mut member = running.discovery.member(node);
+        // Without its description, private content would look absent to a member that has just connected.
+        if running.sharing.has_accounts()
+            && matches!(request.path.as_str(), "changes" | "replicas" | "summary")
+            && member.as_ref().is_none_or(|member| member.protocol == 0)
+        {
+            member = running.discovery.reach(node).await;
+            if member.is_none() {
+                return Response::refusal(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "this node does not know the member yet",
+                );
+            }
+        }
         let answered = running.answer(member.as_ref(), node, &request).await;
         answered.unwrap_or_else(|error| match error {
             Error::Unavailable(message) => Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &message),
@@ -171,6 +186,12 @@ impl Running {
             "layer-part" if request.method == Method::POST => {
                 self.answer_layer_part(member, &request.body).await
             }
+            "summary" if request.method == Method::POST => Ok(self.on_summary(*node, &request.body).await),
+            "directory" if request.method == Method::POST => {
+                let claims = serde_json::from_slice(&request.body).map_err(|_| Error::NameUnknown)?;
+                self.inherit_claims(member, claims);
+                Ok(Response::json(&true))
+            }
             "leave" if request.method == Method::POST => {
                 self.note_departure(*node);
                 Ok(Response::json(&true))
@@ -193,30 +214,56 @@ impl Running {
     }
 
     fn changes(
-        &self,
+        self: &Arc<Self>,
         node: &NodeId,
         repository: &RepositoryName,
         request: &Request,
     ) -> Result<Response, Error> {
-        let view = self.registry.snapshot()?;
         let names: Vec<Reference> = request
             .query
             .iter()
             .filter(|(key, _)| key == "name")
             .filter_map(|(_, name)| Reference::parse(name).ok())
             .collect();
+        let (asker, now) = (self.member(node), self.runtime.clock.monotonic());
+        let after = request.get("after").and_then(|after| Reference::parse(after).ok());
+        let lookup = request.get("lookup").filter(|_| after.is_none());
+        // The directory and the lease come before the ledger, so that no change falls between them.
+        let mut entry = lookup.map(|_| self.entry_for(&asker, repository, request));
         if request.get("changing").is_some() {
-            let now = self.runtime.clock.monotonic();
-            self.asked.changes(node, repository, now);
+            if entry.is_none() {
+                self.consult(
+                    repository,
+                    *node,
+                    Query { is_notice: true, is_change: true, ..Query::default() },
+                );
+            }
             for name in &names {
                 self.note_writer(*node, repository, name);
-                if let Reference::Digest(digest) = name {
-                    self.asked.puts_or_deletes(repository, digest, now);
+                // A manifest that comes with a tag is not being deleted. With replication, the holders of a tag get its
+                // changes anyway.
+                let is_expected = match name {
+                    Reference::Digest(_) => names.iter().all(|name| matches!(name, Reference::Digest(_))),
+                    Reference::Tag(_) => self.sharing.settings.copies == 1,
+                };
+                if is_expected {
+                    self.asked.expect(repository, name, now);
                 }
             }
         }
-        let after = request.get("after").and_then(|after| Reference::parse(after).ok());
-        let changed = if names.is_empty() { changed_since(&view, repository, request)? } else { None };
+        if let (Some(entry), [name]) = (&mut entry, &names[..]) {
+            entry.announced_by = self.writer_of(repository, name).map(|writer| writer.to_string());
+            let lease = request.get("leasing").and_then(|_| self.lease_for_reader(repository, name));
+            entry.lease_ms =
+                lease.filter(|_| self.knows(repository, Some(&names))).map(|left| left.as_millis() as u64);
+        }
+        let view = self.registry.snapshot()?;
+        let reads_names = !matches!(lookup, Some("locate" | "register"));
+        let changed = match &names[..] {
+            [] if reads_names => changed_since(&view, repository, request)?,
+            [] => Some(BTreeSet::new()),
+            _ => None,
+        };
         let (mut changes, next) = if let Some(changed) = changed {
             (changes_of(&view, repository, changed)?, None)
         } else if names.is_empty() {
@@ -225,25 +272,34 @@ impl Running {
             let known = names.iter().map(|name| view.change(repository, name));
             (known.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect(), None)
         };
-        if self.member(node).protocol < OFFERS_AND_HEARTBEATS {
+        if let Some(differences) = request.get("buckets").and_then(Differences::parse) {
+            changes.retain(|change| differences.contains(&change.name));
+        }
+        if asker.protocol < OFFERS_AND_HEARTBEATS {
             // Older members do not ask whether a deleted manifest was pushed again.
             let targets: BTreeSet<_> = changes.iter().filter_map(|change| change.target.clone()).collect();
             for target in targets {
                 changes.extend(view.change(repository, &Reference::Digest(target))?);
             }
         }
-        let members = self.discovery.members();
-        let mut writers = self.asked.changing(repository, self.runtime.clock.monotonic());
-        writers.retain(|writer| self.member(writer).connected);
+        let mut writers = if entry.is_none() { self.writers(repository) } else { BTreeSet::new() };
+        writers.retain(|writer| self.member(writer).is_reachable());
+        let is_here = match (&names[..], changes.first().and_then(|change| change.target.as_ref())) {
+            ([_], Some(target)) => view.manifest_head(repository, target)?.is_some(),
+            _ => false,
+        };
+        let holders_away =
+            reads_names && !is_here && self.holders_may_be_away(repository, names.first(), &BTreeSet::new());
         let changes = changes.into_iter().map(|change| self.signed(change));
         let next = next.map(|next| next.to_string());
         Ok(Response::json(&Changes {
             now_ms: self.runtime.clock.unix_ms(),
             changes: changes.collect(),
             position: Some(view.index()),
-            writers: writers.iter().take(WRITERS_MAX).map(ToString::to_string).collect(),
-            holders_away: self.holders_may_be_away(&members, repository, names.first(), &BTreeSet::new()),
-            connected: members.iter().filter(|member| member.connected).count(),
+            writers: writers.iter().map(ToString::to_string).collect(),
+            holders_away,
+            connected: self.storage_members(),
+            entry,
             next,
         }))
     }

@@ -15,6 +15,16 @@ pub enum Private {
     Members,
 }
 
+/// What a node does for the swarm.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Role {
+    /// It keeps replicas and a directory.
+    #[default]
+    Storage,
+    /// It only pulls and passes on, so that it can come and go without moving data.
+    Cache,
+}
+
 /// The settings of a [`Swarm`](crate::Swarm).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -28,6 +38,8 @@ pub struct Settings {
     pub mdns: bool,
     /// The host name that others see.
     pub name: String,
+    /// Whether it keeps replicas.
+    pub role: Role,
     /// Where the node is: members with the same text are near each other. Empty for no zone.
     pub zone: String,
     /// The number of nodes that keep each pushed repository.

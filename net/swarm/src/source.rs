@@ -32,6 +32,9 @@ const LIST_MAX: Duration = Duration::from_secs(2);
 /// The maximum number of repositories that are listed for one member.
 const LISTED_MAX: usize = 100_000;
 
+/// The number of members that are asked for a list at the same time.
+const LISTED_AT_ONCE: usize = 48;
+
 /// The other members of the swarm. There are none while the node is not in a swarm.
 pub struct SwarmSource {
     swarm: Arc<Swarm>,
@@ -69,7 +72,9 @@ impl Source for SwarmSource {
     }
 
     fn is_present(&self) -> bool {
-        self.swarm.running().is_some_and(|running| !running.connected().is_empty())
+        self.swarm
+            .running()
+            .is_some_and(|running| running.discovery.select(|one| Some(one.is_reachable())).contains(&true))
     }
 
     async fn manifest(
@@ -88,9 +93,11 @@ impl Source for SwarmSource {
         {
             return Ok(None);
         }
-        let mut members = running.holders(&context.repository).await;
-        // Content with a digest can be verified. For a tag, the member must be trusted.
-        members.retain(|member| digest.is_some() || running.may_resolve(member, &context.repository));
+        drop(view);
+        // Any mirror may have a tag or digest of its upstream registry.
+        let is_expected = digest
+            .is_some_and(|digest| running.must_exist(&context.repository, digest).unwrap_or(true))
+            || !running.mirrors_of(&context.repository).is_empty();
         let path = format!("/v2/{}/manifests/{reference}", context.repository);
         let ask = async |member: &Member| {
             let answer = running.client.get(&member.node, &path, MANIFEST_MAX).await;
@@ -106,23 +113,30 @@ impl Source for SwarmSource {
             running.has_content(member.node, &context.repository);
             Ok(Some(Manifest { digest: actual, media_type, bytes }))
         };
-        // Of a tag, members may have different images.
-        if digest.is_some()
-            && let Some(likeliest) = running.likeliest(&context.repository, &members)
-            && let Ok(Ok(Some(manifest))) =
-                timeout(&*running.runtime.clock, ASKED_ALONE_FOR, ask(likeliest)).await
-        {
-            return Ok(Some(manifest));
-        }
-        let mut asking: FuturesUnordered<_> = members.iter().map(ask).collect();
-        let (mut absent, mut failed) = (members.is_empty(), None);
-        while let Some(answer) = asking.next().await {
-            match answer {
-                Ok(None) => absent = true,
-                Err(error) => failed = Some(error),
-                answer => return answer,
+        let (mut absent, mut failed) = (false, None);
+        let mut search = running.search(&context.repository, is_expected);
+        while let Some(mut members) = search.next().await {
+            // Content with a digest can be verified. For a tag, the member must be trusted.
+            members.retain(|member| digest.is_some() || running.may_resolve(member, &context.repository));
+            // Of a tag, members may have different images.
+            if digest.is_some()
+                && let Some(likeliest) = running.likeliest(&context.repository, &members)
+                && let Ok(Ok(Some(manifest))) =
+                    timeout(&*running.runtime.clock, ASKED_ALONE_FOR, ask(likeliest)).await
+            {
+                return Ok(Some(manifest));
+            }
+            let mut asking: FuturesUnordered<_> = members.iter().map(ask).collect();
+            while let Some(answer) = asking.next().await {
+                match answer {
+                    Ok(None) => absent = true,
+                    Err(error) => failed = Some(error),
+                    answer => return answer,
+                }
             }
         }
+        // Whether members that failed are a reason for doubt is decided with the answers of the directory.
+        absent |= running.was_answered(&context.repository);
         if let (Some(digest), Some(_)) = (digest, &failed) {
             running.lookup_failed(digest);
         }
@@ -153,7 +167,7 @@ impl Source for SwarmSource {
     /// The ledger already has the tags of other members. This returns the tags of images that only their engines have.
     async fn tags(&self, context: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {
         let Some(running) = self.about(&context.repository) else { return Ok(None) };
-        let mut members = running.holders(&context.repository).await;
+        let mut members = running.sources_of_names(&context.repository).await;
         members.retain(|member| running.may_resolve(member, &context.repository));
         let path = format!("/peer/v1/engine-tags?repository={}", context.repository);
         let lists = running.lists(&members, &path).await;
@@ -203,7 +217,8 @@ impl Running {
             }
             names
         };
-        let mut asking: FuturesUnordered<_> = members.iter().map(list).collect();
+        let lists: Vec<_> = members.iter().map(list).collect();
+        let mut asking = futures_util::stream::iter(lists).buffer_unordered(LISTED_AT_ONCE);
         let mut all = Vec::new();
         while let Some(names) = asking.next().await {
             all.extend(names);

@@ -42,6 +42,7 @@ pub(crate) struct FormerToken {
 
 /// One line of the file of members.
 #[derive(Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 struct Remembered {
     node: String,
     name: String,
@@ -52,6 +53,14 @@ struct Remembered {
     met_ms: u64,
     #[serde(default)]
     session_ms: u64,
+    #[serde(default)]
+    idle: bool,
+    #[serde(default)]
+    is_cache: bool,
+    #[serde(default)]
+    uses_relay: bool,
+    #[serde(default)]
+    zone: String,
 }
 
 impl State {
@@ -199,6 +208,16 @@ impl State {
         Ok(())
     }
 
+    /// Whether this node is a cache and has never been a storage member of its swarm, so that it has no replicas.
+    pub(crate) async fn is_pure_cache(&self, is_cache: bool) -> io::Result<bool> {
+        let was: bool = self.load("pure_cache").await;
+        let is = is_cache && (was || self.read("members").await?.is_none());
+        if is != was {
+            self.save("pure_cache", &is).await?;
+        }
+        Ok(is)
+    }
+
     /// The members of the last run. An unreadable file is ignored, so that the node can start.
     pub(crate) async fn members(&self) -> Vec<Member> {
         let bytes = self.read("members").await.ok().flatten().unwrap_or_default();
@@ -216,6 +235,10 @@ impl State {
                 seen_ms: member.seen_ms,
                 met_ms: member.met_ms,
                 session_ms: member.session_ms,
+                idle: member.idle,
+                is_cache: member.is_cache,
+                uses_relay: member.uses_relay,
+                zone: member.zone.clone(),
             };
             text.extend(serde_json::to_vec(&line)?);
             text.push(b'\n');
@@ -256,6 +279,8 @@ pub(crate) fn parse_members(bytes: &[u8]) -> Vec<Member> {
         (member.name, member.accounts) = (line.name, line.accounts);
         (member.addresses, member.seen_ms) = (line.addresses, line.seen_ms);
         (member.met_ms, member.session_ms) = (line.met_ms, line.session_ms);
+        (member.idle, member.is_cache) = (line.idle, line.is_cache);
+        (member.uses_relay, member.zone) = (line.uses_relay, line.zone);
         Some(member)
     };
     remembered.filter_map(member).collect()

@@ -129,6 +129,9 @@ impl Swarm {
             "protocol": PROTOCOL,
             "id": running.discovery.id().to_string(),
             "name": running.sharing.settings.name,
+            "role": role(running.is_cache()),
+            "established": running.standing(None).is_registered,
+            "crowded": running.standing(None).is_crowded,
             "zone": running.sharing.settings.zone,
             "addresses": running.discovery.addresses(),
             "members": members,
@@ -143,15 +146,21 @@ impl Swarm {
     }
 }
 
+fn role(is_cache: bool) -> &'static str {
+    if is_cache { "cache" } else { "storage" }
+}
+
 fn member(member: &Member) -> Value {
     json!({
         "id": member.node.to_string(),
         "name": member.name,
         "accounts": member.accounts,
+        "role": role(member.is_cache),
         "zone": member.zone,
         "protocol": (member.protocol > 0).then_some(member.protocol),
         "addresses": member.addresses,
         "connected": member.connected,
+        "idle": member.idle,
         "relayed": member.relayed,
         "seen_ms": member.seen_ms,
         "round_trip_ms": member.round_trip.map(|time| time.as_secs_f64() * 1000.0),
@@ -165,7 +174,7 @@ impl Running {
             view.blob_holders(digest, None, 1).is_ok_and(|holders| !holders.is_empty())
                 || view.manifest_holders(digest, 1).is_ok_and(|holders| !holders.is_empty())
         });
-        // Members announce repositories, not digests, so all connected members are asked.
+        // Members announce repositories, not digests, so all reachable members are asked.
         self.providers(own, &self.connected(), &format!("/peer/v1/has/{digest}")).await
     }
 
@@ -174,7 +183,11 @@ impl Running {
         let own = self.registry.snapshot().ok().is_some_and(|view| {
             view.manifests(repository, None, 1).is_ok_and(|manifests| !manifests.is_empty())
         });
-        let holders = self.holders(repository).await;
+        let mut holders = self.holders(repository).await;
+        // The directory names only some of the members that have pulled it.
+        let mut others = self.connected();
+        others.retain(|other| other.connected && holders.iter().all(|holder| holder.node != other.node));
+        holders.extend(others);
         self.providers(own, &holders, &format!("/peer/v1/holds?repository={repository}")).await
     }
 
@@ -189,7 +202,7 @@ impl Running {
         let answers = futures_util::future::join_all(asking).await;
         for (one, answer) in members.iter().zip(answers) {
             if matches!(answer, Ok(Some(_))) {
-                providers.push(member(one));
+                providers.push(member(&self.member(&one.node)));
             }
         }
         json!({ "providers": providers })

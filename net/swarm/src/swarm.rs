@@ -8,38 +8,40 @@ use std::time::Duration;
 
 use dockless_meta::{Member as Identity, NodeId};
 use dockless_oci::RepositoryName;
+use dockless_overlay::{Directory, Position};
 use dockless_registry::{Access, Registry, Source};
 use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{Backoff, Lru, MetricRegistry, Runtime, Shutdown, ShutdownTrigger, shutdown, timeout};
 use dockless_transport::{
     Discovery, IncomingStream, LookupCounters, Member, NodeKey, PeerStream, SECRET_BYTES, Secret, StartError,
+    position_of_node,
 };
-use futures_util::future::join_all;
 use tokio::sync::{Notify, mpsc};
 
 use crate::absence::Evidence;
-use crate::client::{MemberClient, post};
+use crate::claims::Claims;
+use crate::client::{MemberClient, Sent};
 use crate::clocks::Clocks;
 use crate::copies::Copies;
 use crate::copies::expiries::Expiries;
 use crate::download::Suspects;
+use crate::holders::Located;
+use crate::leases::Leases;
 use crate::lock;
 use crate::membership::Membership;
 use crate::names::RecentQueries;
 use crate::pieces::Pieces;
 use crate::positions::Positions;
-use crate::settings::Settings;
+use crate::settings::{Role, Settings};
 use crate::sharing::Sharing;
+use crate::standing::Standings;
 use crate::state::State;
 use crate::upload_limit::UploadLimit;
-use crate::wire::Rotation;
+use crate::wire::{Gossip, Rotation};
 use crate::{Token, TokenError};
 
 /// How long nodes with a replaced secret can still get the new one.
 const FORMER_KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
-
-/// The time limit for a member to switch to a new secret.
-const ROTATED_WITHIN: Duration = Duration::from_secs(10);
 
 /// How soon after its start, and how often later, a node asks lost members whether the secret was replaced.
 const SUCCESSOR_BACKOFF: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(300));
@@ -108,6 +110,8 @@ pub struct Swarm {
     access: Arc<Access>,
     state: State,
     received: Received,
+    sent: Sent,
+    offered: Counter,
     lookups: LookupCounters,
     /// Receives the connections of other members.
     connections: mpsc::Sender<IncomingStream>,
@@ -123,7 +127,7 @@ pub struct Swarm {
 
 /// Whether a node knows that its swarm has no other members yet.
 #[derive(PartialEq, Eq)]
-enum Role {
+enum Entry {
     Founder,
     Joiner,
 }
@@ -132,6 +136,14 @@ enum Role {
 pub(crate) struct Running {
     pub(crate) runtime: Runtime,
     pub(crate) key: NodeKey,
+    pub(crate) position: Position,
+    /// Whether it is a cache that has never kept replicas for this swarm.
+    pub(crate) is_pure_cache: bool,
+    pub(crate) directory: Mutex<Directory<RepositoryName>>,
+    pub(crate) claims: Claims,
+    pub(crate) standings: Standings,
+    pub(crate) located: Located,
+    pub(crate) leases: Leases,
     pub(crate) retired_keys: Vec<NodeKey>,
     /// When the node began to look for members; `None` if it has just created the swarm.
     pub(crate) joined_at: Option<Duration>,
@@ -155,12 +167,18 @@ pub(crate) struct Running {
     /// The member that had content of a repository last.
     pub(crate) likeliest: Lru<RepositoryName, NodeId>,
     pub(crate) copies: Copies,
+    /// Names and manifests in offers to other members.
+    pub(crate) offered: Counter,
     pub(crate) pieces: Arc<Pieces>,
     pub(crate) upload_limit: Option<Arc<UploadLimit>>,
     received: Received,
 }
 
 impl Running {
+    pub(crate) fn is_cache(&self) -> bool {
+        self.sharing.settings.role == Role::Cache
+    }
+
     /// Runs work until the node leaves the swarm or reconnects; `None` then.
     pub(crate) async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
@@ -230,6 +248,14 @@ impl Swarm {
             "Bytes of blobs that came from other members",
             received.clone(),
         );
+        let sent = Sent::default();
+        metrics.register("swarm_requests", "HTTP requests to other members", sent.clone());
+        let offered = Counter::default();
+        metrics.register(
+            "swarm_offered",
+            "Names and manifests that were offered to keepers",
+            offered.clone(),
+        );
         let lookups = LookupCounters::default();
         metrics.register(
             "swarm_lookups",
@@ -247,6 +273,8 @@ impl Swarm {
             settings: Arc::new(settings),
             access,
             received,
+            sent,
+            offered,
             lookups,
             connections,
             registry: OnceLock::new(),
@@ -291,7 +319,7 @@ impl Swarm {
             None => self.state.token().await?,
         };
         match token {
-            Some(token) => self.run(token, Role::Joiner).await,
+            Some(token) => self.run(token, Entry::Joiner).await,
             None => Ok(()),
         }
     }
@@ -303,7 +331,7 @@ impl Swarm {
     pub async fn create(&self) -> Result<Token, SwarmError> {
         let mut secret = [0; SECRET_BYTES];
         self.runtime.entropy.fill(&mut secret);
-        self.enter(Token::new(Secret(secret), Vec::new()), Role::Founder).await?;
+        self.enter(Token::new(Secret(secret), Vec::new()), Entry::Founder).await?;
         self.token()
     }
 
@@ -312,16 +340,16 @@ impl Swarm {
     /// # Errors
     /// [`SwarmError`].
     pub async fn join(&self, token: Token) -> Result<(), SwarmError> {
-        self.enter(token, Role::Joiner).await
+        self.enter(token, Entry::Joiner).await
     }
 
-    async fn enter(&self, token: Token, role: Role) -> Result<(), SwarmError> {
+    async fn enter(&self, token: Token, entry: Entry) -> Result<(), SwarmError> {
         let _changing = self.changing.lock().await;
         if let Some(running) = self.running() {
             // Joining the same swarm again changes nothing.
             return if running.token.secret == token.secret { Ok(()) } else { Err(SwarmError::Joined) };
         }
-        self.run(token.clone(), role).await?;
+        self.run(token.clone(), entry).await?;
         self.state.keep_token(&token).await?;
         Ok(())
     }
@@ -358,7 +386,12 @@ impl Swarm {
         named.retain(|member| is_named(member, name));
         let node = match named.as_slice() {
             [] => return Err(SwarmError::NoSuchMember(name.to_owned())),
-            [member] if member.connected => return Err(SwarmError::Connected(name.to_owned())),
+            [member]
+                if member.connected
+                    || member.idle && running.discovery.reach(&member.node).await.is_some() =>
+            {
+                return Err(SwarmError::Connected(name.to_owned()));
+            }
             [member] => member.node,
             _ => return Err(SwarmError::Ambiguous(name.to_owned())),
         };
@@ -388,12 +421,14 @@ impl Swarm {
         running.as_ref().map(|(running, _)| running.clone())
     }
 
-    async fn run(&self, token: Token, role: Role) -> Result<(), SwarmError> {
+    async fn run(&self, token: Token, entry: Entry) -> Result<(), SwarmError> {
         let (registry, engines) =
             self.registry.get().cloned().ok_or_else(|| {
                 SwarmError::Start(StartError::Other("the node has no registry yet".to_owned()))
             })?;
         let key = self.state.key().await?;
+        let (position, is_cache) = (position_of_node(&key.id()), self.settings.role == Role::Cache);
+        let is_pure_cache = self.state.is_pure_cache(is_cache).await?;
         let sharing = Sharing {
             settings: self.settings.clone(),
             access: self.access.clone(),
@@ -410,6 +445,7 @@ impl Swarm {
             mdns: self.settings.mdns,
             name: self.settings.name.clone(),
             accounts: sharing.has_accounts(),
+            is_cache,
             zone: self.settings.zone.clone(),
             upstreams: registry.upstream_names(),
             lookups: self.lookups.clone(),
@@ -420,8 +456,15 @@ impl Swarm {
         let running = Arc::new(Running {
             runtime: self.runtime.clone(),
             key,
+            position,
+            is_pure_cache,
+            directory: Mutex::new(Directory::new(position)),
+            claims: Claims::default(),
+            standings: Standings::default(),
+            located: Located::default(),
+            leases: Leases::default(),
             retired_keys: self.state.retired_keys().await?,
-            joined_at: (role == Role::Joiner).then(|| self.runtime.clock.monotonic()),
+            joined_at: (entry == Entry::Joiner).then(|| self.runtime.clock.monotonic()),
             stopping: stopping.clone(),
             membership: Membership::new(self.state.load("departed").await),
             clocks: Clocks::default(),
@@ -429,7 +472,7 @@ impl Swarm {
             expiries: Mutex::new(self.state.load("expiries").await),
             expiries_changed: Notify::new(),
             token,
-            client: MemberClient::new(self.runtime.clone(), discovery.clone()),
+            client: MemberClient::new(self.runtime.clone(), discovery.clone(), self.sent.clone()),
             discovery,
             sharing,
             registry,
@@ -439,6 +482,7 @@ impl Swarm {
             suspects: Suspects::default(),
             likeliest: Lru::default(),
             copies: Copies::default(),
+            offered: self.offered.clone(),
             pieces: Pieces::new(self.runtime.clone(), self.state.pieces()),
             upload_limit: self
                 .settings
@@ -461,6 +505,8 @@ impl Swarm {
                 });
             }
         });
+        running.spawn("claims", running.clone().keep_claims());
+        running.spawn("directory", running.clone().keep_directory());
         running.spawn("copies", running.clone().keep_copies());
         running.spawn("surplus copies", running.clone().keep_dropping_surplus());
         running.spawn("missed changes", running.clone().keep_names_current());
@@ -499,44 +545,31 @@ impl Swarm {
     /// [`SwarmError`].
     pub async fn rotate(&self, without: &[String]) -> Result<Token, SwarmError> {
         let running = self.running().ok_or(SwarmError::Alone)?;
-        let known = running.discovery.members();
-        if let Some(unknown) = without.iter().find(|text| !known.iter().any(|member| is_named(member, text)))
-        {
-            return Err(SwarmError::NoSuchMember(unknown.clone()));
+        let (known, mut excluded) = (running.discovery.members(), Vec::new());
+        for text in without {
+            let mut named: Vec<_> =
+                known.iter().filter(|one| is_named(one, text)).map(|one| one.node).collect();
+            // In a large swarm this node may not know the member.
+            named.extend(text.parse::<NodeId>().ok().filter(|node| *node != running.discovery.id()));
+            if named.is_empty() {
+                return Err(SwarmError::NoSuchMember(text.clone()));
+            }
+            excluded.extend(named.iter().map(ToString::to_string));
         }
-        let (excluded, mut kept): (Vec<&Member>, Vec<&Member>) =
-            known.iter().partition(|member| without.iter().any(|text| is_named(member, text)));
         if !excluded.is_empty() {
             running.registry.note_lost_uses().await?;
         }
-        excluded.iter().for_each(|member| running.note_departure(member.node));
         let mut secret = [0; SECRET_BYTES];
         self.runtime.entropy.fill(&mut secret);
         let addresses = running.discovery.addresses().iter().map(ToString::to_string).collect();
-        let rotation = Rotation {
-            token: Token::new(Secret(secret), addresses).to_string(),
-            members: kept
-                .iter()
-                .map(|member| member.node)
-                .chain([running.discovery.id()])
-                .map(|node| node.to_string())
-                .collect(),
-        };
-        kept.retain(|member| member.connected);
-        let telling = kept.iter().map(|member| {
-            running.client.ask(&member.node, post("/peer/v1/rotate", &rotation), ROTATED_WITHIN)
-        });
-        for (member, told) in kept.iter().zip(join_all(telling).await) {
-            if let Err(error) = told {
-                tracing::warn!(member = %Running::label(member), %error, "a member does not have the new secret yet");
-            }
-        }
+        let token = Token::new(Secret(secret), addresses).to_string();
         drop(running);
-        self.follow(rotation).await?;
+        let gossip = Gossip { age_ms: 0, without: excluded, told: Vec::new() };
+        self.follow(Rotation { token, members: Vec::new(), gossip: Some(gossip) }).await?;
         self.token()
     }
 
-    /// Switches to the new secret of the swarm.
+    /// Passes on the new secret of the swarm, and switches to it.
     pub(crate) async fn follow(&self, rotation: Rotation) -> Result<(), SwarmError> {
         let token: Token = rotation.token.parse()?;
         let _changing = self.changing.lock().await;
@@ -544,15 +577,16 @@ impl Swarm {
         if running.token.secret == token.secret || self.state.is_replaced(&token).await? {
             return Ok(());
         }
+        let members = running.spread(rotation).await;
         let until_ms = self.runtime.clock.unix_ms() + FORMER_KEPT.as_millis() as u64;
         // A node that crashes between the next steps needs a stored token, even if its own came from the configuration.
         self.state.keep_token(&running.token).await?;
-        self.state.keep_former(&running.token, rotation.members, until_ms).await?;
+        self.state.keep_former(&running.token, members, until_ms).await?;
         running.save_members(&self.state).await?;
         self.state.keep_token(&token).await?;
         drop(running);
         self.stop();
-        self.run(token, Role::Joiner).await
+        self.run(token, Entry::Joiner).await
     }
 
     /// Reconnects with a new key, because another running node has the same one.
@@ -569,7 +603,7 @@ impl Swarm {
         let token = running.token.clone();
         drop(running);
         self.stop();
-        self.run(token, Role::Joiner).await
+        self.run(token, Entry::Joiner).await
     }
 
     /// Stops all tasks. The port is released after the last request.
@@ -589,7 +623,7 @@ impl Swarm {
             if let Some(token) = successor.flatten() {
                 tracing::info!("the secret of the swarm was replaced while this node was away");
                 drop(running);
-                if let Err(error) = self.follow(Rotation { token, members: Vec::new() }).await {
+                if let Err(error) = self.follow(Rotation { token, members: Vec::new(), gossip: None }).await {
                     tracing::warn!(%error, "the new secret of the swarm cannot be used");
                 }
             }
@@ -611,7 +645,17 @@ async fn remember(running: Arc<Running>, state: State) {
         // The hour keeps the time at which each was last seen roughly current.
         let now: Vec<_> = members
             .into_iter()
-            .map(|one| (one.node, one.addresses, one.session_ms, one.seen_ms / 3_600_000))
+            .map(|one| {
+                (
+                    one.node,
+                    one.addresses,
+                    one.session_ms,
+                    one.idle,
+                    one.is_cache,
+                    one.zone,
+                    one.seen_ms / 3_600_000,
+                )
+            })
             .collect();
         if now != written {
             match running.save_members(&state).await {

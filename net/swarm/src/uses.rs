@@ -53,7 +53,7 @@ impl UsePeers for Swarm {
         // In a large swarm a node does not know all members, but each of them announces its uses to the holders.
         let mut members = running.discovery.members();
         members.extend(running.holders(repository).await);
-        members.sort_by_key(|member| (member.connected, member.node));
+        members.sort_by_key(|member| (member.is_reachable(), member.node));
         members.dedup_by_key(|member| member.node);
         for members in members.chunks(AT_ONCE) {
             let asking: Vec<_> =
@@ -130,7 +130,7 @@ impl Running {
             return Ok(());
         }
         let absent_ms = self.runtime.clock.unix_ms().saturating_sub(member.seen_ms);
-        let uses = if !member.connected && member.seen_ms > 0 && absent_ms > GONE_AFTER_MS {
+        let uses = if !member.is_reachable() && member.seen_ms > 0 && absent_ms > GONE_AFTER_MS {
             Some(self.no_uses_since(member.seen_ms))
         } else {
             self.client.json(&member.node, &path(repository), ANSWER_MAX).await.ok().flatten()

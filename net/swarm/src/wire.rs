@@ -1,9 +1,12 @@
 //! The JSON that members exchange.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use dockless_meta::{NameChange, SIGNATURE_BYTES, Stamp};
 use dockless_oci::{Digest, Reference, RepositoryName, hex};
+use dockless_overlay::Claim;
+use dockless_transport::{Contact, Member};
 use serde::{Deserialize, Serialize};
 
 /// The protocol version from which members understand [`Offer`] and [`Heartbeat`].
@@ -27,9 +30,81 @@ pub(crate) struct Changes {
     /// Whether the responding node has lost members that may be the only holders.
     #[serde(default)]
     pub(crate) holders_away: bool,
-    /// The number of members to which it is connected.
+    /// The number of storage members that it reaches.
     #[serde(default)]
     pub(crate) connected: usize,
+    /// The answer to the parameter `lookup`. Earlier releases have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) entry: Option<Entry>,
+}
+
+/// What a member tells a lookup about a repository and about itself.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Entry {
+    pub(crate) standing: Standing,
+    /// What it has itself.
+    pub(crate) claim: Option<Claim>,
+    pub(crate) holders: Vec<(Hint, Claim)>,
+    pub(crate) writers: Vec<Hint>,
+    pub(crate) readers: Vec<Hint>,
+    /// Storage members close to the repository.
+    pub(crate) closer: Vec<Hint>,
+    /// The keepers that it has lost.
+    pub(crate) away: Vec<String>,
+    /// The member that last announced a change of the first name.
+    pub(crate) announced_by: Option<String>,
+    pub(crate) is_hot: bool,
+    /// How much longer its changes of the name are current.
+    pub(crate) lease_ms: Option<u64>,
+}
+
+/// What a member says of its own state.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub(crate) struct Standing {
+    /// Whether it has been a storage member for long enough to have its directory.
+    pub(crate) is_established: bool,
+    /// Whether the directories know everything that it has, so that it need not be asked otherwise.
+    pub(crate) is_registered: bool,
+    /// Whether it offers images of engines, which appear without notice.
+    pub(crate) has_engines: bool,
+    /// Whether it is short of space.
+    pub(crate) is_crowded: bool,
+}
+
+/// How to reach a member.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Hint {
+    id: String,
+    addresses: Vec<SocketAddr>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    uses_relay: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    zone: String,
+}
+
+impl Hint {
+    pub(crate) fn of(member: &Member) -> Self {
+        let Contact { node, addresses, uses_relay, zone } = member.contact();
+        Self { id: node.to_string(), addresses, uses_relay, zone }
+    }
+
+    pub(crate) fn contact(self) -> Option<Contact> {
+        let Self { id, addresses, uses_relay, zone } = self;
+        Some(Contact { node: id.parse().ok()?, addresses, uses_relay, zone })
+    }
+}
+
+/// An element of the body of `POST /peer/v1/directory`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct HandedClaim {
+    pub(crate) repository: RepositoryName,
+    pub(crate) holder: String,
+    pub(crate) claim: Claim,
+    pub(crate) left_ms: u64,
 }
 
 /// A change of a tag or manifest, signed by the node that made it.
@@ -121,6 +196,14 @@ pub(crate) struct Receipt {
     pub(crate) problem: Option<String>,
 }
 
+/// The body of `POST /peer/v1/summary`. The response lists the buckets that are equal on the receiver, or is 202.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Summary {
+    pub(crate) repository: RepositoryName,
+    /// One for each bucket, in hexadecimal.
+    pub(crate) checksums: Vec<String>,
+}
+
 /// The body of `POST /peer/v1/heartbeat`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Heartbeat {
@@ -139,6 +222,8 @@ pub(crate) struct HeartbeatReply {
     pub(crate) is_clone: bool,
     /// When members left, by id; empty if the checksums are equal.
     pub(crate) departed: BTreeMap<String, u64>,
+    #[serde(default)]
+    pub(crate) standing: Standing,
 }
 
 /// The body of `POST /peer/v1/copies` in protocol 1: asks for a copy of this repository from the sender.
@@ -163,6 +248,20 @@ pub(crate) struct Rotation {
     pub(crate) token: String,
     /// The members that may still get it with the old secret.
     pub(crate) members: Vec<String>,
+    /// What the receiver needs to pass it on. Earlier releases have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) gossip: Option<Gossip>,
+}
+
+/// The state of a [`Rotation`] on its way.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Gossip {
+    /// The time since the secret was replaced.
+    pub(crate) age_ms: u64,
+    /// The members that are shut out.
+    pub(crate) without: Vec<String>,
+    /// Members that need not be told again.
+    pub(crate) told: Vec<String>,
 }
 
 #[cfg(test)]

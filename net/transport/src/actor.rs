@@ -1,5 +1,7 @@
 //! The task that runs libp2p: it maintains connections and executes the commands of the handles.
 
+mod links;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::net::SocketAddr;
@@ -9,6 +11,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use dockless_meta::NodeId;
+use dockless_overlay::Position;
+use dockless_overlay::table::{self, Known, LINKS_MAX, MEMBERS_MAX};
 use dockless_runtime::{Backoff, Runtime, Spawn};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -23,10 +27,11 @@ use libp2p::swarm::{ConnectionId, DialError, NetworkBehaviour, SwarmEvent};
 use libp2p::{Multiaddr, PeerId, StreamProtocol, Swarm, dcutr, identify, mdns, ping, relay, swarm};
 use tokio::sync::{mpsc, oneshot};
 
+use self::links::Reaching;
 use crate::dial_back;
 use crate::http_streams::HttpStreams;
-use crate::identity::{node_of, peer_of};
-use crate::member::Member;
+use crate::identity::{node_of, peer_of, position_of_node};
+use crate::member::{Contact, Member};
 use crate::records::{NAMED_MAX, Records};
 use crate::settings::Settings;
 use crate::shared::Shared;
@@ -41,8 +46,11 @@ pub(crate) const FOUND_MAX: usize = 40 * NAMED_MAX;
 /// succeed in 99 of 100 cases among ten thousand nodes (Baumgart and Mies, S/Kademlia).
 const PATHS: usize = 8;
 
-/// The maximum number of members that this node remembers, connected or not.
-const MEMBERS_MAX: usize = 1_000;
+/// How often the Kademlia table is refreshed, which connects to some hundred members. New members introduce themselves.
+const REFRESH_EVERY: Duration = Duration::from_secs(3600);
+
+/// The number of addresses of one bootstrap name that are dialled at a time. A headless service names all members.
+const NAMED_DIALS_MAX: usize = 16;
 
 /// The maximum size of a message: a response with 84 members, each of which may have ten relayed addresses.
 const MESSAGE_BYTES_MAX: usize = 128 << 10;
@@ -68,7 +76,7 @@ const TICKS_PER_SWEEP: u32 = 30;
 const RETRY_MIN: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
-/// A node with fewer connections repeatedly searches for more members.
+/// A node that reaches fewer members repeatedly searches for more members.
 const FEW: usize = 20;
 
 /// The maximum duration of a connection relayed for members behind NATs. Its amount of data is not limited, because it
@@ -95,7 +103,7 @@ pub(crate) enum Command {
     Withdraw(Vec<u8>),
     Find(Vec<u8>, mpsc::Sender<NodeId>),
     Closest(Vec<u8>, oneshot::Sender<Vec<NodeId>>),
-    Reach(NodeId),
+    Reach(Contact, oneshot::Sender<()>),
 }
 
 /// The libp2p protocols of a node.
@@ -135,6 +143,7 @@ pub(crate) fn behaviour(
         .disjoint_query_paths(true)
         .set_max_packet_size(MESSAGE_BYTES_MAX)
         .set_substreams_timeout(ANSWER_MAX)
+        .set_periodic_bootstrap_interval(Some(REFRESH_EVERY))
         .set_kbucket_inserts(kad::BucketInserts::Manual)
         .set_provider_record_ttl(Some(RECORD_HOLDS))
         // The records are announced again by their owner, distributed over time.
@@ -142,7 +151,7 @@ pub(crate) fn behaviour(
         .set_replication_interval(None)
         .set_publication_interval(None);
     let mut kademlia = kad::Behaviour::with_config(own, Records::new(own), config);
-    kademlia.set_mode(Some(kad::Mode::Server));
+    kademlia.set_mode(Some(if settings.is_cache { kad::Mode::Client } else { kad::Mode::Server }));
     let public = settings.key.libp2p().public();
     let identify = identify::Config::new("/dockless/1".to_owned(), public)
         .with_agent_version(agent)
@@ -233,6 +242,13 @@ pub(crate) struct Actor {
     relays: HashMap<ListenerId, PeerId>,
     /// Whether this node has a new relay, through which other members behind NATs can now reach it.
     has_new_relay: bool,
+    /// The members that use this node as their relay, and both ends of each connection that it relays.
+    reservations: HashSet<PeerId>,
+    circuits: Vec<[PeerId; 2]>,
+    reaching: HashMap<PeerId, Reaching>,
+    /// The answers of members that were asked to close their connection.
+    parting: FuturesUnordered<BoxFuture<'static, (PeerId, bool)>>,
+    position: Position,
     ticks: u32,
 }
 
@@ -252,8 +268,7 @@ impl Actor {
         transport: Boxed<(PeerId, StreamMuxerBox)>,
         shared: Arc<Shared>,
     ) -> Self {
-        // Connections are kept open, because repeated handshakes cost more, and a closed connection shows that a
-        // member is gone.
+        // Connections are closed only by agreement, because any other end shows that a member is gone.
         let config = swarm::Config::with_executor(Executor(runtime.spawn.clone()))
             .with_idle_connection_timeout(Duration::from_secs(24 * 3600));
         let own = peer_of(&settings.key.id());
@@ -267,6 +282,11 @@ impl Actor {
             dialled_back: FuturesUnordered::new(),
             relays: HashMap::new(),
             has_new_relay: false,
+            reservations: HashSet::new(),
+            circuits: Vec::new(),
+            reaching: HashMap::new(),
+            parting: FuturesUnordered::new(),
+            position: position_of_node(&settings.key.id()),
             runtime,
             settings,
             shared,
@@ -317,6 +337,11 @@ impl Actor {
                         self.listen_through(peer);
                     }
                 }
+                Some((peer, agrees)) = self.parting.next() => {
+                    if agrees {
+                        self.part(peer);
+                    }
+                }
                 () = &mut tick => {
                     self.tick().await;
                     tick = clock.sleep(TICK);
@@ -338,12 +363,7 @@ impl Actor {
                 let find = Find { found, named: HashSet::new() };
                 self.finds.insert(kademlia.get_providers(key.into()), find);
             }
-            Command::Reach(node) => {
-                let peer = peer_of(&node);
-                // If the address is unknown, the lookup ends at the node itself and thus connects to it.
-                kademlia.get_closest_peers(peer);
-                self.dial(&peer, Vec::new());
-            }
+            Command::Reach(contact, done) => self.reach(&contact, done),
             Command::Closest(key, found) => {
                 self.closest.insert(kademlia.get_closest_peers(key), found);
             }
@@ -358,9 +378,11 @@ impl Actor {
             SwarmEvent::ConnectionClosed { peer_id, connection_id, num_established, .. } => {
                 self.disconnected(&peer_id, connection_id);
                 if num_established == 0 {
+                    self.reaching.remove(&peer_id);
                     self.lost(&peer_id);
                 }
             }
+            SwarmEvent::Behaviour(BehaviourEvent::Relay(event)) => self.on_relay_event(&event),
             SwarmEvent::ListenerClosed { listener_id, reason, .. } => {
                 if let Some(relay) = self.relays.remove(&listener_id) {
                     tracing::info!(member = ?node_of(&relay), ?reason, "the connection to a relay was lost");
@@ -412,8 +434,11 @@ impl Actor {
                 BehaviourEvent::Mdns(mdns::Event::Discovered(found))
                 | BehaviourEvent::MdnsV6(mdns::Event::Discovered(found)),
             ) => {
+                let missing = self.missing_neighbours();
                 for (peer, _) in found {
-                    self.dial_neighbour(&peer);
+                    if node_of(&peer).is_some_and(|node| missing.contains(&node)) {
+                        self.dial_neighbour(&peer);
+                    }
                 }
             }
             SwarmEvent::Behaviour(BehaviourEvent::Kademlia(kad::Event::OutboundQueryProgressed {
@@ -435,6 +460,30 @@ impl Actor {
             }
             SwarmEvent::OutgoingConnectionError { peer_id, error, .. } => {
                 tracing::debug!(?peer_id, %error, "a member cannot be reached");
+                if let Some(peer) = peer_id {
+                    self.not_reached(&peer);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn on_relay_event(&mut self, event: &relay::Event) {
+        match event {
+            relay::Event::ReservationReqAccepted { src_peer_id, .. } => {
+                self.reservations.insert(*src_peer_id);
+            }
+            relay::Event::ReservationTimedOut { src_peer_id } => {
+                self.reservations.remove(src_peer_id);
+            }
+            relay::Event::CircuitReqAccepted { src_peer_id, dst_peer_id } => {
+                self.circuits.push([*src_peer_id, *dst_peer_id]);
+            }
+            relay::Event::CircuitClosed { src_peer_id, dst_peer_id, .. } => {
+                if let Some(at) = self.circuits.iter().position(|ends| *ends == [*src_peer_id, *dst_peer_id])
+                {
+                    self.circuits.swap_remove(at);
+                }
             }
             _ => {}
         }
@@ -469,13 +518,14 @@ impl Actor {
         let is_relayed = links.iter().all(|link| link.is_relayed);
         let now_ms = self.runtime.clock.unix_ms();
         let before = self.with_member(peer, |member| {
-            let before = member.connected;
+            let before = member.is_reachable();
+            member.is_described &= member.connected;
             if !before {
                 member.begin_session(now_ms);
                 (member.protocol, member.instance) = (0, 0);
             }
             member.relayed = is_relayed;
-            member.connected = true;
+            (member.connected, member.idle) = (true, false);
             member.seen_ms = now_ms;
             if let Some(address) = address.filter(|_| is_plain_dial) {
                 member.reached_at(address);
@@ -489,6 +539,7 @@ impl Actor {
         }
         if let Some(node) = node_of(peer) {
             self.retries.remove(&node);
+            self.shared.usage().used.insert(node, self.runtime.clock.monotonic());
         }
     }
 
@@ -500,22 +551,6 @@ impl Actor {
             self.links.remove(peer);
         }
         self.with_member(peer, |member| member.relayed = is_relayed);
-    }
-
-    fn lost(&mut self, peer: &PeerId) {
-        let now_ms = self.runtime.clock.unix_ms();
-        self.with_member(peer, |member| (member.connected, member.seen_ms) = (false, now_ms));
-        if self.links.is_empty() {
-            // All addresses may have changed, and the bootstrap names may have the new ones.
-            self.bootstrap = Retry::at_once();
-        }
-        if let Some(node) = node_of(peer) {
-            self.shared.forget_route(&node);
-            tracing::info!(member = ?node, "a member of the swarm disconnected");
-            let at = self.runtime.clock.monotonic() + RETRY_MIN;
-            self.retries.insert(node, Retry { at, ..Retry::at_once() });
-        }
-        self.shared.tell();
     }
 
     fn identified(&mut self, peer: &PeerId, info: identify::Info) {
@@ -532,17 +567,24 @@ impl Actor {
             self.dial_if(PeerCondition::NotDialing, peer, direct);
         }
         let now_ms = self.runtime.clock.unix_ms();
-        self.with_member(peer, |member| {
-            let before = member.instance;
+        let is_new = self.with_member(peer, |member| {
+            let (before, was_unknown) = (member.instance, member.protocol == 0);
             member.describe(&info.agent_version);
-            // It restarted before its old connection timed out.
+            // It restarted before its old connection timed out, or while it was idle.
             if before != 0 && before != member.instance {
                 member.begin_session(now_ms);
             }
+            let before_addresses = member.addresses.clone();
             member.announces(&sockets);
+            member.uses_relay = addresses.iter().flatten().any(|part| part == Protocol::P2pCircuit);
+            was_unknown || before != member.instance || before_addresses != member.addresses
         });
-        self.shared.tell();
+        self.reaching.remove(peer);
+        if is_new == Some(true) {
+            self.shared.tell();
+        }
         if !info.protocols.contains(&KADEMLIA) {
+            self.swarm.behaviour_mut().kademlia.remove_peer(peer);
             return;
         }
         let kademlia = &mut self.swarm.behaviour_mut().kademlia;
@@ -618,7 +660,7 @@ impl Actor {
         }
         let lost: Vec<(NodeId, Vec<SocketAddr>)> = {
             let members = self.shared.members();
-            let lost = members.values().filter(|member| !member.connected);
+            let lost = members.values().filter(|member| !member.is_reachable());
             lost.map(|member| (member.node, member.addresses.clone())).collect()
         };
         let nobody = self.swarm.connected_peers().next().is_none();
@@ -642,8 +684,9 @@ impl Actor {
         }
         self.ask_to_be_dialled(now);
         self.close_needless_circuits(now);
+        self.balance_links(now);
         // Two members that joined at the same time may have missed each other in the first search.
-        let has_few = self.swarm.connected_peers().take(FEW).count() < FEW;
+        let has_few = self.shared.members().values().filter(|member| member.is_reachable()).count() < FEW;
         if std::mem::take(&mut self.has_new_relay)
             || (has_few && !nobody && self.acquaintance.is_due(now, &self.runtime))
         {
@@ -719,14 +762,19 @@ impl Actor {
                     continue;
                 }
             };
-            for address in addresses {
+            let mut addresses: Vec<SocketAddr> = addresses.collect();
+            // Each node and each attempt begins elsewhere.
+            let first = (self.position.0 as usize).wrapping_add(self.ticks as usize * NAMED_DIALS_MAX);
+            let first = first.checked_rem(addresses.len()).unwrap_or(0);
+            addresses.rotate_left(first);
+            for address in addresses.into_iter().take(NAMED_DIALS_MAX) {
                 if self.shared.addresses().contains(&address) {
                     continue;
                 }
                 names_others |= !self.shared.own_key_at().contains_key(&address);
                 let known = self.shared.members();
                 let is_known =
-                    known.values().any(|member| member.connected && member.addresses.contains(&address));
+                    known.values().any(|member| member.is_reachable() && member.addresses.contains(&address));
                 drop(known);
                 if !is_known {
                     // If this leads to a connected member, the handshake detects it.
@@ -737,14 +785,19 @@ impl Actor {
         self.shared.names_others.store(names_others, Ordering::Relaxed);
     }
 
-    /// Nodes that were discovered on the LAN and are not connected. mDNS reports them only once, so failed attempts
-    /// must be repeated.
+    /// Nodes that were discovered on the LAN and are not reachable, until this node has enough members. mDNS reports
+    /// them only once, so failed attempts must be repeated.
     fn missing_neighbours(&self) -> Vec<NodeId> {
         let Behaviour { mdns, mdns_v6, .. } = self.swarm.behaviour();
         let found =
             mdns.as_ref().into_iter().chain(mdns_v6.as_ref()).flat_map(|mdns| mdns.discovered_nodes());
-        let missing = found.filter(|peer| !self.swarm.is_connected(peer));
-        missing.filter_map(node_of).collect()
+        let members = self.shared.members();
+        let missing =
+            found.filter_map(node_of).filter(|node| !members.get(node).is_some_and(Member::is_reachable));
+        let missing: HashSet<NodeId> = missing.collect();
+        let wanted =
+            LINKS_MAX.saturating_sub(members.values().filter(|member| member.is_reachable()).count());
+        table::closest(self.position, missing.into_iter().map(|node| (node, position_of_node(&node))), wanted)
     }
 
     /// Connects to a node on the same LAN, at the address that it announced. Both nodes discover each other at the
@@ -769,15 +822,26 @@ impl Actor {
         let _ = self.swarm.dial(options);
     }
 
-    /// Changes the record of a member; `None` if there are too many members.
+    /// Changes the record of a member; `None` for an id that no member can have.
     fn with_member<T>(&self, peer: &PeerId, change: impl FnOnce(&mut Member) -> T) -> Option<T> {
         let node = node_of(peer)?;
         let mut members = self.shared.members();
         if !members.contains_key(&node) && members.len() >= MEMBERS_MAX {
-            let oldest =
-                members.values().filter(|member| !member.connected).min_by_key(|member| member.seen_ms);
-            let oldest = oldest?.node;
-            members.remove(&oldest);
+            let usage = self.shared.usage();
+            let known = members.values().map(|member| Known {
+                node: member.node,
+                position: member.position,
+                is_cache: member.is_cache,
+                is_in_use: member.connected || usage.watched.contains_key(&member.node),
+                seen_ms: member.seen_ms,
+            });
+            let mut known: Vec<Known> = known.collect();
+            while members.len() >= MEMBERS_MAX
+                && let Some(evicted) = table::evictee(self.position, &known)
+            {
+                members.remove(&evicted);
+                known.retain(|member| member.node != evicted);
+            }
         }
         let new = || Member { met_ms: self.runtime.clock.unix_ms(), ..Member::new(node) };
         Some(change(members.entry(node).or_insert_with(new)))

@@ -1,6 +1,6 @@
 //! The handle of a node's swarm connections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dockless_meta::NodeId;
-use dockless_runtime::{Runtime, timeout};
+use dockless_runtime::{Lru, Runtime, timeout};
 use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::transport::Boxed;
 use libp2p::kad::KBucketKey;
@@ -21,13 +21,17 @@ use crate::dial;
 use crate::dial_back::{self, DIAL_BACK};
 use crate::http_streams::{HTTP_OVER_LIBP2P, HttpStreams};
 use crate::identity::peer_of;
-use crate::member::{Member, agent, with_upstreams};
+use crate::member::{Contact, Member, agent, with_upstreams};
+use crate::parting::{self, PARTING};
 use crate::settings::Settings;
 use crate::shared::{Shared, millis};
 use crate::transport::{self, Incoming, PeerStream, Secure, multiaddr};
 
 /// Commands that may wait for the task.
 const COMMANDS_MAX: usize = 1_024;
+
+/// The number of members that are remembered only as others have named them: those of some fifty lookups.
+const INTRODUCED_MAX: usize = 2_048;
 
 /// The time limit for connecting to a member that was found by a lookup.
 const REACHED_WITHIN: Duration = Duration::from_secs(3);
@@ -65,6 +69,7 @@ pub struct Discovery {
     commands: mpsc::Sender<Command>,
     pub(crate) streams: libp2p_stream::Control,
     shared: Arc<Shared>,
+    introduced: Arc<Lru<NodeId, Member>>,
 }
 
 impl std::fmt::Debug for Discovery {
@@ -126,16 +131,18 @@ impl Discovery {
             names_others: AtomicBool::new(!settings.bootstrap.is_empty()),
             changed: watch::Sender::new(0),
             routes: Mutex::default(),
+            usage: Mutex::default(),
         });
         let http = HttpStreams { http, clock: runtime.clock.clone(), shared: shared.clone() };
         let mut random = [0; 8];
         runtime.entropy.fill(&mut random);
         let instance = u64::from_le_bytes(random);
-        let agent = agent(&settings.name, settings.accounts, &settings.zone, instance);
+        let agent = agent(&settings.name, settings.accounts, &settings.zone, settings.is_cache, instance);
         let agent = with_upstreams(agent, &settings.upstreams);
         let behaviour = actor::behaviour(&settings, agent, relay, http).map_err(|error| other(&error))?;
         let streams = behaviour.streams();
         let asking = streams.clone().accept(DIAL_BACK).map_err(|error| other(&error))?;
+        let leaving = streams.clone().accept(PARTING).map_err(|error| other(&error))?;
         let (commands, requests) = mpsc::channel(COMMANDS_MAX);
         let actor = Actor::new(runtime.clone(), settings, behaviour, transport(secure), shared.clone());
         let actor = Box::pin(actor.listen(listen)).await.map_err(|error| other(&error))?;
@@ -143,8 +150,10 @@ impl Discovery {
         let answering =
             dial_back::answer(asking, runtime.clock.clone(), certificates.clone(), shared.clone());
         runtime.spawn("members that ask to be dialled", answering);
+        runtime.spawn("unused connections", parting::answer(leaving, runtime.clock.clone(), shared.clone()));
         let runtime = runtime.clone();
-        Ok((Self { own, instance, runtime, certificates, commands, streams, shared }, incoming))
+        let introduced = Arc::new(Lru::new(INTRODUCED_MAX));
+        Ok((Self { own, instance, runtime, certificates, commands, streams, shared, introduced }, incoming))
     }
 
     /// The id of this node.
@@ -207,13 +216,43 @@ impl Discovery {
         self.shared.members().values().cloned().collect()
     }
 
+    /// What `read` makes of each known member, without copying the others.
+    pub fn select<T>(&self, read: impl FnMut(&Member) -> Option<T>) -> Vec<T> {
+        self.shared.members().values().filter_map(read).collect()
+    }
+
+    /// Sets the members that stay in the table, and how often each is probed while it is idle, if at all.
+    pub fn watch(&self, members: HashMap<NodeId, Option<Duration>>) {
+        self.shared.usage().watched = members;
+    }
+
+    /// Keeps the connection to a member open for a while.
+    pub fn touch(&self, node: &NodeId) {
+        if let Some(used) = self.shared.usage().used.get_mut(node) {
+            *used = self.runtime.clock.monotonic();
+        }
+    }
+
     /// A member by its id.
     #[must_use]
     pub fn member(&self, node: &NodeId) -> Option<Member> {
         self.shared.members().get(node).cloned()
     }
 
-    /// Changes when a member connects or disconnects.
+    /// Remembers how to connect to a member that another one has named. It enters the table only when it connects.
+    pub fn introduce(&self, contact: &Contact) {
+        if !contact.addresses.is_empty() {
+            self.introduced.insert(contact.node, Member::introduced(contact));
+        }
+    }
+
+    /// A member as it is known, else as it was introduced, else by its id alone.
+    #[must_use]
+    pub fn member_or_introduced(&self, node: &NodeId) -> Member {
+        self.member(node).or_else(|| self.introduced.get(node)).unwrap_or_else(|| Member::new(*node))
+    }
+
+    /// Changes when a member arrives, restarts or is lost.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.shared.changed.subscribe()
@@ -271,7 +310,7 @@ impl Discovery {
 
     /// Asks members that refuse this secret whether it was replaced. Returns the new token if they send it.
     pub async fn successor(&self) -> Option<String> {
-        let lost = self.members().into_iter().filter(|member| !member.connected);
+        let lost = self.members().into_iter().filter(|member| !member.is_reachable());
         let addresses: Vec<_> = lost.flat_map(|member| member.addresses).collect();
         for address in addresses {
             match dial::successor(&*self.runtime.clock, &self.certificates, address).await {
@@ -289,8 +328,12 @@ impl Discovery {
     /// If the member cannot be reached.
     pub async fn connect(&self, node: &NodeId) -> io::Result<PeerStream> {
         let mut member = self.member(node);
-        if member.as_ref().is_none_or(|member| member.addresses.is_empty() && !member.connected) {
-            member = self.reach(node).await;
+        if member
+            .as_ref()
+            .is_none_or(|member| member.idle || member.addresses.is_empty() && !member.connected)
+        {
+            self.reach(node).await;
+            member = self.member(node);
         }
         let (addresses, relayed, connected) = member
             .map_or_else(Default::default, |member| (member.addresses, member.relayed, member.connected));
@@ -324,8 +367,7 @@ impl Discovery {
         if !self.member(node).is_some_and(|member| member.connected) {
             return Err(failed);
         }
-        let opened = self.streams.clone().open_stream(peer_of(node), HTTP_OVER_LIBP2P).await;
-        let stream = self.shared.watch(clock, node, opened.map_err(|_| failed)?);
+        let stream = self.open_stream(node).await.map_err(|_| failed)?;
         if !is_only_way && let Some(route) = self.shared.routes().get(node) {
             let until = clock.monotonic() + INDIRECT_FOR;
             route.only_way_until_ms.store(millis(until), Ordering::Relaxed);
@@ -333,21 +375,34 @@ impl Discovery {
         Ok(stream)
     }
 
-    /// Looks for a member of which only the id is known.
-    async fn reach(&self, node: &NodeId) -> Option<Member> {
-        let mut changes = self.changes();
-        self.command(Command::Reach(*node)).await;
-        let connected = async {
-            while !self.member(node).is_some_and(|member| member.connected) {
-                // An error means that the node has left the swarm.
-                if changes.changed().await.is_err() {
-                    return;
-                }
-            }
-        };
-        // A member that was not reached by then is returned without addresses.
-        let _ = timeout(&*self.runtime.clock, REACHED_WITHIN, connected).await;
-        self.member(node)
+    /// Opens a stream for HTTP within the libp2p connection to a member, which saves a handshake.
+    ///
+    /// # Errors
+    /// If there is no connection.
+    pub async fn open_stream(&self, node: &NodeId) -> io::Result<PeerStream> {
+        let opened = self.streams.clone().open_stream(peer_of(node), HTTP_OVER_LIBP2P).await;
+        Ok(self.shared.watch(&self.runtime.clock, node, opened.map_err(io::Error::other)?))
+    }
+
+    /// Connects to a member unless it is connected. Returns it once it has described itself; `None` if that fails.
+    pub async fn reach(&self, node: &NodeId) -> Option<Member> {
+        let member = self.member_or_introduced(node);
+        if member.is_ready() {
+            return Some(member);
+        }
+        let mut contact = member.contact();
+        if let Some(introduced) = self.introduced.get(node) {
+            // It may have moved since this node last met it.
+            contact
+                .addresses
+                .extend(introduced.addresses.iter().filter(|new| !member.addresses.contains(new)));
+            contact.uses_relay |= introduced.uses_relay;
+        }
+        let (done, reached) = oneshot::channel();
+        self.command(Command::Reach(contact, done)).await;
+        // The table says how it went.
+        let _ = timeout(&*self.runtime.clock, REACHED_WITHIN, reached).await;
+        self.member(node).filter(Member::is_ready)
     }
 
     async fn command(&self, command: Command) {

@@ -4,8 +4,10 @@ use std::fmt;
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use dockless_meta::{NodeId, SIGNATURE_BYTES};
+use dockless_overlay::Position;
 use libp2p::PeerId;
 use libp2p::identity::Keypair;
+use libp2p::kad::KBucketKey;
 
 /// The bytes before the 32 bytes of an Ed25519 key in a libp2p id: an identity hash of 36 bytes, followed by the type
 /// and length of the key.
@@ -68,6 +70,19 @@ pub(crate) fn node_of(peer: &PeerId) -> Option<NodeId> {
     let bytes = peer.to_bytes();
     let key = bytes.strip_prefix(&PEER_ID_PREFIX)?;
     key.try_into().ok().map(NodeId)
+}
+
+/// The position of a Kademlia key.
+#[must_use]
+pub fn position_of(key: &[u8]) -> Position {
+    let key = KBucketKey::new(key);
+    Position(key.hashed_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes)))
+}
+
+/// The position of a member.
+#[must_use]
+pub fn position_of_node(node: &NodeId) -> Position {
+    position_of(&[&PEER_ID_PREFIX[..], &node.0].concat())
 }
 
 /// The libp2p id of a node.

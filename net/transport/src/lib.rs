@@ -1,6 +1,6 @@
 //! Finds the nodes of a swarm, their addresses, and which of them have some content.
 //!
-//! A [`Discovery`] keeps connections to other members, and finds more of them through those, with mDNS and through host
+//! A [`Discovery`] keeps connections to a bounded number of members, and finds more of them through those, with mDNS and through host
 //! names. The swarm's Kademlia table stores which members have a key. All connections use mutual TLS with certificates
 //! of the swarm's own authority ([`Secret`]), so that only members can connect. HTTP between nodes uses the same port
 //! and certificates: [`Discovery::connect`] and [`Incoming`]. Answers of other nodes are only hints, which the caller
@@ -15,6 +15,7 @@ mod discovery;
 mod http_streams;
 mod identity;
 mod member;
+mod parting;
 mod records;
 mod secret;
 mod settings;
@@ -28,8 +29,8 @@ mod transport;
 
 pub use channel::SecureChannel;
 pub use discovery::{Discovery, StartError};
-pub use identity::{NodeKey, verify};
-pub use member::{Member, PROTOCOL};
+pub use identity::{NodeKey, position_of, position_of_node, verify};
+pub use member::{Contact, DIRECTORIES, Member, PROTOCOL};
 pub use secret::{Former, SECRET_BYTES, Secret};
 pub use settings::{LookupCounters, Settings};
 pub use token::{ClusterToken, JoinToken, SwarmToken, TokenError, TokenKind, with_port};

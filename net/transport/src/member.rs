@@ -4,6 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use dockless_meta::NodeId;
+use dockless_overlay::Position;
+
+use crate::identity::position_of_node;
 
 /// The maximum number of addresses of a member: both IP versions on several interfaces, and its public ones.
 const ADDRESSES_MAX: usize = 8;
@@ -15,17 +18,37 @@ const NAME_CHARS_MAX: usize = 64;
 const AGENT_BYTES_MAX: usize = 2 << 10;
 
 /// The version of the requests between members that this node understands. Version 2 adds replica offers and heartbeats.
-pub const PROTOCOL: u32 = 2;
+pub const PROTOCOL: u32 = DIRECTORIES;
+
+/// The protocol version from which members keep directories, and close unused connections by agreement.
+pub const DIRECTORIES: u32 = 3;
+
+/// How to connect to a member, as far as this node or another one knows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Contact {
+    /// Its id.
+    pub node: NodeId,
+    /// Its addresses; if there are none, they are looked up.
+    pub addresses: Vec<SocketAddr>,
+    /// Whether it is behind a NAT, so that its relays must be looked up if the addresses fail.
+    pub uses_relay: bool,
+    /// Its zone; empty without one.
+    pub zone: String,
+}
 
 /// A member of the swarm, as this node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// Its id.
     pub node: NodeId,
+    /// The Kademlia key of its id.
+    pub position: Position,
     /// Its host name, as it says.
     pub name: String,
     /// Whether users log in to it, as it says.
     pub accounts: bool,
+    /// Whether it keeps no replicas, as it says.
+    pub is_cache: bool,
     /// Its zone, as it says; empty without one.
     pub zone: String,
     /// The names of the registries that it mirrors, as it says. Earlier releases do not tell.
@@ -34,19 +57,25 @@ pub struct Member {
     pub addresses: Vec<SocketAddr>,
     /// Whether there is a connection now.
     pub connected: bool,
+    /// Whether the connection was closed because it was unused, and no attempt to connect has failed since.
+    pub idle: bool,
+    /// Whether it has announced a relay.
+    pub uses_relay: bool,
     /// Whether the only connection is relayed by another member.
     pub relayed: bool,
     /// When it was last connected, in milliseconds since 1970.
     pub seen_ms: u64,
     /// When this node first met it, in milliseconds since 1970.
     pub met_ms: u64,
-    /// When it last connected or restarted, in milliseconds since 1970. Its disk may have been replaced or restored
+    /// When it last returned or restarted, in milliseconds since 1970. Its disk may have been replaced or restored
     /// between two sessions, so facts about its content hold for one session only.
     pub session_ms: u64,
     /// A random number that it chooses at each start; 0 if unknown.
     pub instance: u64,
     /// The [`PROTOCOL`] that it announced; 0 until it has described itself.
     pub protocol: u32,
+    /// Whether it has described itself on the current connection.
+    pub(crate) is_described: bool,
     /// The round-trip time of a packet.
     pub round_trip: Option<Duration>,
 }
@@ -57,7 +86,12 @@ impl Member {
     pub fn new(node: NodeId) -> Self {
         Self {
             node,
+            position: position_of_node(&node),
             name: String::new(),
+            is_cache: false,
+            idle: false,
+            uses_relay: false,
+            is_described: false,
             accounts: false,
             zone: String::new(),
             upstreams: Vec::new(),
@@ -71,6 +105,36 @@ impl Member {
             protocol: 0,
             round_trip: None,
         }
+    }
+
+    /// A member that another one has named.
+    pub(crate) fn introduced(contact: &Contact) -> Self {
+        let addresses = contact.addresses.iter().copied().take(ADDRESSES_MAX).collect();
+        Self {
+            addresses,
+            uses_relay: contact.uses_relay,
+            zone: plain(&contact.zone),
+            ..Self::new(contact.node)
+        }
+    }
+
+    /// Whether it is connected or idle, as opposed to lost.
+    #[must_use]
+    pub fn is_reachable(&self) -> bool {
+        self.connected || self.idle
+    }
+
+    /// Whether it is connected, and its description and session are current.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.connected && self.is_described
+    }
+
+    /// How to connect to it.
+    #[must_use]
+    pub fn contact(&self) -> Contact {
+        let (addresses, zone) = (self.addresses.clone(), self.zone.clone());
+        Contact { node: self.node, addresses, uses_relay: self.uses_relay, zone }
     }
 
     /// Adds an address that worked; it is tried first from now on.
@@ -97,12 +161,14 @@ impl Member {
     /// Parses the description that a member sends. It is shown to users, so only harmless characters are kept.
     pub(crate) fn describe(&mut self, agent: &str) {
         self.upstreams.clear();
-        (self.protocol, self.instance) = (1, 0);
+        self.zone.clear();
+        (self.protocol, self.instance, self.is_cache, self.is_described) = (1, 0, false, true);
         for word in agent.split(' ') {
             match word.split_once('=') {
                 Some(("name", name)) => self.name = plain(name),
                 Some(("zone", zone)) => self.zone = plain(zone),
                 Some(("accounts", accounts)) => self.accounts = accounts == "yes",
+                Some(("role", role)) => self.is_cache = role == "cache",
                 Some(("upstream", name)) => self.upstreams.push(name.to_owned()),
                 Some(("protocol", version)) => self.protocol = version.parse().unwrap_or(1),
                 Some(("instance", number)) => self.instance = number.parse().unwrap_or(0),
@@ -119,12 +185,13 @@ fn plain(name: &str) -> String {
 }
 
 /// The description of this node for other members, which [`Member::describe`] parses.
-pub(crate) fn agent(name: &str, accounts: bool, zone: &str, instance: u64) -> String {
+pub(crate) fn agent(name: &str, accounts: bool, zone: &str, is_cache: bool, instance: u64) -> String {
     let version = env!("CARGO_PKG_VERSION");
     let zone = if zone.is_empty() { String::new() } else { format!(" zone={zone}") };
     let accounts = if accounts { "yes" } else { "no" };
+    let role = if is_cache { " role=cache" } else { "" };
     format!(
-        "dockless/{version} name={name} accounts={accounts}{zone} protocol={PROTOCOL} instance={instance}"
+        "dockless/{version} name={name} accounts={accounts}{zone}{role} protocol={PROTOCOL} instance={instance}"
     )
 }
 
@@ -145,7 +212,8 @@ mod tests {
     #[test]
     fn the_description_of_a_member_contains_only_safe_characters() {
         let mut member = Member::new(NodeId([1; 32]));
-        member.describe(&agent("host-1.lan", true, "rack-7", 9));
+        member.describe(&agent("host-1.lan", true, "rack-7", true, 9));
+        assert!(member.is_cache);
         assert_eq!((member.protocol, member.instance), (PROTOCOL, 9));
         let described = (member.name.as_str(), member.accounts, member.zone.as_str());
         assert_eq!(described, ("host-1.lan", true, "rack-7"));

@@ -1,6 +1,6 @@
 //! The members, addresses and routes that the task of a node shares with its handles.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,6 +13,7 @@ use tokio_util::compat::FuturesAsyncReadCompatExt as _;
 use tokio_util::io::{InspectReader, InspectWriter};
 
 use crate::member::Member;
+use crate::parting::PARTED_WITHIN;
 use crate::transport::PeerStream;
 
 /// Smaller reads and writes do not count as use of a route. Heartbeats would keep a needless relay for ever.
@@ -33,6 +34,32 @@ pub(crate) struct Shared {
     pub(crate) changed: watch::Sender<u64>,
     /// Members that exchange HTTP with this node over libp2p connections.
     pub(crate) routes: Mutex<HashMap<NodeId, Arc<Route>>>,
+    /// Locked after `members`, if both are needed.
+    pub(crate) usage: Mutex<Usage>,
+}
+
+/// What this node needs other members for. Times are those of the monotonic clock.
+#[derive(Default)]
+pub(crate) struct Usage {
+    /// When each connection was opened or last used.
+    pub(crate) used: HashMap<NodeId, Duration>,
+    /// The members whose connections must stay.
+    pub(crate) needed: HashSet<NodeId>,
+    /// Until when the end of a connection is the agreed one.
+    pub(crate) parting: HashMap<NodeId, Duration>,
+    /// See [`Discovery::watch`](crate::Discovery::watch).
+    pub(crate) watched: HashMap<NodeId, Option<Duration>>,
+}
+
+impl Usage {
+    /// Whether the connection to a member may be closed. If so, its end is expected.
+    pub(crate) fn agree_to_part(&mut self, node: NodeId, now: Duration) -> bool {
+        let agrees = !self.needed.contains(&node);
+        if agrees {
+            self.parting.insert(node, now + PARTED_WITHIN);
+        }
+        agrees
+    }
 }
 
 /// HTTP over the libp2p connections to one member. Times are those of the monotonic clock, in milliseconds.
@@ -49,13 +76,18 @@ pub(crate) fn millis(time: Duration) -> u64 {
 }
 
 impl Shared {
+    pub(crate) fn usage(&self) -> MutexGuard<'_, Usage> {
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn routes(&self) -> MutexGuard<'_, HashMap<NodeId, Arc<Route>>> {
         self.routes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// When HTTP last went over the libp2p connections to a member; `None` for never.
     pub(crate) fn route_used(&self, node: &NodeId) -> Option<Duration> {
-        self.routes().get(node).map(|route| Duration::from_millis(route.used_ms.load(Ordering::Relaxed)))
+        let used_ms = self.routes().get(node)?.used_ms.load(Ordering::Relaxed);
+        (used_ms > 0).then(|| Duration::from_millis(used_ms))
     }
 
     /// Forgets the route to a member that has disconnected.
@@ -104,7 +136,7 @@ impl Shared {
         }
     }
 
-    /// Notifies about members that connected or disconnected.
+    /// Notifies about members that arrived, restarted or were lost.
     pub(crate) fn tell(&self) {
         self.changed.send_modify(|count| *count += 1);
     }

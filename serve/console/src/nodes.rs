@@ -68,7 +68,7 @@ impl Member {
         Self {
             name: name.unwrap_or_else(|| short.to_owned()),
             own: value["own"] == true,
-            connected: value["connected"] == true,
+            connected: value["connected"] == true || value["idle"] == true,
             state,
             address: text(&value["addresses"][0]),
             received: moved("received"),
@@ -81,6 +81,7 @@ impl Member {
         let state = match (&value["connected"], value["round_trip_ms"].as_f64()) {
             (Value::Bool(true), Some(time)) => format!("connected, {time:.1} ms"),
             (Value::Bool(true), None) => "connected".to_owned(),
+            _ if value["idle"] == true => "idle".to_owned(),
             _ => "away".to_owned(),
         };
         Self::new(value, state, transfers)

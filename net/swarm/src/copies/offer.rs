@@ -12,10 +12,11 @@ use dockless_transport::Member;
 use http::{Request, StatusCode};
 use http_body_util::Full;
 
+use super::summary::Differences;
 use super::{CONFIRMED_EVERY, COPIED_WITHIN, RETRY_MAX};
 use crate::client::{PeerError, post};
 use crate::lock;
-use crate::names::{QueryPurpose, Question};
+use crate::names::Question;
 use crate::requests::{CHANGED_MAX, changes_of};
 use crate::swarm::Running;
 use crate::wire::{OFFERS_AND_HEARTBEATS, Offer, OfferedManifest, Receipt};
@@ -24,7 +25,7 @@ use crate::wire::{OFFERS_AND_HEARTBEATS, Offer, OfferedManifest, Receipt};
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(15);
 
 /// The number of manifests or names in one offer: at most some 300 KiB.
-const BATCH: usize = 200;
+pub(super) const BATCH: usize = 200;
 
 /// The number of blobs from which an offer takes no further manifest, which limits the size of its receipt.
 const BLOBS_MAX: usize = 10_000;
@@ -76,18 +77,28 @@ pub(super) enum CopyError {
 }
 
 impl Running {
-    /// Makes a member copy what this node has of a repository. With an `earlier` proof, only the changes are offered.
+    /// Makes a member copy what this node has of a repository. With an `earlier` proof, only the changes are offered, else
+    /// the differences.
     pub(super) async fn prove(
         &self,
         member: &Member,
         repository: &RepositoryName,
         earlier: Option<Proof>,
     ) -> Result<Proof, CopyError> {
+        // An idle member may have restarted, or have other rules by now.
+        let reached = self.discovery.reach(&member.node).await;
+        let member = &reached.ok_or_else(|| PeerError::Unreachable("no connection".to_owned()))?;
+        if member.is_cache || !self.sharing.may_read(Some(member), repository) {
+            return Err(CopyError::Unconfirmed("it keeps no copy of that repository".to_owned()));
+        }
         let now = self.runtime.clock.monotonic();
         let earlier =
             earlier.filter(|proof| proof.covers(member, 0) && now < proof.full_at + CONFIRMED_EVERY);
+        // What changes here during the comparison is in no bucket, and is offered afterwards.
+        let (compared_at, mut differences) = (self.registry.snapshot()?.index(), Differences::all());
         if earlier.is_none() {
-            self.catch_up(member, repository).await?;
+            differences = self.differences(member, repository).await?;
+            self.catch_up(member, repository, &differences).await?;
         }
         let view = self.registry.snapshot()?;
         let mut proof = Proof {
@@ -106,6 +117,18 @@ impl Running {
             let manifests = images_of(&view, repository, &names, earlier.incomplete)?;
             changed = Some((manifests, changes_of(&view, repository, names)?));
         }
+        let mut late = BTreeSet::new();
+        if !differences.is_all() {
+            match view.names_since(repository, compared_at, CHANGED_MAX)? {
+                Some(names) => {
+                    let images = images_of(&view, repository, &names, BTreeSet::new())?;
+                    late.extend(images.into_iter().map(Reference::Digest));
+                    late.extend(changes_of(&view, repository, names)?.into_iter().map(|change| change.name));
+                }
+                None => differences = Differences::all(),
+            }
+        }
+        let is_due = |name: &Reference| differences.contains(name) || late.contains(name);
         drop(view);
         if member.protocol < OFFERS_AND_HEARTBEATS {
             self.request_copy(member, repository).await?;
@@ -116,11 +139,14 @@ impl Running {
             self.offer_names(member, repository, &changes).await?;
             return Ok(proof);
         }
-        let mut after = None;
+        let (mut after, mut due) = (None, Vec::new());
         loop {
-            let mut page = self.registry.snapshot()?.manifests(repository, after.as_ref(), BATCH)?;
-            self.offer_manifests(member, repository, &page, &mut proof).await?;
-            after = page.pop();
+            let page = self.registry.snapshot()?.manifests(repository, after.as_ref(), BATCH)?;
+            after = page.last().cloned();
+            due.extend(page.into_iter().filter(|digest| is_due(&Reference::Digest(digest.clone()))));
+            if due.len() >= BATCH || after.is_none() {
+                self.offer_manifests(member, repository, &std::mem::take(&mut due), &mut proof).await?;
+            }
             if after.is_none() {
                 break;
             }
@@ -131,7 +157,8 @@ impl Running {
         let (mut after, mut offered) = (None, proof.index);
         loop {
             let view = self.registry.snapshot()?;
-            let (page, next) = view.changes(repository, after.as_ref(), BATCH)?;
+            let (mut page, next) = view.changes(repository, after.as_ref(), BATCH)?;
+            page.retain(|change| is_due(&change.name));
             // The page may have tags that were pushed during this offer.
             let later = view.names_since(repository, offered, CHANGED_MAX)?.unwrap_or_default();
             let manifests = images_of(&view, repository, &later, BTreeSet::new())?;
@@ -147,8 +174,16 @@ impl Running {
     }
 
     /// Merges a member's changes of the names that this node has, so that it does not offer what was deleted.
-    async fn catch_up(&self, member: &Member, repository: &RepositoryName) -> Result<(), CopyError> {
-        let question = Question { names: None, purpose: QueryPurpose::Read, since: None };
+    async fn catch_up(
+        &self,
+        member: &Member,
+        repository: &RepositoryName,
+        differences: &Differences,
+    ) -> Result<(), CopyError> {
+        if differences.is_empty() {
+            return Ok(());
+        }
+        let question = Question { parameters: &differences.parameter(), ..Question::default() };
         let mut changes = self.changes_of(member, repository, question, ANSWER_MAX).await?.changes;
         let view = self.registry.snapshot()?;
         changes.retain(|change| {
@@ -266,6 +301,7 @@ impl Running {
         if member.protocol < OFFERS_AND_HEARTBEATS {
             return self.inspect(member, repository, manifests).await;
         }
+        self.offered.inc_by((changes.len() + manifests.len()) as u64);
         let offer = Offer {
             repository: repository.clone(),
             now_ms: self.runtime.clock.unix_ms(),

@@ -12,7 +12,7 @@ use http::{Method, StatusCode};
 
 use super::offer::{ANSWER_MAX, CopyError, blobs_of};
 use crate::client::{PeerError, post, request};
-use crate::names::{QueryPurpose, Question};
+use crate::names::Question;
 use crate::requests::Response;
 use crate::swarm::Running;
 use crate::wire::{CopyRequest, Names, OfferedManifest, Receipt};
@@ -83,7 +83,7 @@ impl Running {
 
     /// Copies a repository. Fails unless this node then has everything that the sender lists and serves.
     async fn copy_from(&self, sender: &Member, repository: &RepositoryName) -> Result<(), CopyError> {
-        let question = Question { names: None, purpose: QueryPurpose::Read, since: None };
+        let question = Question::default();
         self.merge(self.changes_of(sender, repository, question, ANSWER_MAX).await?.changes).await?;
         let (mut outcome, mut after) = (Ok(()), String::new());
         loop {

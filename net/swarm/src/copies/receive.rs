@@ -20,7 +20,7 @@ use crate::swarm::Running;
 use crate::wire::{Change, Offer, OfferedManifest, Receipt};
 
 /// How long a response waits for the copy, and how long a result waits for the next request.
-const WAIT: Duration = Duration::from_secs(5);
+pub(super) const WAIT: Duration = Duration::from_secs(5);
 
 /// The maximum number of offers in progress. Further senders are told to ask again.
 const JOBS_MAX: usize = 128;
@@ -84,6 +84,7 @@ impl Running {
         if !self.sharing.is_shared(&repository)
             || !self.sharing.trusts_names_of(&self.member(&key.0))
             || self.registry.settings().read_only
+            || self.is_cache()
             || self.copies.is_giving_up(&repository)
         {
             return refusal();

@@ -6,9 +6,13 @@ use std::time::Duration;
 
 use dockless_oci::RepositoryName;
 
+use dockless_overlay::Purpose;
+use dockless_overlay::placement::guarantors;
+
 use super::offer::CopyError;
 use super::{Copies, Replica};
 use crate::lock;
+use crate::lookup::Subject;
 use crate::swarm::Running;
 
 /// The limits of the time between two searches for surplus copies, which is `swarm.surplus_after` / 24.
@@ -51,13 +55,10 @@ impl Running {
     async fn drop_surplus(&self, repository: &RepositoryName) -> Result<(), CopyError> {
         let settings = &self.sharing.settings;
         let mut members = self.present();
-        members.retain(|_, member| member.connected);
-        let ranking = self.ranking(repository, &members)?;
-        let keepers: Vec<_> =
-            ranking.iter().take(settings.copies).filter_map(|node| members.get(node)).collect();
-        if keepers.len() < settings.copies || self.copies.is_leaving() {
-            return Ok(());
-        }
+        members.retain(|_, member| member.is_reachable());
+        let ranking = self.ranking(repository, &members)?.0.nodes;
+        let keepers = guarantors(&ranking, settings.copies, &self.discovery.id());
+        let Some(keepers) = keepers.filter(|_| !self.copies.is_leaving()) else { return Ok(()) };
         let mut idle = self.registry.idle_manifests(repository, settings.surplus_after)?;
         let view = self.registry.snapshot()?;
         // Nobody confirms expired manifests, so they are left to garbage collection.
@@ -66,9 +67,14 @@ impl Running {
         if idle.is_empty() {
             return Ok(());
         }
+        if !self.is_placed(repository) {
+            // The members that this node knows may be far from the keepers.
+            self.look_up(Subject::new(repository, Some(&[]), Purpose::Register)).await;
+            return Ok(());
+        }
         *lock(&self.copies.releasing) = Some(repository.clone());
         for keeper in keepers {
-            let proof = self.prove(keeper, repository, None).await?;
+            let proof = self.prove(&self.member(keeper), repository, None).await?;
             idle.retain(|digest| !proof.incomplete.contains(digest));
         }
         let still_idle = self.registry.idle_manifests(repository, settings.surplus_after)?;
@@ -102,10 +108,9 @@ impl Running {
             if clock.monotonic() < until && tracker.repositories.values().any(|tracked| !tracked.is_settled) {
                 continue;
             }
-            let unproven = tracker
-                .repositories
-                .iter()
-                .filter(|(_, tracked)| tracked.proven(&members, tracked.changed).next().is_none());
+            let unproven = tracker.repositories.iter().filter(|(_, tracked)| {
+                !tracked.is_exempt && tracked.proven(&members, tracked.changed).next().is_none()
+            });
             let unproven: Vec<_> = unproven.collect();
             let Some((_, first)) = unproven.first() else { return Ok(leaving) };
             let names: Vec<_> = unproven.iter().take(NAMED_MAX).map(|(name, _)| name.as_str()).collect();

@@ -81,7 +81,7 @@ impl PieceDownload {
                 blob
             }
         };
-        let mut members = running.holders(repository).await;
+        let mut members = running.exchange_partners(repository).await;
         // Only one connection leads into another zone.
         members.retain(|member| member.node != holder.node && running.is_near(member));
         members.truncate(NEIGHBOURS - 1);

@@ -1,0 +1,344 @@
+//! What a member knows of who holds, reads and changes repositories. It learns that from their queries.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use serde::{Deserialize, Serialize};
+
+use crate::table::{NEIGHBOURS, closest};
+use crate::{ASKED_MAX, LEASE, Position};
+
+/// The number of storage members closest to a repository that every lookup reaches.
+pub const DIRECTORY_MEMBERS: usize = 3;
+
+/// How long a node reuses answers, unless a writer revokes them: clients request a tag several times in one pull.
+pub const ANSWERS_REUSED_FOR: Duration = Duration::from_secs(1);
+
+/// How long a repository stays hot after it had more readers than a writer could notify.
+const HOT_FOR: Duration = Duration::from_secs(5);
+
+/// How long a member counts as a writer after its announcement: longer than the rest of any push takes.
+const CHANGING_FOR: Duration = Duration::from_secs(60);
+
+/// How long a claim holds. Holders repeat it every hour.
+const CLAIMED_FOR: Duration = Duration::from_secs(3 * 3600);
+
+/// How long a reader is named to others, as one that probably has pulled the repository.
+const READ_FOR: Duration = Duration::from_secs(600);
+
+/// The number of holders, of readers and of writers that are remembered for one repository.
+const LISTED_MAX: usize = 2 * ASKED_MAX;
+
+/// The number of readers and holders of copies in one listing: the neighbours of an exchange of pieces.
+const SAMPLED: usize = 16;
+
+/// The number of repositories with an entry, of a few hundred bytes unless many members use it.
+const ENTRIES_MAX: usize = 100_000;
+
+/// What a member has of a repository, from the least to the most important.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Claim {
+    /// Content that it has pulled.
+    Copy,
+    /// Images of an engine or another registry, whose tags are in no ledger.
+    Engine,
+    /// The repository as its keeper.
+    Replica,
+    /// Changes of its own that the keepers may lack, or that it keeps.
+    Original,
+}
+
+/// A query of a member, as far as it concerns the directory.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Query {
+    /// What the member has.
+    pub claim: Option<Claim>,
+    /// Whether it will reuse the answer.
+    pub is_read: bool,
+    /// Whether it is about to change names.
+    pub is_change: bool,
+    /// Whether it only announces that, and says nothing of what it has.
+    pub is_notice: bool,
+    /// Whether it wants a lease for other members.
+    pub wants_lease: bool,
+}
+
+/// The members that a directory names for a repository.
+#[derive(Clone, Debug, Default)]
+pub struct Listing {
+    /// Those that are changing it, and may be the only ones that know the result so far.
+    pub writers: Vec<NodeId>,
+    /// Those that have it, the most important first.
+    pub holders: Vec<(NodeId, Claim)>,
+    /// For a change, those that still reuse an answer; otherwise some that have read it lately.
+    pub readers: Vec<NodeId>,
+    /// For a change, whether leases may be running; otherwise whether this member grants one.
+    pub is_hot: bool,
+}
+
+/// A reachable storage member near this one, with a number that changes when it restarts.
+pub type Neighbour = (NodeId, Position, u64);
+
+/// A claim that one directory passes to another.
+#[derive(Clone, Debug)]
+pub struct Handover<K> {
+    /// The repository.
+    pub name: K,
+    /// The member that has it.
+    pub holder: NodeId,
+    /// What it has.
+    pub claim: Claim,
+    /// How much longer the claim holds.
+    pub left: Duration,
+}
+
+/// The entries of one member, by the distance and name of the repository.
+#[derive(Debug)]
+pub struct Directory<K> {
+    own: Position,
+    entries: BTreeMap<(u64, K), Entry>,
+}
+
+#[derive(Debug, Default)]
+struct Entry {
+    /// Each claim with its expiry.
+    holders: BTreeMap<NodeId, (Claim, Duration)>,
+    /// With the time of the last query, the latest first.
+    readers: VecDeque<(NodeId, Duration)>,
+    /// Until when each may be changing names.
+    writers: BTreeMap<NodeId, Duration>,
+    hot_until: Option<Duration>,
+}
+
+impl Entry {
+    fn hold(&mut self, node: NodeId, claim: Claim, until: Duration) {
+        self.holders.insert(node, (claim, until));
+        if self.holders.len() > LISTED_MAX
+            && let Some((least, _)) = self.holders.iter().min_by_key(|(_, claim)| **claim)
+        {
+            self.holders.remove(&least.clone());
+        }
+    }
+
+    fn reusing(&self, now: Duration) -> impl Iterator<Item = NodeId> {
+        self.readers.iter().take_while(move |(_, at)| now <= *at + ANSWERS_REUSED_FOR).map(|(node, _)| *node)
+    }
+
+    fn may_be_leased(&self, now: Duration) -> bool {
+        self.hot_until.is_some_and(|until| now < until + LEASE)
+    }
+
+    /// Removes what has expired. Returns whether anything is left.
+    fn expire(&mut self, now: Duration) -> bool {
+        self.holders.retain(|_, (_, until)| now < *until);
+        self.readers.retain(|(_, at)| now < *at + READ_FOR);
+        self.writers.retain(|_, until| now < *until);
+        !(self.holders.is_empty() && self.readers.is_empty() && self.writers.is_empty())
+            || self.may_be_leased(now)
+    }
+}
+
+impl<K: Ord + Clone> Directory<K> {
+    /// The empty directory of the member at `own`.
+    #[must_use]
+    pub fn new(own: Position) -> Self {
+        Self { own, entries: BTreeMap::new() }
+    }
+
+    fn find(&self, (key, name): (Position, &K)) -> Option<&Entry> {
+        self.entries.get(&(self.own.distance(key), name.clone()))
+    }
+
+    fn entry(&mut self, (key, name): (Position, &K)) -> &mut Entry {
+        if self.entries.len() > ENTRIES_MAX {
+            // Closer members are responsible for the farthest repository.
+            self.entries.pop_last();
+        }
+        self.entries.entry((self.own.distance(key), name.clone())).or_default()
+    }
+
+    /// Records the query of a member, and returns the other members that it should know of.
+    pub fn on_query(
+        &mut self,
+        repository: (Position, &K),
+        node: NodeId,
+        query: Query,
+        now: Duration,
+    ) -> Listing {
+        let entry = self.entry(repository);
+        entry.expire(now);
+        match query.claim {
+            Some(claim) => entry.hold(node, claim, now + CLAIMED_FOR),
+            None if query.is_notice => {}
+            None => drop(entry.holders.remove(&node)),
+        }
+        if query.is_read {
+            entry.readers.retain(|(reader, _)| *reader != node);
+            entry.readers.push_front((node, now));
+            entry.readers.truncate(LISTED_MAX);
+        }
+        if query.is_change && (entry.writers.len() < LISTED_MAX || entry.writers.contains_key(&node)) {
+            entry.writers.insert(node, now + CHANGING_FOR);
+        }
+        if query.wants_lease || entry.reusing(now).count() > ASKED_MAX {
+            entry.hot_until = entry.hot_until.max(Some(now + HOT_FOR));
+        }
+        let mut holders: Vec<_> = entry.holders.iter().filter(|(holder, _)| **holder != node).collect();
+        holders.sort_unstable_by_key(|(_, claim)| std::cmp::Reverse(**claim));
+        let important = holders.iter().take(ASKED_MAX).filter(|(_, (claim, _))| *claim > Claim::Copy).count();
+        holders.truncate(important + SAMPLED / 2);
+        let mut writers: Vec<_> = entry.writers.iter().filter(|(writer, _)| **writer != node).collect();
+        writers.sort_unstable_by_key(|(_, until)| std::cmp::Reverse(**until));
+        let is_hot = entry.hot_until.is_some_and(|until| now < until);
+        let (mut readers, is_hot) = if query.is_change {
+            (entry.reusing(now).collect(), entry.may_be_leased(now))
+        } else {
+            // Each member gets other neighbours, so that pieces spread along a random graph.
+            let readers = entry.readers.iter().map(|(reader, _)| (*reader, Position(prefix(reader))));
+            (closest(Position(prefix(&node)), readers, SAMPLED + 1), is_hot)
+        };
+        readers.retain(|reader| *reader != node);
+        Listing {
+            writers: writers.into_iter().take(ASKED_MAX).map(|(writer, _)| *writer).collect(),
+            holders: holders.into_iter().map(|(holder, (claim, _))| (*holder, *claim)).collect(),
+            readers,
+            is_hot,
+        }
+    }
+
+    /// The members that may be changing names of a repository. No answer about it is reused meanwhile.
+    #[must_use]
+    pub fn writers(&self, repository: (Position, &K), now: Duration) -> Vec<NodeId> {
+        let writers = self.find(repository).into_iter().flat_map(|entry| &entry.writers);
+        writers.filter(|(_, until)| now < **until).map(|(writer, _)| *writer).collect()
+    }
+
+    /// Whether this member should hold a lease for others.
+    #[must_use]
+    pub fn has_many_readers(&self, repository: (Position, &K), now: Duration) -> bool {
+        self.find(repository).is_some_and(|entry| entry.reusing(now).count() > ASKED_MAX / 2)
+    }
+
+    /// Records that other members may have granted leases, for as long as a change that was announced now may take.
+    pub fn note_leases(&mut self, repository: (Position, &K), now: Duration) {
+        let entry = self.entry(repository);
+        entry.hot_until = entry.hot_until.max(Some(now + CHANGING_FOR));
+    }
+
+    /// Whether a change that was just made here must wait for [`LEASE`] until all members serve it.
+    #[must_use]
+    pub fn may_be_leased(&self, repository: (Position, &K), now: Duration) -> bool {
+        self.find(repository).is_some_and(|entry| entry.may_be_leased(now))
+    }
+
+    /// The entries in the neighbourhood of this member. It has others only because lookups passed it.
+    fn near(&self, neighbours: &[Neighbour]) -> impl Iterator<Item = (&(u64, K), &Entry)> {
+        let distances = neighbours.iter().map(|(_, position, _)| self.own.distance(*position));
+        let radius = distances.max().filter(|_| neighbours.len() > NEIGHBOURS).unwrap_or(u64::MAX);
+        self.entries.iter().take_while(move |((distance, _), _)| *distance <= radius)
+    }
+
+    /// The keepers of the repositories in the neighbourhood, whose loss this member must notice.
+    pub fn keepers(&self, neighbours: &[Neighbour]) -> impl Iterator<Item = NodeId> {
+        let holders = self.near(neighbours).flat_map(|(_, entry)| &entry.holders);
+        holders.filter(|(_, (claim, _))| *claim >= Claim::Replica).map(|(node, _)| *node)
+    }
+
+    /// The claims for members that have become responsible for them, or have restarted. Both lists include this member.
+    #[must_use]
+    pub fn handovers(
+        &self,
+        before: &[Neighbour],
+        after: &[Neighbour],
+        now: Duration,
+    ) -> BTreeMap<NodeId, Vec<Handover<K>>> {
+        let mut handovers: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for ((distance, name), entry) in self.near(after).filter(|(_, entry)| !entry.holders.is_empty()) {
+            let responsible = |members: &[Neighbour]| {
+                let mut members = members.to_vec();
+                members.sort_unstable_by_key(|(_, position, _)| position.0 ^ self.own.0 ^ distance);
+                members.truncate(DIRECTORY_MEMBERS);
+                members
+            };
+            let earlier = responsible(before);
+            if earlier.iter().all(|(_, position, _)| *position != self.own) {
+                continue;
+            }
+            for (node, ..) in responsible(after).into_iter().filter(|member| !earlier.contains(member)) {
+                let valid =
+                    entry.holders.iter().filter(|(holder, (_, until))| now < *until && **holder != node);
+                handovers.entry(node).or_default().extend(valid.map(|(holder, (claim, until))| Handover {
+                    name: name.clone(),
+                    holder: *holder,
+                    claim: *claim,
+                    left: until.saturating_sub(now),
+                }));
+            }
+        }
+        handovers
+    }
+
+    /// Takes a claim that another directory hands over, unless the holder has spoken for itself.
+    pub fn inherit(&mut self, key: Position, handover: &Handover<K>, now: Duration) {
+        let entry = self.entry((key, &handover.name));
+        if !entry.holders.contains_key(&handover.holder) {
+            entry.hold(handover.holder, handover.claim, now + handover.left.min(CLAIMED_FOR));
+        }
+    }
+
+    /// Removes what has expired.
+    pub fn sweep(&mut self, now: Duration) {
+        self.entries.retain(|_, entry| entry.expire(now));
+    }
+}
+
+fn prefix(node: &NodeId) -> u64 {
+    node.0.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const APP: (Position, &&str) = (Position(1), &"app");
+    const READ: Query =
+        Query { claim: None, is_read: true, is_change: false, is_notice: false, wants_lease: false };
+    const CHANGE: Query = Query { is_read: false, is_change: true, ..READ };
+
+    fn ask(directory: &mut Directory<&'static str>, number: u8, query: Query, seconds: u64) -> Listing {
+        directory.on_query(APP, NodeId([number; 32]), query, Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn a_writer_learns_who_reuses_answers_and_readers_learn_the_writer() {
+        let mut directory = Directory::new(Position(0));
+        ask(&mut directory, 1, READ, 0);
+        ask(&mut directory, 2, READ, 5);
+        assert_eq!(ask(&mut directory, 3, CHANGE, 5).readers, [NodeId([2; 32])]);
+        assert_eq!(ask(&mut directory, 1, READ, 6).writers, [NodeId([3; 32])]);
+        assert_eq!(ask(&mut directory, 1, READ, 70).writers, []);
+    }
+
+    #[test]
+    fn many_copies_do_not_displace_a_keeper() {
+        let mut directory = Directory::new(Position(0));
+        ask(&mut directory, 0, Query { claim: Some(Claim::Replica), ..READ }, 0);
+        for number in 1..=200 {
+            ask(&mut directory, number, Query { claim: Some(Claim::Copy), ..READ }, number.into());
+        }
+        assert_eq!(ask(&mut directory, 201, READ, 300).holders[0], (NodeId([0; 32]), Claim::Replica));
+        directory.sweep(CLAIMED_FOR * 2);
+        assert!(directory.entries.is_empty());
+    }
+
+    #[test]
+    fn a_writer_waits_until_the_last_lease_has_ended() {
+        let mut directory = Directory::new(Position(0));
+        let hot: Vec<bool> = (0..40).map(|number| ask(&mut directory, number, READ, 0).is_hot).collect();
+        assert_eq!(hot.iter().position(|is_hot| *is_hot), Some(ASKED_MAX));
+        assert!(ask(&mut directory, 1, READ, 4).is_hot && !ask(&mut directory, 1, READ, 5).is_hot);
+        assert!(ask(&mut directory, 99, CHANGE, 6).is_hot && !ask(&mut directory, 99, CHANGE, 7).is_hot);
+    }
+}

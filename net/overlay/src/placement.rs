@@ -1,0 +1,152 @@
+//! Chooses the keepers of a repository.
+//!
+//! Nodes may know different members and so choose different keepers. That costs surplus copies and loses none, because
+//! a copy is only given up against new proofs of all keepers.
+
+use dockless_meta::NodeId;
+
+use crate::Position;
+
+/// The number of closest members among which keepers in different zones are chosen. With three zones of equal size,
+/// one repository in 14 million finds no second zone.
+pub const WINDOW: usize = 16;
+
+/// A storage member that may keep a repository.
+#[derive(Clone, Copy, Debug)]
+pub struct Candidate<'a> {
+    /// Its id.
+    pub node: NodeId,
+    /// Its position.
+    pub position: Position,
+    /// Its zone; empty without one.
+    pub zone: &'a str,
+    /// Whether it is short of space and has no copy of the repository yet.
+    pub is_crowded: bool,
+}
+
+/// The order in which members become keepers.
+#[derive(Debug)]
+pub struct Ranking {
+    /// The members, the first keeper first.
+    pub nodes: Vec<NodeId>,
+    /// The distance from the repository beyond which members come and go without changing the window.
+    pub horizon: u64,
+}
+
+/// Ranks the `writer` first, then the closest members, those of zones with the fewest copies before others. Crowded
+/// members come last.
+#[must_use]
+pub fn rank(key: Position, writer: Option<NodeId>, mut candidates: Vec<Candidate<'_>>) -> Ranking {
+    candidates.sort_unstable_by_key(|one| (one.is_crowded, key.distance(one.position), one.node));
+    let roomy = candidates.iter().take(WINDOW).take_while(|one| !one.is_crowded).count();
+    let horizon = if roomy == WINDOW { key.distance(candidates[WINDOW - 1].position) } else { u64::MAX };
+    let (mut ranked, mut window) = (0, roomy);
+    if let Some(at) = candidates.iter().position(|one| Some(one.node) == writer) {
+        candidates[..=at].rotate_right(1);
+        (ranked, window) = (1, window + usize::from(at >= window));
+    }
+    while ranked < window {
+        let copies =
+            |at: &usize| candidates[..ranked].iter().filter(|one| one.zone == candidates[*at].zone).count();
+        let next = (ranked..window).min_by_key(copies).unwrap_or(ranked);
+        candidates[ranked..=next].rotate_right(1);
+        ranked += 1;
+    }
+    Ranking { nodes: candidates.into_iter().map(|one| one.node).collect(), horizon }
+}
+
+/// What a node knows of the copy on a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyState {
+    /// The member is this node.
+    Own,
+    /// The member has confirmed everything.
+    Proven,
+    /// It has not, but is reachable and has not failed repeatedly.
+    Awaited,
+    /// It is away, full or refuses.
+    Unavailable,
+}
+
+/// The members that should have a copy.
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// The other members that get offers: the keepers, and unavailable members that rank before one.
+    pub chosen: Vec<NodeId>,
+    /// Whether this node is a keeper.
+    pub is_keeper: bool,
+    /// Whether a keeper has yet to confirm its copy.
+    pub is_waiting: bool,
+    /// Whether enough keepers were found.
+    pub is_full: bool,
+}
+
+/// Takes members in the order of a ranking until `copies` of them have a copy or are expected to make one.
+pub fn plan(ranking: &[NodeId], copies: usize, mut state: impl FnMut(&NodeId) -> CopyState) -> Plan {
+    let (mut plan, mut keepers) = (Plan::default(), 0);
+    for node in ranking {
+        if keepers == copies {
+            break;
+        }
+        let state = state(node);
+        keepers += usize::from(state != CopyState::Unavailable);
+        plan.is_keeper |= state == CopyState::Own;
+        plan.is_waiting |= state == CopyState::Awaited;
+        plan.chosen.extend((state != CopyState::Own).then_some(*node));
+    }
+    plan.is_full = keepers == copies;
+    plan
+}
+
+/// The members that must all confirm their copies anew before a node removes its own; `None` if it must keep it.
+#[must_use]
+pub fn guarantors<'a>(ranking: &'a [NodeId], copies: usize, own: &NodeId) -> Option<&'a [NodeId]> {
+    ranking.get(..copies).filter(|keepers| !keepers.contains(own))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Ranks members whose distance is their number. Those of the zone `full` are crowded.
+    fn ranked(writer: Option<u8>, zones: &[&str]) -> Vec<u8> {
+        let candidates = zones.iter().zip(0_u8..).map(|(zone, number)| Candidate {
+            node: NodeId([number; 32]),
+            position: Position(number.into()),
+            zone,
+            is_crowded: *zone == "full",
+        });
+        let ranking = rank(Position(0), writer.map(|number| NodeId([number; 32])), candidates.collect());
+        ranking.nodes.iter().map(|node| node.0[0]).collect()
+    }
+
+    #[test]
+    fn the_writer_comes_first_then_the_closest_members() {
+        assert_eq!(ranked(Some(2), &["", "", "", ""]), [2, 0, 1, 3]);
+        assert_eq!(ranked(Some(9), &["", ""]), [0, 1]);
+        assert_eq!(ranked(Some(19), &[""; 20])[..3], [19, 0, 1]);
+    }
+
+    #[test]
+    fn copies_go_to_different_zones_and_last_to_crowded_members() {
+        assert_eq!(ranked(Some(1), &["a", "a", "b", "b", "c"]), [1, 2, 4, 0, 3]);
+        assert_eq!(ranked(None, &["full", "a", "a"]), [1, 2, 0]);
+    }
+
+    #[test]
+    fn an_unavailable_member_is_replaced_but_still_gets_offers() {
+        let ranking = [0, 1, 2, 3].map(|number| NodeId([number; 32]));
+        let states = [CopyState::Unavailable, CopyState::Own, CopyState::Awaited, CopyState::Proven];
+        let plan = plan(&ranking, 2, |node| states[usize::from(node.0[0])]);
+        assert_eq!(plan.chosen, [ranking[0], ranking[2]]);
+        assert!(plan.is_keeper && plan.is_waiting && plan.is_full);
+    }
+
+    #[test]
+    fn a_copy_stays_on_a_keeper_and_without_enough_others() {
+        let ranking = [0, 1, 2].map(|number| NodeId([number; 32]));
+        assert_eq!(guarantors(&ranking, 2, &ranking[2]), Some(&ranking[..2]));
+        assert_eq!(guarantors(&ranking, 2, &ranking[1]), None);
+        assert_eq!(guarantors(&ranking[..1], 2, &ranking[2]), None);
+    }
+}

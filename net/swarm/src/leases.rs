@@ -1,0 +1,104 @@
+//! The leases of this node on hot tags.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_oci::{Reference, RepositoryName};
+use dockless_overlay::{LEASE, Lease, Leasing, Purpose};
+use dockless_runtime::Lru;
+
+use crate::directory::position;
+use crate::lock;
+use crate::lookup::Subject;
+use crate::swarm::Running;
+
+/// The number of hot tags that are remembered.
+const LEASES_MAX: usize = 1_000;
+
+/// Leases by repository and tag.
+pub(crate) struct Leases(Lru<(RepositoryName, Reference), Arc<std::sync::Mutex<Lease>>>);
+
+impl Default for Leases {
+    fn default() -> Self {
+        Self(Lru::new(LEASES_MAX))
+    }
+}
+
+impl Leases {
+    fn find(&self, repository: &RepositoryName, name: &Reference) -> Option<Lease> {
+        self.0.get(&(repository.clone(), name.clone())).map(|lease| *lock(&lease))
+    }
+
+    fn change<T>(
+        &self,
+        repository: &RepositoryName,
+        name: &Reference,
+        change: impl FnOnce(&mut Lease) -> T,
+    ) -> T {
+        change(&mut lock(&self.0.get_or_insert_with(&(repository.clone(), name.clone()), 0, Arc::default)))
+    }
+
+    pub(crate) fn giver(&self, repository: &RepositoryName, name: &Reference) -> Option<NodeId> {
+        self.find(repository, name)?.giver
+    }
+
+    /// How much longer the ledger of this node is known to be current for a tag.
+    pub(crate) fn left(
+        &self,
+        repository: &RepositoryName,
+        name: &Reference,
+        now: Duration,
+    ) -> Option<Duration> {
+        self.find(repository, name)?.left(now)
+    }
+
+    /// Takes the result of a lookup whose changes are merged.
+    pub(crate) fn extend(
+        &self,
+        repository: &RepositoryName,
+        name: &Reference,
+        begun: Duration,
+        granted: Option<(Option<NodeId>, Duration)>,
+    ) {
+        if granted.is_some() || self.find(repository, name).is_some() {
+            self.change(repository, name, |lease| lease.extend(begun, granted));
+        }
+    }
+}
+
+impl Running {
+    /// The lease that this node passes on to a reader. With many readers it gets or renews one in the background, so
+    /// that no member waits for another on behalf of a third.
+    pub(crate) fn lease_for_reader(
+        self: &Arc<Self>,
+        repository: &RepositoryName,
+        name: &Reference,
+    ) -> Option<Duration> {
+        // A mirror does not merge what other members know.
+        if self.registry.is_mirrored(repository) {
+            return None;
+        }
+        let (key, now) = (position(repository), self.runtime.clock.monotonic());
+        let has_many = lock(&self.directory).has_many_readers((key, repository), now);
+        if has_many && self.leases.change(repository, name, |lease| lease.begin_renewal(now)) {
+            let (running, repository, names) = (self.clone(), repository.clone(), [name.clone()]);
+            self.spawn("lease on a tag", async move {
+                let leasing = Leasing::Renews(key.distance(running.position));
+                running
+                    .ask_members(Subject {
+                        leasing,
+                        ..Subject::new(&repository, Some(&names), Purpose::Read)
+                    })
+                    .await;
+            });
+        }
+        self.leases.left(repository, name, now)
+    }
+
+    /// After a change, the time until which other members may serve what it replaced.
+    pub(crate) fn leased_until(&self, repository: &RepositoryName) -> Option<Duration> {
+        let (key, now) = (position(repository), self.runtime.clock.monotonic());
+        lock(&self.directory).may_be_leased((key, repository), now).then_some(now + LEASE)
+    }
+}

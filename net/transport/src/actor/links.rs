@@ -1,0 +1,174 @@
+//! Keeps the number of connections bounded. A member whose connection was closed by agreement is *idle*: it counts as
+//! reachable until an attempt to connect fails.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_overlay::table::{self, NEIGHBOURS};
+use libp2p::PeerId;
+use tokio::sync::oneshot;
+
+use super::{Actor, Retry};
+use crate::identity::{node_of, peer_of};
+use crate::member::{Contact, DIRECTORIES};
+use crate::parting;
+use crate::transport::multiaddr;
+
+/// How long a connection stays after it last carried HTTP. An exchange of pieces may pause that long.
+const ROUTE_UNUSED: Duration = Duration::from_secs(60);
+
+/// The number of watched members that are probed in one tick.
+const PROBED_AT_ONCE: usize = 8;
+
+/// The number of ticks between two probes of the idle member that was seen longest ago, which keep the table current.
+const TICKS_PER_PROBE: u32 = 30;
+
+/// Callers that wait for a member to connect and describe itself.
+#[derive(Default)]
+pub(super) struct Reaching {
+    waiting: Vec<oneshot::Sender<()>>,
+    /// Whether a lookup for its addresses follows if those that are known fail.
+    may_search: bool,
+    is_searching: bool,
+}
+
+impl Actor {
+    /// Connects to a member. `done` is dropped when it has described itself or cannot be reached.
+    pub(super) fn reach(&mut self, contact: &Contact, done: oneshot::Sender<()>) {
+        if self.shared.members().get(&contact.node).is_some_and(|member| member.is_ready()) {
+            return;
+        }
+        let peer = peer_of(&contact.node);
+        let reaching = self.reaching.entry(peer).or_default();
+        reaching.waiting.push(done);
+        reaching.may_search = !reaching.is_searching && (contact.uses_relay || contact.addresses.is_empty());
+        if contact.addresses.is_empty() {
+            self.not_reached(&peer);
+        }
+        self.dial(&peer, contact.addresses.iter().copied().map(multiaddr).collect());
+    }
+
+    /// An attempt to connect has failed.
+    pub(super) fn not_reached(&mut self, peer: &PeerId) {
+        if self.swarm.is_connected(peer) {
+            return;
+        }
+        if let Some(reaching) = self.reaching.get_mut(peer) {
+            if std::mem::take(&mut reaching.may_search) {
+                reaching.is_searching = true;
+                // The lookup ends at the member itself, and thus connects to it.
+                self.swarm.behaviour_mut().kademlia.get_closest_peers(*peer);
+            }
+            if reaching.is_searching {
+                return;
+            }
+        }
+        self.reaching.remove(peer);
+        if node_of(peer)
+            .is_some_and(|node| self.shared.members().get(&node).is_some_and(|member| member.idle))
+        {
+            self.lost(peer);
+        }
+    }
+
+    /// Closes surplus connections, and connects to idle members that this node relies on.
+    pub(super) fn balance_links(&mut self, now: Duration) {
+        self.reaching.values_mut().for_each(|reaching| reaching.waiting.retain(|done| !done.is_closed()));
+        let given_up = self.reaching.extract_if(|_, reaching| reaching.waiting.is_empty());
+        for (peer, _) in given_up.collect::<Vec<_>>() {
+            self.not_reached(&peer);
+        }
+        let needed = self.needed_members(now);
+        for contact in self.members_to_probe(&needed) {
+            let (done, reached) = oneshot::channel();
+            self.reach(&contact, done);
+            let clock = self.runtime.clock.clone();
+            self.runtime.spawn("probe of a member", async move {
+                // The member counts as lost once nobody waits for it.
+                let _ = dockless_runtime::timeout(&*clock, parting::PARTED_WITHIN, reached).await;
+            });
+        }
+        let members = self.shared.members();
+        let mut usage = self.shared.usage();
+        usage.needed = needed;
+        usage.parting.retain(|_, until| now < *until);
+        usage.used.retain(|node, _| members.get(node).is_some_and(|member| member.connected));
+        // Earlier releases would connect again at once.
+        let closable = members.values().filter(|member| member.connected && member.protocol >= DIRECTORIES);
+        let closable = closable.map(|member| member.node).filter(|node| !usage.needed.contains(node));
+        let closable = closable.map(|node| (usage.used.get(&node).copied().unwrap_or_default(), node));
+        let count = self.links.len().saturating_sub(self.parting.len());
+        for node in table::surplus_links(count, closable.collect(), now) {
+            // If the member refuses, others are asked first the next time.
+            usage.used.insert(node, now);
+            let (clock, streams, peer) = (self.runtime.clock.clone(), self.streams.clone(), peer_of(&node));
+            self.parting.push(Box::pin(async move { (peer, parting::ask(&*clock, streams, peer).await) }));
+        }
+    }
+
+    /// A member has agreed to close the connection.
+    pub(super) fn part(&mut self, peer: PeerId) {
+        let now = self.runtime.clock.monotonic();
+        if node_of(&peer).is_some_and(|node| self.shared.usage().agree_to_part(node, now)) {
+            // An error means that the member has closed it first.
+            let _ = self.swarm.disconnect_peer_id(peer);
+        }
+    }
+
+    /// The members whose connections must stay: neighbours, and those that relay, are relayed or carry HTTP.
+    fn needed_members(&self, now: Duration) -> HashSet<NodeId> {
+        let relayed = self.relays.values().chain(&self.reservations);
+        let relayed = relayed.chain(self.circuits.iter().flatten());
+        let mut needed: HashSet<NodeId> = relayed.filter_map(node_of).collect();
+        let carries_http =
+            |node: &NodeId| self.shared.route_used(node).is_some_and(|at| now < at + ROUTE_UNUSED);
+        needed.extend(self.links.keys().filter_map(node_of).filter(carries_http));
+        if !self.settings.is_cache {
+            let members = self.shared.members();
+            let storage = members.values().filter(|member| member.is_reachable() && !member.is_cache);
+            let storage = storage.map(|member| (member.node, member.position));
+            needed.extend(table::closest(self.position, storage, NEIGHBOURS));
+        }
+        needed
+    }
+
+    fn members_to_probe(&self, needed: &HashSet<NodeId>) -> Vec<Contact> {
+        let now_ms = self.runtime.clock.unix_ms();
+        let members = self.shared.members();
+        let usage = self.shared.usage();
+        let mut idle: Vec<_> = members.values().filter(|member| member.idle).collect();
+        idle.sort_unstable_by_key(|member| member.seen_ms);
+        let oldest =
+            idle.first().filter(|_| self.ticks.is_multiple_of(TICKS_PER_PROBE) || self.links.is_empty());
+        let due = idle.iter().filter(|member| {
+            let unseen = Duration::from_millis(now_ms.saturating_sub(member.seen_ms));
+            needed.contains(&member.node)
+                || usage.watched.get(&member.node).copied().flatten().is_some_and(|every| unseen >= every)
+        });
+        let due = due.chain(oldest).filter(|member| !self.reaching.contains_key(&peer_of(&member.node)));
+        due.take(PROBED_AT_ONCE).map(|member| member.contact()).collect()
+    }
+
+    /// The last connection to a member has ended, or an idle member cannot be reached.
+    pub(super) fn lost(&mut self, peer: &PeerId) {
+        let Some(node) = node_of(peer) else { return };
+        let (now, now_ms) = (self.runtime.clock.monotonic(), self.runtime.clock.unix_ms());
+        let idle = self.shared.usage().parting.remove(&node).is_some();
+        self.with_member(peer, |member| {
+            (member.connected, member.idle, member.seen_ms) = (false, idle, now_ms)
+        });
+        self.shared.forget_route(&node);
+        self.reservations.remove(peer);
+        if idle {
+            return;
+        }
+        if self.links.is_empty() {
+            // All addresses may have changed, and the bootstrap names may have the new ones.
+            self.bootstrap = Retry::at_once();
+        }
+        tracing::info!(member = ?node, "a member of the swarm disconnected");
+        self.retries.insert(node, Retry { at: now + super::RETRY_MIN, ..Retry::at_once() });
+        self.shared.tell();
+    }
+}
