@@ -35,15 +35,16 @@ far tc qdisc add dev far root tbf rate "${mbit}mbit" burst 128kb latency 100ms
 
 unset DOCKLESS_BIN
 export DOCKLESS_SWARM_COPIES=1 DOCKLESS_SWARM_MDNS=false
-DOCKLESS_INDEX_SOCI='**' far "$dockless" serve --plain-http --listen 0.0.0.0:5000 --data "$work/origin" >"$work/origin.log" 2>&1 &
+DOCKLESS_INDEX_SOCI='**' far "$dockless" serve --tls-name 10.78.0.1 --listen 0.0.0.0:5000 --data "$work/origin" >"$work/origin.log" 2>&1 &
 await "$dockless" healthcheck --data "$work/origin"
+export SSL_CERT_FILE=$work/origin/keys/authority.pem CURL_CA_BUNDLE=$work/origin/keys/authority.pem
 far skopeo copy --quiet --dest-tls-verify=false "oci:$layout" docker://127.0.0.1:5000/app:1
 "$dockless" swarm create --data "$work/origin" >/dev/null
 token=$("$dockless" swarm token --data "$work/origin" | grep -o 'dls1-[^@]*')@10.78.0.1
-manifest=$(curl -s http://10.78.0.1:5000/v2/app/manifests/1)
+manifest=$(curl -s https://10.78.0.1:5000/v2/app/manifests/1)
 size=$(grep -o '"size": *[0-9]*' <<<"$manifest" | awk -F: '{ sum += $2 } END { print sum }')
-digest=$(curl -sI http://10.78.0.1:5000/v2/app/manifests/1 | grep -o 'sha256:[0-9a-f]*' | head -1)
-soci_index() { curl -s "http://10.78.0.1:5000/v2/app/referrers/$digest" | grep -o 'sha256:[0-9a-f]*' | head -1 | grep .; }
+digest=$(curl -sI https://10.78.0.1:5000/v2/app/manifests/1 | grep -o 'sha256:[0-9a-f]*' | head -1)
+soci_index() { curl -s "https://10.78.0.1:5000/v2/app/referrers/$digest" | grep -o 'sha256:[0-9a-f]*' | head -1 | grep .; }
 until soci_index >/dev/null; do sleep 1; done
 echo "image: $((size / 1000000)) MB, link: $mbit Mbit/s"
 
@@ -51,7 +52,7 @@ echo "image: $((size / 1000000)) MB, link: $mbit Mbit/s"
 begin() {
     here=$(mktemp -d -p "$work") daemons=()
     printf 'version = 2\nroot = "%s/root"\nstate = "/run/containerd"\ndisabled_plugins = ["io.containerd.grpc.v1.cri"]\n' "$here" >"$here/config.toml"
-    snapshotter=overlayfs image=10.78.0.1:5000/app:1
+    snapshotter=overlayfs image=10.78.0.1:5000/app:1 authority=$SSL_CERT_FILE
     case $1 in
     soci)
         mount -t tmpfs tmpfs /var/lib/soci-snapshotter-grpc
@@ -60,7 +61,7 @@ begin() {
         daemons+=($!)
         ;;
     dockless)
-        image=127.0.0.1:5000/app:1
+        image=127.0.0.1:5000/app:1 authority=$here/node/keys/authority.pem
         DOCKLESS_SWARM_TOKEN=$token "$dockless" serve --data "$here/node" >"$here/node.log" 2>&1 &
         node=$! daemons+=($!)
         await curl -sf http://127.0.0.1:5000/v2/app/tags/list
@@ -73,14 +74,16 @@ begin() {
         await test -S "$here/s.sock"
         printf '[proxy_plugins.%s]\ntype = "snapshot"\naddress = "%s/s.sock"\n' "$1" "$here" >>"$here/config.toml"
     fi
-    containerd --config "$here/config.toml" >"$here/containerd.log" 2>&1 &
+    printf '[[plugins."io.containerd.transfer.v1.local".unpack_config]]\nplatform = "linux/%s"\nsnapshotter = "%s"\n' \
+        "$(dpkg --print-architecture)" "$snapshotter" >>"$here/config.toml"
+    SSL_CERT_FILE=$authority containerd --config "$here/config.toml" >"$here/containerd.log" 2>&1 &
     daemons+=($!)
     await ctr version
     began=$(now) before=$(received)
     case $1 in
-    full) ctr images pull --plain-http "$image" ;;
-    soci) soci image rpull --plain-http --soci-index-digest "$(soci_index)" "$image" ;;
-    dockless) ctr images pull --local=false --snapshotter dockless "$image" ;;
+    full) ctr images pull "$image" ;;
+    soci) soci image rpull --soci-index-digest "$(soci_index)" "$image" ;;
+    dockless) ctr images pull --local=false --platform "linux/$(dpkg --print-architecture)" --snapshotter dockless "$image" ;;
     esac >/dev/null 2>&1
     pulled=$(now) pulled_bytes=$(($(received) - before))
 }

@@ -22,7 +22,7 @@ pub(super) async fn start_daemon(runtime: &Runtime, data: &Path) -> Result<Arc<D
     let holder = move || {
         // The file of this program may have been replaced by an upgrade.
         let mut command = Command::new("/proc/self/exe");
-        command.arg0("dockless").arg("hold-mounts").arg(&directory).current_dir("/");
+        command.arg0("dockless").arg("hold-mounts").arg(&directory).current_dir("/").env_clear();
         command
     };
     Daemon::start(runtime.clone(), holder_socket(data), holder).await.map_err(|error| {

@@ -195,7 +195,7 @@ fn describe(path: &Path, relative: &Path, metadata: &fs::Metadata) -> io::Result
 
 /// The extended attributes as pax records, without the labels of this machine.
 fn attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
-    let mut list = match rustix::fs::llistxattr(path, &mut [0_u8; 0][..]) {
+    let mut list = match rustix::fs::llistxattr_query(path) {
         Ok(0) | Err(Errno::OPNOTSUPP) => return Ok(Vec::new()),
         listed => listed.map(|_| vec![0; ATTRIBUTE_BYTES_MAX])?,
     };

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
+use dockless_oci::Platform;
 use serde_json::{Map, Value, json};
 use toml_edit::{Item, Table, value};
 
@@ -82,6 +83,10 @@ fn with_snapshotter(config: &mut Table, socket: &str, for_pods: bool) -> Result<
     for (key, text) in [("type", "snapshot"), ("address", socket)] {
         plugin[key] = value(text);
     }
+    // Version 1 has no transfer service.
+    if version > 1 {
+        allow_unpacking(table(table(config, "plugins")?, "io.containerd.transfer.v1.local")?)?;
+    }
     if for_pods {
         let plugins = table(config, "plugins")?;
         let images = match version {
@@ -94,6 +99,23 @@ fn with_snapshotter(config: &mut Table, socket: &str, for_pods: bool) -> Result<
         // Tells the snapshotter which image a layer belongs to.
         images["disable_snapshot_annotations"] = value(false);
     }
+    Ok(())
+}
+
+/// The transfer service unpacks during a pull only for the snapshotters in this list, which replaces its default.
+fn allow_unpacking(transfer: &mut Table) -> Result<(), String> {
+    let list = transfer.entry("unpack_config").or_insert(toml_edit::array());
+    let list =
+        list.as_array_of_tables_mut().ok_or("`unpack_config` is not a list of tables with [[headers]]")?;
+    let has_ours = list.iter().any(|entry| entry.get("snapshotter").and_then(Item::as_str) == Some(NAME));
+    let missing = [list.is_empty().then_some("overlayfs"), (!has_ours).then_some(NAME)];
+    let platform = format!("linux/{}", Platform::own_architecture());
+    list.extend(
+        missing
+            .into_iter()
+            .flatten()
+            .map(|name| Table::from_iter([("platform", &*platform), ("snapshotter", name)])),
+    );
     Ok(())
 }
 

@@ -22,7 +22,7 @@ struct Engine<'a> {
 }
 
 impl<'a> Engine<'a> {
-    fn start(sandbox: &'a Sandbox, client: &str) -> Self {
+    fn start(sandbox: &'a Sandbox, node: &Node, client: &str) -> Self {
         let folder = sandbox.path("").display().to_string();
         let config = format!(
             "version = 2\nroot = '{folder}/containerd'\nstate = '{folder}/state'\ndisabled_plugins = ['io.containerd.grpc.v1.cri']\n\
@@ -45,6 +45,8 @@ impl<'a> Engine<'a> {
         setup(&format!("--for {client}"));
         let mut command = Command::new(trixie("bin/containerd"));
         command.arg("--config").arg(path).env("PATH", search_path());
+        // The transfer service of containerd 1.7 knows no plain HTTP.
+        command.env("SSL_CERT_FILE", node.data().join("keys/authority.pem"));
         let containerd = Daemon::start(command, sandbox.path("containerd.log"), || {
             sandbox.path("containerd.sock").exists()
         });
@@ -94,9 +96,15 @@ fn ctr_starts_an_image_without_pulling_its_layers() {
     let (origin, sandbox, image) = (Node::start(), Sandbox::new(), runnable());
     push(&origin, "app", &image);
     let node = Node::with(&mirror_of(&origin, "30s"));
-    let (mut running, engine) = (snapshotter(&node, &sandbox), Engine::start(&sandbox, "containerd"));
+    let (mut running, engine) = (snapshotter(&node, &sandbox), Engine::start(&sandbox, &node, "containerd"));
     let pull = |name: &str| {
-        engine.ctr("images pull --local=false --snapshotter dockless").arg(node.image(name)).ok()
+        engine
+            .ctr(&format!(
+                "images pull --local=false --platform linux/{} --snapshotter dockless",
+                dockless_oci::Platform::own_architecture()
+            ))
+            .arg(node.image(name))
+            .ok()
     };
     let run = |name: &str, command: &str| {
         engine
@@ -139,7 +147,7 @@ fn ctr_starts_an_image_without_pulling_its_layers() {
 fn docker_with_the_containerd_store_starts_an_image_without_pulling_its_layers() {
     let (node, sandbox, image) = (Node::start(), Sandbox::new(), runnable());
     push(&node, "app", &image);
-    let (_running, _engine) = (snapshotter(&node, &sandbox), Engine::start(&sandbox, "docker"));
+    let (_running, _engine) = (snapshotter(&node, &sandbox), Engine::start(&sandbox, &node, "docker"));
     let host = format!("unix://{}", sandbox.path("docker.sock").display());
     let mut command = Command::new(trixie("sbin/dockerd"));
     command.args(["--bridge=none", "--iptables=false", "-H", &host]).env("PATH", search_path());
@@ -171,7 +179,7 @@ fn soci_snapshotter_starts_an_image_from_the_soci_view() {
     push(&node, "app", &image);
     let index = || {
         node.get(&format!("/v2/app/referrers/{}", image.manifest.digest)).json()["manifests"][0]["digest"]
-            .take()
+            .clone()
     };
     until("the image has a SOCI index", || index().is_string());
     let (mut command, socket) =
@@ -185,7 +193,7 @@ fn soci_snapshotter_starts_an_image_from_the_soci_view() {
         .arg("--config")
         .arg(sandbox.write("soci.toml", config));
     let _soci = Daemon::start(command, sandbox.path("soci.log"), || socket.exists());
-    let (engine, name) = (Engine::start(&sandbox, "containerd"), node.image("app:1"));
+    let (engine, name) = (Engine::start(&sandbox, &node, "containerd"), node.image("app:1"));
     let before = node.counter("dockless_http_sent_bytes_total");
     engine
         .client("bin/soci")

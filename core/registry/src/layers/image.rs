@@ -294,9 +294,7 @@ impl LazyImage {
         failure = self.fetch(rest.collect(), Some(began)).await.err().or(failure);
         for (layer, origin) in self.layers.iter().filter(|(layer, _)| !layer.is_rejected()) {
             layer.save().await?;
-            if let Some(origin) =
-                origin.as_ref().filter(|_| failure.is_none() && !lock(&layer.record).is_verified)
-            {
+            if let Some(origin) = origin.as_ref().filter(|_| failure.is_none()) {
                 layer.check(origin).await?;
             }
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dockless_index::{Builder, Compression, Decompressor, IndexError, LayerIndex, Layout};
+use dockless_oci::Digest;
 use dockless_runtime::{Backoff, Runtime, SingleFlight, timeout};
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
@@ -23,8 +24,10 @@ use crate::source::RequestContext;
 
 /// The delays between attempts to get a span.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
-/// After a read has timed out, others fail at once for this long. The kernel repeats a failed read several times.
-const FAILING_FOR: Duration = Duration::from_secs(3);
+/// The timeout of reads for a while after one has timed out. The kernel repeats a failed read several times.
+const FAILING_TIMEOUT: Duration = Duration::from_secs(1);
+/// After so many failed requests for spans in a row, the whole layer is asked for. A source without ranges may have it.
+const FAILURES_MAX: u64 = 6;
 /// The most spans that are fetched ahead of a sequential reader.
 const READ_AHEAD_MAX: usize = 4;
 
@@ -37,6 +40,17 @@ pub(super) struct Origin {
     pub(super) local: Arc<Mutex<Option<BlobContent>>>,
 }
 
+impl Origin {
+    /// The blob in the store, also if it has arrived since the layer was opened.
+    pub(super) async fn stored(&self, digest: &Digest) -> Option<BlobContent> {
+        let open = lock(&self.local).clone();
+        match open {
+            None => Some(self.registry.local.blob(&self.context.repository, digest).await.ok()?.0),
+            open => open,
+        }
+    }
+}
+
 pub(super) struct Layer {
     pub(super) cached: CachedLayer,
     pub(super) record: Mutex<Record>,
@@ -44,6 +58,10 @@ pub(super) struct Layer {
     pub(super) serial: u64,
     /// How often a reader had to wait for a source.
     pub(super) misses: AtomicU64,
+    /// Consecutive requests for spans that failed.
+    failures: AtomicU64,
+    /// Held while the index is checked, so that several mounts do it once.
+    checking: tokio::sync::Mutex<()>,
     cipher: Cipher,
     runtime: Runtime,
     shared: Arc<Shared>,
@@ -76,6 +94,8 @@ impl Layer {
             record: Mutex::new(record),
             serial: layers.shared.next_serial.fetch_add(1, Ordering::Relaxed),
             misses: AtomicU64::new(0),
+            failures: AtomicU64::new(0),
+            checking: tokio::sync::Mutex::default(),
             cipher,
             runtime: layers.runtime.clone(),
             shared: layers.shared.clone(),
@@ -190,7 +210,9 @@ impl Layer {
         span: usize,
     ) -> Result<Bytes, Error> {
         let (clock, mut progress, mut backoff) = (&*self.runtime.clock, self.streamed.subscribe(), RETRY);
-        let mut deadline = clock.monotonic() + self.read_timeout;
+        let is_failing = clock.monotonic() < lock(&self.reader).failing_until;
+        let mut deadline = clock.monotonic()
+            + if is_failing { FAILING_TIMEOUT.min(self.read_timeout) } else { self.read_timeout };
         let mut error = Error::Unavailable("no source answered in time".to_owned());
         loop {
             if let Some(plain) = self.read_cached(span).await? {
@@ -203,9 +225,9 @@ impl Layer {
             let (now, digest) = (clock.monotonic(), &self.index().digest);
             if now >= deadline {
                 tracing::warn!(layer = %digest, span, %error, "a span cannot be read");
-                lock(&self.reader).failing_until = now + FAILING_FOR;
-            }
-            if now < lock(&self.reader).failing_until {
+                if !is_failing {
+                    lock(&self.reader).failing_until = now + self.read_timeout;
+                }
                 return Err(Error::Unavailable(format!(
                     "a part of the layer {digest} is unreachable: {error}"
                 )));
@@ -233,10 +255,17 @@ impl Layer {
         span: usize,
         is_urgent: bool,
     ) -> Result<Option<Bytes>, Error> {
-        if self.index().layout == Layout::Seekable
-            && let Some(plain) = self.fetch(origin, span, is_urgent).await?
-        {
-            return Ok(Some(plain));
+        if self.index().layout == Layout::Seekable {
+            match self.fetch(origin, span, is_urgent).await {
+                Ok(Some(plain)) => {
+                    self.failures.store(0, Ordering::Relaxed);
+                    return Ok(Some(plain));
+                }
+                Err(error) if self.failures.fetch_add(1, Ordering::Relaxed) < FAILURES_MAX => {
+                    return Err(error);
+                }
+                Ok(None) | Err(_) => self.failures.store(0, Ordering::Relaxed),
+            }
         }
         let (mut progress, mut stream) = (self.streamed.subscribe(), None);
         while !self.cached.has(span) {
@@ -259,7 +288,8 @@ impl Layer {
         let (layer, origin) = (self.clone(), origin.clone());
         self.fetching.join(span, || {
             Box::pin(async move {
-                let (range, local) = (layer.index().stored_range(span), lock(&origin.local).clone());
+                let (range, local) =
+                    (layer.index().stored_range(span), origin.stored(&layer.index().digest).await);
                 if let Some(content) = local
                     && let Ok(stored) = read_range(&content, range.clone()).await
                 {
@@ -339,7 +369,10 @@ impl Layer {
 
     /// Checks an index from another node against the complete layer. A wrong one is deleted, and fails all reads.
     pub(super) async fn check(self: &Arc<Self>, origin: &Origin) -> Result<(), Error> {
-        let index = self.index();
+        let (index, _alone) = (self.index(), self.checking.lock().await);
+        if lock(&self.record).is_verified || self.is_rejected() {
+            return Ok(());
+        }
         let mut builder = Builder::new(index.digest.clone(), index.tar_size(), Layout::Seekable);
         for span in 0..index.span_count() {
             let (plain, layer) = (self.read_stored(Some(origin), span).await?, self.clone());

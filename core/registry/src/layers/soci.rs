@@ -1,10 +1,12 @@
 //! The SOCI view: stores the indexes of an image once more as a referrer that soci-snapshotter reads. Every node writes
 //! the same bytes, and the referrer is replicated and collected like any other.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use dockless_index::{LayerIndex, soci};
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, media_type};
-use serde_json::json;
+use serde::Serialize;
 
 use super::layer::read_range;
 use super::refusal;
@@ -20,6 +22,18 @@ const ARTIFACT_TYPE: &str = "application/vnd.amazon.soci.index.v1+json";
 const LAYER_BYTES_MIN: u64 = 1 << 20;
 /// Repositories and manifests that are read at once.
 const PAGE: usize = 500;
+
+/// soci-snapshotter serialises the manifest again and compares digests, so the fields have its order.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct SociIndex {
+    schema_version: u8,
+    media_type: &'static str,
+    config: Descriptor,
+    layers: Vec<Descriptor>,
+    subject: Descriptor,
+    annotations: BTreeMap<&'static str, &'static str>,
+}
 
 impl Registry {
     /// A mirror shows what its upstream registry has, and nothing else.
@@ -87,15 +101,16 @@ impl Registry {
         }
         let subject = self.local.manifest_head(repository, &Reference::Digest(image.clone()))?;
         let config = self.store_blob(&caller, repository, Bytes::from_static(b"{}")).await?;
-        let manifest = json!({
-            "schemaVersion": 2,
-            "mediaType": media_type::OCI_MANIFEST,
-            "config": Descriptor::new(ARTIFACT_TYPE, config, 2),
-            "layers": ztocs,
-            "subject": Descriptor::new(subject.media_type, subject.digest, subject.size),
-            "annotations": { "com.amazon.soci.build-tool-identifier": soci::BUILD_TOOL },
-        });
-        let bytes = Bytes::from(manifest.to_string());
+        let manifest = SociIndex {
+            schema_version: 2,
+            media_type: media_type::OCI_MANIFEST,
+            config: Descriptor::new(ARTIFACT_TYPE, config, 2),
+            layers: ztocs,
+            subject: Descriptor::new(subject.media_type, subject.digest, subject.size),
+            annotations: [("com.amazon.soci.build-tool-identifier", soci::BUILD_TOOL)].into(),
+        };
+        let bytes =
+            Bytes::from(serde_json::to_vec(&manifest).map_err(|error| Error::Internal(error.to_string()))?);
         let request = PutRequest {
             reference: Reference::Digest(Digest::sha256(&bytes)),
             tags: Vec::new(),
