@@ -290,3 +290,16 @@ async fn what_cannot_join_is_told_why_and_stays_as_it_was() {
     pull(&other.client(), "own", "v1", &image).await;
     assert_eq!(other.status()["joined"], false);
 }
+
+#[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "removes a file of a real node")]
+async fn a_member_without_a_layer_reads_its_spans_from_the_others() {
+    let image = crate::lazy::image(dockless_testkit::layer::Packing::Gzip);
+    let nodes = three(&image).await;
+    nodes[2].is_complete().await;
+    let data = nodes[2].process.data();
+    std::fs::remove_file(dockless_store::blob_path(&data.join("store"), &image.layers[0].digest)).unwrap();
+    assert_eq!(on(&data, &["cat", "you/before:v1", "link"]).expect(0).stdout, "hello\n");
+    let metrics = nodes[2].client().get("/metrics").send().await.expect(200).body;
+    assert!(String::from_utf8_lossy(&metrics).contains("span_received_bytes_total{source=\"cluster\"}"));
+}

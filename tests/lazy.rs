@@ -18,7 +18,7 @@ use crate::cluster::until;
 use crate::encryption::{add_encrypted, assert_image, key};
 
 /// Two layers with 8 MiB that no compression shrinks, and small files between them.
-fn image(packing: Packing) -> Image {
+pub(crate) fn image(packing: Packing) -> Image {
     let lower = [
         special("etc", Kind::Directory, ""),
         file("etc/gone", "old"),

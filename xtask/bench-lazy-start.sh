@@ -139,7 +139,7 @@ begin dockless
 anonymous() { awk '$1 == "RssAnon:" { sum += $2 } END { print int(sum / 1024) }' "/proc/$node/status" "/proc/$(pgrep -n -f hold-mounts || echo "$node")/status"; }
 for number in $(seq 20); do
     "$dockless" mount app:1 "$here/mount$number" --data "$here/node" >/dev/null
-    cat "$here/mount$number/etc/passwd" "$here/mount$number/usr/bin/tar" >/dev/null
+    cat "$here/mount$number/usr/bin/"{tar,ls} >/dev/null
 done
 echo "20 mounts: $(anonymous) MiB in the node and the holder"
 end dockless

@@ -313,3 +313,35 @@ fn a_user_without_root_gets_a_plain_fuse_mount() {
         .ok();
     assert!(output.ends_with(&format!("{GREETING}unmounted root\n")), "{output}");
 }
+
+#[test]
+fn a_forged_index_is_found_out_when_the_layer_is_complete() {
+    let (origin, sandbox) = (Node::start(), Sandbox::new());
+    let [honest, forged] = [0o755, 0o4755].map(|mode| {
+        let (entry, content) = file("program", GREETING);
+        let image = image_of(&[(Packing::Tar, &[(Entry { mode, ..entry }, content)])]);
+        push(&origin, &format!("app-{mode:o}"), &image);
+        let layer = &image.layers[0].digest;
+        (
+            origin.get(&format!("/v2/app-{mode:o}/blobs/{layer}.index")).expect(200).body,
+            layer.hex().to_owned(),
+        )
+    });
+    // The head of the honest index with the entries of the other one. See `format.rs` of core/index.
+    let (entries, end) = (169..177, 227);
+    let head =
+        [&honest.0[12..entries.start], &forged.0[entries.clone()], &honest.0[entries.end..end]].concat();
+    let index = [&honest.0[..8], &crc32fast::hash(&head).to_le_bytes(), &head, &forged.0[end..]].concat();
+    fs::write(origin.data().join(format!("index/{}/sha256-{}/index", &honest.1[..2], honest.1)), index)
+        .unwrap();
+
+    let node = Node::with(&mirror_of(&origin, "1s"));
+    let is_honest = || node.command("files lan.test/app-755:1").ok().contains("-rwxr-xr-x");
+    assert!(!is_honest(), "the forgery is too clumsy");
+    let root = mount(&node, &sandbox, "lan.test/app-755:1 --fuse");
+    until("the index is replaced", is_honest);
+    assert_eq!(
+        fs::read(root.join("program")).unwrap_err().raw_os_error(),
+        Some(rustix::io::Errno::IO.raw_os_error())
+    );
+}

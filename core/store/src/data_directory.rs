@@ -11,6 +11,10 @@
 //! bucket.id    the id by which the node owns its prefix in a bucket
 //! scrub.json   the progress of scrubbing, and the damaged blobs
 //! engines/     a cache of layers that container engines exported
+//! index/       the indexes of stored layers
+//! spans/       a cache of parts of layers, and the layers of mounted images
+//! mounts/      what is mounted, and the layers that containerd relies on
+//! mounts.sock  the socket for mounting images; `holder.sock` is that of the process that keeps mounts
 //! admin.sock   the socket of the admin API
 //! admin.path   the path of that socket, if it is elsewhere
 //! ```

@@ -25,6 +25,7 @@ mod peers;
 mod profile;
 mod protection;
 mod providers;
+mod ranges;
 mod recovery;
 mod rollback;
 mod roster;

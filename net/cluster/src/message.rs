@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_oci::{Algorithm, Digest, RepositoryName};
+use dockless_registry::PartRequest;
 use dockless_registry::gc::uses::Uses;
 use dockless_store::{StoreError, UploadId, UploadStatus};
 use dockless_transport::SECRET_BYTES;
@@ -90,6 +91,8 @@ pub(crate) enum Request {
     CancelUpload { id: String },
     /// Anything about volumes.
     Volumes(VolumeRequest),
+    /// Send a part of a layer, as the only part of the answer.
+    LayerPart(PartRequest),
 }
 
 impl Request {
@@ -114,7 +117,7 @@ impl Request {
             | Self::ReadUpload { .. }
             | Self::CancelUpload { .. } => 1,
             Self::Probe { .. } | Self::HoldAll { .. } | Self::Rotate { .. } | Self::Uses { .. } => 2,
-            Self::Volumes(_) => 3,
+            Self::Volumes(_) | Self::LayerPart(_) => 3,
         }
     }
 }

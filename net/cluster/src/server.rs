@@ -99,6 +99,14 @@ pub(crate) async fn answer_all(
             Request::Read { digest, offset } => member.send_blob(&mut stream, &digest, offset).await?,
             Request::ReadUpload { id } => member.send_upload(&mut stream, &id).await?,
             Request::WriteUpload { id, at } => member.receive_upload(&mut stream, &id, at).await?,
+            Request::LayerPart(request) => {
+                message::send(
+                    &mut stream,
+                    &Answer::Done,
+                    &Box::pin(member.answer_layer_part(&request)).await,
+                )
+                .await?;
+            }
             Request::Volumes(request) => {
                 let answered = Box::pin(member.answer_volumes(request, parts)).await;
                 let (answer, parts) = answered.unwrap_or_else(|why| (Answer::Refused { why }, Vec::new()));
@@ -250,6 +258,7 @@ impl Member {
                 Err(error) => Answer::UploadFailed(error.into()),
             },
             Request::Volumes(_)
+            | Request::LayerPart(_)
             | Request::Read { .. }
             | Request::ReadUpload { .. }
             | Request::WriteUpload { .. } => {

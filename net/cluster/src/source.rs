@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus,
-    SourceTraits, StreamedBlob,
+    Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind,
+    SourceStatus, SourceTraits, StreamedBlob,
 };
 use dockless_runtime::timeout;
 use dockless_transport::PeerStream;
@@ -94,6 +94,15 @@ impl Source for ClusterSource {
             file: None,
             verdict,
         })))
+    }
+
+    async fn layer_part(
+        &self,
+        request: &PartRequest,
+        is_right: &(dyn for<'a> Fn(&'a Bytes) -> bool + Sync),
+    ) -> Result<Option<Bytes>, SourceError> {
+        let Some(member) = self.cluster.member() else { return Ok(None) };
+        member.fetch_layer_part(request, is_right).await
     }
 
     async fn tags(&self, _: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {

@@ -192,6 +192,7 @@ fn soci_snapshotter_starts_an_image_from_the_soci_view() {
         .arg(sandbox.path("soci"))
         .arg("--config")
         .arg(sandbox.write("soci.toml", config));
+    command.env("SSL_CERT_FILE", node.data().join("keys/authority.pem"));
     let _soci = Daemon::start(command, sandbox.path("soci.log"), || socket.exists());
     let (engine, name) = (Engine::start(&sandbox, &node, "containerd"), node.image("app:1"));
     let before = node.counter("dockless_http_sent_bytes_total");

@@ -1,0 +1,55 @@
+//! Indexes and spans of layers, for a node that mounts an image before it has copied the blobs.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_registry::{LayerPart, PartRequest, SourceError};
+
+use crate::member::Member;
+use crate::message::{Answer, Request};
+use crate::peers::Repeat;
+
+/// How long a node may take for a span, and for an index, which it may have to build first.
+const SPAN_WITHIN: Duration = Duration::from_secs(10);
+const INDEX_WITHIN: Duration = Duration::from_secs(120);
+/// A larger index does not fit into a message, so the node waits for the whole layer.
+const PART_BYTES_MAX: usize = 30 << 20;
+
+impl Member {
+    /// Asks one node after the other.
+    pub(crate) async fn fetch_layer_part(
+        &self,
+        part: &PartRequest,
+        is_right: &(dyn Fn(&Bytes) -> bool + Sync),
+    ) -> Result<Option<Bytes>, SourceError> {
+        let limit = if matches!(part.part, LayerPart::Index { .. }) { INDEX_WITHIN } else { SPAN_WITHIN };
+        let (request, mut failure) = (Request::LayerPart(part.clone()), None);
+        // A mirrored image is linked only after a download, and until then no node has more of it than this one.
+        if !self.replica.view().blob(&part.repository, &part.digest).is_ok_and(|size| size.is_some()) {
+            return Ok(None);
+        }
+        for (id, node) in self.members().nodes {
+            if id == self.id || !self.understands(id, &request) {
+                continue;
+            }
+            let why = match self.peers.exchange(&node, (&request, &[]), limit, Repeat::Allowed).await {
+                Ok((Answer::Done, mut parts)) => match parts.pop() {
+                    None => continue,
+                    Some(bytes) if is_right(&bytes) => return Ok(Some(bytes)),
+                    Some(_) => "it sent wrong bytes".to_owned(),
+                },
+                Ok(_) => "it refused the request".to_owned(),
+                Err(error) => error.to_string(),
+            };
+            failure = Some(SourceError::Unavailable(format!("{}: {why}", node.name)));
+        }
+        failure.map_or(Ok(None), Err)
+    }
+
+    /// The parts of the answer: none if this node does not have the content.
+    pub(crate) async fn answer_layer_part(&self, request: &PartRequest) -> Vec<Bytes> {
+        let Some(content) = self.content.get() else { return Vec::new() };
+        let part = content.registry.layer_part(request).await.ok().flatten();
+        Vec::from_iter(part.filter(|bytes| bytes.len() <= PART_BYTES_MAX))
+    }
+}
