@@ -47,6 +47,7 @@ mod trust;
 mod user;
 mod verify;
 mod version;
+mod volume;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -164,6 +165,8 @@ enum Commands {
     Swarm(swarm::Swarm),
     /// Agree with other nodes on one state, so that no failure of one of them loses a push: create, join, status
     Cluster(cluster::Cluster),
+    /// Manage file systems for containers: create, mount, snapshot, clone
+    Volume(volume::Volume),
     /// Move blobs to another place: move
     Storage(storage::Storage),
     /// Show the state of the node
@@ -191,6 +194,9 @@ enum Commands {
     /// Keep the mounts of a node open while it restarts
     #[command(hide = true)]
     HoldMounts(hold_mounts::HoldMounts),
+    /// Serve the files of a shared volume
+    #[command(hide = true)]
+    ShareVolume(volume::ShareVolume),
     /// Print the completion script of a shell
     Completion(completion::Completion),
     /// Print the reference pages of this version
@@ -215,6 +221,7 @@ impl Commands {
                 | Self::Snapshotter(_)
                 | Self::Ndn(_)
                 | Self::HoldMounts(_)
+                | Self::ShareVolume(_)
                 | Self::Completion(_)
                 | Self::Reference(_)
                 | Self::Version(_)
@@ -337,6 +344,8 @@ pub(crate) fn run() -> ExitCode {
         Commands::Pulls(pulls) => block_on(pulls.run()),
         Commands::Swarm(swarm) => block_on(swarm.run()),
         Commands::Cluster(cluster) => block_on(cluster.run()),
+        Commands::Volume(volume) => block_on(volume.run()),
+        Commands::ShareVolume(share) => block_on(share.run()),
         Commands::Storage(storage) => block_on(storage.run()),
         Commands::Status(status) => block_on(status.run()),
         Commands::User(user) => block_on(user.run()),

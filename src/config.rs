@@ -23,7 +23,7 @@ mod token;
 mod trust;
 pub(crate) mod units;
 mod upstream;
-mod volume_storage;
+mod volumes;
 mod webhook;
 
 #[cfg(test)]

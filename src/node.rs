@@ -20,6 +20,7 @@ pub(crate) mod port_holder;
 pub(crate) mod signals;
 mod swarm;
 mod upstreams;
+mod volume_service;
 mod volume_storage;
 mod workers;
 
@@ -103,7 +104,7 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
         open_registry(&runtime, settings, &directory, &access, (&swarm, others), &metrics, &own_hosts);
     let ((registry, engines, cluster), tls) =
         tokio::try_join!(opened, open_certificates(&runtime, settings, &directory))?;
-    let _volumes =
+    let volumes =
         volume_storage::open(&runtime, settings, &directory, (&registry, &swarm, &cluster), &metrics).await?;
     tokio::select! {
         joined = cluster::join(&runtime, settings, &cluster) => joined?,
@@ -124,7 +125,7 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
         access,
         runtime: runtime.clone(),
         settings: dockless_api::Settings { via: Some(via), ..settings.http() },
-        metrics,
+        metrics: metrics.clone(),
         tls: tls.clone(),
         facts: NodeFacts {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -140,7 +141,9 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
     };
     let daemon = mounts::start_daemon(&runtime, &data).await?;
     mounts::serve_images(&runtime, &registry, parts.access.clone(), daemon.clone(), &data).await?;
-    let (stop, served) = serve(parts, listeners)?;
+    let volumes =
+        volume_service::start(&runtime, settings, &data, (volumes, &registry, &daemon), &metrics).await?;
+    let (stop, served) = serve(parts, listeners, (&volumes, settings))?;
     listening.announce(&data, start.json);
     start.notifier.tell(State::Ready);
     engines::warn_of_problems(&runtime, &registry);
@@ -149,6 +152,7 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
     let end = async {
         // An error means that the task is gone, and with it the sockets.
         let _ = served.await;
+        volumes.stop(&runtime).await;
         if let Some(audit) = audit {
             audit.flush().await;
         }
@@ -164,9 +168,11 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
 fn serve(
     parts: HandlerParts,
     listeners: Vec<BoundListener>,
+    (volumes, settings): (&volume_service::Running, &Settings),
 ) -> Result<(ShutdownTrigger, oneshot::Receiver<()>), Failure> {
     let runtime = parts.runtime.clone();
     let handler = Handler::new(parts).map_err(|error| Failure::usage(error.to_string()))?;
+    handler.add_volumes(volumes.service.clone(), settings.volumes.dockyard.clone());
     let (stop, stopping) = shutdown();
     let (over, served) = oneshot::channel();
     let serving = dockless_api::serve(handler, listeners, stopping);

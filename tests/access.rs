@@ -6,6 +6,7 @@ mod matrix;
 mod routes;
 mod signature;
 mod site;
+mod volumes;
 
 use std::process::Command;
 use std::time::Duration;

@@ -98,6 +98,22 @@ impl AdminClient {
         self.ask(Method::DELETE, &format!("{}/{path}", self.api), None).await
     }
 
+    /// Sends `body` to `path` of the API, for work that may take any time.
+    pub(crate) async fn without_limit(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: &Value,
+    ) -> Result<Value, Failure> {
+        let body = Full::from(body.to_string()).map_err(|never| match never {}).boxed_unsync();
+        let request = Request::builder().method(method).uri(format!("{}/{path}", self.api));
+        let response =
+            self.exchange(request.header(header::CONTENT_TYPE, "application/json").body(body)).await?;
+        serde_json::from_slice(&self.whole(response.into_body(), ANSWER_BYTES_MAX).await?).map_err(|error| {
+            Failure::failed(format!("the node sent an invalid response for {path}: {error}"))
+        })
+    }
+
     /// The status and body of `GET path`, even if it is an error.
     pub(crate) async fn probe(&mut self, path: &str) -> Result<(StatusCode, String), Failure> {
         let (status, body) = self.send(Method::GET, path, Bytes::new()).await?;

@@ -80,6 +80,11 @@ pub(crate) struct Serve {
     /// Join the swarm of this token, as `dockless swarm create` prints it (also DOCKLESS_SWARM_TOKEN)
     #[arg(long, value_name = "TOKEN")]
     swarm_token: Option<String>,
+    /// Be the volume plugin `dockless` of docker and podman; needs root
+    ///
+    /// A node that runs as root with the default data directory is that anyway.
+    #[arg(long)]
+    volume_plugin: bool,
     /// Accept plain HTTP on all addresses, for a proxy that terminates TLS
     #[arg(long)]
     plain_http: bool,
@@ -108,6 +113,11 @@ impl Serve {
             tracer.map(|endpoint| Tracer::new(endpoint, env!("CARGO_PKG_VERSION"), &environment)).transpose();
         let tracer = tracer.map_err(|error| Failure::usage(error.to_string()))?;
         let log = telemetry::start(&settings.log, tracer.as_ref());
+        if settings.volumes.is_plugin(&data) || settings.volumes.csi_socket.is_some() {
+            // The node's allocations then never wait for pages that only the node can write. Threads inherit this, and
+            // it needs CAP_SYS_RESOURCE.
+            let _ = rustix::process::configure_io_flusher_behavior(true);
+        }
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
         let again =
@@ -164,6 +174,9 @@ impl Serve {
         }
         if let Some(token) = &self.swarm_token {
             set("swarm.token", Value::String(token.clone()));
+        }
+        if self.volume_plugin {
+            set("volumes.plugin", Value::Boolean(true));
         }
         if self.plain_http {
             set("http.plain_http", Value::Boolean(true));

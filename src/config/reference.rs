@@ -8,7 +8,7 @@ use super::keys::{self, Key, Kind, Section};
 use super::settings::Settings;
 
 /// Which flag of `dockless serve` sets which key; a test holds it against the flags themselves.
-pub(crate) const FLAGS: [(&str, &str); 12] = [
+pub(crate) const FLAGS: [(&str, &str); 13] = [
     ("access.accounts", "--accounts"),
     ("access.htpasswd", "--htpasswd"),
     ("data", "--data"),
@@ -21,6 +21,7 @@ pub(crate) const FLAGS: [(&str, &str); 12] = [
     ("read_only", "--read-only"),
     ("swarm.token", "--swarm-token"),
     ("tls.names", "--tls-name"),
+    ("volumes.plugin", "--volume-plugin"),
 ];
 
 /// What stands before the keys.

@@ -24,7 +24,7 @@ use super::token::Token;
 use super::trust::Trust;
 use super::units::{Period, PeriodOrNever, Size};
 use super::upstream::Upstream;
-use super::volume_storage::Volumes;
+use super::volumes::Volumes;
 use super::webhook::Webhook;
 
 /// Everything a node can be told. Without any of it a node listens on loopback, port 5000, for anyone on this machine.

@@ -7,7 +7,8 @@ use super::site::{PASSWORD, Site, between, cookie, post, text};
 
 /// What registry tokens are asked for.
 const SCOPES: &str = "scope=registry:catalog:*&scope=repository:s3/oss:*&scope=repository:{owner}/app:*\
-                      &scope=repository:{owner}/none:*&scope=repository:{owner}/pubkeys:*";
+                      &scope=repository:{owner}/none:*&scope=repository:{owner}/pubkeys:*\
+                      &scope=repository:volumes/none:*";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {

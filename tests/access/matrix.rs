@@ -52,6 +52,9 @@ pub(super) async fn sweep(
                 if !is_sampled || (route.needs == Level::Nothing && *form != Form::None) {
                     continue;
                 }
+                // No robot has volumes.
+                let is_foreign = route.template.contains("/volume") && credential.name.contains('+');
+                let limit = if is_foreign { Level::Login } else { limit };
                 let expected = route.needs <= level(credential).min(limit)
                     && (route.needs != Level::Login || *origin != Anonymous);
                 sent += 1;
@@ -78,7 +81,7 @@ async fn ask(site: &Site, route: &Route, credential: &Credential, serial: u32) -
         route.template.replace("{repository}", "{owner}/app").replace("{organisation}/", "{owner}/");
     for (placeholders, value) in [
         ("{owner}", origin.owner()),
-        ("{tag} {user} {team} {token} {organisation}", "none"),
+        ("{tag} {user} {team} {token} {organisation} {volume}", "none"),
         ("{reference}", "1"),
         ("{digest}", missing.as_str()),
         ("{layer}", site.image.layers[0].digest.hex()),
@@ -243,7 +246,13 @@ async fn a_logout_revokes_its_session_also_after_a_restart() {
 #[tokio::test]
 async fn losing_a_role_leaves_only_the_login() {
     let matrix = Matrix::after(&["user set root --administrator false"]).await;
-    for member in ["acme/members/alice", "s3/members/alice", "acme/members/olga"] {
+    for member in [
+        "acme/members/alice",
+        "s3/members/alice",
+        "volumes/members/alice",
+        "acme/members/olga",
+        "volumes/members/olga",
+    ] {
         matrix
             .0
             .client("setup", PASSWORD)
@@ -272,6 +281,7 @@ async fn making_a_repository_private_revokes_anonymous_access() {
     let site = Site::start().await;
     site.run("public add acme/**");
     site.run("public add s3/**");
+    site.run("public add volumes/**");
     // NDN comes first each time: it must not depend on an HTTP request that reads the accounts.
     let site = site.restart();
     assert!(sends_segment(&site, "acme/app").await);
@@ -279,6 +289,7 @@ async fn making_a_repository_private_revokes_anonymous_access() {
     credentials.push(Credential::anonymous());
     sweep(&site, &credentials, 1, |_| Level::Pull).await;
     site.run("public rm s3/**");
+    site.run("public rm volumes/**");
     site.run("public rm acme/**");
     assert!(!sends_segment(&site, "acme/app").await);
     sweep(&site, &credentials, 1, |_| Level::Nothing).await;

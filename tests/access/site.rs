@@ -20,7 +20,8 @@ pub(super) const PASSWORD: &str = "wonderland";
 const HASH: &str = "$2y$05$gz.0xYumKv36OJu.PMR4l.wn4xePV45xS68rUXLo.Att03.AEShuS";
 
 /// `root` is an administrator. The account `alice`, `fred` of the password file and `olga` of the provider own the
-/// organisations `acme` and `s3`. There are the images `acme/app:1` and `alice/app:1`, and the bucket `oss`.
+/// organisations `acme`, `s3` and `volumes`. There are the images `acme/app:1` and `alice/app:1`, the bucket `oss`
+/// and the volume `existing`.
 pub(super) struct Site {
     pub(super) node: Process,
     pub(super) objects: Client,
@@ -58,13 +59,24 @@ impl Site {
             write_file_durable(&RealDisk, &directory.path().join(name), text.as_bytes(), true).unwrap();
         }
         let arguments = vec!["--config".to_owned(), "node.toml".to_owned()];
-        let options = Options { arguments, port: Some(free_port()), ..Options::default() };
-        let node = Process::start_binary(binary, directory, &options);
+        let environment = vec![("DOCKLESS_VOLUMES_DOCKYARD".to_owned(), "/nonexistent".to_owned())];
+        let options = Options { arguments, environment, port: Some(free_port()) };
+        // An older release knows no volumes.
+        let is_current = binary == self::binary();
+        let environment = if is_current { options.environment.clone() } else { Vec::new() };
+        let node = Process::start_binary(binary, directory, &Options { environment, ..options.clone() });
         let objects = Client::new(([127, 0, 0, 1], s3_port).into());
         let image = ImageBuilder::new(1).layers(1, 100).build();
         let site = Self { node, objects, ndn_port, image, received, options };
         site.fill().await;
-        site
+        if is_current { site.with_volume() } else { site }
+    }
+
+    fn with_volume(self) -> Self {
+        if self.run("volume ls")["volumes"] == json!([]) {
+            self.run("volume create existing");
+        }
+        self
     }
 
     async fn fill(&self) {
@@ -73,7 +85,7 @@ impl Site {
         post(&setup, "users", json!({ "name": "alice", "password": PASSWORD })).await;
         post(&setup, "users", json!({ "name": "olga" })).await;
         post(&setup, "users", json!({ "name": "guest" })).await;
-        for name in ["acme", "s3"] {
+        for name in ["acme", "s3", "volumes"] {
             post(&setup, "organisations", json!({ "name": name })).await;
             for user in ["alice", "fred", "olga"] {
                 post(&setup, &format!("organisations/{name}/members/{user}"), json!({ "role": "owner" }))
@@ -90,7 +102,7 @@ impl Site {
 
     /// Kills the node and starts the current binary with its data.
     pub(super) fn restart(self) -> Self {
-        Self { node: Process::start_in(self.node.kill(), &self.options), ..self }
+        Self { node: Process::start_in(self.node.kill(), &self.options), ..self }.with_volume()
     }
 
     pub(super) fn client(&self, user: &str, password: &str) -> Client {

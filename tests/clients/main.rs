@@ -46,6 +46,7 @@ mod skopeo;
 mod swarm;
 mod tokens;
 mod trust;
+mod volumes;
 
 use inside::layout::{Files, folder};
 use inside::tar::Entry;

@@ -13,10 +13,12 @@ const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "-1");
 const MAINTAINER: &str = "The authors of Dockless <dockless@localhost.invalid>";
 
 /// Files of the repository, and their paths in the package. Those below `etc` are configuration, which updates keep.
-const FILES: [(&str, &str); 7] = [
+const FILES: [(&str, &str); 9] = [
     ("deploy/systemd/dockless-snapshotter.service", "usr/lib/systemd/system/dockless-snapshotter.service"),
     ("deploy/systemd/dockless.service", "usr/lib/systemd/system/dockless.service"),
     ("deploy/systemd/dockless.socket", "usr/lib/systemd/system/dockless.socket"),
+    ("deploy/systemd/volumes.conf", "usr/share/dockless/volumes.conf"),
+    ("deploy/podman/dockless.conf", "etc/containers/containers.conf.d/dockless.conf"),
     ("deploy/debian/dockless.toml", "etc/dockless/dockless.toml"),
     ("deploy/debian/logrotate", "etc/logrotate.d/dockless"),
     ("deploy/debian/copyright", "usr/share/doc/dockless/copyright"),
@@ -174,7 +176,7 @@ fn control(libc: &str, size: u64) -> Result<String, String> {
     Ok(format!(
         "Package: dockless\nVersion: {VERSION}\nArchitecture: {architecture}\nMaintainer: {MAINTAINER}\n\
          Installed-Size: {kilobytes}\nDepends: adduser, init-system-helpers (>= 1.54), {libc}, libgcc-s1\n\
-         Recommends: ca-certificates\nSuggests: apache2-utils\nSection: admin\nPriority: optional\n\
+         Recommends: ca-certificates\nSuggests: apache2-utils, e2fsprogs, mount\nSection: admin\nPriority: optional\n\
          Description: container registry without a central service\n \
          A node is a complete registry for docker, podman, skopeo and containerd.\n \
          Several nodes form one registry, without a database. It can also serve the\n \

@@ -51,6 +51,9 @@ impl Connection {
             };
             match rustix::io::read(self, &mut buffer[..]) {
                 Ok(length) => {
+                    if let Some(id) = protocol::interrupted(&buffer[..length]) {
+                        files.interrupt(id);
+                    }
                     running
                         .extend(Request::parse(&buffer[..length]).map(|request| self.reply(request, files)));
                 }

@@ -164,8 +164,16 @@ impl Held {
     /// Answers requests until the file system is unmounted, then closes the connection. If the future is dropped, the
     /// requests wait for the next server.
     pub async fn serve(self, files: &dyn Filesystem) {
-        if let Err(error) = self.connection.serve(files).await {
-            tracing::error!(name = self.name, %error, "a FUSE connection failed");
+        self.serve_until(files, std::future::pending()).await;
+    }
+
+    /// As [`Held::serve`], but also closes the connection when `end` completes.
+    pub async fn serve_until(self, files: &dyn Filesystem, end: impl Future<Output = ()>) {
+        tokio::select! {
+            served = self.connection.serve(files) => if let Err(error) = served {
+                tracing::error!(name = self.name, %error, "a FUSE connection failed");
+            },
+            () = end => {}
         }
         self.close().await;
     }

@@ -8,6 +8,8 @@ use bytes::{BufMut as _, Bytes};
 use dockless_runtime::Clock;
 use rustix::io::Errno;
 
+use crate::protocol::Request;
+
 /// The inode of the root, which may be a directory or a regular file.
 pub const ROOT_INODE: u64 = 1;
 
@@ -50,6 +52,14 @@ pub struct Options {
 pub trait Filesystem: Send + Sync {
     /// Its fixed properties.
     fn options(&self) -> Options;
+
+    /// Answers a request in the kernel's own format. With `None`, it goes to the methods below.
+    async fn intercept(&self, _request: &Request) -> Option<Result<Bytes, Errno>> {
+        None
+    }
+
+    /// The caller of the request with this id got a signal. The request may then fail with `EINTR`.
+    fn interrupt(&self, _id: u64) {}
 
     /// The attributes of an inode.
     async fn attributes(&self, inode: u64) -> Result<Attributes, Errno>;
@@ -106,6 +116,18 @@ pub struct DirectoryEntries {
 }
 
 impl DirectoryEntries {
+    /// An empty reply of at most this size.
+    #[must_use]
+    pub fn new(bytes_max: usize) -> Self {
+        Self { bytes: Vec::new(), bytes_max }
+    }
+
+    /// The reply in the kernel's format.
+    #[must_use]
+    pub fn into_bytes(self) -> Vec<u8> {
+        self.bytes
+    }
+
     /// Adds an entry, after which the list continues at position `next`. False if it does not fit.
     pub fn push(&mut self, name: &[u8], inode: u64, mode: u32, next: u64) -> bool {
         let end = self.bytes.len() + (24 + name.len()).next_multiple_of(8);
@@ -156,31 +178,8 @@ impl Filesystem for Unavailable {
         self.fail().await
     }
 
-    async fn lookup(&self, _: u64, _: &[u8]) -> Result<Option<Attributes>, Errno> {
-        self.fail().await
-    }
-
-    async fn list(&self, _: u64, _: u64, _: &mut DirectoryEntries) -> Result<(), Errno> {
-        self.fail().await
-    }
-
-    async fn link_target(&self, _: u64) -> Result<Bytes, Errno> {
-        self.fail().await
-    }
-
-    async fn extended_attributes(&self, _: u64) -> Result<Vec<(Vec<u8>, Vec<u8>)>, Errno> {
-        self.fail().await
-    }
-
-    async fn write(&self, _: u64, _: u64, _: Bytes) -> Result<(), Errno> {
-        self.fail().await
-    }
-
-    async fn zero(&self, _: u64, _: u64, _: u64) -> Result<(), Errno> {
-        self.fail().await
-    }
-
-    async fn sync(&self, _: u64) -> Result<(), Errno> {
-        self.fail().await
+    /// Every request waits: the kernel would remember `ENOSYS`, and never send that operation to the real server.
+    async fn intercept(&self, _: &Request) -> Option<Result<Bytes, Errno>> {
+        Some(self.fail().await)
     }
 }

@@ -12,6 +12,7 @@ mod daemon;
 mod filesystem;
 mod holder;
 mod mount;
+pub mod operation;
 mod protocol;
 
 pub use channel::{Channel, Listener};
@@ -20,4 +21,5 @@ pub use daemon::{Daemon, Held};
 pub use filesystem::{Attributes, DirectoryEntries, Filesystem, Options, ROOT_INODE, Unavailable};
 pub use holder::hold;
 pub use mount::{MountOptions, mount, unmount};
+pub use protocol::Request;
 pub use rustix::io::Errno;

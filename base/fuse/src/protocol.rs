@@ -4,30 +4,13 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use rustix::io::Errno;
 
 use crate::filesystem::{Attributes, DirectoryEntries, Filesystem, Options};
-
-const LOOKUP: u32 = 1;
-const FORGET: u32 = 2;
-const GETATTR: u32 = 3;
-const READLINK: u32 = 5;
-const OPEN: u32 = 14;
-const READ: u32 = 15;
-const WRITE: u32 = 16;
-const STATFS: u32 = 17;
-const RELEASE: u32 = 18;
-const FSYNC: u32 = 20;
-const GETXATTR: u32 = 22;
-const LISTXATTR: u32 = 23;
-const INIT: u32 = 26;
-const OPENDIR: u32 = 27;
-const READDIR: u32 = 28;
-const RELEASEDIR: u32 = 29;
-const INTERRUPT: u32 = 36;
-const DESTROY: u32 = 38;
-const BATCH_FORGET: u32 = 42;
-const FALLOCATE: u32 = 43;
+use crate::operation::{
+    BATCH_FORGET, DESTROY, FALLOCATE, FORGET, FSYNC, GETATTR, GETXATTR, INIT, INTERRUPT, LISTXATTR, LOOKUP,
+    OPEN, OPENDIR, READ, READDIR, READLINK, RELEASE, RELEASEDIR, STATFS, WRITE,
+};
 
 /// `ASYNC_READ`, `BIG_WRITES`, `ASYNC_DIO`, `PARALLEL_DIROPS`, `MAX_PAGES` and `CACHE_SYMLINKS`.
-const FEATURES: u32 = 1 | 1 << 5 | 1 << 15 | 1 << 18 | 1 << 22 | 1 << 23;
+const FEATURES: u64 = 1 | 1 << 5 | 1 << 15 | 1 << 18 | 1 << 22 | 1 << 23;
 const OPEN_DIRECT_IO: u32 = 1;
 const OPEN_KEEP_CACHE: u32 = 1 << 1;
 const OPEN_CACHE_DIRECTORY: u32 = 1 << 3;
@@ -54,12 +37,26 @@ fn write_bytes_max(options: Options) -> u32 {
 }
 
 /// A request of the kernel.
-#[derive(Debug)]
-pub(crate) struct Request {
-    pub(crate) id: u64,
-    operation: u32,
-    inode: u64,
-    body: Bytes,
+#[derive(Clone, Debug)]
+pub struct Request {
+    /// Grows with each request of a connection. The highest bit is set if the kernel sends it a second time.
+    pub id: u64,
+    /// One of [`operation`](crate::operation).
+    pub operation: u32,
+    /// The inode that it is about.
+    pub inode: u64,
+    /// The user of the calling process.
+    pub uid: u32,
+    /// The group of the calling process.
+    pub gid: u32,
+    /// What follows the header.
+    pub body: Bytes,
+}
+
+/// The id of the request whose caller got a signal, if the message says so.
+pub(crate) fn interrupted(message: &[u8]) -> Option<u64> {
+    let is_interrupt = message.get(4..8)? == INTERRUPT.to_ne_bytes();
+    message.get(40..)?.try_get_u64_ne().ok().filter(|_| is_interrupt)
 }
 
 impl Request {
@@ -68,16 +65,20 @@ impl Request {
         let (mut header, body) = message.split_at_checked(40)?;
         header.advance(4);
         let (operation, id, inode) = (header.get_u32_ne(), header.get_u64_ne(), header.get_u64_ne());
+        let (uid, gid) = (header.get_u32_ne(), header.get_u32_ne());
         let has_reply = !matches!(operation, FORGET | BATCH_FORGET | INTERRUPT);
-        has_reply.then(|| Self { id, operation, inode, body: Bytes::copy_from_slice(body) })
+        has_reply.then(|| Self { id, operation, inode, uid, gid, body: Bytes::copy_from_slice(body) })
     }
 
     /// The body of the reply.
     pub(crate) async fn answer(&self, files: &dyn Filesystem) -> Result<Bytes, Errno> {
+        if let Some(reply) = files.intercept(self).await {
+            return reply;
+        }
         let (inode, options, mut reply) = (self.inode, files.options(), Vec::new());
         let valid = if options.immutable { FOREVER_SECONDS } else { 0 };
         match self.operation {
-            INIT => self.handshake(options, &mut reply)?,
+            INIT => return self.handshake(options, FEATURES),
             LOOKUP => {
                 // Inode 0 lets the kernel cache that the name does not exist.
                 let found = files.lookup(inode, self.name(0)?).await?.unwrap_or_default();
@@ -153,11 +154,16 @@ impl Request {
         Ok(reply.into())
     }
 
-    fn handshake(&self, options: Options, reply: &mut Vec<u8>) -> Result<(), Errno> {
+    /// The reply to `INIT`, with those `features` that the kernel offers.
+    ///
+    /// # Errors
+    /// The kernel speaks another major version.
+    pub fn handshake(&self, options: Options, features: u64) -> Result<Bytes, Errno> {
+        let mut reply = Vec::new();
         if self.u32(0)? != 7 {
             return Err(Errno::PROTO);
         }
-        for field in [7, 40, self.u32(8)?, self.u32(12)? & FEATURES] {
+        for field in [7, 40, self.u32(8)?, self.u32(12)? & features as u32] {
             reply.put_u32_ne(field);
         }
         reply.put_u16_ne(BACKGROUND_REQUESTS_MAX);
@@ -166,19 +172,33 @@ impl Request {
         // Times are exact to one nanosecond.
         reply.put_u32_ne(1);
         reply.put_u16_ne((TRANSFER_BYTES_MAX / BLOCK_BYTES) as u16);
+        reply.put_u16_ne(0);
+        reply.put_u32_ne(self.u32(16).unwrap_or(0) & (features >> 32) as u32);
         reply.resize(64, 0);
-        Ok(())
+        Ok(reply.into())
     }
 
-    fn u32(&self, at: usize) -> Result<u32, Errno> {
+    /// The number at this offset of the body.
+    ///
+    /// # Errors
+    /// `EINVAL` if the body is shorter.
+    pub fn u32(&self, at: usize) -> Result<u32, Errno> {
         self.body.get(at..).and_then(|mut rest| rest.try_get_u32_ne().ok()).ok_or(Errno::INVAL)
     }
 
-    fn u64(&self, at: usize) -> Result<u64, Errno> {
+    /// The number at this offset of the body.
+    ///
+    /// # Errors
+    /// `EINVAL` if the body is shorter.
+    pub fn u64(&self, at: usize) -> Result<u64, Errno> {
         self.body.get(at..).and_then(|mut rest| rest.try_get_u64_ne().ok()).ok_or(Errno::INVAL)
     }
 
-    fn name(&self, at: usize) -> Result<&[u8], Errno> {
+    /// The bytes from this offset of the body to the next zero.
+    ///
+    /// # Errors
+    /// `EINVAL` if the body is shorter.
+    pub fn name(&self, at: usize) -> Result<&[u8], Errno> {
         self.body.get(at..).and_then(|rest| rest.split(|byte| *byte == 0).next()).ok_or(Errno::INVAL)
     }
 }

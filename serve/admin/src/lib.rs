@@ -4,6 +4,7 @@
 mod accounts;
 pub mod changes;
 mod digest;
+pub mod dockyard;
 pub mod files;
 mod gc;
 pub mod health;
@@ -18,8 +19,10 @@ mod pulls;
 pub mod repositories;
 mod sources;
 mod status;
+pub mod volumes;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_common::body::response::ResponseBody;
@@ -33,6 +36,7 @@ use dockless_registry::Registry;
 use dockless_registry::access::Access;
 use dockless_runtime::Runtime;
 use dockless_tls::Certificates;
+use dockless_volumes::{VolumeName, VolumeService};
 use http::{Method, Response, StatusCode, header};
 use serde::Serialize;
 
@@ -75,6 +79,8 @@ pub struct Node<'a> {
     pub connections: i64,
     /// The node's part in a swarm.
     pub swarm: Option<&'a SwarmParts>,
+    /// The node's volumes.
+    pub volumes: Option<&'a Arc<VolumeService>>,
 }
 
 /// The target of a path below `/admin/v1/`.
@@ -104,6 +110,8 @@ pub enum Place {
     /// The path below `swarm/` or `cluster/`.
     Nodes(Group, String),
     Accounts(AccountPlace),
+    Volumes,
+    Volume(VolumeName, volumes::VolumePart),
     /// The description of this API.
     Description,
 }
@@ -178,6 +186,8 @@ pub async fn answer(
             nodes::administer(node.swarm, group, (method, &path), &call.query, call.body).await
         }
         (Place::Accounts(place), _) => accounts::answer(call, place).await,
+        (Place::Volumes, _) if reading => json(&volumes::list(node, call).await?),
+        (Place::Volume(name, part), _) => volumes::answer(node, call, &name, part).await,
         (Place::Description, _) if reading => json(&openapi::document(&node.facts.version)),
         _ => Err(ApiError::wrong_method("GET, HEAD")),
     }
@@ -208,6 +218,7 @@ fn place(path: &str) -> Result<Place, ApiError> {
         "prune" => return Ok(Place::Prune),
         "swarm" => return Ok(Place::Nodes(Group::Swarm, String::new())),
         "cluster" => return Ok(Place::Nodes(Group::Cluster, String::new())),
+        "volumes" => return Ok(Place::Volumes),
         "openapi.json" => return Ok(Place::Description),
         _ => {}
     }
@@ -219,6 +230,9 @@ fn place(path: &str) -> Result<Place, ApiError> {
     }
     if let Some(rest) = path.strip_prefix("cluster/") {
         return Ok(Place::Nodes(Group::Cluster, rest.to_owned()));
+    }
+    if let Some(rest) = path.strip_prefix("volumes/") {
+        return volumes::VolumePart::parse(rest).map(|(name, part)| Place::Volume(name, part));
     }
     if let Some(text) = path.strip_prefix("digests/") {
         return Digest::parse(text).map(Place::Digest).map_err(|error| ApiError::digest(text, error));

@@ -301,7 +301,7 @@ fn schemas() -> Value {
         ("expires_ms", maybe("integer")),
         ("parent", maybe("string")),
     ]);
-    json!({
+    let mut schemas = json!({
         "Any": { "type": "object" },
         "Caller": object(&[("user", maybe("string")), ("administrator", flag.clone())]),
         "Users": object(&[("users", list(&user))]),
@@ -386,7 +386,66 @@ fn schemas() -> Value {
         "Pruned": object(&[("repository", text.clone()), ("removed", list(&text)), ("kept", integer)]),
         "Collect": object(&[("now?", flag)]),
         "Errors": object(&[("errors", list(&error))]),
-    })
+    });
+    for (name, schema) in volume_schemas() {
+        schemas[name] = schema;
+    }
+    schemas
+}
+
+fn volume_schemas() -> [(&'static str, Value); 9] {
+    let of = |kind: &str| json!({ "type": kind });
+    let (text, integer, access) =
+        (|| of("string"), || of("integer"), || json!({ "enum": ["single", "shared"] }));
+    let list = |items: Value| json!({ "type": "array", "items": items });
+    let mut holder = object(&[("node", object(&[("id", text()), ("name", text())])), ("token", integer())]);
+    holder["type"] = json!(["object", "null"]);
+    let volume = object(&[
+        ("name", text()),
+        ("id", text()),
+        ("size", integer()),
+        ("used", integer()),
+        ("access", access()),
+        ("scope", json!({ "enum": ["local", "global"] })),
+        ("options", of("object")),
+        ("labels", of("object")),
+        ("created_ms", integer()),
+        ("holder", holder),
+        (
+            "mounts",
+            list(object(&[("container?", text()), ("directory?", text()), ("read_only?", of("boolean"))])),
+        ),
+        ("mountpoint", json!({ "type": ["string", "null"] })),
+        ("problem", json!({ "type": ["string", "null"] })),
+    ]);
+    let snapshot = object(&[
+        ("name", text()),
+        ("tag", text()),
+        ("digest", text()),
+        ("volume", text()),
+        ("size", integer()),
+        ("used", integer()),
+        ("created_ms", integer()),
+    ]);
+    let new = object(&[
+        ("size?", integer()),
+        ("access?", access()),
+        ("labels?", of("object")),
+        ("image?", text()),
+        ("snapshot?", text()),
+        ("volume?", text()),
+    ]);
+    [
+        ("Volumes", object(&[("volumes", list(volume.clone())), ("next?", text())])),
+        ("Volume", volume),
+        ("NewVolume", new),
+        ("RemovedVolume", object(&[("name", text()), ("removed", of("boolean"))])),
+        ("NewSize", object(&[("size", integer())])),
+        ("Snapshots", object(&[("snapshots", list(snapshot.clone()))])),
+        ("Snapshot", snapshot),
+        ("NewSnapshot", object(&[("tag?", text())])),
+        ("Restore", object(&[("snapshot", text())])),
+    ]
 }
 
 #[cfg(test)]

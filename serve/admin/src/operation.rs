@@ -319,6 +319,78 @@ pub(super) static OPERATIONS: &[Operation] = &[
     },
     Operation {
         method: Method::GET,
+        path: "/volumes",
+        summary: "List the volumes that the caller may see",
+        right: Right::List,
+        query: &[N, AFTER],
+        body: None,
+        answer: "Volumes",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/volumes/{volume}",
+        summary: "Show a volume. Its repository is `volumes/NAME`",
+        right: Right::Repository(Action::Pull),
+        query: &[],
+        body: None,
+        answer: "Volume",
+    },
+    Operation {
+        method: Method::POST,
+        path: "/volumes/{volume}",
+        summary: "Create a volume: empty, or from an image, a snapshot or a volume that the caller may pull",
+        right: Right::Repository(Action::Push),
+        query: &[],
+        body: Some("NewVolume"),
+        answer: "Volume",
+    },
+    Operation {
+        method: Method::DELETE,
+        path: "/volumes/{volume}",
+        summary: "Remove a volume. Its snapshots stay",
+        right: Right::Repository(Action::Delete),
+        query: &[Parameter { kind: "boolean", ..parameter("force", "Even if it is in use") }],
+        body: None,
+        answer: "RemovedVolume",
+    },
+    Operation {
+        method: Method::POST,
+        path: "/volumes/{volume}/resize",
+        summary: "Make a volume larger",
+        right: Right::Repository(Action::Push),
+        query: &[],
+        body: Some("NewSize"),
+        answer: "Volume",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/volumes/{volume}/snapshots",
+        summary: "List the snapshots of a volume, oldest first",
+        right: Right::Repository(Action::Pull),
+        query: &[],
+        body: None,
+        answer: "Snapshots",
+    },
+    Operation {
+        method: Method::POST,
+        path: "/volumes/{volume}/snapshots",
+        summary: "Take a snapshot of a volume",
+        right: Right::Repository(Action::Push),
+        query: &[],
+        body: Some("NewSnapshot"),
+        answer: "Snapshot",
+    },
+    Operation {
+        method: Method::POST,
+        path: "/volumes/{volume}/restore",
+        summary: "Replace the content of a volume by a snapshot that the caller may pull",
+        right: Right::Repository(Action::Delete),
+        query: &[],
+        body: Some("Restore"),
+        answer: "Volume",
+    },
+    Operation {
+        method: Method::GET,
         path: "/user",
         summary: "Show who the caller is",
         right: Right::Login,
@@ -518,6 +590,8 @@ impl Place {
             Self::Engines => "/engines",
             Self::Pulls => "/pulls",
             Self::Changes => "/changes",
+            Self::Volumes => "/volumes",
+            Self::Volume(_, part) => part.template()?,
             Self::Nodes(Group::Swarm, path) if path.is_empty() => "/swarm",
             Self::Nodes(Group::Swarm, path) if path == "transfers" => "/swarm/transfers",
             Self::Nodes(Group::Cluster, path) if path.is_empty() => "/cluster",
@@ -526,13 +600,14 @@ impl Place {
         })
     }
 
-    fn repository(&self) -> Option<&RepositoryName> {
+    fn repository(&self) -> Option<RepositoryName> {
         match self {
             Self::Tags(name)
             | Self::Inspect(name, _)
             | Self::Files(name, _)
             | Self::Content(name, _)
-            | Self::Item(name, _) => Some(name),
+            | Self::Item(name, _) => Some(name.clone()),
+            Self::Volume(name, _) => Some(name.repository()),
             _ => None,
         }
     }
@@ -557,7 +632,7 @@ fn needed(
     // Only the parameter that the operation reads: permission for another repository must not count.
     let parameter = if *place == Place::Repositories { "name" } else { "repository" };
     let named = match place.repository() {
-        Some(name) => Some(name.clone()),
+        Some(name) => Some(name),
         None => query.get(parameter).map(repository).transpose()?,
     };
     // Without a repository it is about all of them.
@@ -569,7 +644,8 @@ fn needed(
 fn allow(template: &str) -> &'static str {
     let has = |method| OPERATIONS.iter().any(|one| one.path == template && one.method == method);
     match (has(Method::GET), has(Method::POST), has(Method::DELETE)) {
-        (true, true, _) => "GET, HEAD, POST",
+        (true, true, true) => "GET, HEAD, POST, DELETE",
+        (true, true, false) => "GET, HEAD, POST",
         (true, false, true) => "GET, HEAD, DELETE",
         (true, false, false) => "GET, HEAD",
         (false, true, true) => "POST, DELETE",

@@ -36,6 +36,7 @@ use dockless_registry::access::Access;
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{MetricRegistry, Runtime};
 use dockless_tls::Certificates;
+use dockless_volumes::VolumeService;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, Version, header};
 use http_body::Body;
@@ -102,6 +103,8 @@ pub struct Handler {
     telemetry: Telemetry,
     /// Answers the older object service, if there is object storage.
     pub(crate) objects: OnceLock<Arc<dyn ObjectApi>>,
+    /// The volumes, and the directory of Dockyard's API for them.
+    volumes: OnceLock<(Arc<VolumeService>, Option<PathBuf>)>,
 }
 
 impl std::fmt::Debug for Handler {
@@ -141,7 +144,14 @@ impl Handler {
             guard,
             telemetry: parts.telemetry,
             objects: OnceLock::new(),
+            volumes: OnceLock::new(),
         }))
+    }
+
+    /// Adds volumes to the REST API and the console, once. With `dockyard`, the directory for its mounts, the API of
+    /// Dockyard is answered too.
+    pub fn add_volumes(&self, service: Arc<VolumeService>, dockyard: Option<PathBuf>) {
+        self.volumes.get_or_init(|| (service, dockyard));
     }
 
     /// Answers one request.

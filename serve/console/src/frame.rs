@@ -65,6 +65,7 @@ fn places(visit: &Visit<'_>) -> Markup {
             nav class="places" aria-label="Registry" {
                 (link("/", "Repositories"))
                 (link("/activity", "Activity"))
+                @if visit.node.volumes.is_some() { (link("/volumes", "Volumes")) }
                 (link("/disk", "Disk space"))
                 @if visit.call.may_see_state() { (link("/nodes", "Nodes")) }
             }

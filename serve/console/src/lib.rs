@@ -18,6 +18,7 @@ mod retention;
 mod session;
 mod trust;
 mod users;
+mod volumes;
 
 use std::fmt;
 use std::str::FromStr;
@@ -60,6 +61,7 @@ pub enum Page {
     Retention,
     Activity,
     Disk,
+    Volumes,
     Nodes,
     Login,
     Logout,
@@ -126,6 +128,7 @@ pub fn page(path: &str, parts: &Parts) -> Option<Page> {
         "/retention" => Page::Retention,
         "/activity" => Page::Activity,
         "/disk" => Page::Disk,
+        "/volumes" => Page::Volumes,
         "/nodes" => Page::Nodes,
         "/login" => Page::Login,
         "/logout" => Page::Logout,
@@ -234,6 +237,7 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::Retention => retention::show(visit).await,
         Page::Activity => activity::show(visit).await,
         Page::Disk => disk::show(visit).await,
+        Page::Volumes => volumes::show(visit).await,
         Page::Nodes => nodes::show(visit).await,
         Page::Repositories => repositories::show(visit).await,
         Page::Repository(name) => repository::show(visit, &name).await,

@@ -101,6 +101,10 @@ impl ToolOutput {
         }
     }
 
+    pub(crate) fn code(&self) -> Option<i32> {
+        self.code
+    }
+
     pub(crate) fn succeeded(&self) -> bool {
         self.code == Some(0)
     }

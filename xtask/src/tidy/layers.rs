@@ -29,6 +29,8 @@ const WITHIN_LAYER: &[(&str, &str)] = &[
     ("serve/admin", "serve/tls"),
     ("serve/console", "serve/admin"),
     ("serve/legacy", "serve/v2"),
+    ("serve/volumes", "serve/sharing"),
+    ("*", "serve/volumes"),
     ("serve/api", "*"),
 ];
 

@@ -29,6 +29,7 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
             "serve/api",
             "base/grpc",
             "base/http",
+            "serve/drivers",
             "serve/proxy",
             "sources/engines",
             "net/swarm",

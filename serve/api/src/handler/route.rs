@@ -80,6 +80,9 @@ impl Handler {
             path if path.starts_with(OLDER_OBJECTS) && self.objects.get().is_some() => {
                 self.answer_older_objects(path, query, request).await
             }
+            path if path == "/volume" || path.starts_with("/volume/") => {
+                self.answer_dockyard(path, query, request).await
+            }
             path => match console::page(path, parts) {
                 Some(page) => self.answer_console(page, query, request).await,
                 None => Err(ApiError::no_such_endpoint()),
@@ -113,6 +116,19 @@ impl Handler {
             admin::authorize(&call, &place)?;
         }
         admin::answer(&self.node(), &mut call, place).await
+    }
+
+    async fn answer_dockyard(&self, path: &str, query: Query, request: Incoming<'_>) -> Answer {
+        let Incoming { parts, body, origin, record, .. } = request;
+        let Some((_, Some(root))) = self.volumes.get() else { return Err(ApiError::no_such_endpoint()) };
+        record.route = "admin";
+        record.body = Some(body.copy());
+        let realm = self.realm(origin);
+        let caller = self.caller(None, parts, origin, &realm, &[]).await?;
+        record.identify(&caller);
+        let mut call = self.call(query, parts, caller, origin, body);
+        call.realm = realm;
+        admin::dockyard::answer(&self.node(), &mut call, root, &path["/volume".len()..]).await
     }
 
     async fn answer_v2(&self, path: &str, query: Query, request: Incoming<'_>) -> Answer {
@@ -293,6 +309,7 @@ impl Handler {
             draining: self.draining.load(Ordering::Relaxed),
             connections: self.metrics.connections.get(),
             swarm: self.swarm.as_ref(),
+            volumes: self.volumes.get().map(|(service, _)| service),
         }
     }
 

@@ -1,0 +1,271 @@
+//! Volumes and their snapshots. The rights are those for the repository of the volume.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use dockless_common::body::response::ResponseBody;
+use dockless_common::call::Call;
+use dockless_common::error::ApiError;
+use dockless_oci::{ErrorCode, RepositoryName, Tag};
+use dockless_registry::access::Action;
+use dockless_volumes::{
+    AccessClass, CreateRequest, Error, Snapshot, Source, Status, User, VolumeName, VolumeService,
+    parse_image, parse_snapshot,
+};
+use http::{Method, Response, StatusCode};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{Node, json, page};
+
+/// The largest body: the labels of a volume, escaped.
+const BODY_BYTES_MAX: usize = 64 << 10;
+
+/// What a path below a volume names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "operation.rs describes each")]
+pub enum VolumePart {
+    Itself,
+    Resize,
+    Snapshots,
+    Restore,
+    Mount,
+    Unmount,
+}
+
+impl VolumePart {
+    /// Parses the path below `volumes/`.
+    pub(super) fn parse(path: &str) -> Result<(VolumeName, Self), ApiError> {
+        let (name, part) = match path.split_once('/') {
+            None => (path, Self::Itself),
+            Some((name, "resize")) => (name, Self::Resize),
+            Some((name, "snapshots")) => (name, Self::Snapshots),
+            Some((name, "restore")) => (name, Self::Restore),
+            Some((name, "mount")) => (name, Self::Mount),
+            Some((name, "unmount")) => (name, Self::Unmount),
+            Some(_) => return Err(ApiError::no_such_endpoint()),
+        };
+        Ok((VolumeName::parse(name).map_err(refusal)?, part))
+    }
+
+    /// The path in the list of operations. Mounts change the node's machine, so only the admin socket has them.
+    pub(super) fn template(self) -> Option<&'static str> {
+        match self {
+            Self::Itself => Some("/volumes/{volume}"),
+            Self::Resize => Some("/volumes/{volume}/resize"),
+            Self::Snapshots => Some("/volumes/{volume}/snapshots"),
+            Self::Restore => Some("/volumes/{volume}/restore"),
+            Self::Mount | Self::Unmount => None,
+        }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewVolume {
+    size: Option<u64>,
+    #[serde(default)]
+    access: AccessClass,
+    #[serde(default)]
+    labels: BTreeMap<String, String>,
+    image: Option<String>,
+    snapshot: Option<String>,
+    volume: Option<VolumeName>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewSize {
+    size: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewSnapshot {
+    tag: Option<Tag>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Restore {
+    snapshot: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Unmount {
+    directory: Option<PathBuf>,
+    force: bool,
+}
+
+/// A page of the volumes that the caller may see.
+#[derive(Serialize)]
+pub struct VolumeList {
+    /// The volumes, by name.
+    pub volumes: Vec<Status>,
+    /// The `after` of the next page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+}
+
+/// `GET volumes?n=&after=`
+pub async fn list(node: &Node<'_>, call: &Call<'_>) -> Result<VolumeList, ApiError> {
+    let (n, after) = page(&call.query)?;
+    let all = service(node)?.list().await.map_err(refusal)?.into_iter();
+    let mut rest = all.filter(|one| {
+        after.is_none_or(|after| one.volume.name.as_str() > after)
+            && call.caller.sees(&one.volume.name.repository())
+    });
+    let volumes: Vec<_> = rest.by_ref().take(n).map(|one| visible(call, one)).collect();
+    let next = rest.next().and(volumes.last()).map(|last| last.volume.name.to_string());
+    Ok(VolumeList { volumes, next })
+}
+
+pub(super) async fn answer(
+    node: &Node<'_>,
+    call: &mut Call<'_>,
+    name: &VolumeName,
+    part: VolumePart,
+) -> Result<Response<ResponseBody>, ApiError> {
+    let service = service(node)?;
+    let status = match (part, call.method) {
+        (VolumePart::Itself, &Method::GET | &Method::HEAD) => service.inspect(name).await,
+        (VolumePart::Itself, &Method::POST) => create(service, name, request(call).await?).await,
+        (VolumePart::Itself, &Method::DELETE) => {
+            service.remove(name, call.query.get("force") == Some("true")).await.map_err(refusal)?;
+            return json(&json!({ "name": name, "removed": true }));
+        }
+        (VolumePart::Itself, _) => return Err(ApiError::wrong_method("GET, HEAD, POST, DELETE")),
+        (VolumePart::Snapshots, &Method::GET | &Method::HEAD) => {
+            let snapshots = service.snapshots(name).await.map_err(refusal)?;
+            return json(&json!({ "snapshots": Vec::from_iter(snapshots.iter().map(described)) }));
+        }
+        (VolumePart::Snapshots, &Method::POST) => {
+            let tag = read::<NewSnapshot>(call).await?.tag.map_or_else(|| tag_of_now(call), Ok)?;
+            return json(&described(&service.snapshot(name, &tag).await.map_err(refusal)?));
+        }
+        (VolumePart::Resize, &Method::POST) => service.resize(name, read::<NewSize>(call).await?.size).await,
+        (VolumePart::Restore, &Method::POST) => {
+            let snapshot = parse_snapshot(&read::<Restore>(call).await?.snapshot).map_err(refusal)?;
+            require_pull(call, &snapshot.repository)?;
+            service.restore(name, &snapshot).await
+        }
+        (VolumePart::Mount, &Method::POST) => {
+            service.mount(name, read::<User>(call).await?).await.map_err(refusal)?;
+            service.inspect(name).await
+        }
+        (VolumePart::Unmount, &Method::POST) => {
+            let Unmount { directory, force } = read(call).await?;
+            service.unmount(name, directory.as_deref(), force).await.map_err(refusal)?;
+            service.inspect(name).await
+        }
+        _ => return Err(ApiError::wrong_method("POST")),
+    };
+    json(&visible(call, status.map_err(refusal)?))
+}
+
+/// Reads the request for a new volume, and checks that the caller may read its source.
+async fn request(call: &mut Call<'_>) -> Result<CreateRequest, ApiError> {
+    let NewVolume { size, access, labels, image, snapshot, volume } = read(call).await?;
+    let source = match (image, snapshot, volume) {
+        (None, None, None) => Source::Empty,
+        (Some(image), None, None) => {
+            let (repository, reference) = parse_image(&image).map_err(refusal)?;
+            require_pull(call, &repository)?;
+            Source::Image(call.context(&repository), reference)
+        }
+        (None, Some(snapshot), None) => {
+            let snapshot = parse_snapshot(&snapshot).map_err(refusal)?;
+            require_pull(call, &snapshot.repository)?;
+            Source::Snapshot(snapshot)
+        }
+        (None, None, Some(volume)) => {
+            require_pull(call, &volume.repository())?;
+            Source::Volume(volume)
+        }
+        _ => {
+            return Err(ApiError::bad(
+                ErrorCode::Unsupported,
+                "give only one of `image`, `snapshot` and `volume`",
+            ));
+        }
+    };
+    Ok(CreateRequest { size, access, source, labels })
+}
+
+/// A challenge then also asks for this repository.
+fn require_pull(call: &mut Call<'_>, repository: &RepositoryName) -> Result<(), ApiError> {
+    let scope = dockless_common::auth::challenge::RequiredScope {
+        repository: Some(repository.clone()),
+        actions: vec![Action::Pull],
+    };
+    call.wanted.push(scope);
+    call.require(repository, Action::Pull)
+}
+
+async fn create(
+    service: &Arc<VolumeService>,
+    name: &VolumeName,
+    request: CreateRequest,
+) -> Result<Status, Error> {
+    let created = service.create(name, request).await?;
+    if let Err(error) = service.fill(&created.volume).await {
+        service.remove(name, false).await?;
+        return Err(error);
+    }
+    service.inspect(name).await
+}
+
+/// Such as `20261225-221500`, in UTC.
+fn tag_of_now(call: &Call<'_>) -> Result<Tag, ApiError> {
+    let now_ms = call.runtime.clock.unix_ms();
+    let minute = dockless_common::readable::date(now_ms).replace(['-', ':'], "").replace(' ', "-");
+    super::tag(&format!("{minute}{:02}", now_ms / 1000 % 60))
+}
+
+/// Paths and containers of the node's machine are part of its state.
+fn visible(call: &Call<'_>, status: Status) -> Status {
+    if call.may_see_state() { status } else { Status { mounts: [].into(), mountpoint: None, ..status } }
+}
+
+fn described(snapshot: &Snapshot) -> Value {
+    let Snapshot { name, digest, volume, size, used, created_ms } = snapshot;
+    json!({
+        "name": name.to_string(),
+        "tag": name.reference.as_str(),
+        "digest": digest,
+        "volume": volume,
+        "size": size,
+        "used": used,
+        "created_ms": created_ms,
+    })
+}
+
+pub(super) fn service<'a>(node: &Node<'a>) -> Result<&'a Arc<VolumeService>, ApiError> {
+    node.volumes.ok_or_else(ApiError::no_such_endpoint)
+}
+
+/// Reads a body in JSON. An empty one is an empty object.
+pub(super) async fn read<T: DeserializeOwned>(call: &mut Call<'_>) -> Result<T, ApiError> {
+    let bytes = call.body.collect(BODY_BYTES_MAX).await?;
+    serde_json::from_slice(if bytes.is_empty() { b"{}" } else { &bytes })
+        .map_err(|error| ApiError::bad(ErrorCode::Unsupported, format!("the body cannot be read: {error}")))
+}
+
+pub(super) fn refusal(error: Error) -> ApiError {
+    let (status, code) = match error {
+        Error::Invalid(_) | Error::Untrusted(_) => (StatusCode::BAD_REQUEST, ErrorCode::Unsupported),
+        Error::Unknown(_) => (StatusCode::NOT_FOUND, ErrorCode::NameUnknown),
+        Error::SnapshotUnknown(_) => (StatusCode::NOT_FOUND, ErrorCode::ManifestUnknown),
+        Error::Exists(_) | Error::SnapshotExists(_) | Error::Held { .. } | Error::LeaseLost(_) => {
+            (StatusCode::CONFLICT, ErrorCode::Denied)
+        }
+        Error::Unsupported(_) => (StatusCode::CONFLICT, ErrorCode::Unsupported),
+        Error::Full(_) => (StatusCode::INSUFFICIENT_STORAGE, ErrorCode::Denied),
+        Error::Unavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unsupported),
+        Error::Failed(_) => (StatusCode::INTERNAL_SERVER_ERROR, ErrorCode::Unsupported),
+    };
+    ApiError::new(status, code, error.to_string())
+}

@@ -1,0 +1,183 @@
+//! The server with the messages of clients, on a real directory.
+#![expect(clippy::disallowed_methods, reason = "the tests look at the real directory")]
+
+use std::fs;
+
+use bytes::{Buf as _, Bytes};
+use dockless_fuse::{Errno, ROOT_INODE, Request, operation as op};
+use dockless_runtime::Runtime;
+use proptest::prelude::*;
+use rustix::fs::OFlags;
+use tempfile::TempDir;
+
+use crate::message::{Message, Reply};
+use crate::server::{REPLIES_MAX, SESSION_TICKS, Server};
+
+/// A server of `root`, beside which is a file `secret`. Clients 1 and 2 have sessions.
+struct Fixture {
+    directory: TempDir,
+    server: Server,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir_all(directory.path().join("root/a/b")).unwrap();
+        fs::write(directory.path().join("root/file"), "").unwrap();
+        fs::write(directory.path().join("secret"), "secret").unwrap();
+        Self::serve(directory, 0)
+    }
+
+    fn serve(directory: TempDir, watermark: u64) -> Self {
+        let tokio = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let clock = Runtime::on(tokio.handle().clone()).clock;
+        let fixture = Self { server: Server::new(clock, &directory.path().join("root")).unwrap(), directory };
+        for client in [1, 2] {
+            fixture.send(&Message::Hello { client, watermark });
+        }
+        fixture
+    }
+
+    fn send(&self, message: &Message) -> Reply {
+        Reply::decode(self.server.answer(message.encode()).into()).unwrap()
+    }
+
+    /// Sends a request as a retry, which the server cannot tell from a first attempt that got lost.
+    fn call(
+        &self,
+        (client, id): (u64, u64),
+        operation: u32,
+        inode: u64,
+        body: &[&[u8]],
+    ) -> Result<Bytes, Errno> {
+        let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+        let request = Request { id, operation, inode, uid, gid, body: body.concat().into() };
+        match self.send(&Message::Request { client, retry: true, request }) {
+            Reply::Done(result) => result,
+            Reply::NoSession => Err(Errno::NOTCONN),
+        }
+    }
+
+    fn lookup(&self, directory: u64, name: &str) -> Result<u64, Errno> {
+        self.call((1, 0), op::LOOKUP, directory, &[name.as_bytes()]).map(|mut entry| entry.get_u64_ne())
+    }
+
+    /// Opens `file` with the handle 2, and returns its id.
+    fn open(&self, client: u64) -> u64 {
+        let file = self.lookup(ROOT_INODE, "file").unwrap();
+        self.call((client, 2), op::OPEN, file, &[&[0; 8]]).unwrap();
+        file
+    }
+
+    fn append(&self, id: u64, file: u64) -> Result<Bytes, Errno> {
+        let flags = OFlags::APPEND.bits().to_ne_bytes();
+        self.call((1, id), op::WRITE, file, &[&2_u64.to_ne_bytes(), &[0; 24], &flags, &[0; 4], b"x"])
+    }
+
+    fn lock(&self, request: (u64, u64), file: u64) -> Result<Bytes, Errno> {
+        self.call(request, op::SETLK, file, &[&2_u64.to_ne_bytes(), &[0; 24], &1_u32.to_ne_bytes(), &[0; 12]])
+    }
+
+    fn read(&self, path: &str) -> String {
+        fs::read_to_string(self.directory.path().join(path)).unwrap()
+    }
+}
+
+#[test]
+fn a_repeated_append_or_rename_runs_once() {
+    let fixture = Fixture::new();
+    let file = fixture.open(1);
+    for id in [4, 4, 6, 4] {
+        fixture.append(id, file).unwrap();
+    }
+    for _ in 0..2 {
+        fixture.call((1, 8), op::RENAME, ROOT_INODE, &[&ROOT_INODE.to_ne_bytes(), b"file\0new\0"]).unwrap();
+    }
+    assert_eq!(fixture.read("root/new"), "xx");
+}
+
+#[test]
+fn a_change_whose_reply_was_dropped_fails_instead_of_running_again() {
+    let fixture = Fixture::new();
+    let file = fixture.open(1);
+    for id in 0..=REPLIES_MAX as u64 {
+        fixture.append(4 + id, file).unwrap();
+    }
+    assert_eq!(fixture.append(4, file), Err(Errno::IO));
+    assert_eq!(fixture.read("root/file").len(), REPLIES_MAX + 1);
+}
+
+#[test]
+fn a_new_server_finds_directories_and_refuses_old_handles_and_changes() {
+    let old = Fixture::new();
+    let (file, directory) = (old.open(1), old.lookup(old.lookup(ROOT_INODE, "a").unwrap(), "b").unwrap());
+    let new = Fixture::serve(old.directory, 10);
+    assert_eq!(new.lookup(ROOT_INODE, "file"), Ok(file));
+    assert_eq!(new.append(12, file), Err(Errno::IO));
+    let mkdir =
+        |id| new.call((1, id), op::MKDIR, directory, &[&0o700_u32.to_ne_bytes(), &[0; 4], b"c"]).map(drop);
+    assert_eq!((mkdir(10), mkdir(14)), (Err(Errno::IO), Ok(())));
+    assert!(new.directory.path().join("root/a/b/c").is_dir());
+}
+
+#[test]
+fn a_silent_client_loses_its_locks_and_handles() {
+    let fixture = Fixture::new();
+    let (file, _) = (fixture.open(1), fixture.open(2));
+    fixture.lock((1, 4), file).unwrap();
+    for _ in 0..=SESSION_TICKS {
+        assert_eq!(fixture.lock((2, 4), file), Err(Errno::AGAIN));
+        fixture.send(&Message::Tick { stop: true });
+    }
+    fixture.lock((2, 4), file).unwrap();
+    assert_eq!(fixture.append(6, file), Err(Errno::NOTCONN));
+    fixture.send(&Message::Hello { client: 1, watermark: 6 });
+    assert_eq!(fixture.append(8, file), Err(Errno::IO));
+    assert!(!fixture.server.has_stopped());
+}
+
+#[test]
+fn no_name_or_link_leads_out_of_the_directory() {
+    let fixture = Fixture::new();
+    for name in ["..", ".", "../secret", "a/../../secret"] {
+        assert_eq!(fixture.lookup(ROOT_INODE, name), Err(Errno::INVAL), "{name}");
+        let rename = [&ROOT_INODE.to_ne_bytes()[..], b"file\0", name.as_bytes()];
+        assert_eq!(fixture.call((1, 2), op::RENAME, ROOT_INODE, &rename), Err(Errno::INVAL));
+    }
+    let link =
+        |id, body: &[u8]| fixture.call((1, id), op::SYMLINK, ROOT_INODE, &[body]).unwrap().get_u64_ne();
+    let (to_parent, to_secret) = (link(4, b"up\0..\0"), link(6, b"out\0../secret\0"));
+    assert_eq!(fixture.lookup(to_parent, "secret"), Err(Errno::NOTDIR));
+    assert_eq!(fixture.call((1, 8), op::OPEN, to_secret, &[&[0; 8]]), Err(Errno::INVAL));
+    let secret = || fs::metadata(fixture.directory.path().join("secret")).unwrap();
+    let before = secret();
+    // Mode, size and modification time, each set to 0.
+    for valid in [1_u32, 8, 32] {
+        let _ = fixture.call(
+            (1, 10 + u64::from(valid)),
+            op::SETATTR,
+            to_secret,
+            &[&valid.to_ne_bytes(), &[0; 84]],
+        );
+    }
+    assert_eq!(
+        (secret().permissions(), secret().modified().unwrap()),
+        (before.permissions(), before.modified().unwrap())
+    );
+    assert_eq!(fixture.read("secret"), "secret");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+    #[test]
+    fn any_message_gets_a_reply(requests in prop::collection::vec((0_u32..50, any::<Vec<u8>>()), 0..40)) {
+        let fixture = Fixture::new();
+        for (id, (operation, body)) in (2..).zip(requests) {
+            // With arbitrary bytes these would create devices, or take the test's own permissions away.
+            if ![op::MKNOD, op::SETATTR].contains(&operation) {
+                let _ = fixture.call((1, id), operation, ROOT_INODE, &[&body]);
+            }
+            prop_assert!(Reply::decode(fixture.server.answer(body.into()).into()).is_some());
+        }
+    }
+}

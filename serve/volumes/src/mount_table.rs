@@ -1,0 +1,69 @@
+//! Reads the kernel's table of mounts. Unlike `stat`, that never waits for a file system.
+
+use std::path::{Path, PathBuf};
+
+use dockless_runtime::Runtime;
+use dockless_runtime::disk::read_kernel_file;
+use dockless_volume::Error;
+use rustix::mount::UnmountFlags;
+
+/// The size of the table on a host with some hundred thousand mounts.
+const BYTES_MAX: usize = 64 << 20;
+
+/// The mount points, each with the number of its device. Later mounts hide earlier ones.
+pub(crate) struct MountTable(Vec<(PathBuf, String)>);
+
+impl MountTable {
+    pub(crate) async fn read(runtime: &Runtime) -> Result<Self, Error> {
+        let disk = runtime.disk.clone();
+        let read = move || read_kernel_file(&*disk, Path::new("/proc/self/mountinfo"), BYTES_MAX);
+        Ok(Self::parse(&crate::local::on_disk(runtime, "read the mount table".to_owned(), read).await?))
+    }
+
+    fn parse(text: &str) -> Self {
+        let mount = |line: &str| {
+            let [_, _, device, _, point, _] = line.splitn(6, ' ').collect::<Vec<_>>()[..] else {
+                return None;
+            };
+            let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
+            let point = escapes.iter().fold(point.to_owned(), |point, (from, to)| point.replace(from, to));
+            Some((point.into(), device.to_owned()))
+        };
+        Self(text.lines().filter_map(mount).collect())
+    }
+
+    /// The device of the file system that is mounted at this canonical path.
+    pub(crate) fn device(&self, point: &Path) -> Option<&str> {
+        self.0.iter().rfind(|(known, _)| known == point).map(|(_, device)| device.as_str())
+    }
+
+    pub(crate) fn has(&self, point: &Path) -> bool {
+        self.device(point).is_some()
+    }
+
+    /// Whether `target` shows the file system that is mounted at `source`.
+    pub(crate) fn is_bound(&self, source: &Path, target: &Path) -> bool {
+        self.device(source).is_some_and(|device| self.device(target) == Some(device))
+    }
+}
+
+/// Takes a FUSE file system out of the table. That sends no request, and its users keep it.
+pub(crate) fn detach(point: &Path) {
+    while rustix::mount::unmount(point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).is_ok() {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn escaped_paths_and_stacked_mounts_are_understood() {
+        let table = MountTable::parse(
+            "1 0 7:1 / /a rw - ext4 /dev/loop1 rw\n2 0 7:1 /data /b\\040c\\134040 rw - ext4 /dev/loop1 rw\n\
+             3 0 7:1 /data /d rw - ext4 /dev/loop1 rw\n4 3 0:9 / /d rw - tmpfs tmpfs rw\n",
+        );
+        let is_bound = |source, target| table.is_bound(Path::new(source), Path::new(target));
+        assert!(is_bound("/a", "/b c\\040"));
+        assert!(!is_bound("/a", "/d") && !is_bound("/none", "/other"));
+    }
+}

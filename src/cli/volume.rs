@@ -1,0 +1,381 @@
+//! `dockless volume`: file systems for containers.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use dockless_oci::Tag;
+use dockless_oci::target::Target;
+use dockless_runtime::Runtime;
+use dockless_volumes::{VolumeName, parse_size};
+use http::Method;
+use serde_json::{Value, json};
+
+use super::NodeArgs;
+use crate::failure::Failure;
+use crate::output::{self, Table};
+
+/// `dockless volume`.
+#[derive(Args)]
+#[command(after_help = "\
+A volume is an ext4 file system that takes only the space of what was written.
+In a cluster, any member can mount it. In a swarm, it stays on its node and
+moves by snapshot. The node must run as root to mount it.
+
+  dockless volume create data --size 1GiB
+  dockless volume mount data /srv/data
+  dockless volume snapshot data monday
+  dockless volume clone data:monday copy
+  docker volume create -d dockless data
+      the same for docker, see `dockless serve --volume-plugin`")]
+pub(crate) struct Volume {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Subcommand)]
+enum Action {
+    /// Create a volume
+    Create {
+        /// Its name
+        name: VolumeName,
+        /// Start with the files of this image
+        #[arg(long, value_name = "IMAGE")]
+        from: Option<String>,
+        #[command(flatten)]
+        new: New,
+    },
+    /// List the volumes
+    Ls(NodeArgs),
+    /// Show a volume, its mounts on this host and its snapshots
+    Inspect(Named),
+    /// Mount a volume at an empty directory, which is created if it is missing
+    Mount {
+        #[command(flatten)]
+        volume: Named,
+        /// The directory
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
+        /// Refuse writes at this directory
+        #[arg(long)]
+        read_only: bool,
+    },
+    /// Unmount a volume, so that another host can mount it
+    #[command(alias = "umount")]
+    Unmount {
+        #[command(flatten)]
+        volume: Named,
+        /// Only from this directory
+        #[arg(value_name = "DIR")]
+        directory: Option<PathBuf>,
+        /// Even if it is in use, and forget its containers. Processes keep the files that they have open
+        #[arg(long)]
+        force: bool,
+    },
+    /// Make a volume larger, also while it is in use
+    Resize {
+        #[command(flatten)]
+        volume: Named,
+        /// The new size, such as `20GiB`
+        #[arg(value_parser = parse_size, required_unless_present = "size_flag")]
+        size: Option<u64>,
+        /// The same, as with `create`
+        #[arg(long = "size", value_name = "SIZE", value_parser = parse_size, conflicts_with = "size")]
+        size_flag: Option<u64>,
+    },
+    /// Remove a volume. Its snapshots stay
+    Rm {
+        #[command(flatten)]
+        volume: Named,
+        /// Even if it is in use, here or on another host. Its users get I/O errors
+        #[arg(long)]
+        force: bool,
+    },
+    /// Store a volume as an artifact of the registry, also while it is in use
+    Snapshot {
+        #[command(flatten)]
+        volume: Named,
+        /// The name of the snapshot; the time if it is missing
+        #[arg(value_parser = Tag::parse)]
+        tag: Option<Tag>,
+    },
+    /// Replace the content of a volume that is not in use by that of a snapshot
+    Restore {
+        #[command(flatten)]
+        volume: Named,
+        /// One of its own tags, or a snapshot of another volume
+        #[arg(value_name = "TAG|VOLUME:TAG")]
+        snapshot: String,
+    },
+    /// Create a volume from a snapshot, or from another volume as it is now
+    Clone {
+        /// What to copy. Unchanged data is stored once
+        #[arg(value_name = "VOLUME[:TAG]")]
+        source: String,
+        /// The name of the new volume
+        name: VolumeName,
+        #[command(flatten)]
+        new: New,
+    },
+    /// Push the files of a volume as an image
+    Commit {
+        #[command(flatten)]
+        volume: Named,
+        /// The name of the new image
+        image: Target,
+    },
+}
+
+#[derive(Args)]
+struct Named {
+    /// The volume
+    name: VolumeName,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+#[derive(Args)]
+struct New {
+    /// Its size, such as `1GiB`; if it is missing, `volumes.default_size` or that of the original
+    #[arg(long, value_parser = parse_size)]
+    size: Option<u64>,
+    /// Whether one host at a time mounts it, or several
+    #[arg(long, value_parser = ["single", "shared"], default_value = "single")]
+    access: String,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+impl Volume {
+    /// Sends the request and prints the result.
+    pub(crate) async fn run(&self) -> Result<(), Failure> {
+        match &self.action {
+            Action::Create { name, from, new } => new.create(name, ("image", from.as_ref())).await,
+            Action::Clone { source, name, new } => {
+                let kind = if source.contains([':', '@', '/']) { "snapshot" } else { "volume" };
+                new.create(name, (kind, Some(source))).await
+            }
+            Action::Commit { volume, image } => volume.commit(image).await,
+            Action::Ls(node) => list(node).await,
+            Action::Inspect(volume) => volume.inspect().await,
+            Action::Mount { volume, directory, read_only } => {
+                let answer = volume.mount(directory, *read_only).await?;
+                volume.print(&answer, &format!("mounted {} at {}", volume.name, directory.display()))
+            }
+            Action::Unmount { volume, directory, force } => {
+                volume.unmount(directory.as_deref(), *force).await
+            }
+            Action::Resize { volume, size, size_flag } => {
+                let answer = volume.post("/resize", json!({ "size": size.or(*size_flag) })).await?;
+                if let Some(problem) = answer["problem"].as_str() {
+                    output::note(problem);
+                }
+                volume.print(&answer, &format!("{} has {}", volume.name, bytes(&answer["size"])))
+            }
+            Action::Rm { volume, force } => {
+                let path = format!("volumes/{}?force={force}", volume.name);
+                let answer =
+                    volume.node.connect().await?.without_limit(Method::DELETE, &path, &json!({})).await?;
+                volume.print(&answer, &format!("removed {}", volume.name))
+            }
+            Action::Snapshot { volume, tag } => {
+                let answer = volume.post("/snapshots", json!({ "tag": tag })).await?;
+                volume.print(&answer, &text(&answer["name"]))
+            }
+            Action::Restore { volume, snapshot } => {
+                let is_tag = !snapshot.contains([':', '@', '/']);
+                let snapshot = if is_tag { format!("{}:{snapshot}", volume.name) } else { snapshot.clone() };
+                let answer = volume.post("/restore", json!({ "snapshot": snapshot })).await?;
+                volume.print(&answer, &format!("restored {} from {snapshot}", volume.name))
+            }
+        }
+    }
+}
+
+impl New {
+    async fn create(
+        &self,
+        name: &VolumeName,
+        (kind, source): (&str, Option<&String>),
+    ) -> Result<(), Failure> {
+        let (mut client, body) =
+            (self.node.connect().await?, json!({ "size": self.size, "access": self.access, kind: source }));
+        let answer = client.without_limit(Method::POST, &format!("volumes/{name}"), &body).await?;
+        if self.node.json {
+            return output::json(&answer);
+        }
+        // The note is left out for a user who may not see the swarm.
+        if answer["scope"] == "local"
+            && client.get::<Value>("swarm").await.is_ok_and(|swarm| swarm["joined"] == true)
+        {
+            output::note(
+                "a swarm cannot grant leases, so only this node mounts the volume; move it with `dockless volume \
+                 snapshot` here and `dockless volume clone` there",
+            );
+        }
+        output::line(&format!("created {name} with {}", bytes(&answer["size"])))
+    }
+}
+
+impl Named {
+    async fn post(&self, part: &str, body: Value) -> Result<Value, Failure> {
+        self.node
+            .connect()
+            .await?
+            .without_limit(Method::POST, &format!("volumes/{}{part}", self.name), &body)
+            .await
+    }
+
+    fn print(&self, answer: &Value, line: &str) -> Result<(), Failure> {
+        if self.node.json { output::json(answer) } else { output::line(line) }
+    }
+
+    async fn mount(&self, directory: &Path, read_only: bool) -> Result<Value, Failure> {
+        self.node.data()?;
+        let directory = absolute(directory)?;
+        let answer = self.post("/mount", json!({ "directory": directory, "read_only": read_only })).await?;
+        if is_mount_point(&directory) {
+            return Ok(answer);
+        }
+        self.post("/unmount", json!({ "directory": directory, "force": true })).await?;
+        Err(Failure::failed(format!("the node's mount at {directory} is not visible here"))
+            .hint("the node has a mount namespace of its own; with systemd, add the drop-in volumes.conf"))
+    }
+
+    async fn unmount(&self, directory: Option<&Path>, force: bool) -> Result<(), Failure> {
+        self.node.data()?;
+        let answer = self
+            .post("/unmount", json!({ "directory": directory.map(absolute).transpose()?, "force": force }))
+            .await?;
+        let (name, mounts) = (&self.name, mounts(&answer));
+        if directory.is_none() && !mounts.is_empty() {
+            return Err(Failure::failed(format!("the volume {name} is still used by {}", mounts.join(", ")))
+                .hint("stop the containers; if they are gone, add `--force`"));
+        }
+        if let Some(holder) = answer["holder"]["node"]["name"].as_str().filter(|_| mounts.is_empty()) {
+            output::note(&format!("{holder} keeps the lease until no process uses {name}"));
+        }
+        self.print(&answer, &format!("unmounted {name}"))
+    }
+
+    async fn commit(&self, image: &Target) -> Result<(), Failure> {
+        let directory = self.node.data()?.join(format!("commit-{}", std::process::id()));
+        self.mount(&directory, true).await?;
+        let committed = super::commit::commit(&self.node, &directory, image).await;
+        self.post("/unmount", json!({ "directory": absolute(&directory)?, "force": true })).await?;
+        // An empty directory does no harm.
+        let _ = rustix::fs::rmdir(&directory);
+        let digest = committed?;
+        let answer = json!({ "repository": image.repository, "digest": digest });
+        self.print(&answer, &format!("committed {} as {image}, {digest}", self.name))
+    }
+
+    async fn inspect(&self) -> Result<(), Failure> {
+        let (mut client, path) = (self.node.connect().await?, format!("volumes/{}", self.name));
+        let mut volume: Value = client.get(&path).await?;
+        volume["snapshots"] = client.get::<Value>(&format!("{path}/snapshots")).await?["snapshots"].take();
+        if self.node.json {
+            return output::json(&volume);
+        }
+        let hosts = if volume["scope"] == "global" { "all members of the cluster" } else { "this node only" };
+        let mut facts = vec![
+            ("name", text(&volume["name"])),
+            ("size", format!("{}, {} used", bytes(&volume["size"]), bytes(&volume["used"]))),
+            ("access", format!("{}, on {hosts}", text(&volume["access"]))),
+            ("created", date(&volume["created_ms"])),
+            ("holder", text(&volume["holder"]["node"]["name"])),
+        ];
+        facts.extend(volume["options"]["from"].as_str().map(|image| ("image", image.to_owned())));
+        facts.extend(mounts(&volume).into_iter().map(|mount| ("mount", mount)));
+        facts.extend(volume["problem"].as_str().map(|problem| ("problem", problem.to_owned())));
+        for snapshot in volume["snapshots"].as_array().into_iter().flatten() {
+            let (name, used) = (text(&snapshot["name"]), bytes(&snapshot["used"]));
+            facts.push(("snapshot", format!("{name}, {used}, {}", date(&snapshot["created_ms"]))));
+        }
+        facts
+            .iter()
+            .try_for_each(|(name, value)| output::line(&format!("{name:<9} {}", output::visible(value))))
+    }
+}
+
+async fn list(node: &NodeArgs) -> Result<(), Failure> {
+    let (mut client, mut volumes, mut after) = (node.connect().await?, Vec::new(), Some(String::new()));
+    while let Some(name) = after {
+        let page: Value = client.get(&format!("volumes?after={name}")).await?;
+        volumes.extend(page["volumes"].as_array().into_iter().flatten().cloned());
+        after = page["next"].as_str().map(str::to_owned);
+    }
+    if node.json {
+        return output::json(&json!({ "volumes": volumes }));
+    }
+    let mut table = Table::new(&["NAME", "SIZE", "USED", "ACCESS", "HOLDER", "MOUNTS"]);
+    for volume in &volumes {
+        table.row(vec![
+            text(&volume["name"]),
+            bytes(&volume["size"]),
+            bytes(&volume["used"]),
+            text(&volume["access"]),
+            text(&volume["holder"]["node"]["name"]),
+            mounts(volume).join(", "),
+        ]);
+        if let Some(problem) = volume["problem"].as_str() {
+            output::note(&format!("{}: {problem}", text(&volume["name"])));
+        }
+    }
+    output::text(&table.render())
+}
+
+fn mounts(volume: &Value) -> Vec<String> {
+    let describe = |mount: &Value| match mount["container"].as_str() {
+        Some(id) => format!("a container (mount {id:.12})"),
+        None if mount["read_only"] == true => format!("{} (read-only)", text(&mount["directory"])),
+        None => text(&mount["directory"]),
+    };
+    volume["mounts"].as_array().into_iter().flatten().map(describe).collect()
+}
+
+fn absolute(directory: &Path) -> Result<String, Failure> {
+    let path = std::path::absolute(directory).ok().and_then(|path| path.into_os_string().into_string().ok());
+    path.ok_or_else(|| Failure::usage(format!("`{}` is not a path in UTF-8", directory.display())))
+}
+
+/// Also true if this user may not look.
+fn is_mount_point(directory: &str) -> bool {
+    let device = |path: &Path| rustix::fs::stat(path).map(|stat| stat.st_dev);
+    match (device(Path::new(directory)), device(&Path::new(directory).join(".."))) {
+        (Ok(own), Ok(parent)) => own != parent,
+        (own, _) => own != Err(rustix::io::Errno::NOENT),
+    }
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or("-").to_owned()
+}
+
+fn bytes(value: &Value) -> String {
+    output::size(value.as_u64().unwrap_or_default())
+}
+
+fn date(value: &Value) -> String {
+    output::date(value.as_u64().unwrap_or_default())
+}
+
+/// `dockless share-volume`: serves the files of a shared volume to its clients. The node starts it.
+#[derive(Args)]
+pub(crate) struct ShareVolume {
+    /// The directory with the files
+    directory: PathBuf,
+    /// The socket for the node
+    socket: PathBuf,
+}
+
+impl ShareVolume {
+    /// Runs until the node ends it.
+    pub(crate) async fn run(&self) -> Result<(), Failure> {
+        let served = dockless_sharing::listen(&Runtime::real(), &self.directory, &self.socket).await;
+        served.map_err(|error| {
+            Failure::failed(format!("cannot share {}: {error}", self.directory.display()))
+        })?;
+        // Dropping the runtime would wait for the threads of the node's idle connections.
+        std::process::exit(0)
+    }
+}

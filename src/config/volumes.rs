@@ -1,0 +1,89 @@
+//! The `[volumes]` section.
+
+use std::path::{Path, PathBuf};
+
+use dockless_oci::hex;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::ConfigError;
+use super::settings::Settings;
+use super::units::Size;
+
+/// Volumes, and the drivers through which container engines use them. Only a node that runs as root can mount them.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Volumes {
+    /// The size of a volume for which none is given. Only what is written takes space.
+    pub(crate) default_size: Size,
+    /// Whether the node is the volume plugin of docker and podman. If missing, it is when its data directory is
+    /// `/var/lib/dockless` and it runs as root.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) plugin: Option<bool>,
+    /// The socket of the plugin. docker names the driver after it.
+    pub(crate) plugin_socket: PathBuf,
+    /// The socket of the CSI driver. The kubelet finds it at `/var/lib/kubelet/plugins_registry/dockless.sock`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) csi_socket: Option<PathBuf>,
+    /// Answers the volume API of Dockyard below `/volume`, and is the directory in which that mounts volumes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) dockyard: Option<PathBuf>,
+    /// Nodes outside this one's swarm or cluster whose snapshots may be restored and cloned. The refusal of a snapshot
+    /// names its key. Whoever has root on such a node can attack the kernel of this one.
+    pub(crate) trusted_keys: Vec<String>,
+}
+
+impl Default for Volumes {
+    fn default() -> Self {
+        let plugin_socket = "/run/docker/plugins/dockless.sock".into();
+        Self {
+            default_size: Size(10 << 30),
+            plugin: None,
+            plugin_socket,
+            csi_socket: None,
+            dockyard: None,
+            trusted_keys: Vec::new(),
+        }
+    }
+}
+
+impl Volumes {
+    /// Whether the node with this data directory is the plugin.
+    pub(crate) fn is_plugin(&self, data: &Path) -> bool {
+        let is_default = || super::default_data(&[], true).is_ok_and(|default| default == data);
+        self.plugin.unwrap_or_else(|| rustix::process::geteuid().is_root() && is_default())
+    }
+
+    /// Validates the section.
+    pub(super) fn check(&self) -> Result<(), ConfigError> {
+        let contradiction = |text: &str| Err(ConfigError::Contradiction(text.to_owned()));
+        if !(dockless_volumes::SIZE_MIN..=dockless_volumes::SIZE_MAX).contains(&self.default_size.0) {
+            return contradiction("`volumes.default_size` is from `16MiB` to `1TiB`");
+        }
+        if self.dockyard.as_ref().is_some_and(|directory| !directory.is_absolute()) {
+            return contradiction("`volumes.dockyard` is an absolute path, such as `/srv/volumes`");
+        }
+        let is_key = |key: &&String| hex::decode(key).is_some_and(|bytes| bytes.len() == 32);
+        match self.trusted_keys.iter().find(|key| !is_key(key)) {
+            Some(bad) => Err(ConfigError::Contradiction(format!(
+                "`volumes.trusted_keys` has `{bad}`; write the 64 lower-case hexadecimal digits that the refusal of a \
+                 snapshot names"
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Settings {
+    /// The settings of the volumes that are stored in `directory`.
+    pub(crate) fn volume_storage(&self, directory: &Path) -> dockless_volume::Settings {
+        dockless_volume::Settings {
+            name: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+            read_only: self.read_only,
+            free_bytes_min: self.reserve().0,
+            scrub_every: self.storage.scrub_every.0,
+            trusted_keys: self.volumes.trusted_keys.clone(),
+            ..dockless_volume::Settings::new(directory.to_owned())
+        }
+    }
+}

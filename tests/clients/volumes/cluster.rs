@@ -1,0 +1,70 @@
+//! Volumes on the hosts of a cluster.
+
+use std::fs;
+
+use super::engines::{plugin, shell, stop};
+use super::host::{Host, until};
+use super::shared::{flock, hold_lock, write_during};
+use crate::inside::tool::contains_all;
+use crate::inside::{Dockerd, Sandbox};
+
+#[test]
+fn docker_finds_the_data_on_another_host_after_a_crash() {
+    let (plugins, sandbox) = ([plugin(), plugin(), plugin()], Sandbox::new());
+    let mut hosts = Host::cluster(|number| plugins[number].1.clone());
+    let dockerd = Dockerd::start(&sandbox, None);
+    let docker = || dockerd.docker(&sandbox);
+    dockerd.build(&sandbox, "app:1", 1);
+    docker().words("volume create --opt size=64m data --driver").arg(&plugins[1].0).ok();
+    assert_eq!(docker().words("volume inspect --format {{.Scope}} data").ok(), "global\n");
+    until("the first host knows the volume", || hosts[0].volume("inspect data").run().succeeded());
+    super::write_synced(&hosts[0].mount("data", "mount").join("file"), b"synced");
+    contains_all(&shell(docker(), "true").fails(), &["is in use on"]);
+
+    hosts[0].crash();
+    until("the second host takes over", || {
+        let output = shell(docker(), "/bin/busybox cat /volume/file").run();
+        output.succeeded() && output.ok() == "synced"
+    });
+    until("the lease is given back", || hosts[1].inspect("data")["holder"].is_null());
+
+    hosts[2].kill();
+    contains_all(&docker().words("volume ls").ok(), &["data"]);
+    contains_all(&shell(docker(), "true").fails(), &["quorum"]);
+    for number in [2, 0] {
+        hosts[number].start_again();
+    }
+    hosts[0].unmount_all();
+    for (host, (driver, _)) in hosts.into_iter().zip(&plugins) {
+        stop(host, driver);
+    }
+}
+
+#[test]
+fn hosts_share_files_and_locks_and_outlive_the_holder() {
+    let mut hosts = Host::cluster(|_| String::new());
+    hosts[0].volume("create data --size 64MiB --access shared").ok();
+    let [first, second, third] = hosts.each_ref().map(|host| {
+        until("the host knows the volume", || host.volume("inspect data").run().succeeded());
+        host.mount("data", "mount")
+    });
+    for round in 0..20 {
+        fs::write(second.join("new"), round.to_string()).unwrap();
+        fs::rename(second.join("new"), second.join("file")).unwrap();
+        assert_eq!(fs::read_to_string(third.join("file")).unwrap(), round.to_string());
+    }
+    write_during(&[&first, &second, &third], 2, |round| {
+        hosts[round].kill();
+        hosts[round].start_again();
+    });
+
+    let mut locker = hold_lock(&second);
+    assert_eq!(flock(&third, "--nonblock").run().code(), Some(1));
+    hosts[0].crash();
+    assert_eq!(fs::read_to_string(third.join("lock")).unwrap(), "synced");
+    flock(&third, "--nonblock").ok();
+    assert!(!locker.wait().unwrap().success(), "it has written without its lock");
+
+    hosts.iter_mut().for_each(Host::unmount_all);
+    until("the lease is given back", || hosts.iter().all(|host| host.mounts().is_empty()));
+}

@@ -1,0 +1,59 @@
+//! The CSI driver, with curl as the kubelet. docs/conformance.md has the result of the official suite.
+
+use std::fs;
+
+use super::host::Host;
+use crate::inside::tool::{Tool, contains_all};
+
+/// A field of a protobuf message that is a string or a message.
+fn field(tag: u8, value: impl AsRef<[u8]>) -> Vec<u8> {
+    let length = i8::try_from(value.as_ref().len()).unwrap();
+    [&[tag << 3 | 2, length.cast_unsigned()], value.as_ref()].concat()
+}
+
+/// The headers, trailers and body of the response.
+fn call(host: &Host, method: &str, fields: &[Vec<u8>]) -> String {
+    let message = fields.concat();
+    let length = u32::try_from(message.len()).unwrap().to_be_bytes();
+    fs::write(host.path("request"), [&[0], &length[..], &message].concat()).unwrap();
+    let curl = Tool::new("/usr/bin/curl").within(host.path("")).words(
+        "--silent --include --output - --http2-prior-knowledge --unix-socket csi.sock --data-binary @request \
+         --header content-type:application/grpc",
+    );
+    curl.arg(format!("http://localhost/{method}")).ok()
+}
+
+#[test]
+fn a_volume_is_created_published_and_deleted_with_repeated_calls() {
+    let host = Host::start("csi_socket = 'DIR/csi.sock'\ndefault_size = '32MiB'");
+    let succeeds = |method: &str, fields: &[Vec<u8>]| {
+        for _ in 0..2 {
+            contains_all(&call(&host, method, fields), &["grpc-status: 0"]);
+        }
+    };
+    contains_all(&call(&host, "pluginregistration.Registration/GetInfo", &[]), &["CSIPlugin", "dockless"]);
+    // A file system for one writer, and a block device.
+    let [files, block] = [2, 1].map(|kind| [field(kind, ""), field(3, [8, 1])].concat());
+    let (id, target) = (field(1, "claim"), host.path("pod"));
+    contains_all(
+        &call(&host, "csi.v1.Controller/CreateVolume", &[id.clone(), field(3, block)]),
+        &["grpc-status: 3"],
+    );
+    succeeds("csi.v1.Controller/CreateVolume", &[id.clone(), field(3, &files)]);
+
+    let path = target.to_str().unwrap();
+    succeeds("csi.v1.Node/NodePublishVolume", &[id.clone(), field(4, path), field(5, &files)]);
+    fs::write(target.join("file"), "kept").unwrap();
+    succeeds("csi.v1.Node/NodeGetVolumeStats", &[id.clone(), field(2, path)]);
+    contains_all(
+        &call(&host, "csi.v1.Controller/DeleteVolume", std::slice::from_ref(&id)),
+        &["grpc-status: 9"],
+    );
+    succeeds("csi.v1.Node/NodeUnpublishVolume", &[id.clone(), field(2, path)]);
+    assert!(!target.exists());
+
+    assert_eq!(fs::read_to_string(host.mount("claim", "again").join("file")).unwrap(), "kept");
+    host.volume("unmount claim").ok();
+    succeeds("csi.v1.Controller/DeleteVolume", &[id]);
+    assert_eq!(host.volume("inspect claim").run().code(), Some(3));
+}
