@@ -30,7 +30,7 @@ const CONFIG_BYTES_MAX: usize = 4 << 20;
 #[command(after_help = "\
 The image has one layer with all files. If DIR is an image from `dockless mount`,
 the new image has that image's layers and configuration, and one more layer with
-the changes. The same files always give the same digest. Sockets and the content
+the changes. The same files with the same times give the same digest. Sockets and the content
 of other file systems below DIR are left out.")]
 pub(crate) struct Commit {
     /// The directory
@@ -77,12 +77,15 @@ pub(super) async fn commit(node: &NodeArgs, directory: &Path, image: &Target) ->
     let (base, (layer, packed)) = match kernel::mounted_image(&directory).map_err(unreadable)? {
         None => (None, push_layer(&mut client, repository, directory, None).await?),
         Some(name) => {
+            let data = node.data().map_err(|failure| {
+                failure.hint("commit a mounted image to the node that mounted it, without `--host`")
+            })?;
             let base = read_base(&mut client, &name).await?;
             // The layers below must be in the repository before anything refers to them.
             for layer in base.manifest["layers"].as_array().into_iter().flatten() {
                 share_layer(node, &mut client, (&base.repository, repository), layer).await?;
             }
-            let unchanged = Unchanged::mount(&node.data()?, &name).await?;
+            let unchanged = Unchanged::mount(&data, &name).await?;
             (Some(base), push_layer(&mut client, repository, directory, Some(unchanged.0.clone())).await?)
         }
     };

@@ -78,7 +78,8 @@ impl Files {
             (self.node.connect().await?, self.image.clone(), Vec::new(), String::new());
         let digest = loop {
             let place = place("files", &image, &self.path, self.architecture.as_deref());
-            let body = client.download(&format!("{place}&recursive={}&after={after}", !self.shallow)).await?;
+            let body = client.download(&format!("{place}&recursive={}&after={after}", !self.shallow)).await;
+            let body = body.map_err(|failure| about(&self.image, failure))?;
             let page: Page = serde_json::from_slice(&client.whole(body, 64 << 20).await?)
                 .map_err(|error| Failure::failed(format!("the node sent an invalid list: {error}")))?;
             files.extend(page.files.into_iter().chain((page.file.kind != "directory").then_some(page.file)));
@@ -115,7 +116,7 @@ impl Cat {
         }
         let place = place("content", &self.image, &self.path, self.architecture.as_deref());
         let (mut client, mut out) = (self.node.connect().await?, std::io::stdout().lock());
-        let mut body = client.download(&place).await?;
+        let mut body = client.download(&place).await.map_err(|failure| about(&self.image, failure))?;
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|_| {
                 Failure::failed("the node could not read the rest of the file; its log says why")
@@ -129,6 +130,10 @@ impl Cat {
         }
         Ok(())
     }
+}
+
+fn about(image: &Target, failure: Failure) -> Failure {
+    Failure { message: format!("cannot read {image}: {}", failure.message), ..failure }
 }
 
 /// The path of the API for a file.

@@ -40,8 +40,15 @@ pub fn pack(directory: &Path, base: Option<&Path>, output: impl Write) -> io::Re
     let gzip = GzEncoder::new(output, flate2::Compression::default());
     let archive = Archive { gzip, diff_id: Hasher::new(Algorithm::Sha256) };
     let device = fs::metadata(directory)?.dev();
-    let mut packer =
-        Packer { archive, directory, device, links: HashMap::new(), pending: Vec::new(), entries: 0 };
+    let mut packer = Packer {
+        archive,
+        directory,
+        device,
+        is_overlay: base.is_some(),
+        links: HashMap::new(),
+        pending: Vec::new(),
+        entries: 0,
+    };
     packer.add(Path::new(""), base)?;
     packer.archive.write_all(&[0; END_BYTES])?;
     packer.archive.gzip.finish()?.flush()?;
@@ -68,8 +75,9 @@ struct Packer<'a, W: Write> {
     archive: Archive<W>,
     directory: &'a Path,
     device: u64,
+    is_overlay: bool,
     /// The first path of each file with several.
-    links: HashMap<(u64, u64), Vec<u8>>,
+    links: HashMap<String, Vec<u8>>,
     /// Unchanged directories above the current file, which are written if something in them is.
     pending: Vec<Entry>,
     entries: u64,
@@ -96,8 +104,12 @@ impl<W: Write> Packer<'_, W> {
                 return Ok(());
             }
             if metadata.nlink() > 1 {
-                let first =
-                    self.links.entry((metadata.dev(), metadata.ino())).or_insert_with(|| entry.path.clone());
+                let identity = if self.is_overlay && entry.kind == Kind::File {
+                    copied_identity(&path, &metadata).map_err(named)?
+                } else {
+                    format!("{} {}", metadata.dev(), metadata.ino())
+                };
+                let first = self.links.entry(identity).or_insert_with(|| entry.path.clone());
                 if *first != entry.path {
                     entry = Entry {
                         kind: Kind::HardLink,
@@ -159,6 +171,17 @@ impl<W: Write> Packer<'_, W> {
         }
         self.archive.write_all(&vec![0; padding(size) as usize])
     }
+}
+
+/// What all names of a file in an overlay have in common. Their inode numbers differ if the file was copied up.
+fn copied_identity(path: &Path, metadata: &fs::Metadata) -> io::Result<String> {
+    let (mut file, mut hasher, mut buffer) =
+        (fs::File::open(path)?, Hasher::new(Algorithm::Sha256), vec![0; 1 << 16]);
+    while let length @ 1.. = file.read(&mut buffer)? {
+        hasher.update(&buffer[..length]);
+    }
+    let changed = (metadata.ctime(), metadata.ctime_nsec());
+    Ok(format!("{} {changed:?} {:?}", hasher.finish(), describe(path, Path::new(""), metadata)?))
 }
 
 fn names(directory: &Path) -> io::Result<BTreeSet<Vec<u8>>> {

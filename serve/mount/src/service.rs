@@ -202,7 +202,10 @@ impl Service {
             record.store(&*disk, &data, &own_name)?;
             Ok((record, files))
         };
-        let (record, files) = self.runtime.blocking("prepare a mount", prepare).await??;
+        let prepared = self.runtime.blocking("prepare a mount", prepare).await?;
+        let (record, files) = prepared.map_err(|error| {
+            Error::Failed(format!("cannot record the mount in `{}`: {error}", self.data.display()))
+        })?;
         let held = self.daemon.hold(&name, descriptor.into()).await?;
         lock(&self.mounted).insert(name, (record, opened.image.clone()));
         let (service, image) = (self.clone(), opened.image.clone());
