@@ -2,6 +2,7 @@
 
 mod membership;
 mod simulation;
+mod volumes;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;

@@ -191,6 +191,13 @@ impl Member {
         }
     }
 
+    /// The number of voters, once no change is under way.
+    #[cfg(test)]
+    pub(crate) fn volume_voters(&self) -> usize {
+        let voters = self.volumes.group.get().map(|group| group.members().voters).unwrap_or_default();
+        if let [voters] = &voters[..] { voters.len() } else { 0 }
+    }
+
     /// Ends the raft.
     pub(crate) async fn stop_volumes(&self) {
         // Waits for a start that is under way.
