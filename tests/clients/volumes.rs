@@ -2,9 +2,11 @@
 
 mod cluster;
 mod csi;
+mod databases;
 mod dockyard;
 mod engines;
 mod host;
+mod moves;
 mod shared;
 
 use std::fs::{self, File};

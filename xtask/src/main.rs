@@ -29,6 +29,7 @@ const USAGE: &str = "usage: cargo xtask <command>
   test --clients    these, then every real client; needs root, installs Debian packages and builds Go tools by name
   test --long [AREA [TEST]...]
                     faults: many seeds and kills, large swarms, upgrades; discovery: lookups among many nodes;
+                    volumes: databases on volumes under faults; needs root;
                     installs: the image and the package as they ship, and cargo install; needs root
   bench [KEY=VALUE]...  this registry against its peers, interleaved; writes docs/benchmarks/; some twenty minutes; needs root.
                     rounds=3 seconds=2 large_mib=1024 only=WORD output=docs/benchmarks

@@ -1,6 +1,7 @@
 //! A node that mounts volumes, and leaves none mounted.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,25 +18,48 @@ pub(super) struct Host {
     process: Option<Process>,
     directory: Arc<TempDir>,
     options: Options,
+    /// The binary, or a script that runs it in a network namespace.
+    program: PathBuf,
 }
 
 impl Host {
     /// `settings` are those of `[volumes]`, in which `DIR` stands for the host's directory.
     pub(super) fn start(settings: &str) -> Self {
+        Self::configured(
+            &format!("cluster.listen = ['127.0.0.1:{}']\n[volumes]\n{settings}", free_port()),
+            None,
+        )
+    }
+
+    /// A node with this configuration file, optionally in a network namespace.
+    pub(super) fn configured(settings: &str, namespace: Option<&str>) -> Self {
         let directory = Arc::new(TempDir::with_prefix("dockless-test-").unwrap());
         let settings = settings.replace("DIR", directory.path().to_str().unwrap());
-        let settings = format!("cluster.listen = ['127.0.0.1:{}']\n[volumes]\n{settings}", free_port());
+        let program = namespace.map_or_else(binary, |namespace| {
+            let (path, binary) = (directory.path().join("enter"), binary());
+            let script = format!(
+                "#!/bin/sh\nexec nsenter --net=/run/netns/{namespace} '{}' \"$@\"\n",
+                binary.display()
+            );
+            fs::write(&path, script).unwrap();
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+            path
+        });
         fs::write(directory.path().join("node.toml"), settings).unwrap();
         let arguments = vec!["--config".to_owned(), "node.toml".to_owned()];
         let options = Options { arguments, port: Some(free_port()), ..Options::default() };
-        let mut host = Self { process: None, directory, options };
+        let mut host = Self { process: None, directory, options, program };
         host.start_again();
         host
     }
 
     /// Three members of a cluster.
     pub(super) fn cluster(settings: impl Fn(usize) -> String) -> [Self; 3] {
-        let hosts = [0, 1, 2].map(|number| Self::start(&settings(number)));
+        Self::join([0, 1, 2].map(|number| Self::start(&settings(number))))
+    }
+
+    /// Makes a cluster of these hosts.
+    pub(super) fn join(hosts: [Self; 3]) -> [Self; 3] {
         let join = hosts[0].command("cluster create").ok();
         for host in &hosts[1..] {
             host.command(join.strip_prefix("dockless ").unwrap()).ok();
@@ -44,7 +68,7 @@ impl Host {
     }
 
     pub(super) fn start_again(&mut self) {
-        self.process = Some(Process::start_in(self.directory.clone(), &self.options));
+        self.process = Some(Process::start_binary(&self.program, self.directory.clone(), &self.options));
     }
 
     pub(super) fn stop(&mut self) {

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::runner::{Runner, Suite};
-use super::{build, target, while_installing_clients};
+use super::{build, packages, target, while_installing_clients};
 use crate::image::SHIPPING_PROFILE;
 use crate::program::Program;
 use crate::{image, package};
@@ -18,9 +18,13 @@ const LARGE_SWARM: &str = "lookups_succeed_in_a_large_swarm";
 /// The test that `cargo xtask verify` runs, because it needs cargo-deny.
 const DENY: &str = "deny_rejects";
 
+/// The client tests of the area `volumes`.
+const VOLUMES: &str = "volumes::";
+
 type Area = fn(&Path, &mut Runner<'_>, &[&str]) -> Result<(), String>;
 
-const AREAS: [(&str, Area); 3] = [("faults", faults), ("discovery", discovery), ("installs", installs)];
+const AREAS: [(&str, Area); 4] =
+    [("faults", faults), ("discovery", discovery), ("volumes", volumes), ("installs", installs)];
 
 /// `cargo xtask test --long [AREA [TEST]...]`.
 pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
@@ -53,6 +57,14 @@ fn discovery(_: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), St
     runner.run(Suite::Discovery, &[&["--ignored"], tests].concat())
 }
 
+/// Volumes with the real kernel, under databases and faults.
+fn volumes(_: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
+    packages::require_root()?;
+    packages::install()?;
+    packages::install_databases()?;
+    runner.run(Suite::Clients, &[&["--ignored"], if tests.is_empty() { &[VOLUMES] } else { tests }].concat())
+}
+
 /// The container image and the Debian package as they ship, and `cargo install`.
 fn installs(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
     let target = target(root)?;
@@ -64,7 +76,7 @@ fn installs(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), 
     })?;
     runner.set("DOCKLESS_IMAGE", image);
     runner.set("DOCKLESS_PACKAGE", package);
-    runner.run(Suite::Clients, &[&["--ignored"], tests].concat())
+    runner.run(Suite::Clients, &[&["--ignored", "--skip", VOLUMES], tests].concat())
 }
 
 /// Builds [`OLDEST_PEER`] from the history of this repository.

@@ -71,6 +71,16 @@ pub(crate) fn install() -> Result<(), String> {
     if still.is_empty() { Ok(()) } else { Err(format!("not there after installing: {}", still.join(" "))) }
 }
 
+/// Installs the databases that the long tests of volumes run.
+pub(crate) fn install_databases() -> Result<(), String> {
+    if ["/usr/lib/postgresql/15/bin/postgres", "/usr/bin/sqlite3"].iter().all(|path| Path::new(path).exists())
+    {
+        return Ok(());
+    }
+    apt(&["update", "--quiet"])?;
+    apt(&["install", "--yes", "--quiet", "--no-install-recommends", "postgresql-15", "sqlite3"])
+}
+
 fn apt(arguments: &[&str]) -> Result<(), String> {
     Program::new("apt-get", "a Debian 12 system; other systems need these programs installed beforehand")
         .arguments(arguments)

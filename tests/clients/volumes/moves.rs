@@ -1,0 +1,63 @@
+//! Volumes reach other nodes without a cluster: by snapshot through a swarm or an export, and by backup.
+
+use std::fs;
+
+use dockless_testkit::process::free_port;
+
+use super::host::{Host, until};
+use super::{noise, write_synced};
+use crate::inside::tool::{Tool, contains_all};
+
+#[track_caller]
+fn assert_has_file(host: &Host, volume: &str) {
+    assert!(fs::read(host.mount(volume, "copy").join("file")).unwrap() == noise(1, 3 << 20));
+}
+
+#[test]
+fn a_snapshot_is_cloned_by_a_member_of_the_swarm_and_by_others_only_with_its_key() {
+    let in_swarm = || format!("swarm.listen = ['127.0.0.1:{}']\nswarm.mdns = false", free_port());
+    let (first, second) = (Host::configured(&in_swarm(), None), Host::configured(&in_swarm(), None));
+    let join = first.command("swarm create").ok();
+    second.command(join.strip_prefix("dockless ").unwrap()).ok();
+    contains_all(&first.volume("create data --access shared").fails(), &["swarm", "moves by snapshot"]);
+    first.volume("create data --size 64MiB").ok();
+    write_synced(&first.mount("data", "mount").join("file"), &noise(1, 3 << 20));
+    first.volume("snapshot data one").ok();
+    contains_all(&second.volume("mount data").arg(second.path("mount")).fails(), &["moves by snapshot"]);
+    until("the other member clones it", || second.volume("clone data:one copy").run().succeeded());
+    assert_has_file(&second, "copy");
+
+    let (mut stranger, layout) = (Host::start(""), first.path("layout"));
+    first.command("export volumes/data:one --to").arg(&layout).ok();
+    stranger.command("import").arg(&layout).ok();
+    let refusal = stranger.volume("clone data:one copy").fails();
+    contains_all(&refusal, &["does not trust", "volumes.trusted_keys"]);
+    let key = refusal.split('"').find(|word| word.len() == 64).unwrap();
+    stranger.stop();
+    fs::write(stranger.path("node.toml"), format!("volumes.trusted_keys = ['{key}']")).unwrap();
+    stranger.start_again();
+    stranger.volume("clone data:one copy").ok();
+    assert_has_file(&stranger, "copy");
+}
+
+#[test]
+fn a_mounted_volume_is_backed_up_checked_and_restored() {
+    let (host, mut restored) = (Host::start(""), Host::start(""));
+    host.volume("create data --size 64MiB").ok();
+    write_synced(&host.mount("data", "mount").join("file"), &noise(1, 3 << 20));
+    let backup = host.path("backup");
+    contains_all(&host.command("backup").arg(&backup).ok(), &["in 1 volume"]);
+    restored.stop();
+    fs::remove_dir_all(restored.path("data")).unwrap();
+    restored.command("restore").arg(&backup).ok();
+    restored.start_again();
+    assert_has_file(&restored, "data");
+
+    let fsck = || host.command("fsck --data").arg(&backup);
+    contains_all(&fsck().ok(), &["of volumes read"]);
+    let chunks = Tool::new("/usr/bin/find").arg(backup.join("volumes")).words("-size +900k").ok();
+    fs::write(chunks.lines().next().unwrap(), "damaged").unwrap();
+    contains_all(&fsck().fails(), &["damaged", "  data"]);
+    host.command("backup").arg(&backup).ok();
+    fsck().ok();
+}
