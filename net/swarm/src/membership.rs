@@ -21,8 +21,9 @@ const HEARTBEAT_EVERY: Duration = Duration::from_secs(3);
 /// The number of members closest to its id that get every heartbeat of a node. A clone chooses the same ones.
 const WITNESSES: usize = 2;
 
-/// The number of members of unknown standing, and of silent ones, that get each heartbeat.
-const UNCERTAIN_MAX: usize = 16;
+/// The number of members that get each heartbeat because they are silent or of unknown standing. It is small, because
+/// all members of an overloaded swarm look like that.
+const UNCERTAIN_MAX: usize = 3;
 
 /// The number of departures and senders that are remembered.
 const REMEMBERED_MAX: usize = 1_000;
@@ -211,10 +212,15 @@ impl Running {
         let witnesses = self.discovery.closest_of(&self.discovery.id().0, nodes, WITNESSES);
         let mut chosen = witnesses.clone();
         chosen.extend(round.checked_rem(members.len()).map(|turn| members[turn].node));
-        chosen.extend(self.standings.silent().into_iter().take(UNCERTAIN_MAX));
-        let uncertain =
-            members.iter().filter(|one| one.protocol >= DIRECTORIES && !self.standings.of(one).is_registered);
-        chosen.extend(uncertain.take(UNCERTAIN_MAX).map(|member| member.node));
+        let silent = self.standings.silent();
+        let is_uncertain = |one: &&Member| {
+            silent.contains(&one.node)
+                || (one.protocol >= DIRECTORIES && !self.standings.of(one).is_registered)
+        };
+        let mut uncertain: Vec<NodeId> = members.iter().filter(is_uncertain).map(|one| one.node).collect();
+        let first = (round * UNCERTAIN_MAX).checked_rem(uncertain.len()).unwrap_or(0);
+        uncertain.rotate_left(first);
+        chosen.extend(uncertain.into_iter().take(UNCERTAIN_MAX));
         let witnesses = &witnesses;
         let sending =
             members.iter().filter(|member| chosen.contains(&member.node)).map(|member| async move {

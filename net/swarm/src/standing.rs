@@ -10,7 +10,7 @@ use dockless_transport::Member;
 
 use crate::lock;
 use crate::swarm::Running;
-use crate::wire::Standing;
+use crate::wire::{OFFERS_AND_HEARTBEATS, Standing};
 
 /// How long a node needs from its first connection until it has met its neighbours, and they have handed over to it.
 pub(crate) const JOINED_WITHIN: Duration = Duration::from_secs(10);
@@ -81,12 +81,15 @@ impl Standings {
 }
 
 impl Running {
-    /// Updates the standing of this node, and forgets the silence of members that are no longer connected.
+    /// Updates the standing of this node, and forgets the silence of members that get no heartbeats.
     pub(crate) fn update_standing(&self) {
         let has_others = !self.discovery.select(|member| member.is_reachable().then_some(())).is_empty();
         let disk = self.registry.disk();
-        for node in self.standings.silent().iter().filter(|node| !self.member(node).connected) {
-            self.standings.note_heard(node);
+        for node in self.standings.silent() {
+            let member = self.member(&node);
+            if !member.connected || member.protocol < OFFERS_AND_HEARTBEATS {
+                self.standings.note_heard(&node);
+            }
         }
         let mut own = lock(&self.standings.own);
         if has_others {
