@@ -12,6 +12,7 @@ mod driver;
 mod engines;
 mod holders;
 mod hosts;
+mod images;
 mod measure;
 mod mirror;
 mod ndn;
@@ -43,14 +44,20 @@ pub(crate) struct Plan {
     pub(crate) seconds: u64,
     /// MiB of the large blob.
     pub(crate) large_mib: u64,
+    /// The rate of the links in the rollouts of images, in Mbit/s. Lower it where the processors would be the limit.
+    pub(crate) mbit: u32,
+    /// Whether to build first. Otherwise the programs in `target/release` are measured as they are.
+    pub(crate) builds: bool,
     /// Only rows whose name contains this.
     pub(crate) only: String,
 }
 
-/// `cargo xtask bench [rounds=3] [seconds=2] [large_mib=1024] [only=WORD] [output=docs/benchmarks]`.
+/// `cargo xtask bench [rounds=3] [seconds=2] [large_mib=1024] [mbit=50] [build=yes] [only=WORD] [output=docs/benchmarks]`.
 pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
     let plan = parse(root, words)?;
-    driver::build(root)?;
+    if plan.builds {
+        driver::build(root)?;
+    }
     std::fs::create_dir_all(&plan.scratch).map_err(|error| format!("{}: {error}", plan.scratch.display()))?;
     let outcome = measure_all(root, &plan);
     let removed = std::fs::remove_dir_all(&plan.scratch);
@@ -72,6 +79,7 @@ fn measure_all(root: &Path, plan: &Plan) -> Result<table::Table, String> {
     collecting::rows(root, plan, &mut table)?;
     swarm::rows(root, plan, &mut table)?;
     pieces::rows(root, plan, &mut table)?;
+    images::rows(root, plan, &mut table)?;
     mirror::rows(root, plan, &mut table)?;
     cluster::rows(root, plan, &mut table)?;
     objects::rows(root, plan, &mut table)?;
@@ -87,6 +95,8 @@ fn parse(root: &Path, words: &[&str]) -> Result<Plan, String> {
         rounds: 3,
         seconds: 2,
         large_mib: 1024,
+        mbit: 50,
+        builds: true,
         only: String::new(),
     };
     for word in words {
@@ -96,11 +106,14 @@ fn parse(root: &Path, words: &[&str]) -> Result<Plan, String> {
             "rounds" => plan.rounds = number()?.clamp(1, 50) as usize,
             "seconds" => plan.seconds = number()?.clamp(1, 60),
             "large_mib" => plan.large_mib = number()?.clamp(1, 8192),
+            "mbit" => plan.mbit = number()?.clamp(1, 10_000) as u32,
+            "build" if matches!(value, "yes" | "no") => plan.builds = value == "yes",
+            "build" => return Err(format!("build={value} is neither yes nor no")),
             "only" => value.clone_into(&mut plan.only),
             "output" => plan.output = root.join(value),
             _ => {
                 return Err(format!(
-                    "unknown word {key:?}; there are rounds, seconds, large_mib, only, output"
+                    "unknown word {key:?}; there are rounds, seconds, large_mib, mbit, build, only, output"
                 ));
             }
         }

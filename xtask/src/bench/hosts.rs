@@ -1,50 +1,117 @@
 //! Hosts with links of a given rate, in network namespaces of this machine.
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::driver;
+use super::{driver, servers};
 
 /// The token of the swarm, without addresses.
 pub(super) const TOKEN: &str =
     "dls1-2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a2a544e62ce";
 
-/// How TCP finds the rate of a link: as Linux does unless told otherwise. The setting of this machine may differ.
+/// How TCP finds the rate of a link: as Linux does unless a program chooses otherwise. The setting of this machine may differ.
 const CONGESTION_CONTROL: &str = "cubic";
 
 /// Longest wait for a node of a network of its own.
 const START_MAX: Duration = Duration::from_secs(60);
 
+/// Part of the rate of a link that is left for the bytes of a TCP connection.
+pub(super) const GOODPUT: f64 = 0.95;
+
+/// The delay in ms and the loss in percent of a distant host's link, each way. A packet crosses two links.
+const DELAY_AND_LOSS: [&str; 4] = ["-d", "25", "-l", "0.5"];
+
 /// Hosts in network namespaces on one bridge, each with a link of its own.
-pub(super) struct Hosts(usize);
+pub(super) struct Hosts {
+    count: usize,
+    /// The programs that delay packets.
+    wires: Vec<Node>,
+}
 
 impl Hosts {
     /// `mbit` is the rate of each link, both ways.
     pub(super) fn make(count: usize, mbit: u32) -> Result<Self, String> {
-        let hosts = Self(count);
+        let hosts = Self::unshaped(count)?;
+        let mut script = "set -e; ".to_owned();
+        for host in 0..count {
+            for (namespace, device) in
+                [(host.to_string(), "e0".to_owned()), ("sw".to_owned(), format!("p{host}"))]
+            {
+                let _ = write!(
+                    script,
+                    "tc -n dlb-{namespace} qdisc add dev {device} root tbf rate {mbit}mbit burst 128kb latency 100ms; "
+                );
+            }
+        }
+        driver::run(Command::new("sh").args(["-c", &script]))?;
+        Ok(hosts)
+    }
+
+    /// Links that are as fast as the processors.
+    pub(super) fn unshaped(count: usize) -> Result<Self, String> {
+        let hosts = Self { count, wires: Vec::new() };
         let mut script = "set -e; ip netns add dlb-sw; ip -n dlb-sw link add br0 type bridge; ip -n dlb-sw link set br0 up; ".to_owned();
         for host in 0..count {
-            let shape = |namespace: &str, device: &str| {
-                format!(
-                    "ip netns exec {namespace} tc qdisc add dev {device} root tbf rate {mbit}mbit burst 128kb latency 100ms; "
-                )
-            };
             let _ = write!(
                 script,
                 "ip netns add dlb-{host}; ip -n dlb-{host} link set lo up; \
                  ip link add e0 netns dlb-{host} type veth peer name p{host} netns dlb-sw; \
                  ip -n dlb-sw link set p{host} master br0 up; ip -n dlb-{host} addr add 10.78.0.{}/24 dev e0; \
                  ip -n dlb-{host} link set e0 up; \
-                 ip -n dlb-{host} route change 10.78.0.0/24 dev e0 congctl {CONGESTION_CONTROL}; {}{}",
+                 ip -n dlb-{host} route change 10.78.0.0/24 dev e0 congctl {CONGESTION_CONTROL}; ",
                 host + 1,
-                shape(&format!("dlb-{host}"), "e0"),
-                shape("dlb-sw", &format!("p{host}"))
             );
         }
         driver::run(Command::new("sh").args(["-c", &script]))?;
         Ok(hosts)
+    }
+
+    /// Like [`Hosts::make`], with a round trip of 100 ms and 1 % of the packets lost. Not every kernel has netem, so the
+    /// packets of each host pass through `wirefilter`, whose sockets are in `folder`.
+    pub(super) fn distant(count: usize, mbit: u32, folder: &Path) -> Result<Self, String> {
+        if servers::which("vde_switch").and(servers::which("wirefilter")).is_none() {
+            return Err("wirefilter is missing: apt-get install vde-switch vde-wirefilter".to_owned());
+        }
+        let mut hosts = Self::make(count, mbit)?;
+        for host in 0..count {
+            let script = format!(
+                "set -e; ip link add br{host}x up type bridge; ip link set p{host} master br{host}x; \
+                 ip tuntap add a{host} mode tap; ip link set a{host} master br{host}x up; \
+                 ip tuntap add b{host} mode tap; ip link set b{host} master br0 up"
+            );
+            driver::run(Self::within("sw", "sh").args(["-c", &script]))?;
+            // Both end with their input, which stays open.
+            let mut start = |command: &mut Command| {
+                let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+                child
+                    .map(|child| hosts.wires.push(Node(child)))
+                    .map_err(|error| format!("{command:?}: {error}"))
+            };
+            let sockets = folder.join(format!("wire{host}"));
+            let _none_before = std::fs::remove_dir_all(&sockets);
+            start(
+                Self::within("sw", "vde_switch")
+                    .args(["--hub", "--tap", &format!("a{host}"), "--sock"])
+                    .arg(&sockets),
+            )?;
+            let begun = Instant::now();
+            while !sockets.join("ctl").exists() {
+                if begun.elapsed() > START_MAX {
+                    return Err("vde_switch does not start".to_owned());
+                }
+                std::thread::sleep(Duration::from_millis(20));
+            }
+            let ends = format!("{}:tap://b{host}", sockets.display());
+            start(Self::within("sw", "wirefilter").args(["-v", &ends]).args(DELAY_AND_LOSS))?;
+        }
+        Ok(hosts)
+    }
+
+    /// The number of hosts.
+    pub(super) fn count(&self) -> usize {
+        self.count
     }
 
     /// Bytes that a host has received and sent.
@@ -59,7 +126,7 @@ impl Hosts {
     }
 
     /// A program on a host.
-    pub(super) fn within(host: usize, program: &str) -> Command {
+    pub(super) fn within(host: impl Display, program: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/dlb-{host}")).arg(program);
         command
@@ -68,7 +135,8 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        for name in (0..self.0).map(|host| host.to_string()).chain(["sw".to_owned()]) {
+        self.wires.clear();
+        for name in (0..self.count).map(|host| host.to_string()).chain(["sw".to_owned()]) {
             let _gone_already = Command::new("ip").args(["netns", "del", &format!("dlb-{name}")]).status();
         }
     }
@@ -78,19 +146,26 @@ impl Drop for Hosts {
 pub(super) struct Node(pub(super) Child);
 
 impl Node {
-    /// Starts a node that clients reach on `port`, and other nodes on the next one.
+    /// Starts a node that makes no replicas.
     pub(super) fn start(root: &Path, host: usize, port: u16, data: &Path) -> Result<Self, String> {
+        let mut command = Self::command(root, host, port, data);
+        command.args(["--log-level", "error"]).env("DOCKLESS_SWARM_COPIES", "1");
+        Self::answering(command, host, port)
+    }
+
+    /// A node that clients reach on `port`, and other nodes on the next one.
+    pub(super) fn command(root: &Path, host: usize, port: u16, data: &Path) -> Command {
         let token = format!("{TOKEN}@{}", if host == 0 { "" } else { "10.78.0.1" });
         let mut command = Hosts::within(host, &root.join("target/release/dockless").display().to_string());
         command
-            .args(["serve", "--plain-http", "--log-level", "error", "--listen"])
+            .args(["serve", "--plain-http", "--listen"])
             .arg(format!("0.0.0.0:{port}"))
             .arg("--data")
             .arg(data);
-        command.env("DOCKLESS_SWARM_TOKEN", token).env("DOCKLESS_SWARM_COPIES", "1");
+        command.env("DOCKLESS_SWARM_TOKEN", token);
         command.env("DOCKLESS_SWARM_LISTEN", format!("0.0.0.0:{}", port + 1));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        Self::answering(command, host, port)
+        command
     }
 
     /// Starts another registry on a host.

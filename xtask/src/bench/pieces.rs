@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use super::hosts::{Hosts, Node};
+use super::hosts::{GOODPUT, Hosts, Node};
 use super::seed::{digest_of, random_file};
 use super::swarm::{pull_at_once, push_to_host};
 use super::table::{Row, Rule, Table};
@@ -23,9 +23,6 @@ const PIECES: f64 = 128.0;
 
 /// Hosts that want the layer, and the rates of their links in Mbit/s.
 const FLEETS: [(usize, u32); 3] = [(8, 100), (16, 50), (32, 25)];
-
-/// Part of the rate of a link that is left for the bytes of a TCP connection.
-const GOODPUT: f64 = 0.95;
 
 /// Hosts and MiB. With more, a registry without an exchange would take many minutes.
 const PLAIN_MAX: (usize, u64) = (8, 64);

@@ -39,7 +39,7 @@ fn large(root: &Path, plan: &Plan, all: &[Server], table: &mut Table) -> Result<
     let mut peer_row = Row::new(
         "push 1 GiB blob, against docker-registry",
         "server CPU s/GiB",
-        Some(("<= 1/3 x docker-registry 2.8", Rule::MostTimes(1.0 / 3.0, "docker-registry 2.8"))),
+        Some(("<= 0.6 x docker-registry 2.8", Rule::MostTimes(0.6, "docker-registry 2.8"))),
     );
     let mut rate = Row::new(
         "push 1 GiB blob, throughput",

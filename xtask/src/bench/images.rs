@@ -1,0 +1,280 @@
+//! Rows of rollouts: many hosts pull an image of many layers right after its push, while the swarm replicates it.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use super::hosts::{GOODPUT, Hosts, Node};
+use super::seed::{digest_of, random_file};
+use super::table::{Row, Rule, Table};
+use super::{OCI_MANIFEST, Plan, driver, measure, servers};
+
+/// Sizes of layers in MB: an application on a language's base image.
+const TYPICAL: [f64; 14] = [29.0, 3.5, 13.0, 0.001, 3.2, 0.3, 24.0, 2.6, 1.4, 3.8, 0.9, 8.0, 0.05, 2.2];
+
+/// A layer for each package, as Nix makes them: these sizes, eight times.
+const SMALL: [f64; 8] = [0.9, 0.2, 2.5, 0.03, 1.3, 0.1, 0.5, 0.7];
+
+/// A base image and a model.
+const LARGE: [f64; 4] = [30.0, 0.001, 0.2, 60.0];
+
+/// Docker's number of concurrent downloads.
+const DOWNLOADS: usize = 3;
+
+/// Hosts that pull over shaped links, and over unshaped or distant ones.
+const MANY: usize = 16;
+const FEW: usize = 4;
+
+/// How long the nodes get to know each other before the push.
+const SETTLE: Duration = Duration::from_secs(5);
+
+/// The time limit for one layer.
+const LAYER_SECONDS_MAX: &str = "600";
+
+const GIB: f64 = (1_u64 << 30) as f64;
+
+/// The repository on a host's own node.
+const REPOSITORY: &str = "http://127.0.0.1:5000/v2/bench/app";
+
+pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
+    let mbit = plan.mbit;
+    let mixes = [("typical", TYPICAL.to_vec()), ("small", SMALL.repeat(8)), ("large", LARGE.to_vec())];
+    for (mix, sizes) in mixes {
+        let name = format!("images: {mix} layers to {MANY} hosts at {mbit} Mbit/s");
+        let hosts = || Hosts::make(MANY + 1, mbit);
+        over_links(root, plan, table, (&name, 1.25), &sizes, &hosts)?;
+    }
+    let name = format!("images: 100 ms and 1 % loss, typical layers to {FEW} hosts at {mbit} Mbit/s");
+    let hosts = || Hosts::distant(FEW + 1, mbit, &plan.scratch);
+    over_links(root, plan, table, (&name, 1.5), &TYPICAL, &hosts)?;
+    unshaped(root, plan, table)
+}
+
+/// The rows of one image on one network. Times are multiples of one plain transfer of the image, `most` at best.
+fn over_links(
+    root: &Path,
+    plan: &Plan,
+    table: &mut Table,
+    (name, most): (&str, f64),
+    sizes: &[f64],
+    hosts: &dyn Fn() -> Result<Hosts, String>,
+) -> Result<(), String> {
+    if !name.contains(&plan.only) {
+        return Ok(());
+    }
+    let image = Image::make(&plan.scratch.join("images"), sizes)?;
+    let transfer = image.bytes() * 8.0 / (f64::from(plan.mbit) * 1e6 * GOODPUT);
+    let bar = format!("<= {most} x");
+    let mut time =
+        Row::new(&format!("{name}, the slowest"), "x one transfer", Some((&bar, Rule::Most(most))));
+    let bar = Some(("<= 1.3 copies", Rule::Most(1.3)));
+    let mut copies = Row::new(&format!("{name}, sent by the first"), "copies", bar);
+    let mut failed = 0;
+    for _ in 0..plan.rounds {
+        let rollout = Rollout::run(root, plan, &hosts()?, &image)?;
+        time.add("dockless", rollout.seconds / transfer);
+        copies.add("dockless", rollout.sent_bytes / image.bytes());
+        failed += rollout.failed;
+    }
+    let bar = Some(("= 0".to_owned(), Rule::Exactly(0.0)));
+    let failed = Row::of(&format!("{name}, failed in all rounds"), "pulls", bar, failed as f64);
+    [time, copies, failed].into_iter().for_each(|row| table.push(row));
+    Ok(())
+}
+
+/// What the nodes compute where the links are no limit.
+fn unshaped(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
+    let name = format!("images: unshaped, five times the typical layers to {FEW} hosts");
+    if !name.contains(&plan.only) {
+        return Ok(());
+    }
+    let image = Image::make(&plan.scratch.join("images"), &TYPICAL.map(|size| size * 5.0))?;
+    let bar = Some(("<= 1.5 x floor", Rule::MostTimes(1.5, "floor")));
+    let mut cpu = Row::new(&name, "CPU s of all nodes/GiB delivered", bar);
+    for _ in 0..plan.rounds {
+        let rollout = Rollout::run(root, plan, &Hosts::unshaped(FEW + 1)?, &image)?;
+        if rollout.failed > 0 {
+            return Err(format!("{name}: {} pulls failed", rollout.failed));
+        }
+        cpu.add("dockless", rollout.cpu_seconds / (image.bytes() * FEW as f64 / GIB));
+        cpu.add("floor", floor(plan, &image)? / (image.bytes() / GIB));
+    }
+    table.push(cpu);
+    Ok(())
+}
+
+/// CPU seconds of the least that one host needs: nginx sends the layers over TLS, curl writes them, and OpenSSL hashes them.
+fn floor(plan: &Plan, image: &Image) -> Result<f64, String> {
+    let keys = plan.scratch.join("floor.pem");
+    let mut make = Command::new("openssl");
+    make.args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost", "-keyout"]);
+    driver::run(make.arg(&keys).arg("-out").arg(&keys).stderr(Stdio::null()))?;
+    let (nginx, address) = servers::nginx(&plan.scratch, Some((&keys, &keys)))?;
+    let copy = plan.scratch.join("floor.copy");
+    let before = measure::cpu_seconds(nginx.pid())? + measure::used_by_children()?.cpu_seconds;
+    for layer in &image.layers {
+        let offered = nginx.data.join("layer");
+        std::fs::hard_link(&layer.file, &offered).map_err(|error| error.to_string())?;
+        driver::run(Command::new("curl").arg("-sfko").arg(&copy).arg(format!("https://{address}/layer")))?;
+        driver::run(Command::new("sync").arg("--data").arg(&copy))?;
+        driver::run(Command::new("openssl").args(["dgst", "-sha256"]).arg(&copy).stdout(Stdio::null()))?;
+        [&offered, &copy]
+            .into_iter()
+            .try_for_each(std::fs::remove_file)
+            .map_err(|error| error.to_string())?;
+    }
+    Ok(measure::cpu_seconds(nginx.pid())? + measure::used_by_children()?.cpu_seconds - before)
+}
+
+struct Layer {
+    file: PathBuf,
+    digest: String,
+    size: u64,
+}
+
+/// An image of random layers. Its files are removed when it is dropped.
+struct Image {
+    folder: PathBuf,
+    config: Layer,
+    layers: Vec<Layer>,
+}
+
+impl Image {
+    fn make(folder: &Path, sizes_mb: &[f64]) -> Result<Self, String> {
+        std::fs::create_dir_all(folder).map_err(|error| error.to_string())?;
+        let layer = |(position, mb): (usize, &f64)| {
+            let (file, size) = (folder.join(position.to_string()), (mb * 1e6) as u64);
+            random_file(&file, size)?;
+            Ok(Layer { digest: digest_of(&file)?, file, size })
+        };
+        let layers = sizes_mb.iter().enumerate().map(layer).collect::<Result<_, String>>()?;
+        Ok(Self { folder: folder.to_owned(), config: layer((sizes_mb.len(), &0.005))?, layers })
+    }
+
+    fn bytes(&self) -> f64 {
+        self.layers.iter().map(|layer| layer.size as f64).sum()
+    }
+
+    fn blobs(&self) -> impl Iterator<Item = &Layer> + Send {
+        [&self.config].into_iter().chain(&self.layers)
+    }
+
+    /// Pushes it to the first host.
+    fn push(&self) -> Result<(), String> {
+        for Layer { file, digest, .. } in self.blobs() {
+            let mut curl = Hosts::within(0, "curl");
+            curl.args(["-sSf", "-H", "content-type: application/octet-stream", "--data-binary"]);
+            curl.arg(format!("@{}", file.display()))
+                .arg(format!("{REPOSITORY}/blobs/uploads/?digest={digest}"));
+            driver::run(&mut curl)?;
+        }
+        let descriptor =
+            |kind: &str, blob: &Layer| json!({"mediaType": kind, "digest": blob.digest, "size": blob.size});
+        let layers =
+            self.layers.iter().map(|layer| descriptor("application/vnd.oci.image.layer.v1.tar+gzip", layer));
+        let manifest = json!({
+            "schemaVersion": 2,
+            "mediaType": OCI_MANIFEST,
+            "config": descriptor("application/vnd.oci.image.config.v1+json", &self.config),
+            "layers": layers.collect::<Vec<_>>(),
+        });
+        let mut curl = Hosts::within(0, "curl");
+        curl.args([
+            "-sSf",
+            "-XPUT",
+            "-H",
+            &format!("content-type: {OCI_MANIFEST}"),
+            "-d",
+            &manifest.to_string(),
+        ]);
+        driver::run(curl.arg(format!("{REPOSITORY}/manifests/v1")))
+    }
+
+    /// Pulls it on a host as docker does, and compares all bytes.
+    fn pull(&self, host: usize) -> Result<(), String> {
+        let mut curl = Hosts::within(host, "curl");
+        driver::run(curl.args(["-sSfo", "/dev/null", &format!("{REPOSITORY}/manifests/v1")]))?;
+        let waiting = Mutex::new(self.blobs());
+        let next = || waiting.lock().ok()?.next();
+        all_at_once(0..DOWNLOADS, |_| {
+            std::iter::from_fn(next).try_for_each(|Layer { file, digest, .. }| {
+                let script =
+                    format!("curl -sSf -m {LAYER_SECONDS_MAX} {REPOSITORY}/blobs/{digest} | cmp - \"$0\"");
+                driver::run(Hosts::within(host, "sh").args(["-c", &script]).arg(file))
+            })
+        })
+        .into_iter()
+        .collect()
+    }
+}
+
+impl Drop for Image {
+    fn drop(&mut self) {
+        let _left_to_the_end_of_the_run = std::fs::remove_dir_all(&self.folder);
+    }
+}
+
+/// What one rollout took.
+struct Rollout {
+    /// From the end of the push until the last byte of the slowest host.
+    seconds: f64,
+    /// Of all nodes in this time.
+    cpu_seconds: f64,
+    /// By the host that got the push, with all headers and retransmissions.
+    sent_bytes: f64,
+    /// Pulls. The logs of the nodes are then kept.
+    failed: usize,
+}
+
+impl Rollout {
+    fn run(root: &Path, plan: &Plan, hosts: &Hosts, image: &Image) -> Result<Self, String> {
+        let data = plan.scratch.join("rollout");
+        std::fs::create_dir_all(&data).map_err(|error| error.to_string())?;
+        let log = |host: usize| data.join(format!("{host}.log"));
+        let start = |host: usize| {
+            let mut command = Node::command(root, host, 5000, &data.join(host.to_string()));
+            let log = File::create(log(host)).map_err(|error| error.to_string())?;
+            command.stderr(log);
+            Node::answering(command, host, 5000)
+        };
+        let nodes = (0..hosts.count()).map(start).collect::<Result<Vec<_>, _>>()?;
+        let cpu = || nodes.iter().map(|node| measure::cpu_seconds(node.0.id())).sum::<Result<f64, _>>();
+        std::thread::sleep(SETTLE);
+        let sent_before = Hosts::traffic(0)?.1;
+        image.push()?;
+        let (begun, cpu_before) = (Instant::now(), cpu()?);
+        let pulls = all_at_once(1..hosts.count(), |host| image.pull(host));
+        let (seconds, cpu_seconds) = (begun.elapsed().as_secs_f64(), cpu()? - cpu_before);
+        let sent_bytes = Hosts::traffic(0)?.1 - sent_before;
+        let first_pid = nodes[0].0.id();
+        drop(nodes);
+        let failures: Vec<String> = pulls.into_iter().filter_map(Result::err).collect();
+        if !failures.is_empty() {
+            let kept = plan.scratch.with_extension(format!("failed-{first_pid}"));
+            eprintln!("{}\nthe logs of the nodes are in {}", failures.join("\n"), kept.display());
+            std::fs::create_dir_all(&kept).map_err(|error| error.to_string())?;
+            for host in 0..hosts.count() {
+                std::fs::copy(log(host), kept.join(format!("{host}.log")))
+                    .map_err(|error| error.to_string())?;
+            }
+        }
+        std::fs::remove_dir_all(&data).map_err(|error| error.to_string())?;
+        Ok(Self { seconds, cpu_seconds, sent_bytes, failed: failures.len() })
+    }
+}
+
+/// Runs `work` for each number in a thread of its own.
+fn all_at_once(
+    numbers: std::ops::Range<usize>,
+    work: impl Fn(usize) -> Result<(), String> + Sync,
+) -> Vec<Result<(), String>> {
+    std::thread::scope(|scope| {
+        let work = &work;
+        let threads: Vec<_> = numbers.map(|number| scope.spawn(move || work(number))).collect();
+        threads.into_iter().map(|thread| thread.join().map_err(|_| "a thread panicked")?).collect()
+    })
+}
