@@ -92,11 +92,17 @@ pub(crate) fn over_tcp(secure: Secure, circuits: relay::client::Transport) -> Bo
     TransportTimeout::new(either, HANDSHAKE_MAX).boxed()
 }
 
-/// Limits the bytes that wait in the kernel, where later messages would be stuck behind them on a slow link.
+/// Limits the bytes that wait in the kernel, where later messages would be stuck behind them on a slow link, and
+/// chooses the congestion control.
 pub(crate) fn limit_waiting(socket: &TcpStream) {
     #[cfg(target_os = "linux")]
     if let Err(error) = socket2::SockRef::from(socket).set_tcp_notsent_lowat(WAITING_BYTES_MAX) {
         tracing::debug!(%error, "messages to a member may wait behind data");
+    }
+    // Cubic takes each lost packet for congestion, and almost stops over long distances.
+    #[cfg(target_os = "linux")]
+    if let Err(error) = socket2::SockRef::from(socket).set_tcp_congestion(b"bbr") {
+        tracing::debug!(%error, "BBR is not available: load the kernel module tcp_bbr");
     }
     #[cfg(not(target_os = "linux"))]
     let _ = socket;
