@@ -4,6 +4,7 @@ mod absence;
 mod convergence;
 mod malicious_member;
 mod replicas;
+mod rollouts;
 mod scale;
 mod upgrade;
 

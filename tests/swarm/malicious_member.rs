@@ -43,6 +43,8 @@ pub(super) enum Pieces {
     Wrong,
     /// It begins to send one, and stops.
     Stalled,
+    /// It says that it has all, and sends none.
+    Withheld,
 }
 
 /// How it exchanges pieces of a layer of that size, and the number of bytes that it sent.
@@ -68,7 +70,8 @@ impl MaliciousMember {
         Self::run((secret, knows), seed, Arc::new(|_, _| Some(Reply::missing())), Some(exchange)).await
     }
 
-    async fn run(
+    /// One with the key of `seed`, which does both.
+    pub(super) async fn run(
         (secret, knows): (u8, u16),
         seed: [u8; 32],
         answers: Arc<Answers>,
@@ -124,6 +127,10 @@ async fn answer(
                 && head.starts_with(b"PIECES/1 ")
                 && head.ends_with(b"\n")
             {
+                if head.ends_with(b" link\n") {
+                    // As an older member does.
+                    return connection.stream.write_all(b"no\n").await;
+                }
                 return send_pieces(&mut connection, exchange).await;
             }
         }
@@ -154,6 +161,10 @@ async fn send_pieces(connection: &mut IncomingStream, (behaviour, size, sent): &
     let pieces = usize::try_from(size.div_ceil(piece_bytes(*size))).unwrap();
     let status = Status { lacks: PieceSet::empty(pieces), inbound: 0, next: 0 };
     connection.stream.write_all(&Message::Status(status).encode()).await?;
+    if matches!(behaviour, Pieces::Withheld) {
+        connection.stream.flush().await?;
+        return std::future::pending().await;
+    }
     for piece in (0..pieces).rev() {
         connection.stream.write_all(&Message::Begin(piece).encode()).await?;
         let mut left = usize::try_from(piece_length(*size, piece)).unwrap();

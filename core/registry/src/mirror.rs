@@ -13,6 +13,7 @@ mod health;
 mod in_place;
 mod lists;
 mod lookup;
+mod read_ahead;
 pub(crate) mod report;
 mod request;
 mod running_lookup;
@@ -34,6 +35,7 @@ use futures_util::future::join_all;
 use self::download::Downloads;
 use self::lists::TagLists;
 use self::lookup::{LookupError, LookupKey, SharedLookups, Won, look_up};
+use self::read_ahead::ReadAhead;
 use self::request::{Found, SourceRequest};
 use self::running_lookup::{Ask, RunningLookup};
 use self::successor::Successors;
@@ -64,6 +66,7 @@ pub(crate) struct Mirror {
     tag_lists: TagLists,
     successors: Successors,
     visibilities: Visibilities,
+    read_ahead: ReadAhead,
 }
 
 impl Mirror {
@@ -91,6 +94,7 @@ impl Mirror {
             tag_lists: TagLists::new(),
             successors: Successors::new(),
             visibilities: Visibilities::new(),
+            read_ahead: ReadAhead::new(),
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, Index, Platform, Reference, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, timeout};
-use dockless_store::Blob;
+use dockless_store::{Blob, ChainList};
 use futures_util::FutureExt as _;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
@@ -160,6 +160,19 @@ impl Registry {
     #[must_use]
     pub fn arriving_blob(&self, repository: &RepositoryName, digest: &Digest) -> Option<Blob> {
         self.mirror.downloads.find(repository, digest).map(|download| download.read())
+    }
+
+    /// The chain list of such a blob so far. It lags up to 2 MiB behind what can be read, except at the end.
+    pub async fn arriving_chain_list(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Option<ChainList> {
+        let list = match self.mirror.downloads.find(repository, digest) {
+            Some(download) => download.chain_list(digest).await,
+            None => self.local.blobs.chain_list(digest).await,
+        };
+        list.ok()?
     }
 
     /// Fetches a blob of an image and waits for up to `limit`. The transfer then continues for a while; call again to

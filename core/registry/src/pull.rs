@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dockless_meta::command::Command;
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_store::{Blob, ChainList};
+use dockless_store::{Blob, ChainList, PIECE_BYTES_MIN};
 
 use crate::content::{BlobContent, Manifest, ManifestHead, Origin};
 use crate::error::Error;
@@ -40,6 +40,9 @@ impl Registry {
             self.layers.pulled.insert((context.repository.clone(), manifest.digest.clone()), ());
         }
         self.note_use(&context.repository, reference, &manifest.digest).await;
+        if self.serves_clients {
+            self.mirror.begin_pull(&context.repository, client.address, &manifest.digest);
+        }
         let tag = if let Reference::Tag(tag) = reference { Some(tag.clone()) } else { None };
         let size = manifest.bytes.len() as u64;
         let pulled = (PulledContent::Manifest(tag), &manifest.digest, size);
@@ -197,6 +200,8 @@ impl Registry {
                 (content, origin, None)
             }
         };
+        let is_from_member = matches!(origin, Origin::Source(source) if self.mirror.is_member(source));
+        self.mirror.continue_pull(context, client.address, digest, is_from_member);
         self.local.statistics.pull(Content::Blob);
         let pulled = (PulledContent::Blob, digest, content.size);
         let delivery =
@@ -221,10 +226,13 @@ impl Registry {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Option<(Blob, ChainList)>, Error> {
-        if self.local.view()?.blob(repository, digest)?.is_none() {
-            return Ok(None);
-        }
-        let Some(list) = self.local.blobs.chain_list(digest).await? else { return Ok(None) };
+        let list = match self.local.view()?.blob(repository, digest)? {
+            None => None,
+            // The digest alone verifies a single piece.
+            Some(size @ ..=PIECE_BYTES_MIN) => Some(ChainList::partial(size, Vec::new())),
+            Some(_) => self.local.blobs.chain_list(digest).await?,
+        };
+        let Some(list) = list else { return Ok(None) };
         Ok(self.local.blobs.open(digest).await?.map(|blob| (blob, list)))
     }
 

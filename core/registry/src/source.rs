@@ -1,7 +1,6 @@
 //! The trait [`Source`]: other places that have content, such as container engines and other nodes.
 
 use std::fmt;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -9,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_store::{Blob, BlobRead, ChainList};
+use dockless_store::{Blob, BlobRead, VerifiedFile};
 use futures_util::stream::BoxStream;
 
 use crate::content::Manifest;
@@ -94,8 +93,16 @@ pub trait ArrivingFile: Send + Sync {
     /// Waits until more than the first `held` bytes are there, and returns how many. `None` if the rest does not arrive.
     async fn grown(&self, held: u64) -> Option<u64>;
 
-    /// The complete file, with the chain list that accepted all of its pieces; `None` if there is no such list.
-    fn whole(&self) -> Option<(PathBuf, ChainList)>;
+    /// Reads what [`ArrivingFile::grown`] has counted, also with `sendfile`.
+    fn reader(&self) -> Option<Arc<dyn BlobRead>> {
+        None
+    }
+
+    /// A client waits for the blob. Until then it arrives in the background, after those that clients wait for.
+    fn awaited(&self) {}
+
+    /// The complete file; `None` if its pieces do not prove its digest.
+    fn whole(&self) -> Option<VerifiedFile>;
 
     /// The store has moved the file.
     fn taken(&self);

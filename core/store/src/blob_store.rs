@@ -1,16 +1,28 @@
 //! The trait [`BlobStore`]: storage of blobs and uploads.
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::digest::Digest;
+use dockless_runtime::Stat;
 
 use crate::blob::{Blob, BlobRead};
 use crate::chain::ChainList;
 use crate::error::StoreError;
 use crate::upload::{NewUpload, UploadId, UploadStatus, UploadWriter};
+
+/// A file outside the store whose digest is proven by a complete chain of verified pieces.
+#[derive(Clone, Debug)]
+pub struct VerifiedFile {
+    /// Where it is.
+    pub path: PathBuf,
+    /// Its metadata after the last piece was written. Nothing but verified pieces changed it until then.
+    pub identity: Stat,
+    /// The one list that accepted all pieces.
+    pub list: ChainList,
+}
 
 /// Storage of blobs by digest.
 ///
@@ -79,6 +91,12 @@ pub trait BlobStore: Send + Sync {
     /// [`StoreError::UploadUnknown`], [`StoreError::Io`].
     async fn has_digest(&self, id: &UploadId, digest: &Digest) -> Result<bool, StoreError>;
 
+    /// The chain list of the bytes that were written so far, for an upload that will have `size` bytes; `None` if it is unknown.
+    ///
+    /// # Errors
+    /// [`StoreError::UploadUnknown`], [`StoreError::Io`].
+    async fn partial_chain_list(&self, id: &UploadId, size: u64) -> Result<Option<ChainList>, StoreError>;
+
     /// Fences all writers, verifies the digest of an upload and makes its bytes durable; returns its size. A later
     /// append undoes this.
     ///
@@ -112,13 +130,12 @@ pub trait BlobStore: Send + Sync {
     /// Whether [`BlobStore::take_verified`] can take a file of `size` bytes.
     fn takes_verified(&self, size: u64) -> bool;
 
-    /// Makes the file at `path` the blob of `digest`, durably, without copying it. `list` accepted each of its pieces when they
-    /// arrived; the file is hashed once more, because something could have written to it since. Returns `false`, and leaves
-    /// the file, if it has other bytes, no longer exists or is on another file system.
+    /// Makes a file the blob of `digest`, durably, without copying or hashing it. Returns `false`, and leaves the file, if it was
+    /// changed since it was verified, no longer exists or is on another file system.
     ///
     /// # Errors
     /// [`StoreError::Io`]: the file may be gone.
-    async fn take_verified(&self, digest: &Digest, path: &Path, list: ChainList) -> Result<bool, StoreError>;
+    async fn take_verified(&self, digest: &Digest, file: VerifiedFile) -> Result<bool, StoreError>;
 
     /// Moves a blob to where new ones are kept, if that is another place; its size, or `None` if there was nothing to move.
     /// It can be read all the time.

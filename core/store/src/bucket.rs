@@ -45,7 +45,7 @@ use self::object::Object;
 use self::owner::Owner;
 use self::reader::{Reader, SPAN_BYTES, SPANS_MAX};
 use crate::blob::{Blob, READ_BYTES_MAX};
-use crate::blob_store::BlobStore;
+use crate::blob_store::{BlobStore, VerifiedFile};
 use crate::chain::{ChainList, STATE_BYTES, piece_bytes};
 use crate::error::StoreError;
 use crate::progress::Progress;
@@ -575,6 +575,10 @@ impl BlobStore for BucketStore {
         self.inside.disk.has_digest(id, digest).await
     }
 
+    async fn partial_chain_list(&self, id: &UploadId, size: u64) -> Result<Option<ChainList>, StoreError> {
+        self.inside.disk.partial_chain_list(id, size).await
+    }
+
     async fn seal(&self, id: &UploadId, digest: &Digest) -> Result<u64, StoreError> {
         self.inside.disk.seal(id, digest).await
     }
@@ -601,13 +605,8 @@ impl BlobStore for BucketStore {
         self.inside.disk.takes_verified(size)
     }
 
-    async fn take_verified(
-        &self,
-        digest: &Digest,
-        path: &std::path::Path,
-        list: ChainList,
-    ) -> Result<bool, StoreError> {
-        let taken = self.inside.disk.take_verified(digest, path, list).await?;
+    async fn take_verified(&self, digest: &Digest, file: VerifiedFile) -> Result<bool, StoreError> {
+        let taken = self.inside.disk.take_verified(digest, file).await?;
         if taken && !self.leaving {
             self.to_bucket(digest).await?;
         }

@@ -15,7 +15,7 @@ pub(crate) mod uploads;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
@@ -25,6 +25,7 @@ use dockless_runtime::Runtime;
 use dockless_runtime::disk::{OpenMode, read_exact_at};
 
 pub use self::layout::{blob_path, incoming_path, quarantine_path};
+pub use self::uploads::reader::UploadReader;
 
 use self::blobs::files::BlobFiles;
 use self::blobs::reader::Reader;
@@ -32,14 +33,13 @@ use self::context::{Context, Pace};
 use self::layout::Layout;
 use self::prepare::Shards;
 use self::uploads::marks::Marks;
-use self::uploads::reader::UploadReader;
 use self::uploads::session::{Session, Stage};
 use self::uploads::standing::Standing;
 use self::uploads::work::{Work, remove_files};
 use self::uploads::writer::FilesystemWriter;
 use self::uploads::{publish, restore};
 use crate::blob::{Blob, BlobRead, READ_BYTES_MAX};
-use crate::blob_store::BlobStore;
+use crate::blob_store::{BlobStore, VerifiedFile};
 use crate::chain::ChainList;
 use crate::error::StoreError;
 use crate::progress::Progress;
@@ -259,6 +259,14 @@ impl BlobStore for FilesystemStore {
         self.with_work("compare a digest", &session, compare).await
     }
 
+    async fn partial_chain_list(&self, id: &UploadId, size: u64) -> Result<Option<ChainList>, StoreError> {
+        let session = self.sessions.get(id)?;
+        self.with_work("read the states of an upload", &session, move |_, _, work| {
+            Ok(work.progress.partial_chain(size))
+        })
+        .await
+    }
+
     async fn seal(&self, id: &UploadId, digest: &Digest) -> Result<u64, StoreError> {
         let session = self.sessions.get(id)?;
         session.standing.fence();
@@ -298,8 +306,8 @@ impl BlobStore for FilesystemStore {
         size <= self.context.settings.upload_bytes_max
     }
 
-    async fn take_verified(&self, digest: &Digest, path: &Path, list: ChainList) -> Result<bool, StoreError> {
-        self.take_verified_file(digest, path, list).await
+    async fn take_verified(&self, digest: &Digest, file: VerifiedFile) -> Result<bool, StoreError> {
+        self.take_verified_file(digest, file).await
     }
 
     async fn scrub(&self, digest: &Digest, rate: u64) -> Result<Option<u64>, StoreError> {

@@ -20,12 +20,12 @@ mod settings;
 mod upload;
 
 pub use blob::{Blob, BlobRead, READ_BYTES_FIRST, READ_BYTES_MAX, Sent};
-pub use blob_store::BlobStore;
+pub use blob_store::{BlobStore, VerifiedFile};
 pub use bucket::{AzureLogin, BucketSettings, BucketStore, S3Login, Service};
 pub use chain::{ChainList, PIECE_BYTES_MAX, PIECE_BYTES_MIN, piece_bytes, piece_length};
 pub use data_directory::{DataDirectory, DataDirectoryError, FORMAT};
 pub use error::StoreError;
-pub use filesystem::{FilesystemStore, blob_path, incoming_path, quarantine_path};
+pub use filesystem::{FilesystemStore, UploadReader, blob_path, incoming_path, quarantine_path};
 pub use memory::MemoryStore;
 pub use settings::Settings;
 pub use upload::{NewUpload, UploadId, UploadIdError, UploadStatus, UploadWriter};

@@ -5,7 +5,6 @@ mod tests;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
-use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
@@ -14,7 +13,7 @@ use dockless_oci::digest::{Algorithm, Digest};
 use dockless_runtime::Runtime;
 
 use crate::blob::{Blob, READ_BYTES_MAX};
-use crate::blob_store::BlobStore;
+use crate::blob_store::{BlobStore, VerifiedFile};
 use crate::chain::ChainList;
 use crate::error::StoreError;
 use crate::progress::Progress;
@@ -127,6 +126,10 @@ impl BlobStore for MemoryStore {
         Ok(session.progress.digest(digest.algorithm()).as_ref() == Some(digest))
     }
 
+    async fn partial_chain_list(&self, id: &UploadId, size: u64) -> Result<Option<ChainList>, StoreError> {
+        Ok(lock(&self.held).uploads.get(id).ok_or(StoreError::UploadUnknown)?.progress.partial_chain(size))
+    }
+
     async fn seal(&self, id: &UploadId, digest: &Digest) -> Result<u64, StoreError> {
         let mut held = lock(&self.held);
         let session = held.fence(id)?;
@@ -170,7 +173,7 @@ impl BlobStore for MemoryStore {
         false
     }
 
-    async fn take_verified(&self, _: &Digest, _: &Path, _: ChainList) -> Result<bool, StoreError> {
+    async fn take_verified(&self, _: &Digest, _: VerifiedFile) -> Result<bool, StoreError> {
         Ok(false)
     }
 

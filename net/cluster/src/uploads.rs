@@ -6,7 +6,6 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use dockless_runtime::clock::Elapsed;
 use dockless_runtime::timeout;
 use dockless_store::{
     Blob, BlobRead, BlobStore, ChainList, NewUpload, READ_BYTES_MAX, StoreError, UploadId, UploadStatus,
-    UploadWriter,
+    UploadWriter, VerifiedFile,
 };
 use dockless_transport::PeerStream;
 use futures_util::FutureExt as _;
@@ -248,6 +247,10 @@ impl BlobStore for ClusterStore {
         self.own.has_digest(id, digest).await
     }
 
+    async fn partial_chain_list(&self, id: &UploadId, size: u64) -> Result<Option<ChainList>, StoreError> {
+        self.own.partial_chain_list(id, size).await
+    }
+
     async fn seal(&self, id: &UploadId, digest: &Digest) -> Result<u64, StoreError> {
         match self.own.seal(id, digest).await {
             Err(StoreError::UploadUnknown) => {}
@@ -287,8 +290,8 @@ impl BlobStore for ClusterStore {
         self.own.takes_verified(size)
     }
 
-    async fn take_verified(&self, digest: &Digest, path: &Path, list: ChainList) -> Result<bool, StoreError> {
-        self.own.take_verified(digest, path, list).await
+    async fn take_verified(&self, digest: &Digest, file: VerifiedFile) -> Result<bool, StoreError> {
+        self.own.take_verified(digest, file).await
     }
 
     async fn settle(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
 
+pub use self::send::{Choice, Urgency};
 use crate::piece_set::PieceSet;
 
 /// The number of pieces that a node receives at the same time. With fewer, links stay idle where a message takes as long as
@@ -23,7 +24,7 @@ pub struct Status {
     pub lacks: PieceSet,
     /// The number of pieces that it receives at present.
     pub inbound: usize,
-    /// The piece that a client of the node waits for.
+    /// The piece that a client of the node waits for; the number of pieces if none waits.
     pub next: usize,
 }
 
@@ -59,6 +60,12 @@ pub struct Exchange<P> {
     sent: Vec<u32>,
     /// A piece that a client waits for out of turn.
     wanted: Option<usize>,
+    /// Whether a client waits for the blob.
+    is_awaited: bool,
+    /// Neighbours that do not count as sources, even if they have the whole blob.
+    relays: BTreeSet<P>,
+    /// The pieces of other blobs that this node has sent and that are not confirmed.
+    unconfirmed_elsewhere: usize,
     random: Rng,
 }
 
@@ -100,6 +107,9 @@ impl<P: Copy + Ord> Exchange<P> {
             due: BTreeMap::new(),
             sent: vec![0; pieces],
             wanted: None,
+            is_awaited: true,
+            relays: BTreeSet::new(),
+            unconfirmed_elsewhere: 0,
             random: Rng::with_seed(seed),
         }
     }
@@ -123,7 +133,20 @@ impl<P: Copy + Ord> Exchange<P> {
         self.have.iter().chain(self.arriving.keys().copied()).for_each(|piece| _ = lacks.remove(piece));
         let first = (0..self.have.length()).find(|piece| !self.have.contains(*piece)).unwrap_or(0);
         let next = self.wanted.filter(|piece| !self.have.contains(*piece)).unwrap_or(first);
+        let next = if self.is_awaited { next } else { self.have.length() };
         Status { lacks, inbound: self.arriving.len(), next }
+    }
+
+    /// Records whether a client waits for the blob, as it does at first. If none does, neighbours send other blobs first.
+    pub fn set_awaited(&mut self, is_awaited: bool) {
+        if std::mem::replace(&mut self.is_awaited, is_awaited) != is_awaited {
+            self.notify_all();
+        }
+    }
+
+    /// A future neighbour has just received the blob itself. It is not spared like a source, which may have more to send.
+    pub fn add_relay(&mut self, neighbour: P) {
+        self.relays.insert(neighbour);
     }
 
     /// The neighbours that must learn something. Many changes matter only to some of them, and with many neighbours these
@@ -167,7 +190,8 @@ impl<P: Copy + Ord> Exchange<P> {
                 neighbour.on_way.iter().for_each(|piece| _ = neighbour.status.lacks.remove(*piece));
             }
             None => {
-                let is_source = status.lacks.is_empty() && status.inbound == 0;
+                let is_source =
+                    status.lacks.is_empty() && status.inbound == 0 && !self.relays.contains(&from);
                 let (sent, unconfirmed, declined) = (0, 0, 0);
                 let (asks, on_way) = (None, BTreeSet::new());
                 let neighbour = Neighbour { status, asks, is_source, sent, unconfirmed, declined, on_way };
@@ -187,6 +211,7 @@ impl<P: Copy + Ord> Exchange<P> {
     /// Removes a neighbour; what it was sending must come from another one.
     pub fn leave(&mut self, neighbour: P) {
         self.neighbours.remove(&neighbour);
+        self.relays.remove(&neighbour);
         self.due.remove(&neighbour);
         let arriving = self.arriving.len();
         self.arriving.retain(|_, from| *from != neighbour);

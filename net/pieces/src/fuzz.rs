@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{HEADER_BYTES, Message, message_length};
+use crate::{Control, HEADER_BYTES, Message, message_length};
 
 /// A function that takes any bytes and panics only when an invariant is broken.
 pub type Target = fn(&[u8]);
@@ -19,6 +19,10 @@ fn messages(bytes: &[u8]) {
         let body = Bytes::copy_from_slice(&encoded[HEADER_BYTES..]);
         if let Ok(message) = Message::decode(header[0], body, usize::from(*pieces)) {
             assert_eq!(message.encode(), encoded);
+        }
+        if let Ok(Some(control)) = Control::decode(header[0], &encoded[HEADER_BYTES..]) {
+            // Unknown flags are ignored.
+            assert_eq!(control.encode().len(), encoded.len());
         }
         stream = rest;
     }

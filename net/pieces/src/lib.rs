@@ -4,6 +4,7 @@
 //! ([`Exchange`]). That spreads a blob to all nodes in about the time of one transfer. Nothing here does I/O or reads a
 //! clock: the caller sends the [`Message`]s, verifies the pieces and stores them.
 
+mod control;
 mod exchange;
 pub mod fuzz;
 mod message;
@@ -12,7 +13,8 @@ mod piece_set;
 mod simulation;
 mod slots;
 
-pub use exchange::{Due, Exchange, INBOUND_MAX, Status};
+pub use control::Control;
+pub use exchange::{Choice, Due, Exchange, INBOUND_MAX, Status, Urgency};
 pub use message::{BLOCK_BYTES_MAX, HEADER_BYTES, Message, MessageError, message_length};
 pub use piece_set::PieceSet;
 pub use slots::{SLOTS_MAX, Slots};

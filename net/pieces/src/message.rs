@@ -58,7 +58,7 @@ pub enum Message {
 /// A message is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an invalid message of type {0}")]
-pub struct MessageError(u8);
+pub struct MessageError(pub(crate) u8);
 
 /// The length of the rest of a message.
 ///

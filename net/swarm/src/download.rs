@@ -71,7 +71,7 @@ pub(crate) struct Download {
     size: u64,
     offset: u64,
     sender: Member,
-    /// The exchange of a large blob. `None` if one member sends the blob or its remaining bytes.
+    /// The exchange of the blob. `None` if one member sends the blob or its remaining bytes.
     pieces: Option<Arc<PieceDownload>>,
     body: Option<ResumedBody<Incoming>>,
     /// Members that failed during this download, until all of them have.

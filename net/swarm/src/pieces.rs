@@ -1,49 +1,44 @@
-//! Large blobs that several members fetch at the same time: each passes on the pieces that it has.
+//! Blobs that several members fetch at the same time: each passes on the pieces that it has.
 //!
-//! [`shared`] has the state of one blob, [`session`] is a connection with another member about it, [`file`] keeps the
-//! pieces that were received, and [`download`] returns them in order. [`first`] brings the first copy from an upstream
-//! registry. The decisions are those of [`dockless_pieces`].
+//! [`shared`] has the state of one blob, and [`session`] is the exchange with another member about it, which [`connect`]
+//! begins on a [`link`]. [`file`] keeps the pieces that were received, and [`download`] returns them in order. [`first`] brings
+//! the first copy from an upstream registry. The decisions are those of [`dockless_pieces`].
 
+mod connect;
 mod download;
 mod file;
 mod first;
+mod link;
 mod session;
 mod shared;
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_pieces::Slots;
-use dockless_runtime::{Runtime, timeout};
-use dockless_transport::{IncomingStream, PeerStream};
+use dockless_runtime::{Lru, Runtime};
 use serde_json::Value;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use self::connect::{INTRODUCED_WITHIN, Links};
 pub(crate) use self::download::PieceDownload;
 use self::shared::SharedBlob;
-use crate::accepted::Accepted;
 use crate::swarm::Running;
 
-/// Blobs from this size on are exchanged in pieces. Smaller ones arrive before an exchange would help.
-pub(crate) const EXCHANGED_BYTES_MIN: u64 = 4 << 20;
+/// Blobs from this size on are exchanged in pieces. For smaller ones, the messages to all neighbours would be a notable part.
+pub(crate) const EXCHANGED_BYTES_MIN: u64 = (64 << 10) + 1;
 
-/// The beginning of a connection for an exchange. HTTP requests never begin like this.
-const INTRODUCTION: &[u8; 9] = b"PIECES/1 ";
+/// How long a node that has received a blob is asked for it before those that had it from the beginning: about as long as these
+/// are busy with the other layers of its image.
+const RELAY_FOR: Duration = Duration::from_secs(60);
 
-/// The option of members that understand which pieces they are asked for.
-const ASKS: &str = "asks";
-
-/// The maximum length of the first line: a digest and the name of a repository.
-const LINE_BYTES_MAX: usize = 512;
-
-/// The time limit for the first line and its answer.
-const INTRODUCED_WITHIN: Duration = Duration::from_secs(10);
+/// The number of such blobs that are remembered.
+const RELAYED_MAX: usize = 1_024;
 
 /// How long the pieces of an interrupted download are kept. Clients try again soon.
 const INTERRUPTED_KEPT: Duration = Duration::from_secs(3600);
@@ -56,7 +51,14 @@ pub(crate) struct Pieces {
     runtime: Runtime,
     directory: PathBuf,
     blobs: Mutex<HashMap<Digest, Weak<SharedBlob>>>,
+    /// Held while a file for pieces is opened, so that two downloads of a blob get the same one.
+    opening: tokio::sync::Mutex<()>,
+    links: Links,
     uploads: Mutex<Uploads>,
+    /// The bytes of all blobs that have arrived.
+    arrived: AtomicU64,
+    /// When the last piece of each blob arrived.
+    relayed: Lru<Digest, Duration>,
     /// Blobs that this node fetches from an upstream registry for other members.
     fetched: Mutex<HashSet<Digest>>,
 }
@@ -78,7 +80,11 @@ impl Pieces {
             runtime,
             directory,
             blobs: Mutex::default(),
+            opening: tokio::sync::Mutex::default(),
+            links: Links::new(),
             uploads: Mutex::default(),
+            arrived: AtomicU64::new(0),
+            relayed: Lru::new(RELAYED_MAX),
             fetched: Mutex::default(),
         })
     }
@@ -149,12 +155,22 @@ impl Pieces {
         }
     }
 
-    /// Starts more uploads while the uplink has free capacity.
+    /// Whether this node has just received a blob.
+    fn is_relay(&self, digest: &Digest) -> bool {
+        self.relayed.get(digest).is_some_and(|at| self.runtime.clock.monotonic() < at + RELAY_FOR)
+    }
+
+    /// Starts more uploads while the uplink has free capacity, each of the blob that needs it most.
     fn send_more(&self) {
-        let blobs: Vec<_> = self.blobs().values().filter_map(Weak::upgrade).collect();
-        for blob in blobs {
-            while self.uploads().has_room(self.runtime.clock.monotonic()) && blob.send_next() {
-                self.uploads().slots.began();
+        let now = self.runtime.clock.monotonic();
+        let mut uploads = self.uploads();
+        while uploads.has_room(now) {
+            let blobs: Vec<_> = self.blobs().values().filter_map(Weak::upgrade).collect();
+            let unconfirmed: usize = blobs.iter().map(|blob| blob.unconfirmed()).sum();
+            let ranked = blobs.iter().filter_map(|blob| Some((blob.rank(now, unconfirmed)?, blob)));
+            let Some((_, first)) = ranked.min_by_key(|(rank, _)| *rank) else { return };
+            if first.send_next() {
+                uploads.slots.began();
             }
         }
     }
@@ -196,49 +212,6 @@ impl Uploads {
 }
 
 impl Running {
-    /// Takes over a connection for an exchange. Returns all others, which are for the HTTP server.
-    pub(crate) async fn accept(self: &Arc<Self>, mut incoming: IncomingStream) -> Option<IncomingStream> {
-        incoming.stream = self.limited(incoming.stream);
-        let mut first = [0; INTRODUCTION.len()];
-        let read = timeout(&*self.runtime.clock, INTRODUCED_WITHIN, incoming.stream.read_exact(&mut first));
-        read.await.ok()?.ok()?;
-        let is_exchange = first == *INTRODUCTION;
-        let unread = if is_exchange { Bytes::new() } else { Bytes::copy_from_slice(&first) };
-        incoming.stream =
-            Box::new(Accepted { unread, stream: incoming.stream, stopping: self.stopping.clone() });
-        if !is_exchange {
-            return Some(incoming);
-        }
-        let running = self.clone();
-        self.runtime.spawn("exchange of pieces", async move {
-            if let Err(error) = running.introduce(incoming.node, incoming.stream).await {
-                tracing::debug!(node = ?incoming.node, %error, "a member does not exchange pieces");
-            }
-        });
-        None
-    }
-
-    /// Answers the first line of another member, and exchanges pieces of the blob that it names.
-    async fn introduce(self: &Arc<Self>, node: NodeId, mut stream: PeerStream) -> io::Result<()> {
-        let line = timeout(&*self.runtime.clock, INTRODUCED_WITHIN, session::read_line(&mut stream)).await;
-        let line = line.map_err(|_| io::Error::from(ErrorKind::TimedOut))??;
-        let mut words = line.split(' ');
-        let digest = words.next().and_then(|word| Digest::parse(word).ok());
-        let repository = words.next().and_then(|word| RepositoryName::parse(word).ok());
-        let knows_asks = words.next() == Some(ASKS);
-        let blob = match digest.zip(repository) {
-            Some((digest, repository)) => self.blob_for(&node, &repository, &digest).await,
-            None => None,
-        };
-        let Some(blob) = blob else { return stream.write_all(b"no\n").await };
-        // Members that do not name the option could not read it in the answer.
-        let option = if knows_asks { format!(" {ASKS}") } else { String::new() };
-        stream.write_all(format!("ok {}{option}\n", blob.size).as_bytes()).await?;
-        stream.flush().await?;
-        blob.exchange_with(self, node, node, (stream, knows_asks)).await;
-        Ok(())
-    }
-
     /// The exchange of a blob that another member may read: a running one, or a new one of a stored blob.
     async fn blob_for(
         self: &Arc<Self>,

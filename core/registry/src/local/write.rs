@@ -1,12 +1,11 @@
 //! Stores blobs and manifests on this node in an order that survives crashes, and enforces immutable tags.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use dockless_meta::command::{Command, PutManifest, TagCondition};
 use dockless_meta::view::View;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_store::{ChainList, UploadId};
+use dockless_store::{UploadId, VerifiedFile};
 use futures_util::future::join;
 
 use super::LocalStorage;
@@ -51,16 +50,15 @@ impl LocalStorage {
     pub(crate) async fn store_file(
         self: &Arc<Self>,
         digest: &Digest,
-        path: PathBuf,
-        list: ChainList,
+        file: VerifiedFile,
         repository: Option<&RepositoryName>,
     ) -> Result<bool, Error> {
         let (this, digest, repository) = (self.clone(), digest.clone(), repository.cloned());
         let work = async move {
             let _bringing = this.file_lock(&digest).read().await;
             this.submit(Command::ExpectBlob { digest: digest.clone() }).await??;
-            let size = list.size();
-            if !this.blobs.take_verified(&digest, &path, list).await? {
+            let size = file.list.size();
+            if !this.blobs.take_verified(&digest, file).await? {
                 return Ok(false);
             }
             this.note_present(&digest);

@@ -13,11 +13,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::Clock;
-use dockless_store::{Blob, BlobRead, BlobStore, Sent, StoreError, UploadId};
+use dockless_store::{Blob, BlobRead, BlobStore, ChainList, Sent, StoreError, UploadId};
 use tokio::sync::watch;
 
 use super::lock;
 use super::lookup::TransferError;
+use crate::source::ArrivingFile;
 
 /// The number of bytes at the end of a blob that are held back until its digest is verified.
 pub(crate) const HELD_BACK_BYTES: u64 = 64 << 10;
@@ -51,6 +52,10 @@ pub(crate) struct Download {
     pub(super) from: Arc<str>,
     /// As in [`StreamedBlob::ahead`](crate::StreamedBlob::ahead).
     ahead: Option<Arc<dyn BlobRead>>,
+    /// As in [`StreamedBlob::file`](crate::StreamedBlob::file).
+    arriving: Option<Weak<dyn ArrivingFile>>,
+    /// Reads that file. It is used until there is an upload.
+    arriving_file: Option<Arc<dyn BlobRead>>,
     /// The file of the upload, if the store has one. Readers that are slower than the source are served from it.
     pub(super) upload_file: OnceLock<Option<Arc<dyn BlobRead>>>,
     blobs: Arc<dyn BlobStore>,
@@ -138,6 +143,7 @@ impl Download {
         source: usize,
         from: Arc<str>,
         ahead: Option<Arc<dyn BlobRead>>,
+        file: Option<&Arc<dyn ArrivingFile>>,
         blobs: Arc<dyn BlobStore>,
         clock: Arc<dyn Clock>,
     ) -> Arc<Self> {
@@ -149,6 +155,8 @@ impl Download {
             source,
             from,
             ahead,
+            arriving: file.map(Arc::downgrade),
+            arriving_file: file.and_then(|file| file.reader()),
             upload_file: OnceLock::new(),
             blobs,
             clock,
@@ -175,6 +183,16 @@ impl Download {
             }
             // An error means that the sender is gone, and this holds it.
             let _ = changed.changed().await;
+        }
+    }
+
+    /// The chain list of the bytes that the store has hashed so far.
+    pub(crate) async fn chain_list(&self, digest: &Digest) -> Result<Option<ChainList>, StoreError> {
+        let Some(upload) = self.state().upload.clone() else { return Ok(None) };
+        match self.blobs.partial_chain_list(&upload, self.size).await {
+            // It has become the blob.
+            Err(StoreError::UploadUnknown) => self.blobs.chain_list(digest).await,
+            list => list,
         }
     }
 
@@ -253,7 +271,11 @@ impl Download {
         let blob = match &state.end {
             Some(end) => end.as_ref().ok()?.clone(),
             None => {
-                Blob::new(state.recent_from.min(self.open_until(&state)), self.upload_file.get()?.clone()?)
+                let file = match state.upload {
+                    Some(_) => self.upload_file.get()?,
+                    None => &self.arriving_file,
+                };
+                Blob::new(state.recent_from.min(self.open_until(&state)), file.clone()?)
             }
         };
         (offset < blob.size).then_some(blob)
@@ -316,6 +338,9 @@ impl BlobRead for Reader {
     async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
         let mut changed = self.0.changed.subscribe();
         let mut ahead = self.0.ahead.as_ref();
+        if let Some(file) = self.0.arriving.as_ref().and_then(Weak::upgrade) {
+            file.awaited();
+        }
         loop {
             changed.mark_unchanged();
             if let Some(blob) = self.0.on_disk(offset) {
@@ -383,7 +408,7 @@ mod tests {
                 resumable: false,
             };
             let upload = blobs.begin(new).await.unwrap();
-            let download = Download::new(size, 0, "peer".into(), None, blobs.clone(), clock);
+            let download = Download::new(size, 0, "peer".into(), None, None, blobs.clone(), clock);
             download.began(&upload);
             let mut writer = blobs.append(&upload, Some(0)).await.unwrap();
             writer.write(bytes.clone()).await.unwrap();

@@ -132,6 +132,9 @@ impl SourceRequest {
         let mut transfer =
             Transfer { arrived, file, ..self.transfer(digest.clone(), true, Some(size), bytes) };
         if stated.is_none() || is_small || downloads.is_suspect(&digest, clock.monotonic()) {
+            if let Some(file) = &transfer.file {
+                file.awaited();
+            }
             let taken = async move {
                 let taken = transfer.run().await;
                 verdict(!matches!(&taken, Err(TransferError::Source(SourceError::Damaged(_)))));
@@ -149,7 +152,8 @@ impl SourceRequest {
             // Another request began a transfer meanwhile.
             return Ok(Arriving::Readable(download));
         }
-        let download = Download::new(size, source, from, ahead, local.blobs.clone(), clock);
+        let download =
+            Download::new(size, source, from, ahead, transfer.file.as_ref(), local.blobs.clone(), clock);
         downloads.add(&repository, &digest, &download);
         transfer.download = Some(download.clone());
         let (runtime, followed) = (local.runtime.clone(), download.clone());

@@ -138,12 +138,12 @@ impl Transfer {
                 self.check_readers(download)?;
             }
         }
-        let Some((path, list)) = file.whole() else { return Ok(None) };
+        let Some(whole) = file.whole() else { return Ok(None) };
         if let Some(download) = &self.download {
             download.verified();
         }
         let link = Some(&self.repository).filter(|_| self.link);
-        if !self.local.store_file(&self.digest, path, list, link).await? {
+        if !self.local.store_file(&self.digest, whole, link).await? {
             return Ok(None);
         }
         file.taken();

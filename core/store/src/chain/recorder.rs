@@ -46,6 +46,13 @@ impl ChainRecorder {
         ChainList::new(size, self.states)
     }
 
+    /// The beginning of the list of a blob that will have `size` bytes, at least as many as so far.
+    pub(crate) fn beginning(mut self, size: u64) -> ChainList {
+        self.thin(piece_bytes(size));
+        self.states.truncate(usize::try_from(size.saturating_sub(1) / self.interval).unwrap_or(usize::MAX));
+        ChainList::partial(size, self.states)
+    }
+
     fn thin(&mut self, interval: u64) {
         if interval <= self.interval {
             return;

@@ -135,3 +135,19 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn the_list_so_far_is_the_beginning_of_the_whole_one() {
+    // Its pieces are longer than those of its first half would be.
+    let size = 256 * PIECE_BYTES_MIN;
+    let (mut progress, mut beginnings) = (Progress::new(None), Vec::new());
+    for part in 0..=u8::MAX {
+        progress.update(&vec![part; usize::try_from(PIECE_BYTES_MIN).unwrap()], |_| {});
+        beginnings.push(progress.partial_chain(size).unwrap());
+    }
+    let whole = progress.chain().unwrap();
+    for (parts, beginning) in (1..).zip(beginnings) {
+        assert_eq!(beginning.states(), &whole.states()[..(parts / 2).min(127)], "{parts}");
+    }
+    assert_eq!(progress.partial_chain(size - 1), None);
+}

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use bytes::Bytes;
-use dockless_oci::digest::{Algorithm, Digest, Hasher};
+use dockless_oci::digest::{Algorithm, Digest};
 use dockless_runtime::disk::write_all_at;
 use dockless_runtime::{OpenMode, Stat};
 
@@ -14,6 +14,7 @@ use super::blobs::files::BlobFiles;
 use super::context::Context;
 use super::prepare::Shards;
 use super::reading::each_chunk;
+use crate::blob_store::VerifiedFile;
 use crate::chain::ChainList;
 use crate::error::StoreError;
 use crate::progress::Progress;
@@ -75,14 +76,16 @@ impl FilesystemStore {
     pub(super) async fn take_verified_file(
         &self,
         digest: &Digest,
-        path: &Path,
-        list: ChainList,
+        file: VerifiedFile,
     ) -> Result<bool, StoreError> {
+        let VerifiedFile { path, identity, list } = file;
+        if identity.size != list.size() {
+            return Ok(false);
+        }
         let id = UploadId::random(&*self.context.runtime.entropy);
         let waiting = self.context.layout.incoming_files().join(id.as_str());
-        let (context, from, to) = (self.context.clone(), path.to_owned(), waiting.clone());
-        let (size, expected) = (list.size(), digest.clone());
-        let fetch = move || fetch(&context, &from, &to, size, &expected);
+        let (context, to) = (self.context.clone(), waiting.clone());
+        let fetch = move || fetch(&context, &path, &to, identity);
         if !self.context.runtime.blocking("fetch a verified file", fetch).await?? {
             return Ok(false);
         }
@@ -101,27 +104,19 @@ impl FilesystemStore {
     }
 }
 
-/// Syncs a file of `size` bytes, hashes it and moves it; `false` if it cannot be taken. The old name is durably gone before
+/// Syncs and moves a file that still has its `identity`; `false` if it cannot be taken. The old name is durably gone before
 /// the file becomes a blob: whoever opened it by that name again would write to the blob.
-fn fetch(context: &Context, from: &Path, to: &Path, size: u64, digest: &Digest) -> io::Result<bool> {
+fn fetch(context: &Context, from: &Path, to: &Path, identity: Stat) -> io::Result<bool> {
     let disk = context.disk();
     let file = match disk.open(from, OpenMode::ReadWrite) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
         file => file?,
     };
-    if file.stat()?.size != size {
-        return Ok(false);
-    }
     if let Err(error) = file.sync_data() {
         // Its bytes on the disk are unknown, although the right ones can still be read.
         return disk.remove(from).and(Err(error));
     }
-    let mut hasher = Hasher::new(digest.algorithm());
-    each_chunk(&*file, 0, size, |bytes| {
-        hasher.update(bytes);
-        Ok(())
-    })?;
-    if hasher.finish() != *digest {
+    if file.stat()? != identity {
         return Ok(false);
     }
     match disk.rename(from, to) {

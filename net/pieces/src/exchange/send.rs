@@ -58,6 +58,28 @@ struct Load {
     inbound: usize,
 }
 
+/// The piece that an exchange would send next.
+#[derive(Clone, Copy, Debug)]
+pub struct Choice<P> {
+    /// The receiver.
+    pub to: P,
+    /// The piece.
+    pub piece: usize,
+    /// Decides between the choices of several blobs.
+    pub urgency: Urgency,
+}
+
+/// The rank of a piece among those of other blobs. Fields are compared in order, and the lowest is sent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Urgency {
+    /// Others can send it as well: a source has sent it before, or the receiver asked another node.
+    is_dispensable: bool,
+    /// No client of the receiver waits for the blob.
+    is_background: bool,
+    /// The pieces that the receiver lacks. A client asks for its next layer when one is complete.
+    missing: usize,
+}
+
 impl<P: Copy + Ord> Exchange<P> {
     /// Records which pieces a neighbour asks this node for. Returns `false`, and ignores it, if it is about another number of
     /// pieces, or if the neighbour has no status yet.
@@ -72,14 +94,38 @@ impl<P: Copy + Ord> Exchange<P> {
         self.neighbours.values().filter(|other| !other.status.lacks.is_empty()).count() == 1
     }
 
+    /// The pieces that were sent and are not confirmed.
+    #[must_use]
+    pub fn unconfirmed(&self) -> usize {
+        self.neighbours.values().map(|neighbour| neighbour.unconfirmed).sum()
+    }
+
+    /// Records the same number for all exchanges of this node together, since they share its link.
+    pub fn set_unconfirmed_in_all(&mut self, all: usize) {
+        self.unconfirmed_elsewhere = all.saturating_sub(self.unconfirmed());
+    }
+
     /// Whether messages are quick compared with pieces.
     pub(super) fn has_low_latency(&self) -> bool {
-        let unconfirmed: usize = self.neighbours.values().map(|neighbour| neighbour.unconfirmed).sum();
-        unconfirmed <= LOW_LATENCY_UNCONFIRMED_MAX
+        self.unconfirmed() + self.unconfirmed_elsewhere <= LOW_LATENCY_UNCONFIRMED_MAX
     }
 
     /// Chooses the next piece to send, and to whom. The caller must then send it and call [`Exchange::confirmed`].
     pub fn choose(&mut self) -> Option<(P, usize)> {
+        let Choice { to, piece, .. } = self.propose()?;
+        self.sent[piece] = self.sent[piece].saturating_add(1);
+        if let Some(neighbour) = self.neighbours.get_mut(&to) {
+            neighbour.sent += 1;
+            neighbour.unconfirmed += 1;
+            neighbour.on_way.insert(piece);
+            neighbour.status.lacks.remove(piece);
+            neighbour.status.inbound += 1;
+        }
+        Some((to, piece))
+    }
+
+    /// What [`Exchange::choose`] would choose, or an equal piece.
+    pub fn propose(&mut self) -> Option<Choice<P>> {
         let waiting = |neighbour: &Neighbour| {
             neighbour.unconfirmed < UNCONFIRMED_MAX && neighbour.status.inbound < INBOUND_MAX
         };
@@ -125,16 +171,14 @@ impl<P: Copy + Ord> Exchange<P> {
                 }
             }
         }
-        let (_, to, piece) = best?;
-        self.sent[piece] = self.sent[piece].saturating_add(1);
-        if let Some(neighbour) = self.neighbours.get_mut(&to) {
-            neighbour.sent += 1;
-            neighbour.unconfirmed += 1;
-            neighbour.on_way.insert(piece);
-            neighbour.status.lacks.remove(piece);
-            neighbour.status.inbound += 1;
-        }
-        Some((to, piece))
+        let (rank, to, piece) = best?;
+        let status = &self.neighbours.get(&to)?.status;
+        let urgency = Urgency {
+            is_dispensable: rank.is_unrequested || self.is_source && rank.times_sent > 0,
+            is_background: status.next >= self.have.length(),
+            missing: status.lacks.count(),
+        };
+        Some(Choice { to, piece, urgency })
     }
 
     /// All bytes of a piece were written, and another one may follow before it is confirmed.

@@ -250,3 +250,31 @@ fn a_piece_comes_from_one_neighbour_at_a_time() {
     exchange.arrived(3);
     assert!(!exchange.begun('b', 3) && exchange.have().contains(3) && !exchange.is_complete());
 }
+
+/// A source of `pieces` with two neighbours that lack all of them, and whose clients wait for piece `next`.
+fn source_of(pieces: usize, next: usize) -> Exchange<u8> {
+    let mut source = Exchange::new(PieceSet::full(pieces), 1);
+    for neighbour in 0..2 {
+        source.on_status(neighbour, Status { lacks: PieceSet::full(pieces), inbound: 0, next });
+    }
+    source
+}
+
+#[test]
+fn a_source_sends_awaited_blobs_then_replicas_then_repetitions() {
+    let mut repeating = source_of(1, 0);
+    repeating.choose().unwrap();
+    let in_order = [source_of(2, 0), source_of(100, 0), source_of(1, 1), repeating];
+    let urgencies = in_order.map(|mut source| source.propose().unwrap().urgency);
+    assert!(urgencies.is_sorted_by(|one, other| one < other), "{urgencies:?}");
+}
+
+#[test]
+fn a_member_that_has_just_received_a_blob_is_asked_instead_of_its_source() {
+    let mut node = Exchange::new(PieceSet::empty(8), 1);
+    node.add_relay(2);
+    for neighbour in [1_u8, 2, 3] {
+        node.on_status(neighbour, Status { lacks: PieceSet::empty(8), inbound: 0, next: 0 });
+    }
+    assert_eq!([1, 2, 3].map(|neighbour| node.asks(neighbour).count()), [0, 8, 0]);
+}

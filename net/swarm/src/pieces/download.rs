@@ -1,7 +1,6 @@
 //! Receives a blob in pieces and returns its bytes in order.
 
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,14 +11,13 @@ use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::ArrivingFile;
 use dockless_runtime::timeout;
-use dockless_store::{BlobRead, ChainList, READ_BYTES_MAX, StoreError};
-use dockless_transport::{Member, PeerStream};
-use tokio::io::AsyncWriteExt as _;
+use dockless_store::{BlobRead, READ_BYTES_MAX, StoreError, VerifiedFile};
+use dockless_transport::Member;
+use tokio::sync::watch;
 
+use super::connect::WITHOUT_LINK_BYTES_MIN;
 use super::file::PieceFile;
-use super::session::read_line;
 use super::shared::SharedBlob;
-use super::{ASKS, INTRODUCED_WITHIN, INTRODUCTION};
 use crate::swarm::Running;
 
 /// The number of members to connect to. More would not make an exchange faster.
@@ -43,8 +41,12 @@ const AGAIN_AFTER: Duration = Duration::from_millis(200);
 pub(crate) struct PieceDownload {
     running: Arc<Running>,
     blob: Arc<SharedBlob>,
-    /// The members to connect to.
+    /// The members to connect to. The last one is known to have the blob.
     nodes: Vec<NodeId>,
+    /// Whether it has connected. It does so when bytes are wanted, and not for a request that only needs the size.
+    has_begun: AtomicBool,
+    /// Whether the member that has the blob does not exchange it, for example because only its engine has it.
+    is_refused: Arc<AtomicBool>,
     /// When it began, and the number of bytes that had arrived by then.
     began: (Duration, u64),
     /// Whether the missing pieces did not arrive.
@@ -65,7 +67,11 @@ impl PieceDownload {
             return Err(ErrorKind::StorageFull.into());
         }
         let directory = running.pieces.directory.clone();
+        let opening = running.pieces.opening.lock().await;
         let blob = match running.pieces.find(digest) {
+            Some(blob) if blob.size != size => {
+                return Err(io::Error::other("it is exchanged with another size"));
+            }
             Some(blob) => blob,
             None => {
                 let file = PieceFile::open(&running.runtime, directory, digest, size).await?;
@@ -81,28 +87,32 @@ impl PieceDownload {
                 blob
             }
         };
+        drop(opening);
         let mut members = running.exchange_partners(repository).await;
         // Only one connection leads into another zone.
         members.retain(|member| member.node != holder.node && running.is_near(member));
         members.truncate(NEIGHBOURS - 1);
         let nodes: Vec<NodeId> = members.iter().chain([holder]).map(|member| member.node).collect();
         let began = (running.runtime.clock.monotonic(), blob.arrived_bytes().load(Ordering::Relaxed));
-        let download =
-            Self { running: running.clone(), blob, nodes, began, has_failed: AtomicBool::new(false) };
-        download.connect();
-        Ok(download)
+        blob.begin_download();
+        let (has_begun, is_refused, has_failed) = Default::default();
+        Ok(Self { running: running.clone(), blob, nodes, has_begun, is_refused, began, has_failed })
     }
 
     /// Opens a connection to every member without one.
     fn connect(&self) {
         for node in self.nodes.iter().copied().filter(|node| self.blob.begin_opening(*node)) {
             let (running, blob) = (self.running.clone(), self.blob.clone());
+            let is_refused = (self.nodes.last() == Some(&node)).then(|| self.is_refused.clone());
             self.running.runtime.spawn("exchange of pieces", async move {
-                let opened = open(&running, &blob, &node).await;
+                let opened = running.open_exchange(&blob, &node).await;
+                if let Some(is_refused) = is_refused {
+                    is_refused.store(matches!(opened, Ok(None)), Ordering::Relaxed);
+                }
                 match opened {
-                    Ok(stream) => {
+                    Ok(Some(neighbour)) => {
                         let own = running.discovery.id();
-                        let exchange = blob.exchange_with(&running, node, own, stream);
+                        let exchange = blob.exchange_with(&running, node, own, neighbour);
                         // The exchange begins when it is first polled.
                         let mut exchange = std::pin::pin!(exchange);
                         let begun = futures_util::poll!(&mut exchange);
@@ -111,8 +121,8 @@ impl PieceDownload {
                             exchange.await;
                         }
                     }
-                    Err(error) => {
-                        tracing::debug!(digest = %blob.digest, ?node, %error, "a member has no pieces");
+                    failed => {
+                        tracing::debug!(digest = %blob.digest, ?node, error = ?failed.err(), "a member has no pieces");
                         blob.end_opening(&node);
                         blob.notify();
                     }
@@ -165,8 +175,14 @@ impl PieceDownload {
             if self.has_failed.load(Ordering::Relaxed) {
                 return false;
             }
+            if !self.has_begun.swap(true, Ordering::Relaxed) {
+                self.connect();
+            }
+            if self.needs_http() {
+                break;
+            }
             let clock = &*self.running.runtime.clock;
-            if self.blob.connections() == 0 && !self.blob.is_opening() {
+            if self.is_alone() {
                 if attempts == ATTEMPTS_MAX {
                     break;
                 }
@@ -179,27 +195,59 @@ impl PieceDownload {
                 }
                 continue;
             }
-            let before = self.blob.arrived_bytes().load(Ordering::Relaxed);
-            let mut changed = timeout(clock, ASKED_WITHIN, changes.changed()).await;
-            if changed.is_err() {
-                if !self.is_steady(before, ASKED_WITHIN) {
-                    // Before the first bytes, members are busy with others, or have no pieces yet.
-                    if before > self.began.1 {
-                        self.blob.ask_all();
-                    }
-                    // Members that had no pieces before may have some now.
-                    self.connect();
-                }
-                changed = timeout(clock, PROGRESS_WITHIN - ASKED_WITHIN, changes.changed()).await;
-            }
-            match changed {
-                Ok(Ok(())) => {}
-                Err(_) if self.is_steady(before, PROGRESS_WITHIN) => {}
-                _ => break,
+            if !self.progresses(offset, &mut changes).await {
+                break;
             }
         }
         self.has_failed.store(true, Ordering::Relaxed);
         false
+    }
+
+    fn is_alone(&self) -> bool {
+        self.blob.connections() == 0 && !self.blob.is_opening()
+    }
+
+    /// Whether the holder refuses to exchange a small blob. Others may have pieces, but it arrives before they could say so.
+    fn needs_http(&self) -> bool {
+        self.is_refused.load(Ordering::Relaxed) && self.blob.size < WITHOUT_LINK_BYTES_MIN
+    }
+
+    /// Waits for the next piece, and asks for more the longer that takes. Returns `false` if the exchange stands still.
+    async fn progresses(&self, offset: u64, changes: &mut watch::Receiver<u64>) -> bool {
+        let own = || self.blob.arrived_bytes().load(Ordering::Relaxed);
+        let of_others = || self.running.pieces.arrived.load(Ordering::Relaxed).wrapping_sub(own());
+        let (before, pieces, mut waited) = (own(), self.blob.held_pieces(), Duration::ZERO);
+        // Members that come, go and refuse are no progress.
+        let has_news = || {
+            self.blob.held_pieces() != pieces || self.blob.has(offset) || self.is_alone() || self.needs_http()
+        };
+        while waited < PROGRESS_WITHIN {
+            let others_before = of_others();
+            let news = async {
+                while !has_news() {
+                    changes.changed().await.ok()?;
+                }
+                Some(())
+            };
+            if let Ok(news) = timeout(&*self.running.runtime.clock, ASKED_WITHIN, news).await {
+                return news.is_some();
+            }
+            waited += ASKED_WITHIN;
+            if self.is_steady(before, waited) {
+                continue;
+            }
+            if self.is_refused.load(Ordering::Relaxed) && own() == self.began.1 {
+                return false;
+            }
+            // Before the first bytes, members are busy with others, or have no pieces yet. While other blobs arrive, this
+            // one probably waits for its turn.
+            if before > self.began.1 && (of_others() == others_before || waited > PROGRESS_WITHIN / 2) {
+                self.blob.ask_all();
+            }
+            // Members that had no pieces before may have some now.
+            self.connect();
+        }
+        self.is_steady(before, waited)
     }
 }
 
@@ -209,7 +257,15 @@ impl ArrivingFile for PieceDownload {
         self.has(held).await.then(|| self.blob.held())
     }
 
-    fn whole(&self) -> Option<(PathBuf, ChainList)> {
+    fn reader(&self) -> Option<Arc<dyn BlobRead>> {
+        self.blob.reader()
+    }
+
+    fn awaited(&self) {
+        self.blob.awaited();
+    }
+
+    fn whole(&self) -> Option<VerifiedFile> {
         self.blob.whole()
     }
 
@@ -225,11 +281,8 @@ fn is_steady((latest, within): (u64, Duration), (all, passed): (u64, Duration)) 
 }
 
 impl Drop for PieceDownload {
-    /// Ends an unfinished exchange. A finished one goes on until the other members have everything.
     fn drop(&mut self) {
-        if !self.blob.is_complete() {
-            self.blob.close();
-        }
+        self.blob.end_download();
     }
 }
 
@@ -252,32 +305,12 @@ impl BlobRead for Ahead {
         while !blob.has(offset) {
             blob.want(offset);
             let changed = timeout(&*self.running.runtime.clock, PROGRESS_WITHIN, changes.changed()).await;
-            if !matches!(changed, Ok(Ok(()))) || blob.connections() == 0 {
+            if !matches!(changed, Ok(Ok(()))) || blob.connections() == 0 && !blob.is_opening() {
                 return Err(ended());
             }
         }
         Ok(blob.read(offset, max).await?)
     }
-}
-
-/// Connects to a member that has the blob or is fetching it. Also returns whether it understands which pieces it is asked
-/// for.
-async fn open(running: &Running, blob: &SharedBlob, node: &NodeId) -> io::Result<(PeerStream, bool)> {
-    let introduce = async {
-        let mut stream = running.limited(running.discovery.connect(node).await?);
-        stream.write_all(INTRODUCTION).await?;
-        stream.write_all(format!("{} {} {ASKS}\n", blob.digest, blob.repository).as_bytes()).await?;
-        stream.flush().await?;
-        let answer = read_line(&mut stream).await?;
-        let mut words = answer.strip_prefix("ok ").unwrap_or_default().split(' ');
-        let size = words.next().and_then(|size| size.parse::<u64>().ok());
-        if size == Some(blob.size) {
-            Ok((stream, words.next() == Some(ASKS)))
-        } else {
-            Err(io::Error::new(ErrorKind::NotFound, answer))
-        }
-    };
-    timeout(&*running.runtime.clock, INTRODUCED_WITHIN, introduce).await.map_err(|_| ErrorKind::TimedOut)?
 }
 
 #[cfg(test)]

@@ -2,14 +2,16 @@
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dockless_oci::Digest;
-use dockless_runtime::disk::{read_exact_at, write_all_at};
-use dockless_runtime::{DiskFile, OpenMode, Runtime};
-use dockless_store::piece_bytes;
+use dockless_runtime::disk::write_all_at;
+use dockless_runtime::{DiskFile, OpenMode, Runtime, Stat};
+use dockless_store::{BlobRead, UploadReader, piece_bytes};
+
+use crate::lock;
 
 /// A sparse file. It stays on the disk while pieces are missing, so that a later download can go on with it.
 pub(super) struct PieceFile {
@@ -19,6 +21,14 @@ pub(super) struct PieceFile {
     piece_bytes: u64,
     /// Whether another download, or the store, needs it.
     is_needed: AtomicBool,
+    writes: Mutex<Writes>,
+}
+
+struct Writes {
+    /// The metadata after the last write; `None` once something else has changed the file.
+    identity: Option<Stat>,
+    /// Whether the file is complete, and is not written any more.
+    is_sealed: bool,
 }
 
 impl PieceFile {
@@ -40,14 +50,15 @@ impl PieceFile {
                 }
                 file => file?,
             };
-            let length = file.stat()?.size;
-            Ok::<_, io::Error>((file, length))
+            let identity = file.stat()?;
+            Ok::<_, io::Error>((file, identity))
         };
-        let (file, length) =
+        let (file, identity) =
             runtime.blocking("open a file for pieces", open).await.map_err(io::Error::other)??;
         let is_needed = AtomicBool::new(true);
         let piece_bytes = piece_bytes(size);
-        Ok((Self { runtime: runtime.clone(), path, file, piece_bytes, is_needed }, length))
+        let writes = Mutex::new(Writes { identity: Some(identity), is_sealed: false });
+        Ok((Self { runtime: runtime.clone(), path, file, piece_bytes, is_needed, writes }, identity.size))
     }
 
     /// No later download needs the file.
@@ -70,22 +81,33 @@ impl PieceFile {
         &self.runtime
     }
 
-    /// Writes a piece.
-    pub(super) async fn write(&self, piece: usize, bytes: Bytes) -> io::Result<()> {
-        let (file, offset) = (self.file.clone(), piece as u64 * self.piece_bytes);
-        let write = move || write_all_at(&*file, &bytes, offset);
-        self.runtime.blocking("write a piece", write).await.map_err(io::Error::other)?
+    /// Writes a verified piece. Blocks.
+    pub(super) fn write(&self, piece: usize, bytes: &[u8]) -> io::Result<()> {
+        let mut writes = lock(&self.writes);
+        if writes.is_sealed {
+            return Ok(());
+        }
+        let is_unchanged = writes.identity.take() == Some(self.file.stat()?);
+        write_all_at(&*self.file, bytes, piece as u64 * self.piece_bytes)?;
+        writes.identity = Some(self.file.stat()?).filter(|_| is_unchanged);
+        Ok(())
+    }
+
+    /// Ends the writes to a complete file. Returns its metadata, unless something else has changed it.
+    pub(super) fn seal(&self) -> Option<Stat> {
+        let mut writes = lock(&self.writes);
+        writes.is_sealed = true;
+        writes.identity
+    }
+
+    /// Reads ranges that were written before, also after this is dropped.
+    pub(super) fn reader(&self) -> Arc<dyn BlobRead> {
+        Arc::new(UploadReader { runtime: self.runtime.clone(), file: self.file.clone() })
     }
 
     /// Reads a range that was written before.
     pub(super) async fn read(&self, offset: u64, length: usize) -> io::Result<Bytes> {
-        let file = self.file.clone();
-        let read = move || {
-            let mut bytes = vec![0; length];
-            read_exact_at(&*file, &mut bytes, offset)?;
-            Ok(bytes.into())
-        };
-        self.runtime.blocking("read a piece", read).await.map_err(io::Error::other)?
+        self.reader().read(offset, length).await.map_err(io::Error::other)
     }
 }
 
@@ -101,5 +123,31 @@ impl Drop for PieceFile {
             }
         };
         self.runtime.spawn.spawn_blocking("remove a file of pieces", Box::new(remove));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dockless_runtime::simulation::Simulation;
+
+    use super::*;
+
+    #[test]
+    fn a_file_that_something_else_has_changed_proves_nothing() {
+        for is_changed in [false, true] {
+            let simulation = Simulation::new(1);
+            let (runtime, digest) = (simulation.runtime(), Digest::sha256(b"blob"));
+            let opened = PieceFile::open(&runtime, PathBuf::from("pieces"), &digest, 1 << 20);
+            let (file, _) = simulation.block_on(opened).unwrap();
+            file.write(0, b"first").unwrap();
+            if is_changed {
+                let other = runtime.disk.open(file.path(), OpenMode::ReadWrite).unwrap();
+                write_all_at(&*other, b"F", 0).unwrap();
+            }
+            (1..3).for_each(|piece| file.write(piece, b"more").unwrap());
+            let sealed = file.seal();
+            file.write(3, b"late").unwrap();
+            assert_eq!(sealed, runtime.disk.stat(file.path()).ok().filter(|_| !is_changed));
+        }
     }
 }

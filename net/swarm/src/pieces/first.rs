@@ -5,10 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_oci::digest::Sha256State;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::{Error, RequestContext};
-use dockless_store::READ_BYTES_MAX;
 use dockless_transport::Member;
 use http::Method;
 
@@ -129,7 +127,7 @@ impl Running {
             let clock = &self.runtime.clock;
             let until = clock.monotonic() + BEGUN_WITHIN;
             // What comes from another member is offered by its own exchange.
-            while clock.monotonic() < until && self.pieces.find(digest).is_none() {
+            while clock.monotonic() < until && self.pieces.find(digest).is_none() && !self.has_blob(digest) {
                 if let Some(blob) = self.registry.arriving_blob(repository, digest) {
                     let arriving = blob.clone();
                     let shared = SharedBlob::arriving(self.seed(), digest.clone(), repository.clone(), blob);
@@ -143,23 +141,26 @@ impl Running {
         fetched
     }
 
-    /// Offers the pieces of a blob as they arrive.
+    /// Offers the pieces of a blob as they arrive, with the states that the store records while it hashes them.
     async fn follow(&self, shared: &SharedBlob, arriving: &dockless_store::Blob) {
-        let (mut hash, mut offset) = (Sha256State::new(), 0);
-        for piece in 0..shared.pieces() {
-            let end = offset + shared.length_of(piece) as u64;
-            while offset < end {
-                let wanted = usize::try_from(end - offset).unwrap_or(usize::MAX).min(READ_BYTES_MAX);
-                match arriving.read(offset, wanted).await {
-                    Ok(bytes) if !bytes.is_empty() => {
-                        hash.update(&bytes);
-                        offset += bytes.len() as u64;
-                    }
-                    _ => return shared.close(),
-                }
+        let (last, mut end, mut offered) = (shared.pieces() - 1, 0, 0);
+        for piece in 0..=last {
+            end += shared.length_of(piece) as u64;
+            // The last byte of the blob can be read once its digest is verified.
+            if arriving.read(end - 1, 1).await.is_err() {
+                return shared.close();
             }
-            shared.grew(piece, if piece + 1 < shared.pieces() { hash.chaining_value() } else { None });
+            let list = self.registry.arriving_chain_list(&shared.repository, &shared.digest).await;
+            for state in list.iter().flat_map(|list| list.states()).take(piece + 1).skip(offered) {
+                shared.grew(offered, Some(*state));
+                offered += 1;
+            }
             self.pieces.send_more();
         }
+        if offered < last {
+            return shared.close();
+        }
+        shared.grew(last, None);
+        self.pieces.send_more();
     }
 }

@@ -1,4 +1,4 @@
-//! A connection on which two members exchange pieces of a blob.
+//! The exchange of a blob with one other member.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -8,15 +8,13 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dockless_meta::NodeId;
-use dockless_pieces::{BLOCK_BYTES_MAX, HEADER_BYTES, Message, message_length};
+use dockless_pieces::{BLOCK_BYTES_MAX, Control, HEADER_BYTES, Message};
 use dockless_runtime::timeout;
 use dockless_store::piece_bytes;
-use dockless_transport::PeerStream;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 
-use super::LINE_BYTES_MAX;
-use super::shared::{Command, SharedBlob};
+use super::link::{Input, Output};
+use super::shared::{Abilities, Command, SharedBlob};
 use crate::swarm::Running;
 
 /// How long a member may pause in the middle of a piece.
@@ -30,7 +28,13 @@ const CONFIRMED_WITHIN: Duration = Duration::from_secs(60);
 const UNWANTED_PIECES_MAX: usize = 4;
 
 /// The bytes of a piece that are written at once, with the messages before them. TLS encrypts 64 KiB at a time.
-const SENT_BYTES: usize = BLOCK_BYTES_MAX - HEADER_BYTES;
+const SENT_BYTES: usize = BLOCK_BYTES_MAX - HEADER_BYTES - Control::CHANNEL_BYTES;
+
+/// Another member that has agreed to an exchange.
+pub(super) struct Neighbour {
+    pub(super) ends: (Input, Output),
+    pub(super) abilities: Abilities,
+}
 
 /// One end of a connection.
 struct Connection {
@@ -64,16 +68,15 @@ impl From<io::Error> for End {
 }
 
 impl SharedBlob {
-    /// Exchanges pieces with another member until the connection ends. `knows_asks`: whether it understands which pieces it is
-    /// asked for.
+    /// Exchanges pieces with another member until the connection ends.
     pub(super) async fn exchange_with(
         self: &Arc<Self>,
         running: &Arc<Running>,
         node: NodeId,
         initiator: NodeId,
-        (stream, knows_asks): (PeerStream, bool),
+        Neighbour { ends: (read, write), abilities }: Neighbour,
     ) {
-        let Some((commands, received, replaced)) = self.join(node, initiator, knows_asks) else { return };
+        let Some((commands, received, replaced)) = self.join(node, initiator, abilities) else { return };
         (0..replaced).for_each(|_| running.pieces.upload_ended());
         let connection = Connection {
             running: running.clone(),
@@ -82,7 +85,6 @@ impl SharedBlob {
             commands: commands.clone(),
             current: Mutex::default(),
         };
-        let (read, write) = tokio::io::split(stream);
         let end = tokio::select! {
             end = connection.receive(read) => end,
             end = connection.transmit(write, received) => end.map_err(End::Closed),
@@ -103,7 +105,7 @@ impl SharedBlob {
 
 impl Connection {
     /// Handles the messages of the other member.
-    async fn receive(&self, mut read: ReadHalf<PeerStream>) -> Result<(), End> {
+    async fn receive(&self, mut read: Input) -> Result<(), End> {
         let pieces = self.blob.pieces();
         let mut arriving: Option<(usize, BytesMut)> = None;
         let (mut wanted, mut unwanted) = (0, 0);
@@ -154,6 +156,7 @@ impl Connection {
                     }
                     bytes.extend_from_slice(&block);
                     self.blob.arrived_bytes().fetch_add(block.len() as u64, Ordering::Relaxed);
+                    self.running.pieces.arrived.fetch_add(block.len() as u64, Ordering::Relaxed);
                     if bytes.len() == length {
                         let bytes = std::mem::take(bytes).freeze();
                         arriving = None;
@@ -162,6 +165,8 @@ impl Connection {
                             return Err(End::Lied);
                         }
                         wanted += length;
+                        let now = self.running.runtime.clock.monotonic();
+                        self.running.pieces.relayed.insert(self.blob.digest.clone(), now);
                         self.running.received_from(&self.node, length as u64);
                         self.blob.count_received(self.node, length);
                         self.running.pieces.send_more();
@@ -213,11 +218,7 @@ impl Connection {
     }
 
     /// Sends messages and pieces.
-    async fn transmit(
-        &self,
-        mut write: WriteHalf<PeerStream>,
-        mut commands: mpsc::Receiver<Command>,
-    ) -> io::Result<()> {
+    async fn transmit(&self, mut write: Output, mut commands: mpsc::Receiver<Command>) -> io::Result<()> {
         let mut waiting = Waiting::default();
         loop {
             if waiting.pieces.is_empty() {
@@ -236,8 +237,7 @@ impl Connection {
                 }
                 self.running.pieces.send_more();
             }
-            waiting.write(&mut write).await?;
-            write.flush().await?;
+            write.write(&mut waiting.bytes).await?;
         }
     }
 
@@ -258,7 +258,7 @@ impl Connection {
     async fn send(
         &self,
         piece: usize,
-        write: &mut WriteHalf<PeerStream>,
+        write: &mut Output,
         commands: &mut mpsc::Receiver<Command>,
         waiting: &mut Waiting,
     ) -> io::Result<()> {
@@ -272,7 +272,7 @@ impl Connection {
                 return Ok(());
             }
             if waiting.bytes.len() > SENT_BYTES / 2 {
-                waiting.write(write).await?;
+                write.write(&mut waiting.bytes).await?;
             }
             if read.is_empty() {
                 read = self.blob.read(start + offset as u64, length - offset).await?;
@@ -281,7 +281,7 @@ impl Connection {
             waiting.bytes.extend_from_slice(&Message::block_header(block.len()));
             waiting.bytes.extend_from_slice(&block);
             // A member that does not read must not keep a slot for uploads.
-            self.within(STALL_MAX, waiting.write(write)).await?;
+            self.within(STALL_MAX, write.write(&mut waiting.bytes)).await?;
             offset += block.len();
             self.running.pieces.sent(block.len());
             self.blob.count_sent(self.node, block.len());
@@ -315,35 +315,9 @@ impl Waiting {
     fn add(&mut self, message: &Message) {
         self.bytes.extend_from_slice(&message.encode());
     }
-
-    async fn write(&mut self, write: &mut WriteHalf<PeerStream>) -> io::Result<()> {
-        write.write_all(&self.bytes).await?;
-        self.bytes.clear();
-        // A list can be large.
-        self.bytes.shrink_to(BLOCK_BYTES_MAX);
-        Ok(())
-    }
 }
 
-async fn read_message(read: &mut ReadHalf<PeerStream>, pieces: usize) -> io::Result<Message> {
-    let mut header = [0; HEADER_BYTES];
-    read.read_exact(&mut header).await?;
-    let length = message_length(header).map_err(io::Error::other)?;
-    let mut rest = Vec::with_capacity(length);
-    if read.take(length as u64).read_to_end(&mut rest).await? < length {
-        return Err(ErrorKind::UnexpectedEof.into());
-    }
-    Message::decode(header[0], Bytes::from(rest), pieces).map_err(io::Error::other)
-}
-
-/// Reads a line of text, byte by byte, so that nothing behind it is consumed.
-pub(super) async fn read_line(stream: &mut PeerStream) -> io::Result<String> {
-    let mut line = Vec::new();
-    loop {
-        match stream.read_u8().await? {
-            b'\n' => return String::from_utf8(line).map_err(|_| ErrorKind::InvalidData.into()),
-            _ if line.len() == LINE_BYTES_MAX => return Err(ErrorKind::InvalidData.into()),
-            byte => line.push(byte),
-        }
-    }
+async fn read_message(read: &mut Input, pieces: usize) -> io::Result<Message> {
+    let (kind, rest) = read.next().await?;
+    Message::decode(kind, rest, pieces).map_err(io::Error::other)
 }

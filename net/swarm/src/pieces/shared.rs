@@ -2,17 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
-use std::path::PathBuf;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_pieces::{Due, Exchange, Message, PieceSet, Status};
+use dockless_pieces::{Due, Exchange, Message, PieceSet, Status, Urgency};
 use dockless_runtime::timeout;
-use dockless_store::{Blob, ChainList, READ_BYTES_MAX, piece_bytes, piece_length};
+use dockless_store::{Blob, BlobRead, ChainList, READ_BYTES_MAX, VerifiedFile, piece_bytes, piece_length};
 use serde_json::{Map, Value, json};
 use tokio::sync::{mpsc, watch};
 
@@ -24,6 +23,20 @@ const COMMANDS_MAX: usize = 1_024;
 /// How long a piece waits for a list to verify it with.
 const LISTED_WITHIN: Duration = Duration::from_secs(10);
 
+/// A blob whose pieces have given way to others for this long sends the next one, so that no transfer stands still.
+const PASSED_OVER_MAX: Duration = Duration::from_secs(1);
+
+/// What another member understands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Abilities {
+    /// It may send any piece that is missing.
+    Basic,
+    /// It understands which pieces it is asked for.
+    Asks,
+    /// It always says what it asks for, and gets nothing before. A relay is not spared like a source.
+    Link { is_relay: bool },
+}
+
 /// A blob that this node exchanges with others.
 pub(crate) struct SharedBlob {
     pub(super) digest: Digest,
@@ -34,6 +47,8 @@ pub(crate) struct SharedBlob {
     state: Mutex<State>,
     /// The number of bytes that arrived from other nodes, also of unfinished pieces.
     arrived: Arc<AtomicU64>,
+    /// The number of downloads that need it.
+    downloads: AtomicUsize,
     /// Changes whenever a piece arrives or a connection ends.
     changed: watch::Sender<u64>,
 }
@@ -61,6 +76,8 @@ struct State {
     /// The lists that other nodes sent. That of the majority is used.
     lists: HashMap<NodeId, Vec<[u8; 32]>>,
     sessions: BTreeMap<NodeId, Session>,
+    /// Since when a piece could be sent.
+    ready_since: Option<Duration>,
     /// Nodes to which connections are being opened.
     opening: BTreeSet<NodeId>,
     /// Nodes that sent wrong pieces.
@@ -78,8 +95,9 @@ struct Session {
     unconfirmed: usize,
     /// The node that opened the connection.
     initiator: NodeId,
-    /// Whether the node understands which pieces it is asked for.
-    knows_asks: bool,
+    abilities: Abilities,
+    /// Whether it has sent a status.
+    has_status: bool,
     /// Whether its connection knows that there is news.
     has_news: bool,
 }
@@ -130,6 +148,7 @@ impl SharedBlob {
         let blob = Self::new(seed, digest, repository, PieceStorage::Partial(file), have, list);
         let end = |piece: usize| piece as u64 * piece_bytes(size) + piece_length(size, piece);
         let mut state = blob.state();
+        state.exchange.set_awaited(false);
         (0..pieces_of(size))
             .take_while(|piece| end(*piece) <= length)
             .for_each(|piece| _ = state.unchecked.insert(piece));
@@ -154,14 +173,15 @@ impl SharedBlob {
             was_list_replaced: false,
             lists: HashMap::new(),
             sessions: BTreeMap::new(),
+            ready_since: None,
             opening: BTreeSet::new(),
             banned: BTreeSet::new(),
             received: BTreeMap::new(),
             sent: BTreeMap::new(),
         };
         let changed = watch::Sender::new(0);
-        let (state, arrived) = (Mutex::new(state), Arc::default());
-        Arc::new(Self { digest, size, repository, content, state, arrived, changed })
+        let (state, arrived, downloads) = (Mutex::new(state), Arc::default(), AtomicUsize::new(0));
+        Arc::new(Self { digest, size, repository, content, state, arrived, downloads, changed })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -172,6 +192,11 @@ impl SharedBlob {
     /// The number of pieces.
     pub(super) fn pieces(&self) -> usize {
         self.state().exchange.have().length()
+    }
+
+    /// The number of pieces that are here.
+    pub(super) fn held_pieces(&self) -> usize {
+        self.state().exchange.have().count()
     }
 
     /// Receives a value whenever a piece arrives or a connection ends.
@@ -197,6 +222,30 @@ impl SharedBlob {
         if state.exchange.want(piece) {
             state.announce_news();
         }
+    }
+
+    /// A client waits for the blob.
+    pub(super) fn awaited(&self) {
+        let mut state = self.state();
+        state.exchange.set_awaited(true);
+        state.announce_news();
+    }
+
+    /// Counts a download that needs the blob.
+    pub(super) fn begin_download(&self) {
+        self.downloads.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Ends an unfinished exchange with its last download. A finished one goes on until the other members have everything.
+    pub(super) fn end_download(&self) {
+        if self.downloads.fetch_sub(1, Ordering::Relaxed) == 1 && self.is_received() && !self.is_complete() {
+            self.close();
+        }
+    }
+
+    /// Whether the pieces come from other members.
+    fn is_received(&self) -> bool {
+        matches!(self.content, PieceStorage::Partial(_))
     }
 
     /// The counter of the bytes that arrived from other nodes, in any order.
@@ -259,7 +308,7 @@ impl SharedBlob {
         &self,
         node: NodeId,
         initiator: NodeId,
-        knows_asks: bool,
+        abilities: Abilities,
     ) -> Option<(mpsc::Sender<Command>, mpsc::Receiver<Command>, usize)> {
         let (commands, received) = mpsc::channel(COMMANDS_MAX);
         let mut state = self.state();
@@ -272,12 +321,16 @@ impl SharedBlob {
         let _ = commands.try_send(Command::Tell(list));
         let _ = commands.try_send(Command::Tell(Message::Status(state.status())));
         state.exchange.leave(node);
+        if abilities == (Abilities::Link { is_relay: true }) {
+            state.exchange.add_relay(node);
+        }
         let session = Session {
             commands: commands.clone(),
             unwritten: 0,
             unconfirmed: 0,
             initiator,
-            knows_asks,
+            abilities,
+            has_status: false,
             has_news: false,
         };
         let replaced = state.sessions.insert(node, session);
@@ -318,6 +371,13 @@ impl SharedBlob {
     pub(super) fn on_status(&self, node: NodeId, status: Status) -> bool {
         let mut state = self.state();
         let is_valid = state.exchange.on_status(node, status);
+        if let Some(session) = state.sessions.get_mut(&node)
+            && !std::mem::replace(&mut session.has_status, true)
+            && matches!(session.abilities, Abilities::Link { .. })
+        {
+            // Otherwise all neighbours would send the first pieces, which are all of a small blob.
+            state.exchange.on_request(node, PieceSet::empty(pieces_of(self.size)));
+        }
         state.announce_news();
         is_valid
     }
@@ -327,7 +387,7 @@ impl SharedBlob {
         let mut state = self.state();
         let Some(session) = state.session(node, commands) else { return Vec::new() };
         session.has_news = false;
-        let knows_asks = session.knows_asks;
+        let knows_asks = session.abilities != Abilities::Basic;
         let Due { status, asks } = state.exchange.take_due(*node);
         let status = status.then(|| Message::Status(state.status()));
         let asks = (asks && knows_asks).then(|| Message::Asks(state.exchange.asks(*node)));
@@ -394,9 +454,28 @@ impl SharedBlob {
         state.exchange.arrived(piece);
     }
 
+    /// The pieces that were sent and are not confirmed.
+    pub(super) fn unconfirmed(&self) -> usize {
+        self.state().exchange.unconfirmed()
+    }
+
+    /// The rank of the next piece among those of other blobs, the lowest first; `None` if there is none. `unconfirmed` counts
+    /// the pieces of all blobs.
+    pub(super) fn rank(&self, now: Duration, unconfirmed: usize) -> Option<(bool, Urgency)> {
+        let mut state = self.state();
+        state.exchange.set_unconfirmed_in_all(unconfirmed);
+        let Some(choice) = state.exchange.propose() else {
+            state.ready_since = None;
+            return None;
+        };
+        let can_wait = now < *state.ready_since.get_or_insert(now) + PASSED_OVER_MAX;
+        Some((can_wait, choice.urgency))
+    }
+
     /// Chooses a piece to send and passes it to its connection. Returns `false` if there is none.
     pub(super) fn send_next(&self) -> bool {
         let mut state = self.state();
+        state.ready_since = None;
         while let Some((node, piece)) = state.exchange.choose() {
             match state.sessions.get_mut(&node) {
                 Some(session) if session.commands.try_send(Command::Send(piece)).is_ok() => {
@@ -462,22 +541,27 @@ impl SharedBlob {
     }
 
     /// Verifies and stores a received piece. Returns `false` if it is wrong. Without a list for it, it must be sent again.
-    pub(super) async fn arrived(&self, piece: usize, bytes: Bytes) -> io::Result<bool> {
+    pub(super) async fn arrived(self: &Arc<Self>, piece: usize, bytes: Bytes) -> io::Result<bool> {
         let PieceStorage::Partial(file) = &self.content else { return Ok(true) };
         let Some(list) = self.list_for(piece, file).await else {
             self.failed(piece);
             return Ok(true);
         };
-        let (digest, checked) = (self.digest.clone(), bytes.clone());
-        let verify = move || list.accepts(&digest, piece, &checked);
-        let right = file.runtime().blocking("verify a piece", verify).await.map_err(io::Error::other)?;
-        if !right {
+        // The job keeps the exchange alive, so that no later one opens the file before it is written.
+        let blob = self.clone();
+        let store = move || match &blob.content {
+            PieceStorage::Partial(file) if list.accepts(&blob.digest, piece, &bytes) => {
+                file.write(piece, &bytes).map(|()| true)
+            }
+            _ => Ok(false),
+        };
+        let is_right = file.runtime().blocking("store a piece", store).await.map_err(io::Error::other)??;
+        if is_right {
+            self.hold(piece, file);
+        } else {
             self.failed(piece);
-            return Ok(false);
         }
-        file.write(piece, bytes).await?;
-        self.hold(piece, file);
-        Ok(true)
+        Ok(is_right)
     }
 
     /// Waits for a list that covers a piece. Meanwhile its sender sends nothing else, which could be wrong as well.
@@ -515,13 +599,21 @@ impl SharedBlob {
         (first as u64 * piece_bytes(self.size)).min(self.size)
     }
 
-    /// The complete file and the list that accepted all pieces. Such a list proves that the file has the digest.
-    pub(super) fn whole(&self) -> Option<(PathBuf, ChainList)> {
+    /// The complete file, if one list accepted all pieces and nothing else changed it. That proves its digest.
+    pub(super) fn whole(&self) -> Option<VerifiedFile> {
         let PieceStorage::Partial(file) = &self.content else { return None };
+        // It is sealed first, so that no piece that a later list accepts is written.
+        let identity = self.is_complete().then(|| file.seal())??;
         let state = self.state();
-        let is_proven = state.exchange.is_complete() && !state.was_list_replaced;
-        let list = ChainList::new(self.size, state.list.states().to_vec()).filter(|_| is_proven)?;
-        Some((file.path().to_owned(), list))
+        let list =
+            ChainList::new(self.size, state.list.states().to_vec()).filter(|_| !state.was_list_replaced)?;
+        Some(VerifiedFile { path: file.path().to_owned(), identity, list })
+    }
+
+    /// Reads the pieces that were received.
+    pub(super) fn reader(&self) -> Option<Arc<dyn BlobRead>> {
+        let PieceStorage::Partial(file) = &self.content else { return None };
+        Some(file.reader())
     }
 
     /// The store has moved the file.
@@ -586,14 +678,13 @@ impl SharedBlob {
         let piece = piece_bytes(self.size);
         let left = (offset / piece + 1).saturating_mul(piece).min(self.size) - offset;
         let length = usize::try_from(left).unwrap_or(usize::MAX).min(max).min(READ_BYTES_MAX);
-        match &self.content {
-            PieceStorage::Partial(file) => file.read(offset, length).await,
-            PieceStorage::Stored(blob) | PieceStorage::Arriving(blob) => {
-                match blob.try_read(offset, length) {
-                    Some(bytes) => bytes.map_err(io::Error::other),
-                    None => blob.read(offset, length).await.map_err(io::Error::other),
-                }
-            }
+        let blob = match &self.content {
+            PieceStorage::Partial(file) => Blob::new(self.size, file.reader()),
+            PieceStorage::Stored(blob) | PieceStorage::Arriving(blob) => blob.clone(),
+        };
+        match blob.try_read(offset, length) {
+            Some(bytes) => bytes.map_err(io::Error::other),
+            None => blob.read(offset, length).await.map_err(io::Error::other),
         }
     }
 }
@@ -661,10 +752,10 @@ mod tests {
     fn a_replaced_connection_returns_its_upload_slots() {
         let (blob, node) = (half_a_blob(), NodeId([5; 32]));
         let status = Status { lacks: PieceSet::full(PIECES), inbound: 0, next: 0 };
-        let (old, _waiting, _) = blob.join(node, NodeId([5; 32]), true).unwrap();
+        let (old, _waiting, _) = blob.join(node, NodeId([5; 32]), Abilities::Asks).unwrap();
         assert!(blob.on_status(node, status) && blob.send_next());
-        assert!(blob.join(node, NodeId([6; 32]), true).is_none(), "the lower id decides");
-        let (_new, _waiting, replaced) = blob.join(node, NodeId([4; 32]), true).unwrap();
+        assert!(blob.join(node, NodeId([6; 32]), Abilities::Asks).is_none(), "the lower id decides");
+        let (_new, _waiting, replaced) = blob.join(node, NodeId([4; 32]), Abilities::Asks).unwrap();
         assert_eq!(replaced, 1);
         assert!(!blob.written(node, &old) && blob.leave(node, &old, false) == 0, "it has none any more");
     }
@@ -672,7 +763,7 @@ mod tests {
     #[test]
     fn several_changes_become_one_message() {
         let (blob, node) = (half_a_blob(), NodeId([5; 32]));
-        let (commands, mut waiting, _) = blob.join(node, node, true).unwrap();
+        let (commands, mut waiting, _) = blob.join(node, node, Abilities::Asks).unwrap();
         while waiting.try_recv().is_ok() {}
         assert!(blob.on_status(node, Status { lacks: PieceSet::empty(PIECES), inbound: 0, next: 0 }));
         (PIECES / 2..PIECES).for_each(|piece| blob.want(piece as u64 * piece_bytes(blob.size)));
@@ -697,15 +788,51 @@ mod tests {
             assert!(blob.whole().is_none() && blob.held() == blob.size / 2);
             (PIECES / 2..PIECES).for_each(|piece| blob.grew(piece, None));
             assert_eq!(blob.held(), blob.size);
-            assert_eq!(blob.whole().map(|(_, list)| list.states().to_vec()), (!lied).then(|| right.clone()));
+            assert_eq!(blob.whole().map(|file| file.list.states().to_vec()), (!lied).then(|| right.clone()));
         }
+    }
+
+    #[test]
+    fn a_member_on_a_link_gets_no_piece_before_it_asks() {
+        let (blob, node) = (half_a_blob(), NodeId([5; 32]));
+        let _joined = blob.join(node, node, Abilities::Link { is_relay: false });
+        // It is busy, and so gets no pieces of others.
+        assert!(blob.on_status(node, Status { lacks: PieceSet::full(PIECES), inbound: 3, next: 0 }));
+        assert!(!blob.send_next());
+        assert!(blob.on_request(node, PieceSet::full(PIECES)) && blob.send_next());
+    }
+
+    #[test]
+    fn a_blob_that_was_passed_over_for_long_comes_first() {
+        let [background, awaited] = [PIECES, 0].map(|next| {
+            let (blob, node) = (half_a_blob(), NodeId([5; 32]));
+            let joined = blob.join(node, node, Abilities::Asks);
+            assert!(blob.on_status(node, Status { lacks: PieceSet::full(PIECES), inbound: 0, next }));
+            (blob, joined)
+        });
+        let is_first = |now| background.0.rank(now, 0).unwrap() < awaited.0.rank(now, 0).unwrap();
+        assert!(!is_first(Duration::ZERO) && awaited.0.send_next());
+        assert!(is_first(PASSED_OVER_MAX) && background.0.send_next());
+        assert!(!is_first(PASSED_OVER_MAX));
+    }
+
+    #[test]
+    fn an_exchange_goes_on_until_its_last_download_ends() {
+        let (blob, node) = (half_a_blob(), NodeId([5; 32]));
+        let (_commands, mut waiting, _) = blob.join(node, node, Abilities::Asks).unwrap();
+        while waiting.try_recv().is_ok() {}
+        (0..2).for_each(|_| blob.begin_download());
+        blob.end_download();
+        assert!(waiting.try_recv().is_err());
+        blob.end_download();
+        assert!(matches!(waiting.try_recv(), Ok(Command::Close)));
     }
 
     #[test]
     fn only_one_download_connects_to_a_node() {
         let (blob, node) = (half_a_blob(), NodeId([5; 32]));
         assert!(blob.begin_opening(node) && !blob.begin_opening(node) && blob.is_opening());
-        let _joined = blob.join(node, node, true);
+        let _joined = blob.join(node, node, Abilities::Asks);
         blob.end_opening(&node);
         assert!(!blob.begin_opening(node) && !blob.is_opening(), "they are connected");
     }

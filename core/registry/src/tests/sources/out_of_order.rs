@@ -12,7 +12,7 @@ use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::disk::{create_dir_durable, write_file_durable};
 use dockless_runtime::simulation::Simulation;
 use dockless_runtime::{Clock, Runtime};
-use dockless_store::{BlobRead, ChainList, StoreError, piece_bytes};
+use dockless_store::{BlobRead, ChainList, StoreError, VerifiedFile, piece_bytes};
 use futures_util::{StreamExt as _, stream};
 
 use super::fixture::{
@@ -52,14 +52,19 @@ impl ArrivingFile for PartsOfFile {
         (more > held).then_some(more)
     }
 
-    fn whole(&self) -> Option<(PathBuf, ChainList)> {
+    fn whole(&self) -> Option<VerifiedFile> {
         let piece = usize::try_from(piece_bytes(self.bytes.len() as u64)).unwrap();
         let mut hash = Sha256State::new();
         let states = self.bytes.chunks_exact(piece).map(|piece| {
             hash.update(piece);
             hash.chaining_value().unwrap()
         });
-        Some((self.path.clone(), ChainList::new(self.bytes.len() as u64, states.collect()).unwrap()))
+        let list = ChainList::new(self.bytes.len() as u64, states.collect()).unwrap();
+        Some(VerifiedFile {
+            path: self.path.clone(),
+            identity: self.runtime.disk.stat(&self.path).unwrap(),
+            list,
+        })
     }
 
     fn taken(&self) {}

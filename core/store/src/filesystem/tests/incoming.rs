@@ -1,11 +1,11 @@
 //! Files that are added as blobs.
 
 use dockless_runtime::OpenMode;
-use dockless_runtime::disk::{create_dir_durable, write_file_durable};
+use dockless_runtime::disk::{create_dir_durable, write_all_at, write_file_durable};
 use dockless_runtime::simulation::Fault;
 
 use super::*;
-use crate::chain::ChainList;
+use crate::blob_store::VerifiedFile;
 use crate::error::StoreError;
 use crate::progress::Progress;
 
@@ -94,13 +94,13 @@ fn a_failed_operation_never_leaves_a_partial_file() {
 }
 
 /// A file outside the store, and the chain list of its bytes.
-fn verified_file(disk: &dyn Disk, bytes: &[u8]) -> (PathBuf, ChainList) {
+fn verified_file(disk: &dyn Disk, bytes: &[u8]) -> VerifiedFile {
     let path = PathBuf::from("/data/pieces/file");
     create_dir_durable(disk, path.parent().unwrap()).unwrap();
     write_file_durable(disk, &path, bytes, true).unwrap();
     let mut progress = Progress::new(None);
     progress.update(bytes, |_| {});
-    (path, progress.chain().unwrap())
+    VerifiedFile { identity: disk.stat(&path).unwrap(), path, list: progress.chain().unwrap() }
 }
 
 #[test]
@@ -111,10 +111,11 @@ fn a_verified_file_becomes_a_blob_and_loses_its_old_name() {
         let simulation = Simulation::new(35);
         let disk = simulation.disk();
         let store = simulation.block_on(open(simulation.runtime(), WIDE));
-        let (path, list) = verified_file(&*disk, &bytes);
+        let file = verified_file(&*disk, &bytes);
+        let VerifiedFile { path, list, .. } = file.clone();
         assert!(store.takes_verified(bytes.len() as u64));
-        assert_eq!(simulation.block_on(store.take_verified(&digest, &path, list.clone())), Ok(true));
-        assert_eq!(simulation.block_on(store.take_verified(&digest, &path, list.clone())), Ok(false));
+        assert_eq!(simulation.block_on(store.take_verified(&digest, file.clone())), Ok(true));
+        assert_eq!(simulation.block_on(store.take_verified(&digest, file.clone())), Ok(false));
         if cut {
             disk.crash(36);
         }
@@ -129,19 +130,31 @@ fn a_verified_file_becomes_a_blob_and_loses_its_old_name() {
 fn a_verified_file_that_was_changed_is_not_taken() {
     let bytes = content(4, 700_000);
     let digest = Digest::sha256(&bytes);
-    for longer in [false, true] {
+    for change in ["longer", "written", "replaced"] {
         let simulation = Simulation::new(37);
         let disk = simulation.disk();
         let store = simulation.block_on(open(simulation.runtime(), WIDE));
-        let (path, list) = verified_file(&*disk, &bytes);
-        if longer {
-            disk.open(&path, OpenMode::ReadWrite).unwrap().set_len(700_001).unwrap();
-        } else {
-            disk.damage(&path, 300_000).unwrap();
+        let file = verified_file(&*disk, &bytes);
+        let (path, opened) = (file.path.clone(), disk.open(&file.path, OpenMode::ReadWrite).unwrap());
+        match change {
+            "longer" => opened.set_len(700_001).unwrap(),
+            "written" => write_all_at(&*opened, &[!bytes[300_000]], 300_000).unwrap(),
+            _ => write_file_durable(&*disk, &path, &content(5, 700_000), true).unwrap(),
         }
-        assert_eq!(simulation.block_on(store.take_verified(&digest, &path, list)), Ok(false));
+        assert_eq!(simulation.block_on(store.take_verified(&digest, file)), Ok(false), "{change}");
         assert!(disk.stat(&path).is_ok() && simulation.block_on(store.open(&digest)).unwrap().is_none());
     }
+}
+
+#[test]
+fn a_verified_file_is_taken_without_being_read() {
+    let bytes = content(4, 700_000);
+    let simulation = Simulation::new(37);
+    let disk = simulation.disk();
+    let store = simulation.block_on(open(simulation.runtime(), WIDE));
+    let file = verified_file(&*disk, &bytes);
+    disk.fail_reads_of("pieces");
+    assert_eq!(simulation.block_on(store.take_verified(&Digest::sha256(&bytes), file)), Ok(true));
 }
 
 #[test]
@@ -152,6 +165,6 @@ fn a_fault_while_a_verified_file_is_taken_leaves_no_wrong_blob() {
         &bytes,
         5,
         |disk, _| verified_file(disk, &bytes),
-        async |store, digest, (path, list)| store.take_verified(digest, &path, list).await.is_ok(),
+        async |store, digest, file| store.take_verified(digest, file).await.is_ok(),
     );
 }

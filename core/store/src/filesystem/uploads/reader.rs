@@ -12,10 +12,12 @@ use dockless_runtime::{DiskFile, Runtime};
 use crate::blob::{BlobRead, Sent};
 use crate::error::StoreError;
 
-/// The open data file of an upload. Its bytes were just written, so they are usually in the page cache.
-pub(crate) struct UploadReader {
-    pub(crate) runtime: Runtime,
-    pub(crate) file: Arc<dyn DiskFile>,
+/// The open file of a blob that is arriving. Its bytes were just written, so they are usually in the page cache.
+pub struct UploadReader {
+    /// Runs the reads that wait for the disk.
+    pub runtime: Runtime,
+    /// The file.
+    pub file: Arc<dyn DiskFile>,
 }
 
 #[async_trait]

@@ -1,0 +1,109 @@
+//! Images of many layers that several members pull.
+
+use dockless_testkit::process::old_binary;
+
+use super::*;
+
+const ONE_COPY: [(&str, &str); 1] = [("DOCKLESS_SWARM_COPIES", "1")];
+
+/// The short id, as in the labels of metrics.
+fn label(member: &Member) -> String {
+    member.id()[..8].to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn small_layers_are_passed_on_and_spare_the_source() {
+    // Of one piece, and of three.
+    const LAYERS: [(usize, usize); 2] = [(12, 200_000), (4, 600_000)];
+    let source = member(91, None, &[("DOCKLESS_SWARM_UPLOAD_LIMIT", "1MiB"), ONE_COPY[0]], &[]);
+    let pullers: Vec<Member> = (0..4).map(|_| member(91, Some(source.port), &ONE_COPY, &[])).collect();
+    for puller in &pullers {
+        puller.knows(4).await;
+    }
+    let (clients, source_label) = (pullers.iter().map(Member::client).collect::<Vec<_>>(), [label(&source)]);
+    let mut before = 0;
+    for (count, bytes) in LAYERS {
+        let (image, tag) = (ImageBuilder::new(bytes as u64).layers(count, bytes).build(), bytes.to_string());
+        source.client().push_image("app", Some(&tag), &image).await;
+        join_all(clients.iter().map(|client| pull(client, "app", &tag, &image))).await;
+        let received = join_all(clients.iter().map(|client| received_from(client, &source_label))).await;
+        let sent = received.iter().sum::<u64>() - before;
+        // Without an exchange, it would send four copies.
+        assert!(
+            sent < 3 * (count * bytes) as u64,
+            "the source sent {sent} bytes of {count} layers of {bytes}"
+        );
+        before += sent;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(clippy::disallowed_methods, reason = "the files of a real process")]
+async fn later_layers_are_fetched_ahead_and_earlier_ones_are_not() {
+    let [source, puller] = swarm_of(92, &ONE_COPY).await;
+    let image = ImageBuilder::new(1).layers(7, 300_000).build();
+    source.client().push_image("app", Some("v1"), &image).await;
+    let client = puller.client();
+    pull_manifest(&client, &image).await;
+    // The engine has the first three layers.
+    for layer in &image.layers[3..5] {
+        let answer = client.get(&format!("/v2/app/blobs/{}", layer.digest)).send().await.expect(200);
+        assert!(answer.body == layer.bytes);
+    }
+    let store = puller.process.data().join("store");
+    let stored =
+        || image.layers.iter().map(|layer| blob_path(&store, &layer.digest).exists()).collect::<Vec<_>>();
+    puller.wait_for("the last layers arrive", |_| stored()[3..] == [true; 4]).await;
+    assert_eq!(stored()[..3], [false; 3]);
+    assert_eq!(counter(&client, "dockless_swarm_received_bytes_total").await, 4 * 300_000);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_layer_whose_pieces_do_not_come_is_sent_whole_while_others_refuse() {
+    let [puller, _bystander] = swarm_of(93, &ONE_COPY).await;
+    let image = ImageBuilder::new(2).layers(1, 5 << 20).build();
+    let layer = image.layers[0].clone();
+    let pieces = (Pieces::Withheld, layer.bytes.len() as u64, Arc::default());
+    let answers = move |_: &str, path: &str| {
+        Some(if path.contains(layer.digest.as_str()) {
+            Reply::of(layer.bytes.clone())
+        } else {
+            Reply::missing()
+        })
+    };
+    let _holder = MaliciousMember::run((93, puller.port), [202; 32], Arc::new(answers), Some(pieces)).await;
+    puller.knows(2).await;
+    let answer = puller.client().get(&format!("/v2/app/blobs/{}", image.layers[0].digest)).send().await;
+    assert!(answer.status == 200 && answer.body == image.layers[0].bytes, "{}", puller.process.stderr());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: needs the binary of c11e55f"]
+async fn an_older_member_sends_and_receives_layers_of_all_sizes() {
+    let [first, second] = swarm_of(94, &ONE_COPY).await;
+    let port = free_port();
+    let options =
+        Options { environment: environment(94, port, Some(first.port), &ONE_COPY), ..Options::default() };
+    let process = Process::start_binary(&old_binary(), Arc::new(tempfile::tempdir().unwrap()), &options);
+    let members = [first, second, Member { process, port }];
+    for member in &members {
+        member.knows(2).await;
+    }
+    for (seed, writer) in (0..).step_by(10).zip(&members[1..]) {
+        let sizes = [1_000, 100_000, 1 << 20, 9 << 20];
+        let layers = (seed..).zip(sizes).map(|(seed, size)| dockless_testkit::Content::random(seed, size));
+        let (image, name) =
+            (ImageBuilder::new(seed).with_layers(layers.collect()).build(), format!("app{seed}"));
+        writer.client().push_image(&name, Some("v1"), &image).await;
+        let clients = members.each_ref().map(Member::client);
+        join_all(clients.iter().map(|client| pull(client, &name, "v1", &image))).await;
+        for member in &members {
+            let log = member.process.stderr();
+            let large = image.layers[3].digest.as_str();
+            assert!(
+                !log.lines().any(|line| line.contains("sends the rest") && line.contains(large)),
+                "{log}"
+            );
+        }
+    }
+}
