@@ -78,6 +78,23 @@ async fn a_layer_whose_pieces_do_not_come_is_sent_whole_while_others_refuse() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pull_waits_for_a_holder_that_is_too_busy_to_answer() {
+    let [source, puller] = swarm_of(95, &ONE_COPY).await;
+    let image = ImageBuilder::new(3).layers(1, 300_000).build();
+    source.client().push_image("app", Some("v1"), &image).await;
+    let client = puller.client();
+    pull_manifest(&client, &image).await;
+    source.process.signal(Signal::STOP);
+    let pulling = client.get(&format!("/v2/app/blobs/{}", image.layers[0].digest)).send();
+    let resuming = async {
+        RealClock::new().sleep(Duration::from_secs(7)).await;
+        source.process.signal(Signal::CONT);
+    };
+    let (answer, ()) = futures_util::future::join(pulling, resuming).await;
+    assert!(answer.status == 200 && answer.body == image.layers[0].bytes, "{}", puller.process.stderr());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: needs the binary of c11e55f"]
 async fn an_older_member_sends_and_receives_layers_of_all_sizes() {
     let [first, second] = swarm_of(94, &ONE_COPY).await;

@@ -91,7 +91,7 @@ impl Download {
         repository: RepositoryName,
         digest: Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
-        let held = find(&running, &repository, &digest, &[]).await?;
+        let held = find_patiently(&running, &repository, &digest).await?;
         let holder = held.as_ref().map(|(member, _)| member);
         let fetched = running.fetcher_for_all(&repository, &digest, holder).await;
         let Some((sender, size)) = fetched.or(held) else { return Ok(None) };
@@ -230,6 +230,28 @@ impl Download {
         };
         let next = body.next(&*clock, STALL_MAX).await;
         next.and_then(|bytes| bytes.ok_or(DownloadError::Incomplete)).map_err(|error| format!("it {error}"))
+    }
+}
+
+/// Like [`find`], but asks again for a blob of a known manifest while members are too slow to answer. During a rollout the only
+/// holder is also the busiest member, and most clients give up after a 503.
+async fn find_patiently(
+    running: &Arc<Running>,
+    repository: &RepositoryName,
+    digest: &Digest,
+) -> Result<Option<(Member, u64)>, SourceError> {
+    let clock = &running.runtime.clock;
+    let until = clock.monotonic() + RETRIED_WITHIN;
+    loop {
+        let begun = clock.monotonic();
+        let found = find(running, repository, digest, &[]).await;
+        let was_late = (begun + ANSWER_MAX..until).contains(&clock.monotonic());
+        // The upstream registry of a mirror has the blob as well.
+        let is_needed =
+            || !running.registry.is_mirrored(repository) && running.stated(repository, digest).is_some();
+        if matches!(found, Ok(Some(_))) || !was_late || !is_needed() {
+            return found;
+        }
     }
 }
 
