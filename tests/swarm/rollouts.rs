@@ -15,8 +15,8 @@ fn label(member: &Member) -> String {
 async fn small_layers_are_passed_on_and_spare_the_source() {
     // Of one piece, and of three.
     const LAYERS: [(usize, usize); 2] = [(12, 200_000), (4, 600_000)];
-    let source = member(91, None, &[("DOCKLESS_SWARM_UPLOAD_LIMIT", "1MiB"), ONE_COPY[0]], &[]);
-    let pullers: Vec<Member> = (0..4).map(|_| member(91, Some(source.port), &ONE_COPY, &[])).collect();
+    let source = member(96, None, &[("DOCKLESS_SWARM_UPLOAD_LIMIT", "1MiB"), ONE_COPY[0]], &[]);
+    let pullers: Vec<Member> = (0..4).map(|_| member(96, Some(source.port), &ONE_COPY, &[])).collect();
     for puller in &pullers {
         puller.knows(4).await;
     }
