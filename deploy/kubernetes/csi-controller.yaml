@@ -44,13 +44,13 @@ spec:
       containers:
         - name: provisioner
           image: registry.k8s.io/sig-storage/csi-provisioner:v5.3.0
-          args: [--csi-address=/csi/dockless.sock, --extra-create-metadata, --timeout=2m]
+          args: [--csi-address=/csi/csi.sock, --extra-create-metadata, --timeout=2m]
           volumeMounts: [{ name: sockets, mountPath: /csi, readOnly: true }]
         - name: resizer
           image: registry.k8s.io/sig-storage/csi-resizer:v1.14.0
-          args: [--csi-address=/csi/dockless.sock, --handle-volume-inuse-error=false]
+          args: [--csi-address=/csi/csi.sock, --handle-volume-inuse-error=false]
           volumeMounts: [{ name: sockets, mountPath: /csi, readOnly: true }]
       volumes:
         # The directory, because a node that restarts makes a new socket.
         - name: sockets
-          hostPath: { path: /var/lib/kubelet/plugins_registry, type: Directory }
+          hostPath: { path: /var/lib/kubelet/plugins/dockless, type: Directory }

@@ -1,6 +1,5 @@
-# The CSI driver is the node on each host, with
-#   volumes.csi_socket = "/var/lib/kubelet/plugins_registry/dockless.sock"
-# The kubelet finds it there. This file is enough for volumes that exist; csi-controller.yaml creates them for claims.
+# The CSI driver is the node on each host, with `volumes.kubelet = "/var/lib/kubelet"`.
+# This file is enough for volumes that exist; csi-controller.yaml creates them for claims.
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:

@@ -22,7 +22,10 @@ pub(crate) struct Volumes {
     pub(crate) plugin: Option<bool>,
     /// The socket of the plugin. docker names the driver after it.
     pub(crate) plugin_socket: PathBuf,
-    /// The socket of the CSI driver. The kubelet finds it at `/var/lib/kubelet/plugins_registry/dockless.sock`.
+    /// The directory of this host's kubelet, such as `/var/lib/kubelet`. The node is then its CSI driver.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) kubelet: Option<PathBuf>,
+    /// The socket of the CSI driver. With `kubelet`, the default is `plugins/dockless/csi.sock` there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) csi_socket: Option<PathBuf>,
     /// Answers the volume API of Dockyard below `/volume`, and is the directory in which that mounts volumes.
@@ -40,6 +43,7 @@ impl Default for Volumes {
             default_size: Size(10 << 30),
             plugin: None,
             plugin_socket,
+            kubelet: None,
             csi_socket: None,
             dockyard: None,
             trusted_keys: Vec::new(),
@@ -54,6 +58,11 @@ impl Volumes {
         self.plugin.unwrap_or_else(|| rustix::process::geteuid().is_root() && is_default())
     }
 
+    /// The socket of the CSI driver, if the node is one.
+    pub(crate) fn csi(&self) -> Option<PathBuf> {
+        self.csi_socket.clone().or_else(|| Some(self.kubelet.as_ref()?.join("plugins/dockless/csi.sock")))
+    }
+
     /// Validates the section.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         let contradiction = |text: &str| Err(ConfigError::Contradiction(text.to_owned()));
@@ -62,6 +71,9 @@ impl Volumes {
         }
         if self.dockyard.as_ref().is_some_and(|directory| !directory.is_absolute()) {
             return contradiction("`volumes.dockyard` is an absolute path, such as `/srv/volumes`");
+        }
+        if self.kubelet.is_some() && self.csi().is_some_and(|socket| !socket.is_absolute()) {
+            return contradiction("`volumes.kubelet`, and with it `volumes.csi_socket`, are absolute paths");
         }
         let is_key = |key: &&String| hex::decode(key).is_some_and(|bytes| bytes.len() == 32);
         match self.trusted_keys.iter().find(|key| !is_key(key)) {

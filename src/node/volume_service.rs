@@ -63,9 +63,17 @@ pub(super) async fn start(
             Err(failure) => tracing::info!("the node is no volume plugin: {}", failure.message),
         }
     }
-    if let Some(socket) = &settings.csi_socket {
-        let listener = running.listen(runtime, socket, "volumes.csi_socket").await?;
+    if let Some(socket) = settings.csi() {
+        let listener = running.listen(runtime, &socket, "volumes.csi_socket").await?;
         runtime.spawn("CSI driver", dockless_drivers::serve_csi(runtime.clone(), listener, service));
+        if let Some(kubelet) = &settings.kubelet {
+            let registry = kubelet.join("plugins_registry/dockless.sock");
+            let (listener, within) =
+                (running.listen(runtime, &registry, "volumes.kubelet").await?, runtime.clone());
+            let announce =
+                async move { dockless_drivers::serve_registration(within, listener, &socket).await };
+            runtime.spawn("registration with the kubelet", announce);
+        }
     }
     Ok(running)
 }

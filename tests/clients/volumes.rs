@@ -174,6 +174,26 @@ fn a_volume_is_mounted_again_after_the_node_and_its_holder_were_killed() {
 }
 
 #[test]
+fn a_file_system_with_an_error_is_reported_and_checked_at_the_next_mount() {
+    let host = Host::start("");
+    host.volume("create data --size 64MiB").ok();
+    let file = host.mount("data", "mount").join("file");
+    write_synced(&file, b"synced");
+    let mount = host.mounts().into_iter().find(|line| line.contains(" ext4 ")).unwrap();
+    let device = mount.split(['/', ' ']).nth(2).unwrap();
+    fs::write(format!("/sys/fs/ext4/{device}/trigger_fs_error"), "by a test").unwrap();
+    until("the node notices", || host.inspect("data")["problem"].is_string());
+    contains_all(
+        &host.volume("mount data").arg(host.path("other")).fails(),
+        &["read-only", "unmount it here"],
+    );
+    host.volume("unmount data").ok();
+    host.mount("data", "mount");
+    assert_eq!(fs::read_to_string(&file).unwrap(), "synced");
+    write_synced(&file, b"again");
+}
+
+#[test]
 fn a_volume_starts_from_an_image_and_is_committed_to_one() {
     let host = Host::start("");
     let source = host.path("source");

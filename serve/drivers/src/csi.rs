@@ -1,5 +1,4 @@
-//! The Container Storage Interface: identity, controller and node service on one socket, which also answers the
-//! kubelet's plugin registration.
+//! The Container Storage Interface: identity, controller and node service on one socket.
 //!
 //! A volume's id is its name, and a snapshot's id is `VOLUME:TAG`. There is no attaching and no staging: the first
 //! publication on a host takes the lease.
@@ -7,6 +6,7 @@
 mod controller;
 mod messages;
 mod node;
+mod registration;
 
 use std::sync::Arc;
 
@@ -19,9 +19,10 @@ use prost::Message;
 use tokio::net::UnixListener;
 
 use messages::{Capabilities, Capability, Kind, Topology, VolumeCapability};
+pub use registration::serve_registration;
 
 /// The name of the driver.
-pub const CSI_DRIVER: &str = "dockless";
+const CSI_DRIVER: &str = "dockless";
 
 /// The label of a Kubernetes node that says which volumes it can mount: `cluster`, or the id of a node that is in none.
 const TOPOLOGY_KEY: &str = "dockless/volumes";
@@ -52,17 +53,6 @@ pub async fn serve_csi(runtime: Runtime, listener: UnixListener, volumes: Arc<Vo
 impl Service for Driver {
     async fn call(&self, path: &str, request: Bytes) -> Result<Vec<Vec<u8>>, Status> {
         let response = match path {
-            "/pluginregistration.Registration/GetInfo" => {
-                let (kind, name, supported_versions) =
-                    ("CSIPlugin".into(), CSI_DRIVER.into(), vec!["1.0.0".into()]);
-                messages::Registration { kind, name, supported_versions }.encode_to_vec()
-            }
-            "/pluginregistration.Registration/NotifyRegistrationStatus" => {
-                if let messages::RegistrationStatus { registered: false, error } = decode(request)? {
-                    tracing::error!(error, "the kubelet has refused the CSI driver");
-                }
-                Vec::new()
-            }
             "/csi.v1.Identity/GetPluginInfo" => {
                 let (name, vendor_version) = (CSI_DRIVER.into(), env!("CARGO_PKG_VERSION").into());
                 messages::PluginInfo { name, vendor_version }.encode_to_vec()

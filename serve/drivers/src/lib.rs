@@ -12,7 +12,7 @@ use dockless_runtime::Runtime;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
-pub use csi::{CSI_DRIVER, serve_csi};
+pub use csi::{serve_csi, serve_registration};
 pub use plugin::serve_plugin;
 
 /// Connections at a time. An engine opens one for each container that it is starting.

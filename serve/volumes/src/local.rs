@@ -454,16 +454,32 @@ impl Local {
         self.host.programs.run("sync", &[&"-f", &self.ext4()]).await.map(drop)
     }
 
-    /// Forgets the directories that were unmounted by hand.
-    pub(crate) async fn forget_unmounted(&self, table: Option<&MountTable>) -> Result<(), Error> {
-        let is_gone =
-            |table: &MountTable, user: &User| user.directory().is_some_and(|at| !self.is_bound(table, at));
-        if table.is_some_and(|table| !self.users().iter().any(|user| is_gone(table, user))) {
-            return Ok(());
-        }
-        let Ok(_change) = self.changing.try_lock() else { return Ok(()) };
+    fn is_unmounted(&self, table: &MountTable, user: &User) -> bool {
+        user.directory().is_some_and(|directory| !self.is_bound(table, directory))
+    }
+
+    /// Whether [`Local::follow_table`] has something to do. The table may be out of date.
+    pub(crate) fn differs_from(&self, table: &MountTable) -> bool {
+        self.users().iter().any(|user| self.is_unmounted(table, user))
+            || (table.refuses_writes(&self.ext4()) && self.failure().is_none())
+    }
+
+    /// Forgets the directories that were unmounted by hand, and notices that ext4 has given up.
+    pub(crate) async fn follow_table(&self) -> Result<(), Error> {
+        let _change = self.begin_change().await?;
         let table = MountTable::read(&self.host.runtime).await?;
-        self.set_users(self.users().into_iter().filter(|user| !is_gone(&table, user)).collect()).await
+        if table.refuses_writes(&self.ext4()) && self.failure().is_none() {
+            let message = format!(
+                "the volume {} is read-only after an I/O error: unmount it here, then mount it again",
+                self.name
+            );
+            if let Some(blocks) = &mut *lock(&self.blocks) {
+                *blocks = Err(Error::Failed(message));
+            }
+        }
+        let (before, mut users) = (self.users(), self.users());
+        users.retain(|user| !self.is_unmounted(&table, user));
+        if users == before { Ok(()) } else { self.set_users(users).await }
     }
 
     /// Follows what has happened outside of this node: a lost lease, another size, and the end of the last process or

@@ -10,8 +10,18 @@ use rustix::mount::UnmountFlags;
 /// The size of the table on a host with some hundred thousand mounts.
 const BYTES_MAX: usize = 64 << 20;
 
-/// The mount points, each with the number of its device. Later mounts hide earlier ones.
-pub(crate) struct MountTable(Vec<(PathBuf, String)>);
+/// The options by which ext4 shows that it takes no more writes. Newer kernels still say `rw` beside them.
+const FAILED_OPTIONS: [&str; 3] = ["ro", "emergency_ro", "shutdown"];
+
+/// The mounts. Later ones hide earlier ones.
+pub(crate) struct MountTable(Vec<Mount>);
+
+struct Mount {
+    point: PathBuf,
+    /// The number of the device.
+    device: String,
+    refuses_writes: bool,
+}
 
 impl MountTable {
     pub(crate) async fn read(runtime: &Runtime) -> Result<Self, Error> {
@@ -27,14 +37,24 @@ impl MountTable {
             };
             let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
             let point = escapes.iter().fold(point.to_owned(), |point, (from, to)| point.replace(from, to));
-            Some((point.into(), device.to_owned()))
+            let mut options = line.rsplit(' ').next()?.split(',');
+            let refuses_writes = options.any(|option| FAILED_OPTIONS.contains(&option));
+            Some(Mount { point: point.into(), device: device.to_owned(), refuses_writes })
         };
         Self(text.lines().filter_map(mount).collect())
     }
 
-    /// The device of the file system that is mounted at this canonical path.
-    pub(crate) fn device(&self, point: &Path) -> Option<&str> {
-        self.0.iter().rfind(|(known, _)| known == point).map(|(_, device)| device.as_str())
+    /// What is mounted at this canonical path.
+    fn find(&self, point: &Path) -> Option<&Mount> {
+        self.0.iter().rfind(|mount| mount.point == point)
+    }
+
+    fn device(&self, point: &Path) -> Option<&str> {
+        self.find(point).map(|mount| mount.device.as_str())
+    }
+
+    pub(crate) fn refuses_writes(&self, point: &Path) -> bool {
+        self.find(point).is_some_and(|mount| mount.refuses_writes)
     }
 
     pub(crate) fn has(&self, point: &Path) -> bool {
@@ -65,5 +85,14 @@ mod tests {
         let is_bound = |source, target| table.is_bound(Path::new(source), Path::new(target));
         assert!(is_bound("/a", "/b c\\040"));
         assert!(!is_bound("/a", "/d") && !is_bound("/none", "/other"));
+    }
+
+    #[test]
+    fn a_failed_file_system_is_told_from_a_read_only_bind() {
+        let table = MountTable::parse(
+            "1 0 7:1 / /a ro - ext4 /dev/loop1 rw,errors=remount-ro\n\
+             2 0 7:2 / /b rw - ext4 /dev/loop2 rw,errors=remount-ro,emergency_ro\n",
+        );
+        assert_eq!(["/a", "/b"].map(|point| table.refuses_writes(Path::new(point))), [false, true]);
     }
 }

@@ -276,7 +276,7 @@ impl VolumeService {
     /// Forgets the directories that were unmounted by hand, which also happens every few seconds.
     pub async fn forget_unmounted(&self) -> Result<(), Error> {
         for local in self.all_locals() {
-            local.forget_unmounted(None).await?;
+            local.follow_table().await?;
         }
         Ok(())
     }
@@ -431,14 +431,14 @@ async fn check(service: Weak<VolumeService>, runtime: Runtime) {
         });
         let locals = service.all_locals();
         let table = match tick == 0 && !locals.is_empty() {
-            true => MountTable::read(&runtime).await.ok().map(Arc::new),
+            true => MountTable::read(&runtime).await.ok(),
             false => None,
         };
         for local in locals {
-            let table = table.clone();
+            let differs = table.as_ref().is_some_and(|table| local.differs_from(table));
             runtime.spawn("check a volume", async move {
-                if let Some(table) = table {
-                    local.report(local.forget_unmounted(Some(&table)).await);
+                if differs {
+                    local.report(local.follow_table().await);
                 }
                 local.report(local.check().await);
             });

@@ -17,21 +17,25 @@ fn call(host: &Host, method: &str, fields: &[Vec<u8>]) -> String {
     let length = u32::try_from(message.len()).unwrap().to_be_bytes();
     fs::write(host.path("request"), [&[0], &length[..], &message].concat()).unwrap();
     let curl = Tool::new("/usr/bin/curl").within(host.path("")).words(
-        "--silent --include --output - --http2-prior-knowledge --unix-socket csi.sock --data-binary @request \
+        "--silent --include --output - --http2-prior-knowledge --data-binary @request \
          --header content-type:application/grpc",
     );
-    curl.arg(format!("http://localhost/{method}")).ok()
+    let socket = if method.starts_with("csi") { "csi.sock" } else { "plugins_registry/dockless.sock" };
+    curl.arg("--unix-socket").arg(socket).arg(format!("http://localhost/{method}")).ok()
 }
 
 #[test]
 fn a_volume_is_created_published_and_deleted_with_repeated_calls() {
-    let host = Host::start("csi_socket = 'DIR/csi.sock'\ndefault_size = '32MiB'");
+    let host = Host::start("kubelet = 'DIR'\ncsi_socket = 'DIR/csi.sock'\ndefault_size = '32MiB'");
     let succeeds = |method: &str, fields: &[Vec<u8>]| {
         for _ in 0..2 {
             contains_all(&call(&host, method, fields), &["grpc-status: 0"]);
         }
     };
-    contains_all(&call(&host, "pluginregistration.Registration/GetInfo", &[]), &["CSIPlugin", "dockless"]);
+    contains_all(
+        &call(&host, "pluginregistration.Registration/GetInfo", &[]),
+        &["CSIPlugin", "/csi.sock", "grpc-status: 0"],
+    );
     // A file system for one writer, and a block device.
     let [files, block] = [2, 1].map(|kind| [field(kind, ""), field(3, [8, 1])].concat());
     let (id, target) = (field(1, "claim"), host.path("pod"));

@@ -296,13 +296,15 @@ pub(super) struct NodeInfo {
     pub(super) accessible_topology: Option<Topology>,
 }
 
-/// `PluginInfo` of the kubelet's plugin registration. Without an endpoint, the same socket is used.
+/// `PluginInfo` of the kubelet's plugin registration.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Registration {
     #[prost(string, tag = "1")]
     pub(super) kind: String,
     #[prost(string, tag = "2")]
     pub(super) name: String,
+    #[prost(string, tag = "3")]
+    pub(super) endpoint: String,
     #[prost(string, repeated, tag = "4")]
     pub(super) supported_versions: Vec<String>,
 }
