@@ -18,8 +18,8 @@ finish() {
         postgres pg_ctl -s -m immediate -D "$place/pg" stop 2>/dev/null
     done
     umount plain
-    on alone volume unmount data --force
-    on first volume unmount data --force
+    on alone volume unmount data --force >/dev/null
+    on first volume unmount data --force >/dev/null
     kill "${nodes[@]}"
     wait
     rm -rf --one-file-system "$work"
@@ -32,7 +32,10 @@ for node in alone first second third; do
     DOCKLESS_CLUSTER_LISTEN=127.0.0.1:$((port + 1)) "$dockless" serve --data "$work/$node" --listen 127.0.0.1:$port \
         >"$node.log" 2>&1 &
     nodes+=($!)
-    for _ in $(seq 300); do on $node status >/dev/null 2>&1 && break || sleep 0.2; done
+    until on $node status >/dev/null 2>&1; do
+        kill -0 $! || { cat "$node.log"; exit 1; }
+        sleep 0.2
+    done
 done
 token=$(on first cluster create 2>/dev/null | awk '{ print $NF }')
 on second cluster join "$token" >/dev/null
@@ -49,9 +52,9 @@ done
 
 for place in plain one three; do
     install -d -o postgres "$place/pg" "$place.socket"
-    postgres initdb -N "$place/pg" >/dev/null
+    postgres initdb -N -A trust "$place/pg" >/dev/null
     postgres pg_ctl -s -w -t 300 -D "$place/pg" -l "$place.socket/log" -o "-k $work/$place.socket -c listen_addresses=" start
-    pgbench -q -i -s 4 -h "$work/$place.socket" -U postgres postgres 2>/dev/null
+    pgbench -q -i -s 2 -h "$work/$place.socket" -U postgres postgres 2>/dev/null
     sync -f "$place"
 done
 
