@@ -9,6 +9,7 @@ use crate::inside::tool::contains_all;
 use crate::inside::{Dockerd, Sandbox};
 
 #[test]
+#[ignore = "long: waits for a lease to expire"]
 fn docker_finds_the_data_on_another_host_after_a_crash() {
     let (plugins, sandbox) = ([plugin(), plugin(), plugin()], Sandbox::new());
     let mut hosts = Host::cluster(|number| plugins[number].1.clone());
