@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dockless_fuse::{Errno, Held, MountOptions};
 use dockless_runtime::OpenMode;
-use dockless_runtime::disk::read_kernel_file;
+use dockless_runtime::disk::{read_kernel_file, write_all_at};
 use dockless_volume::{BLOCK_BYTES, Device, Error, VolumeName};
 use rustix::fs::{Mode, OFlags};
 use tokio::sync::Notify;
@@ -16,6 +16,10 @@ use crate::mount_table;
 
 /// What the name of the FUSE file begins with.
 pub(crate) const FILE_PREFIX: &str = "device-";
+
+/// The most that the kernel caches of writes to a volume. With cgroup v1, an allocation in a full cgroup waits for pages
+/// that are being written. If the node is in that cgroup and finds no clean pages, it waits for itself.
+const DIRTY_BYTES_MAX: u64 = 32 << 20;
 
 pub(crate) struct Attachment {
     /// Its name is unique among all hosts, which may be containers that share the loop devices.
@@ -72,6 +76,7 @@ impl Attachment {
             )),
             other => other,
         })?;
+        limit_dirty_pages(host, Path::new(&loop_device), true);
         Ok(self.loop_device.insert(loop_device.into()).clone())
     }
 
@@ -118,6 +123,7 @@ impl Attachment {
     /// Removes the loop device and the file, and gives the lease back. The device is not in use.
     pub(crate) async fn detach(&mut self, host: &Host) -> Result<(), Error> {
         if let Some(device) = find_loop_device(host, &self.file).await? {
+            limit_dirty_pages(host, &device, false);
             host.programs.run("losetup", &[&"-d", &device]).await?;
         }
         self.loop_device = None;
@@ -129,6 +135,21 @@ impl Attachment {
         match blocks.device.release().await {
             Err(Error::LeaseLost(_)) => Ok(()),
             other => other,
+        }
+    }
+}
+
+/// Sets or lifts the limit, which would outlast the attachment. Linux has it since 6.2.
+fn limit_dirty_pages(host: &Host, device: &Path, is_limited: bool) {
+    let directory = Path::new("/sys/block").join(device.file_name().unwrap_or_default()).join("bdi");
+    let settings = match is_limited {
+        true => [("strict_limit", 1), ("max_bytes", DIRTY_BYTES_MAX)],
+        false => [("strict_limit", 0), ("max_ratio", 100)],
+    };
+    for (name, value) in settings {
+        let file = host.runtime.disk.open(&directory.join(name), OpenMode::ReadWrite);
+        if let Err(error) = file.and_then(|file| write_all_at(&*file, value.to_string().as_bytes(), 0)) {
+            tracing::debug!(%error, name, "the cache of a loop device is not limited");
         }
     }
 }
