@@ -105,10 +105,12 @@ impl Settings {
         })
     }
 
-    /// The retention rule of a repository. A mirror follows only rules that name its upstream registry.
+    /// The retention rule of a repository. A mirror follows only rules that name its upstream registry, and the
+    /// snapshots of a volume only rules that name `volumes/`.
     pub(crate) fn retention_of(&self, repository: &RepositoryName, is_mirrored: bool) -> Option<&Retention> {
+        let must_be_named = is_mirrored || repository.as_str().starts_with("volumes/");
         self.retention.iter().find(|Retention { repositories, .. }| {
-            repositories.matches(repository.as_str()) && (names_namespace(repositories) || !is_mirrored)
+            repositories.matches(repository.as_str()) && (names_namespace(repositories) || !must_be_named)
         })
     }
 }

@@ -448,10 +448,19 @@ impl Local {
 
     /// Writes the kernel's cache to the volume.
     pub(crate) async fn sync(&self) -> Result<(), Error> {
-        if !MountTable::read(&self.host.runtime).await?.has(&self.ext4()) {
-            return Ok(());
+        let (host, point) = (&self.host, self.ext4());
+        let attachment = self.attachment.lock().await;
+        if MountTable::read(&host.runtime).await?.has(&point) {
+            return host.programs.run("sync", &[&"-f", &point]).await.map(drop);
         }
-        self.host.programs.run("sync", &[&"-f", &self.ext4()]).await.map(drop)
+        // A container keeps the file system after the last user is gone, as after `docker cp`. Mounting the device
+        // again reaches the same cache.
+        let in_use = attachment.as_ref().filter(|found| found.served.is_some() && found.is_in_use());
+        let Some(loop_device) = in_use.and_then(|found| found.loop_device.as_ref()) else { return Ok(()) };
+        create_directory(&host.runtime, &point).await?;
+        ext4::mount(&host.programs, loop_device, &point).await?;
+        let synced = host.programs.run("sync", &[&"-f", &point]).await;
+        self.unmount_ext4().await.and(synced.map(drop))
     }
 
     fn is_unmounted(&self, table: &MountTable, user: &User) -> bool {

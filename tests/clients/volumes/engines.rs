@@ -9,6 +9,9 @@ use super::host::{Host, until};
 use crate::inside::tool::{Tool, contains_all};
 use crate::inside::{Dockerd, Sandbox};
 
+/// Starts a container that has the volume until it is removed.
+const WAITING: &str = "run --detach --name waiting --network none --volume data:/volume --entrypoint /bin/busybox app:1 sleep 600";
+
 /// The name and the settings of a plugin. All dockerd of a machine look in one directory, so the name is unique.
 pub(super) fn plugin() -> (String, String) {
     let name = format!("dockless-test-{}", free_port());
@@ -36,8 +39,7 @@ fn use_a_volume(host: &mut Host, driver: &str, engine: impl Fn() -> Tool) {
     shell(engine(), "echo first > /volume/file").ok();
     until("the lease is given back", || host.inspect("data")["holder"].is_null());
 
-    let wait = "run --detach --name waiting --network none --volume data:/volume --entrypoint /bin/busybox app:1 sleep 600";
-    engine().words(wait).ok();
+    engine().words(WAITING).ok();
     // The end of one container leaves the volume to the other, also for the next node.
     host.kill();
     host.start_again();
@@ -61,7 +63,21 @@ fn docker_keeps_data_in_a_volume() {
     let (mut host, dockerd) = (Host::start(&settings), Dockerd::start(&sandbox, None));
     dockerd.build(&sandbox, "app:1", 1);
     use_a_volume(&mut host, &driver, || dockerd.docker(&sandbox));
+    snapshot_after_a_copy(&host, &driver, || dockerd.docker(&sandbox));
     stop(host, &driver);
+}
+
+/// `docker cp` unmounts with the id of the container, which goes on running.
+fn snapshot_after_a_copy(host: &Host, driver: &str, docker: impl Fn() -> Tool) {
+    docker().words("volume create --opt size=64m data --driver").arg(driver).ok();
+    docker().words(WAITING).ok();
+    docker().words("cp waiting:/bin/busybox").arg(host.path("copied")).ok();
+    docker().words("exec waiting /bin/busybox sh -c").arg("echo cached > /volume/file").ok();
+    host.volume("clone data copy").ok();
+    assert_eq!(fs::read_to_string(host.mount("copy", "copy").join("file")).unwrap(), "cached\n");
+    host.volume("unmount copy").ok();
+    docker().words("rm --force waiting").ok();
+    until("the lease is given back", || host.inspect("data")["holder"].is_null());
 }
 
 #[test]

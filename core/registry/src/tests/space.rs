@@ -113,6 +113,20 @@ fn retention_rules_determine_which_tags_are_kept() {
 }
 
 #[test]
+fn snapshots_of_volumes_follow_only_retention_rules_that_name_them() {
+    for (pattern, snapshots) in [("**", 2), ("volumes/**", 1)] {
+        let keep = Keep { newest: 1, ..Keep::default() };
+        let retention = vec![Retention { repositories: Pattern::parse(pattern).unwrap(), keep }];
+        let machine = Machine::memory(Settings { retention, ..Settings::default() });
+        for tag in ["monday", "tuesday"] {
+            machine.put("volumes/data", tag, &image_of(tag)).unwrap();
+            machine.simulation.run_for(2 * DAY);
+        }
+        assert_eq!(machine.tags("volumes/data").len(), snapshots, "{pattern}");
+    }
+}
+
+#[test]
 fn pruning_keeps_the_newest_tags_and_supports_a_dry_run() {
     on_both(|machine| {
         for number in 0..5 {
