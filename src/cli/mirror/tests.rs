@@ -1,7 +1,5 @@
 //! Tests of the files that `dockless mirror setup` writes and restores, in a temporary root directory.
 
-use std::path::PathBuf;
-
 use clap::Parser;
 use dockless_runtime::disk::{self, Disk as _, RealDisk};
 

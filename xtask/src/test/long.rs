@@ -62,7 +62,8 @@ fn volumes(_: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), Stri
     packages::require_root()?;
     packages::install()?;
     packages::install_databases()?;
-    runner.run(Suite::Clients, &[&["--ignored"], if tests.is_empty() { &[VOLUMES] } else { tests }].concat())
+    let tests = if tests.is_empty() { &[VOLUMES][..] } else { tests };
+    runner.run(Suite::Clients, &[&["--ignored"], tests].concat())
 }
 
 /// The container image and the Debian package as they ship, and `cargo install`.
