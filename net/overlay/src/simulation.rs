@@ -215,6 +215,7 @@ fn simulate(count: usize, seed: u64) -> Costs {
 }
 
 #[expect(clippy::print_stdout, reason = "the figures of the documentation")]
+#[expect(clippy::disallowed_methods, reason = "a variable repeats a seed")]
 fn assert_scales(count: usize) {
     let seed = std::env::var("DOCKLESS_SEED").map_or(1, |seed| seed.parse().unwrap());
     let costs = simulate(count, seed);

@@ -36,7 +36,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
             a href=(path(name, "/")) { "root" }
             @for (end, _) in file.path.match_indices('/').skip(1).chain([(file.path.len(), "")]) {
                 @let above = &file.path[..end];
-                " / " a href=(path(name, above)) { (last_name(above)) }
+                @if above != "/" { " / " a href=(path(name, above)) { (last_name(above)) } }
             }
         } } }
         @if file.kind == "directory" { (directory(name, &list)) } @else {

@@ -126,8 +126,7 @@ impl World {
         let runtime = Runtime { spawn, disk: self.machines[node].disk.clone(), ..self.runtime.clone() };
         let settings = Settings { name: format!("node{node}"), ..self.settings.clone() };
         let engine = Engine::open(runtime.clone(), settings, self.is_cluster()).await.unwrap();
-        let running =
-            Running { engine: engine.clone(), runtime, applied: watch::Sender::default(), kill: kill };
+        let running = Running { engine: engine.clone(), runtime, applied: watch::Sender::default(), kill };
         *lock(&self.machines[node].running) = Some(Arc::new(running));
         if self.is_cluster() {
             self.join(node).await;
