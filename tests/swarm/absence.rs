@@ -51,7 +51,13 @@ async fn content_of_a_lost_member_is_unavailable_until_it_is_forgotten() {
     late.0.knows(1).await;
     expect_for_all(503, &late, &image).await;
     asked.0.run(&["swarm", "forget", &id]).expect(0);
-    // Answers of other members are reused for a second.
+    // A departure spreads with the next heartbeat, and answers of other members are reused for a second.
+    for _ in 0..15 {
+        if late.0.client().head("/v2/app/manifests/v1").send().await.status == 404 {
+            break;
+        }
+        RealClock::new().sleep(Duration::from_secs(1)).await;
+    }
     RealClock::new().sleep(Duration::from_secs(1)).await;
     expect_for_all(404, &late, &image).await;
 }

@@ -10,9 +10,9 @@ mod lease;
 mod lookup;
 pub mod placement;
 mod position;
-#[cfg(test)]
-mod simulation;
 pub mod table;
+#[cfg(test)]
+mod tests;
 
 pub use directory::{
     ANSWERS_REUSED_FOR, Claim, DIRECTORY_MEMBERS, Directory, Handover, Listing, Neighbour, Query,

@@ -11,7 +11,7 @@ use crate::inside::{Node, Sandbox};
 
 /// The size of the layer, in MiB, and the maximum memory of the node.
 const LAYER_MIB: u64 = 320;
-const MEMORY_MAX_BYTES: u64 = 100 << 20;
+const MEMORY_MAX_BYTES: u64 = 64 << 20;
 /// The number of clients that read the whole layer at the same time.
 const CLIENTS: usize = 20;
 /// The number of bytes that each client reads in turn, so that no client is far ahead of the others.

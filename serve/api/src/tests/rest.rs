@@ -268,7 +268,11 @@ fn every_described_operation_answers_as_described() {
                 let line = format!("POST /v2/{repository}/blobs/uploads/?digest={digest}");
                 node.send(&line, &headers, content).expect(201);
             }
-            node.send(&format!("PUT /v2/{repository}/manifests/v1"), &headers, manifest("m")).expect(201);
+            let mut pushed = String::from_utf8(manifest("m")).unwrap();
+            if path.contains("/files/") || path.contains("/content/") {
+                pushed = pushed.replace("oci.empty.v1", "oci.image.config.v1");
+            }
+            node.send(&format!("PUT /v2/{repository}/manifests/v1"), &headers, pushed).expect(201);
             post("users", json!({ "name": "u", "password": "correct horse" }));
             post("organisations", json!({ "name": "o", "owner": "u" }));
             post("organisations/o/members/u", json!({ "role": "member" }));
@@ -284,9 +288,18 @@ fn every_described_operation_answers_as_described() {
                 .replace("{user}", "u")
                 .replace("{organisation}", "o")
                 .replace("{team}", "t")
+                .replace("{volume}", "data")
                 .replace("{token}", token["id"].as_str().unwrap());
             let named = if method == "delete" { "name" } else { "repository" };
             let line = format!("{} /api/v1{filled}?{named}={repository}", method.to_uppercase());
+            // These nodes have no volumes, and the image has no file to download.
+            if path.starts_with("/volumes") {
+                node.send(&line, &headers[..1], "{}").expect_error(404, "UNSUPPORTED");
+                continue;
+            } else if path.contains("/content/") {
+                node.send(&format!("{line}&path=/none"), &headers[..1], "").expect(404);
+                continue;
+            }
             let schema = operation["requestBody"]["content"]["application/json"]["schema"]["$ref"].as_str();
             let body = schema.map(|schema| body(schema.rsplit('/').next().unwrap(), &repository).to_string());
             let answer = node.send(&line, &headers[..1], body.unwrap_or_default());
@@ -300,7 +313,7 @@ fn every_described_operation_answers_as_described() {
             answered += 1;
         }
     }
-    assert_eq!(answered, 38);
+    assert_eq!(answered, 39);
 }
 
 #[test]
