@@ -78,7 +78,12 @@ async fn a_cluster_mixed_with_c11e55f_works_under_leaders_of_both_releases() {
                 break;
             }
             assert!(attempt < 30, "{} is never elected", leading.display());
+            // A leader that is back before the election timeout stays the leader.
             machines[0].kill();
+            super::until("the others elect a leader", async || {
+                machines[1..].iter().any(|one| one.own("role") == "leader")
+            })
+            .await;
             machines[0].start();
             settle(&machines).await;
         }
