@@ -3,6 +3,8 @@
 use std::os::unix::fs::FileExt as _;
 
 use dockless_store::blob_path;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 use crate::swarm::{Member, member};
@@ -80,6 +82,58 @@ async fn a_damaged_span_in_the_cache_is_fetched_again() {
         fs::File::options().write(true).open(data).unwrap().write_all_at(b"wrong", 2_000_000).unwrap();
     }
     assert!((2 << 20..FEW_BYTES).contains(&received(&reader.process, &image).await));
+}
+
+#[tokio::test]
+async fn a_span_that_is_damaged_on_one_member_comes_from_another() {
+    let ([origin, holder, reader], image) = (swarm(67, &[]).await, image(Packing::Tar));
+    origin.process.client().push_image("app", Some("1"), &image).await;
+    assert_eq!(run(&holder.process, "cat app:1 link").expect(0).stdout, "hello\n");
+
+    // From now on only the holder has the right bytes.
+    let layer = &image.layers[0];
+    let greeting = layer.bytes.windows(6).position(|window| window == b"hello\n").unwrap() as u64;
+    let stored = blob_path(&origin.process.data().join("store"), &layer.digest);
+    let stored = fs::File::options().write(true).open(stored).unwrap();
+    stored.write_all_at(b"wrong", greeting).unwrap();
+    assert_eq!(run(&reader.process, "cat app:1 link").expect(0).stdout, "hello\n");
+}
+
+/// A relay to `server` that changes the text `right` in responses to `wrong`.
+async fn forger(server: std::net::SocketAddr) -> std::net::SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let (mut requests, mut to_client) = client.into_split();
+            let (mut responses, mut to_server) = TcpStream::connect(server).await.unwrap().into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut requests, &mut to_server).await });
+            tokio::spawn(async move {
+                let mut buffer = vec![0; 1 << 16];
+                while let Ok(length @ 1..) = responses.read(&mut buffer).await {
+                    while let Some(at) = buffer[..length].windows(5).position(|text| text == b"right") {
+                        buffer[at..at + 5].copy_from_slice(b"wrong");
+                    }
+                    to_client.write_all(&buffer[..length]).await?;
+                }
+                std::io::Result::Ok(())
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forged_span_never_reaches_a_reader() {
+    let files =
+        [file("intact", "hello"), file("gap", random_bytes(1, 4 << 20)), file("forged", "right".repeat(100))];
+    let upstream = Process::start(&Options::default());
+    upstream.client().push_image("library/app", Some("1"), &image_of(&[(Packing::Tar, &files)])).await;
+    let arguments =
+        vec!["--upstream".to_owned(), format!("docker.io=http://{}", forger(upstream.address()).await)];
+    let mirror = Process::start(&Options { arguments, ..with(&[("DOCKLESS_INDEX_READ_TIMEOUT", "2s")]) });
+    assert_eq!(run(&mirror, "cat docker.io/library/app:1 intact").expect(0).stdout, "hello");
+    assert_eq!(run(&mirror, "cat docker.io/library/app:1 forged").expect(1).stdout, "");
 }
 
 #[tokio::test]
