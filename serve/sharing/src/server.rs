@@ -140,6 +140,11 @@ impl Session {
     /// Where the reply is kept; `None` if the request may run any number of times. `EIO` for a change of which it is
     /// unknown whether it has run.
     fn outcome(&mut self, retry: bool, request: &Request) -> Result<Option<Outcome>, Errno> {
+        // A client that had no request at its `Hello` gave no watermark. No earlier server has seen its first new
+        // request, or a later one.
+        if !retry && self.watermark == u64::MAX {
+            self.watermark = request.id.saturating_sub(1);
+        }
         if let Some(known) = self.replies.get(&request.id) {
             return Ok(Some(known.clone()));
         }

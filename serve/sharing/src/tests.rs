@@ -121,6 +121,17 @@ fn a_new_server_finds_directories_and_refuses_old_handles_and_changes() {
 }
 
 #[test]
+fn changes_after_the_first_new_request_are_retried_without_a_ping() {
+    let fixture = Fixture::serve(Fixture::new().directory, u64::MAX);
+    let body = Bytes::from_static(&[0; 16]);
+    let request = Request { id: 10, operation: op::GETATTR, inode: ROOT_INODE, uid: 0, gid: 0, body };
+    fixture.send(&Message::Request { client: 1, retry: false, request });
+    let mode = 0o700_u32.to_ne_bytes();
+    let mkdir = |id| fixture.call((1, id), op::MKDIR, ROOT_INODE, &[&mode, &[0; 4], b"c"]).map(drop);
+    assert_eq!((mkdir(8), mkdir(12)), (Err(Errno::IO), Ok(())));
+}
+
+#[test]
 fn a_silent_client_loses_its_locks_and_handles() {
     let fixture = Fixture::new();
     let (file, _) = (fixture.open(1), fixture.open(2));

@@ -57,11 +57,13 @@ fn block_of(write: u64, block: u64) -> [u8; BLOCK] {
 
 /// Acquires the volume through faults of the cluster.
 async fn acquire(world: &World, node: usize) -> Result<Arc<dyn Device>, String> {
-    let mut last = String::new();
+    let (mut last, mut was_held) = (String::new(), false);
     for _ in 0..30 {
         match world.engine(node).acquire(&name("v")).await {
             Ok(device) => return Ok(device),
             Err(error @ Error::Unavailable(_)) => last = error.to_string(),
+            // A delayed command of the former holder can make it look alive once.
+            Err(Error::Held { .. }) if !was_held => was_held = true,
             Err(error) => return Err(format!("node {node} does not get the volume: {error}")),
         }
     }
