@@ -6,6 +6,7 @@ mod malicious_member;
 mod replicas;
 mod rollouts;
 mod scale;
+mod spread;
 mod upgrade;
 
 use std::sync::Arc;

@@ -59,6 +59,9 @@ pub(crate) struct Swarm {
     /// How long a node that should not keep a repository keeps what it has of it, since somebody last pulled or pushed it
     /// there. Before it removes anything, all nodes that should keep the repository say that they have it.
     pub(crate) surplus_after: Period,
+    /// The size above which the layers of a repository, or the objects of a bucket, are spread over up to 16 members.
+    /// Each still has `copies` replicas.
+    pub(crate) spread_above: Size,
     /// Patterns of the repositories that other members may read.
     #[schemars(with = "Vec<String>")]
     pub(crate) share: Vec<Pattern>,
@@ -124,6 +127,7 @@ impl Default for Swarm {
             acknowledge: 1,
             absent_after: Period(Duration::from_secs(600)),
             surplus_after: Period(Duration::from_secs(7 * 24 * 3600)),
+            spread_above: Size(32 << 30),
             share: vec![everything],
             private: Private::default(),
             engines: Vec::new(),
@@ -225,6 +229,7 @@ impl Settings {
             acknowledge: swarm.acknowledge,
             absent_after: swarm.absent_after.0,
             surplus_after: swarm.surplus_after.0,
+            spread_above: swarm.spread_above.0,
             share: swarm.share.clone(),
             private: match swarm.private {
                 Private::Nobody => dockless_swarm::Private::Nobody,

@@ -61,6 +61,7 @@ pub fn apply(
             unused::remove(tables, repository, digest, *kind, *since_ms)
         }
         Command::DropCopy { repository, digest } => unused::drop_copy(tables, repository, digest, time_ms),
+        Command::DropBlobCopy { repository, digest } => blob::drop_copy(tables, repository, digest, time_ms),
         Command::NotePulls { manifests } => unused::note_pulls(tables, manifests, time_ms),
         Command::ChangeAccounts { changes } => account::change(tables, index, changes),
     }?;

@@ -122,6 +122,13 @@ pub enum Command {
         /// Its digest.
         digest: Digest,
     },
+    /// Remove a blob of which other nodes of a swarm have enough copies. Manifests may still reference it.
+    DropBlobCopy {
+        /// Where it is.
+        repository: RepositoryName,
+        /// Its digest.
+        digest: Digest,
+    },
     /// Store that these manifests were pulled.
     NotePulls {
         /// At most [`PULLS_MAX`]; unknown ones are ignored.
@@ -150,6 +157,7 @@ impl Command {
                 | Self::ForgetDeletions { .. }
                 | Self::RemoveUnused { .. }
                 | Self::DropCopy { .. }
+                | Self::DropBlobCopy { .. }
         )
     }
 

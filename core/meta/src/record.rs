@@ -11,6 +11,7 @@ pub mod v1;
 pub mod v2;
 pub mod v3;
 pub mod v4;
+pub mod v5;
 
 pub use field::RecordError;
 
@@ -25,7 +26,8 @@ pub const ENTRY_BYTES_MAX: usize = 9 << 20;
 /// included.
 #[must_use]
 pub fn encode(time_ms: u64, command: &Command) -> Vec<u8> {
-    v4::encode(time_ms, command)
+    v5::encode(time_ms, command)
+        .or_else(|| v4::encode(time_ms, command))
         .or_else(|| v3::encode(time_ms, command))
         .or_else(|| v2::encode(time_ms, command))
         .unwrap_or_else(|| v1::encode(time_ms, command))
@@ -36,26 +38,16 @@ pub fn encode(time_ms: u64, command: &Command) -> Vec<u8> {
 /// # Errors
 /// If the bytes are not a record, or one of a version that this release does not know.
 pub fn decode(index: u64, bytes: &[u8]) -> Result<Entry, RecordError> {
-    match bytes.split_first() {
-        Some((&v1::VERSION, rest)) => {
-            let (time_ms, command) = v1::decode(rest)?;
-            Ok(Entry { index, time_ms, command })
-        }
-        Some((&v2::VERSION, rest)) => {
-            let (time_ms, command) = v2::decode(rest)?;
-            Ok(Entry { index, time_ms, command })
-        }
-        Some((&v3::VERSION, rest)) => {
-            let (time_ms, command) = v3::decode(rest)?;
-            Ok(Entry { index, time_ms, command })
-        }
-        Some((&v4::VERSION, rest)) => {
-            let (time_ms, command) = v4::decode(rest)?;
-            Ok(Entry { index, time_ms, command })
-        }
-        Some((version, _)) => Err(RecordError::Version(*version)),
-        None => Err(RecordError::Truncated),
-    }
+    let (version, rest) = bytes.split_first().ok_or(RecordError::Truncated)?;
+    let (time_ms, command) = match *version {
+        v1::VERSION => v1::decode(rest),
+        v2::VERSION => v2::decode(rest),
+        v3::VERSION => v3::decode(rest),
+        v4::VERSION => v4::decode(rest),
+        v5::VERSION => v5::decode(rest),
+        version => Err(RecordError::Version(version)),
+    }?;
+    Ok(Entry { index, time_ms, command })
 }
 
 /// Whether a command is small enough for the journal.

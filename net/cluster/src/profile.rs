@@ -20,7 +20,7 @@ pub(crate) struct Versions {
 
 impl Versions {
     /// This release.
-    pub(crate) const OWN: Self = Self { records: record::v4::VERSION, messages: 3 };
+    pub(crate) const OWN: Self = Self { records: record::v5::VERSION, messages: 3 };
     /// Releases that announce nothing. Also assumed for a member that has not answered yet.
     pub(crate) const BASELINE: Self = Self { records: 4, messages: 1 };
 }

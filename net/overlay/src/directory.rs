@@ -44,6 +44,8 @@ pub enum Claim {
     Copy,
     /// Images of an engine or another registry, whose tags are in no ledger.
     Engine,
+    /// A part of the blobs of a spread repository.
+    Part,
     /// The repository as its keeper.
     Replica,
     /// Changes of its own that the keepers may lack, or that it keeps.

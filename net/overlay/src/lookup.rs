@@ -183,7 +183,8 @@ impl Lookup {
         }
         let mut needed: Vec<NodeId> = self.found.writers.iter().copied().collect();
         if !self.has_keeper && !self.has(State::Asked) {
-            let copies = self.found.holders.iter().filter(|(_, claim)| **claim == Claim::Copy);
+            let copies =
+                self.found.holders.iter().filter(|(_, claim)| matches!(claim, Claim::Copy | Claim::Part));
             needed.extend(self.keepers().chain(copies.map(|(node, _)| *node).take(COPIES_ASKED)));
         }
         for node in needed {

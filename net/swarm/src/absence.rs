@@ -131,10 +131,9 @@ impl Running {
         if let Some(digest) = &digest
             && self.must_exist(repository, digest)?
         {
-            is_doubtful |=
-                !self.discovery.select(|one| (!one.is_reachable() && !one.is_cache).then_some(())).is_empty()
-                    || !coverage.silent.is_empty()
-                    || self.evidence.failed_lookups.get(digest).is_some_and(|at| now < at + REUSED_FOR);
+            is_doubtful |= self.misses_storage_member()
+                || !coverage.silent.is_empty()
+                || self.evidence.failed_lookups.get(digest).is_some_and(|at| now < at + REUSED_FOR);
         }
         if is_doubtful {
             return Err(Error::Unavailable(
@@ -143,6 +142,22 @@ impl Running {
             ));
         }
         Ok(())
+    }
+
+    fn misses_storage_member(&self) -> bool {
+        !self.discovery.select(|one| (!one.is_reachable() && !one.is_cache).then_some(())).is_empty()
+    }
+
+    /// Whether a name is a blob of a spread repository, whose keepers may be away although this node is not.
+    pub(crate) fn part_may_be_away(
+        &self,
+        repository: &RepositoryName,
+        name: Option<&Reference>,
+    ) -> Result<bool, Error> {
+        let Some(Reference::Digest(digest)) = name else { return Ok(false) };
+        Ok(self.is_spread(repository)
+            && self.misses_storage_member()
+            && self.must_exist(repository, digest)?)
     }
 
     /// Whether a tag points to a digest, or an image has it as a layer. An index may lack platforms.

@@ -115,6 +115,9 @@ impl Running {
         if !is_handed_over && is_authored() {
             return Some(Claim::Original);
         }
+        if has_images && self.copies.keeps_parts(repository) {
+            return Some(Claim::Part);
+        }
         // Without replication, any holder may be the heir of a member that has left.
         let is_alone = self.sharing.settings.copies == 1 && !self.is_cache();
         of_engine.max(has_images.then_some(if is_alone { Claim::Replica } else { Claim::Copy }))

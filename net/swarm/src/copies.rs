@@ -9,6 +9,7 @@ mod offer;
 mod protocol1;
 mod receive;
 mod release;
+pub(crate) mod spread;
 pub(crate) mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +20,8 @@ use std::time::Duration;
 use dockless_meta::event::Event;
 use dockless_meta::{LedgerError, NodeId, View};
 use dockless_oci::{Reference, RepositoryName};
-use dockless_overlay::placement::{self, Candidate, CopyState, Ranking};
+use dockless_overlay::placement::{self, Candidate, CopyState, Ranking, WINDOW};
+use dockless_overlay::spread::{Parts, rank_parts};
 use dockless_overlay::{Position, Purpose};
 use dockless_registry::Error;
 use dockless_runtime::{Backoff, timeout};
@@ -75,8 +77,8 @@ pub(crate) struct Copies {
     progress: watch::Sender<()>,
     jobs: Jobs,
     leaving: AtomicBool,
-    /// The repository whose surplus copy is being removed.
-    releasing: Mutex<Option<RepositoryName>>,
+    /// The repository whose surplus copy is being removed, and the parts if its manifests stay.
+    releasing: Mutex<Option<(RepositoryName, Option<Parts>)>>,
 }
 
 #[derive(Default)]
@@ -99,6 +101,8 @@ struct Tracked {
     due: Option<Duration>,
     replicas: BTreeMap<NodeId, Replica>,
     is_keeper: bool,
+    /// Of a spread repository, the blobs that this node keeps.
+    own_parts: Option<Parts>,
     /// Whether each keeper has confirmed its copy or has failed repeatedly.
     is_settled: bool,
     /// Whether enough other members are keepers and have confirmed their copies.
@@ -133,6 +137,16 @@ pub(crate) struct MissingCopies {
     pub(crate) problem: Option<String>,
 }
 
+/// The orders in which members become keepers of a repository.
+struct Placement {
+    /// The keepers of all of it; of a spread repository, only of its names and manifests.
+    ranking: Ranking,
+    /// The keepers of each part; empty unless it is spread.
+    parts: Vec<(Parts, Vec<NodeId>)>,
+    /// Its writer, if it has only one.
+    writer: Option<NodeId>,
+}
+
 type Members = BTreeMap<NodeId, Member>;
 
 impl Copies {
@@ -146,13 +160,18 @@ impl Copies {
         tracker.repositories.get(repository).map_or((false, false), |one| (one.is_keeper, one.is_handed_over))
     }
 
+    /// Whether this node keeps blobs of a spread repository.
+    pub(crate) fn keeps_parts(&self, repository: &RepositoryName) -> bool {
+        lock(&self.tracker).repositories.get(repository).is_some_and(Tracked::keeps_parts)
+    }
+
     /// The members that get offers, and whether this node must notice their loss. The keepers watch each other, so one
     /// that has handed over need not.
     pub(crate) fn partners(&self) -> BTreeMap<NodeId, bool> {
         let mut partners = BTreeMap::new();
         for tracked in lock(&self.tracker).repositories.values() {
             for node in tracked.replicas.keys() {
-                *partners.entry(*node).or_default() |= !tracked.is_handed_over;
+                *partners.entry(*node).or_default() |= !tracked.is_handed_over || tracked.keeps_parts();
             }
         }
         partners
@@ -211,19 +230,97 @@ impl Tracker {
 }
 
 impl Tracked {
-    /// The members that are proven to have everything up to a ledger index.
+    fn keeps_parts(&self) -> bool {
+        self.own_parts.is_some_and(|parts| parts != Parts::NONE)
+    }
+
+    /// The sets of blobs whose copies are counted apart.
+    fn shares(&self) -> Vec<Parts> {
+        if self.own_parts.is_some() { Parts::each().collect() } else { vec![Parts::ALL] }
+    }
+
+    /// The members that are proven to have names, manifests and a share of the blobs up to a ledger index.
     fn proven<'a>(
         &'a self,
         members: &'a Members,
         index: u64,
+        share: Parts,
     ) -> impl Iterator<Item = (&'a Member, &'a Proof)> {
         let proofs =
             self.replicas.iter().filter_map(|(node, replica)| members.get(node).zip(replica.proof.as_ref()));
-        proofs.filter(move |(member, proof)| proof.covers(member, index))
+        proofs.filter(move |(member, proof)| proof.covers(member, index) && proof.parts().contains(share))
+    }
+
+    /// The proven copies on other members for which `counts` is true, of the share that has the fewest.
+    fn fewest_copies(&self, members: &Members, index: u64, counts: impl Fn(&Member) -> bool) -> usize {
+        let copies = |share| self.proven(members, index, share).filter(|(member, _)| counts(member)).count();
+        self.shares().into_iter().map(copies).min().unwrap_or(0)
     }
 
     fn problem(&self) -> Option<String> {
         self.replicas.values().find_map(|replica| replica.problem.clone())
+    }
+
+    /// Sets the role of this node. Returns the members that get offers, each with its blobs.
+    fn choose_keepers(
+        &mut self,
+        key: Position,
+        placement: &Placement,
+        members: &Members,
+        copies: usize,
+    ) -> BTreeMap<NodeId, Parts> {
+        let is_spread = !placement.parts.is_empty();
+        let whole = (if is_spread { Parts::NONE } else { Parts::ALL }, &placement.ranking.nodes);
+        let shares = std::iter::once(whole).chain(placement.parts.iter().map(|(part, nodes)| (*part, nodes)));
+        let (mut wanted, mut own, mut moving) = (BTreeMap::<_, Parts>::new(), Parts::NONE, Parts::NONE);
+        let (mut is_full, mut is_waiting, mut is_within) = (true, false, true);
+        for (share, ranking) in shares {
+            let plan = placement::plan(ranking, copies, |node| {
+                let Some(member) = members.get(node) else { return CopyState::Own };
+                let replica = self.replicas.entry(*node).or_default();
+                let proof = replica.proof_of(share);
+                if proof.is_some_and(|proof| proof.covers(member, self.changed)) {
+                    return CopyState::Proven;
+                }
+                if !member.is_reachable() || replica.failures >= FAILURES_MAX {
+                    return CopyState::Unavailable;
+                }
+                if proof.is_none() {
+                    moving |= share;
+                }
+                CopyState::Awaited
+            });
+            plan.chosen.iter().for_each(|node| *wanted.entry(*node).or_default() |= share);
+            if share == whole.0 {
+                self.is_keeper = plan.is_keeper;
+            } else if plan.is_keeper {
+                own |= share;
+            }
+            is_full &= plan.is_full;
+            is_waiting |= plan.is_waiting;
+            is_within &= plan.chosen.len() < WINDOW;
+        }
+        if is_spread {
+            self.own_parts = Some(own);
+            // A part stays current on its earlier keepers until the new ones have it, so that pushes need not wait for that.
+            for (node, replica) in &self.replicas {
+                let kept = replica.proof.as_ref().map_or(Parts::NONE, Proof::parts) & moving;
+                if kept != Parts::NONE {
+                    *wanted.entry(*node).or_default() |= kept;
+                }
+            }
+        }
+        self.is_handed_over = is_full && !self.is_keeper && !is_waiting;
+        (self.is_settled, self.writer) = (!is_waiting, placement.writer);
+        self.reach = (is_full && is_within).then_some((key, placement.ranking.horizon));
+        wanted
+    }
+}
+
+impl Replica {
+    /// Its proof, if that is about these blobs.
+    fn proof_of(&self, parts: Parts) -> Option<&Proof> {
+        self.proof.as_ref().filter(|proof| proof.parts().contains(parts))
     }
 }
 
@@ -283,13 +380,9 @@ impl Running {
             let (copies, copying_at, problem) = {
                 let mut tracker = lock(&self.copies.tracker);
                 let tracked = tracker.repositories.entry(repository.clone()).or_default();
-                let others = tracked.proven(&members, index).filter(|(member, _)| member.is_reachable());
+                let others = tracked.fewest_copies(&members, index, Member::is_reachable);
                 // A cache owes nothing if the request has changed nothing.
-                (
-                    if tracked.is_exempt { wanted } else { own + others.count() },
-                    tracked.copying_at,
-                    tracked.problem(),
-                )
+                (if tracked.is_exempt { wanted } else { own + others }, tracked.copying_at, tracked.problem())
             };
             if copies >= wanted {
                 return Ok(());
@@ -315,26 +408,30 @@ impl Running {
         let (members, view) = (self.present(), self.registry.snapshot()?);
         let mut missing = Vec::new();
         for (repository, tracked) in &lock(&self.copies.tracker).repositories {
-            let (whole, partial): (Vec<_>, Vec<_>) =
-                tracked.proven(&members, tracked.changed).partition(|(_, proof)| proof.incomplete.is_empty());
-            // A node that is no keeper may have pulled only some layers.
-            let is_whole_here = partial.is_empty()
-                && (whole.is_empty() || tracked.is_keeper && self.copies.senders(repository).is_empty());
-            let own = usize::from(is_whole_here && !self.is_cache());
-            let reachable = own + whole.iter().filter(|(member, _)| member.is_reachable()).count();
-            if reachable < self.sharing.settings.copies
+            let is_receiving = !self.copies.senders(repository).is_empty();
+            let short = tracked.shares().into_iter().filter_map(|share| {
+                let proven = tracked.proven(&members, tracked.changed, share);
+                let (whole, partial): (Vec<_>, Vec<_>) =
+                    proven.partition(|(_, proof)| proof.incomplete.is_empty());
+                // A node that is no keeper may have pulled only some layers.
+                let is_whole_here = partial.is_empty()
+                    && match tracked.own_parts {
+                        Some(parts) => parts.contains(share) && !is_receiving,
+                        None => whole.is_empty() || tracked.is_keeper && !is_receiving,
+                    };
+                let own = usize::from(is_whole_here && !self.is_cache());
+                let reachable = own + whole.iter().filter(|(member, _)| member.is_reachable()).count();
+                let image = partial.first().and_then(|(_, proof)| proof.incomplete.first());
+                (reachable < self.sharing.settings.copies).then_some((own + whole.len(), image))
+            });
+            if let Some((copies, image)) = short.min_by_key(|(copies, _)| *copies)
                 && !tracked.is_exempt
                 && self.needs_copies(repository)
                 && view.usage(repository)?.manifests > 0
             {
-                let image = partial.first().and_then(|(_, proof)| proof.incomplete.first());
                 let problem =
                     image.map(|image| format!("layers of {image} are missing")).or_else(|| tracked.problem());
-                missing.push(MissingCopies {
-                    repository: repository.clone(),
-                    copies: own + whole.len(),
-                    problem,
-                });
+                missing.push(MissingCopies { repository: repository.clone(), copies, problem });
             }
         }
         Ok(missing)
@@ -394,13 +491,8 @@ impl Running {
         Ok(())
     }
 
-    /// This node and the members that may read a repository, in the order in which they become its keepers, and its
-    /// writer if it has only one.
-    fn ranking(
-        &self,
-        repository: &RepositoryName,
-        members: &Members,
-    ) -> Result<(Ranking, Option<NodeId>), Error> {
+    /// Ranks this node and the members that may read a repository.
+    fn placement(&self, repository: &RepositoryName, members: &Members) -> Result<Placement, Error> {
         let view = self.registry.snapshot()?;
         let (mut changes, _) = view.changes(repository, None, SAMPLE)?;
         for digest in view.manifests(repository, None, SAMPLE)? {
@@ -422,7 +514,9 @@ impl Running {
         let (node, zone) = (self.discovery.id(), &*self.sharing.settings.zone);
         let own = Candidate { node, position: self.position, zone, is_crowded: false };
         let candidates = candidates.chain((!self.copies.is_leaving() && !self.is_cache()).then_some(own));
-        Ok((placement::rank(position(repository), writer, candidates.collect()), writer))
+        let (key, candidates) = (position(repository), candidates.collect::<Vec<_>>());
+        let parts = if self.is_spread(repository) { rank_parts(key, candidates.clone()) } else { Vec::new() };
+        Ok(Placement { ranking: placement::rank(key, writer, candidates), parts, writer })
     }
 
     /// The members that are known to have a repository.
@@ -447,9 +541,10 @@ impl Running {
             member.accounts = true;
             members.insert(*node, member);
         }
-        let Ok((ranking, _)) = self.ranking(repository, &members) else { return };
+        let Ok(Placement { ranking, parts, .. }) = self.placement(repository, &members) else { return };
+        let keepers = if parts.is_empty() { self.sharing.settings.copies } else { WINDOW };
         // One more, in case a keeper refuses or the writer is not known yet.
-        let first = ranking.nodes.iter().take(self.sharing.settings.copies + 1);
+        let first = ranking.nodes.iter().take(keepers + 1);
         join_all(first.filter(|node| new.contains(node)).map(|node| self.discovery.reach(node))).await;
     }
 
@@ -508,52 +603,51 @@ impl Running {
         if self.exempt(repository) {
             return;
         }
-        if !self.is_placed(repository) {
+        self.spread_if_large(repository);
+        let begins_spreading = self.is_spread(repository) && {
+            let mut tracker = lock(&self.copies.tracker);
+            let own_parts = &mut tracker.repositories.entry(repository.clone()).or_default().own_parts;
+            own_parts.is_none() && own_parts.replace(Parts::NONE).is_none()
+        };
+        if begins_spreading || !self.is_placed(repository) {
             return self.locate(repository);
         }
         let now = self.runtime.clock.monotonic();
-        let ranking = self.ranking(repository, members);
+        let placement = self.placement(repository, members);
         let mut tracker = lock(&self.copies.tracker);
-        let Ok((ranking, writer)) = ranking else {
+        let Ok(placement) = placement else {
             tracker.schedule(repository, now + RETRY_MAX);
             return;
         };
         let tracked = tracker.repositories.entry(repository.clone()).or_default();
+        let before = (tracked.is_keeper, tracked.is_handed_over, tracked.keeps_parts());
+        let wanted =
+            tracked.choose_keepers(position(repository), &placement, members, self.sharing.settings.copies);
+        if before != (tracked.is_keeper, tracked.is_handed_over, tracked.keeps_parts()) {
+            self.claims.note_change(repository);
+        }
+        // Other members may remove their copies as surplus.
+        tracked.replicas.retain(|node, replica| replica.is_active || wanted.contains_key(node));
         let (mut offers, mut next) = (Vec::new(), now + CONFIRMED_EVERY);
-        let plan = placement::plan(&ranking.nodes, self.sharing.settings.copies, |node| {
-            let Some(member) = members.get(node) else { return CopyState::Own };
-            let replica = tracked.replicas.entry(*node).or_default();
-            let proof = replica.proof.as_ref().filter(|proof| proof.covers(member, tracked.changed));
+        for (member, parts) in wanted.iter().filter_map(|(node, parts)| Some((members.get(node)?, *parts))) {
+            let replica = tracked.replicas.entry(member.node).or_default();
             if (member.idle || member.connected && member.protocol > 0) && !replica.is_active {
+                let proof = replica.proof_of(parts).filter(|proof| proof.covers(member, tracked.changed));
                 let due = proof.map_or(Duration::ZERO, Proof::due).max(replica.retry_at);
                 if due <= now {
                     replica.is_active = true;
-                    offers.push((member.clone(), replica.proof.clone()));
+                    offers.push((member.clone(), tracked.own_parts.map(|_| parts), replica.proof.clone()));
                 } else {
                     next = next.min(due);
                 }
             }
-            match proof {
-                Some(_) => CopyState::Proven,
-                None if member.is_reachable() && replica.failures < FAILURES_MAX => CopyState::Awaited,
-                None => CopyState::Unavailable,
-            }
-        });
-        let role = (plan.is_keeper, plan.is_full && !plan.is_keeper && !plan.is_waiting);
-        if role != (tracked.is_keeper, tracked.is_handed_over) {
-            self.claims.note_change(repository);
         }
-        (tracked.is_keeper, tracked.is_handed_over) = role;
-        (tracked.is_settled, tracked.writer) = (!plan.is_waiting, writer);
-        let is_within = plan.is_full && plan.chosen.len() < placement::WINDOW;
-        tracked.reach = is_within.then(|| (position(repository), ranking.horizon));
-        // Other members may remove their copies as surplus.
-        tracked.replicas.retain(|node, replica| replica.is_active || plan.chosen.contains(node));
         tracker.schedule(repository, next);
         tracker.active += offers.len();
         drop(tracker);
-        for (member, earlier) in offers {
-            self.spawn("offer a repository", self.clone().renew_proof(repository.clone(), member, earlier));
+        for (member, parts, earlier) in offers {
+            let offer = self.clone().renew_proof(repository.clone(), member, parts, earlier);
+            self.spawn("offer a repository", offer);
         }
     }
 
@@ -561,10 +655,11 @@ impl Running {
         self: Arc<Self>,
         repository: RepositoryName,
         member: Member,
+        parts: Option<Parts>,
         earlier: Option<Proof>,
     ) {
         let was_leaving = self.copies.is_leaving();
-        let proof = self.prove(&member, &repository, earlier).await;
+        let proof = self.prove(&member, &repository, parts, earlier).await;
         let now = self.runtime.clock.monotonic();
         {
             let mut tracker = lock(&self.copies.tracker);
@@ -574,6 +669,8 @@ impl Running {
             *replica = match proof {
                 // Leaving needs confirmations from after the moment at which this node stopped giving its own.
                 Ok(_) if was_leaving != self.copies.is_leaving() => Replica::default(),
+                // The member has said that the repository is spread, which is no failure of it.
+                Err(_) if parts.is_none() && self.is_spread(&repository) => Replica::default(),
                 Ok(proof) => Replica { proof: Some(proof), ..Replica::default() },
                 Err(error) => {
                     tracing::debug!(%repository, member = ?member.node, %error, "a member has no copy yet");

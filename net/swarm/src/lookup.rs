@@ -138,7 +138,7 @@ impl Running {
             outcome.found.silent.iter().for_each(|node| self.standings.doubt(node));
             self.note_registration(repository, claim, &outcome.found, begun);
         }
-        if self.needs_window(purpose) {
+        if self.needs_window(subject) {
             self.meet_keepers(repository, &window).await;
         }
         // Only readers are told of the next writer, so only their results can be reused.
@@ -149,10 +149,12 @@ impl Running {
     }
 
     /// Whether the keepers may be other members than those that a lookup meets anyway.
-    fn needs_window(&self, purpose: Purpose) -> bool {
+    fn needs_window(&self, subject: Subject<'_>) -> bool {
         let settings = &self.sharing.settings;
-        matches!(purpose, Purpose::Change | Purpose::Register)
-            && (!settings.zone.is_empty() || settings.copies > DIRECTORY_MEMBERS)
+        matches!(subject.purpose, Purpose::Change | Purpose::Register)
+            && (!settings.zone.is_empty()
+                || settings.copies > DIRECTORY_MEMBERS
+                || self.is_spread(subject.repository))
     }
 
     fn parameters(&self, subject: Subject<'_>, checksum: u64) -> String {
@@ -167,7 +169,7 @@ impl Running {
             Leasing::Takes => "&leasing",
             Leasing::Renews(_) => "&leasing&renewing",
         };
-        let window = if self.needs_window(subject.purpose) { "&window" } else { "" };
+        let window = if self.needs_window(subject) { "&window" } else { "" };
         format!("&lookup={purpose}&closest={checksum}{leasing}{window}")
     }
 

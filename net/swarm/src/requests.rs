@@ -288,8 +288,10 @@ impl Running {
             ([_], Some(target)) => view.manifest_head(repository, target)?.is_some(),
             _ => false,
         };
-        let holders_away =
-            reads_names && !is_here && self.holders_may_be_away(repository, names.first(), &BTreeSet::new());
+        let holders_away = reads_names
+            && !is_here
+            && (self.holders_may_be_away(repository, names.first(), &BTreeSet::new())
+                || self.part_may_be_away(repository, names.first())?);
         let changes = changes.into_iter().map(|change| self.signed(change));
         let next = next.map(|next| next.to_string());
         Ok(Response::json(&Changes {

@@ -50,6 +50,8 @@ pub struct Settings {
     pub absent_after: Duration,
     /// How long a node keeps an unused copy after enough other members have the repository.
     pub surplus_after: Duration,
+    /// The size in bytes above which the blobs of a repository are spread over more members than `copies`.
+    pub spread_above: u64,
     /// The repositories that other members may read.
     pub share: Vec<Pattern>,
     /// Who may read private repositories.

@@ -197,7 +197,7 @@ impl State {
     /// Deletes the secret of the swarm, but not the key of the node or the list of replaced secrets.
     pub(crate) async fn forget(&self) -> io::Result<()> {
         self.expire_former().await?;
-        for name in ["token", "members", "former", "departed"] {
+        for name in ["token", "members", "former", "departed", "spread"] {
             let (disk, path) = (self.runtime.disk.clone(), self.directory.join(name));
             let removed = self.runtime.blocking("forget a swarm", move || disk.remove(&path)).await;
             match removed.map_err(io::Error::other)? {

@@ -24,6 +24,7 @@ use crate::client::{MemberClient, Sent};
 use crate::clocks::Clocks;
 use crate::copies::Copies;
 use crate::copies::expiries::Expiries;
+use crate::copies::spread::Spread;
 use crate::download::Suspects;
 use crate::holders::Located;
 use crate::leases::Leases;
@@ -152,7 +153,9 @@ pub(crate) struct Running {
     pub(crate) clocks: Clocks,
     pub(crate) evidence: Evidence,
     pub(crate) expiries: Mutex<Expiries>,
-    pub(crate) expiries_changed: Notify,
+    pub(crate) spread: Mutex<Spread>,
+    /// Notified when one of these two must be saved.
+    pub(crate) state_changed: Notify,
     pub(crate) token: Token,
     pub(crate) discovery: Discovery,
     pub(crate) client: MemberClient,
@@ -470,7 +473,8 @@ impl Swarm {
             clocks: Clocks::default(),
             evidence: Evidence::default(),
             expiries: Mutex::new(self.state.load("expiries").await),
-            expiries_changed: Notify::new(),
+            spread: Mutex::new(self.state.load("spread").await),
+            state_changed: Notify::new(),
             token,
             client: MemberClient::new(self.runtime.clone(), discovery.clone(), self.sent.clone()),
             discovery,
@@ -639,6 +643,10 @@ fn is_named(member: &Member, text: &str) -> bool {
 /// Saves the list of members while the node is in the swarm, and deletes old records of deletions and old pieces.
 async fn remember(running: Arc<Running>, state: State) {
     let (mut written, mut written_expiries) = (Vec::new(), lock(&running.expiries).clone());
+    let mut written_spread = lock(&running.spread).clone();
+    if let Ok(view) = running.registry.snapshot() {
+        lock(&running.spread).retain(|name| view.repository_exists(name).unwrap_or(true));
+    }
     loop {
         let mut changes = running.discovery.changes();
         let members = running.discovery.members();
@@ -670,6 +678,13 @@ async fn remember(running: Arc<Running>, state: State) {
                 Err(error) => tracing::warn!(%error, "the expiry times of copies were not saved"),
             }
         }
+        let spread = lock(&running.spread).clone();
+        if spread != written_spread {
+            match state.save("spread", &spread).await {
+                Ok(()) => written_spread = spread,
+                Err(error) => tracing::warn!(%error, "the list of spread repositories was not saved"),
+            }
+        }
         running.pieces.clear().await;
         let before_ms = running.runtime.clock.unix_ms().saturating_sub(DELETIONS_KEPT.as_millis() as u64);
         if let Err(error) = running.registry.forget_deletions(before_ms).await {
@@ -678,7 +693,7 @@ async fn remember(running: Arc<Running>, state: State) {
         // A change or the time limit both start the next round.
         tokio::select! {
             _ = timeout(&*running.runtime.clock, REMEMBER_EVERY, changes.changed()) => {}
-            () = running.expiries_changed.notified() => {}
+            () = running.state_changed.notified() => {}
         }
         // The first member is saved at once: without it, a node that restarts takes itself for the whole swarm.
         let is_first = matches!(&running.discovery.members()[..], [one] if written.is_empty() && !one.addresses.is_empty());

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use dockless_meta::{NameChange, SIGNATURE_BYTES, Stamp};
 use dockless_oci::{Digest, Reference, RepositoryName, hex};
 use dockless_overlay::Claim;
+use dockless_overlay::spread::Parts;
 use dockless_transport::{Contact, Member};
 use serde::{Deserialize, Serialize};
 
@@ -174,6 +175,9 @@ pub(crate) struct Offer {
     pub(crate) now_ms: u64,
     pub(crate) changes: Vec<Change>,
     pub(crate) manifests: Vec<OfferedManifest>,
+    /// Of a spread repository, the only blobs to store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) parts: Option<Parts>,
 }
 
 /// A manifest that the sender serves at `GET /peer/v1/manifest`.
@@ -194,6 +198,9 @@ pub(crate) struct Receipt {
     pub(crate) blobs: BTreeSet<Digest>,
     /// Why something could not be stored.
     pub(crate) problem: Option<String>,
+    /// Whether nothing was stored, because the repository is spread and the offer names no parts.
+    #[serde(default)]
+    pub(crate) is_spread: bool,
 }
 
 /// The body of `POST /peer/v1/summary`. The response lists the buckets that are equal on the receiver, or is 202.
@@ -202,6 +209,9 @@ pub(crate) struct Summary {
     pub(crate) repository: RepositoryName,
     /// One for each bucket, in hexadecimal.
     pub(crate) checksums: Vec<String>,
+    /// As in an [`Offer`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) parts: Option<Parts>,
 }
 
 /// The body of `POST /peer/v1/heartbeat`.

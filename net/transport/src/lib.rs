@@ -30,7 +30,7 @@ mod transport;
 pub use channel::SecureChannel;
 pub use discovery::{Discovery, StartError};
 pub use identity::{NodeKey, position_of, position_of_node, verify};
-pub use member::{Contact, DIRECTORIES, Member, PROTOCOL};
+pub use member::{Contact, DIRECTORIES, Member, PARTS, PROTOCOL};
 pub use secret::{Former, SECRET_BYTES, Secret};
 pub use settings::{LookupCounters, Settings};
 pub use token::{ClusterToken, JoinToken, SwarmToken, TokenError, TokenKind, with_port};

@@ -87,10 +87,22 @@ pub(super) fn unlink(
     digest: &Digest,
     time_ms: u64,
 ) -> Result<Outcome, TableError> {
-    let Some(size) = held(tables, repository, digest)? else { return Ok(Err(Rejection::BlobUnknown)) };
-    if let Some(by) = rows::referenced_by(tables, repository, digest)? {
+    if held(tables, repository, digest)?.is_some()
+        && let Some(by) = rows::referenced_by(tables, repository, digest)?
+    {
         return Ok(Err(Rejection::BlobReferenced { by }));
     }
+    drop_copy(tables, repository, digest, time_ms)
+}
+
+/// `DropBlobCopy`.
+pub(super) fn drop_copy(
+    tables: &mut dyn TableWrite,
+    repository: &RepositoryName,
+    digest: &Digest,
+    time_ms: u64,
+) -> Result<Outcome, TableError> {
+    let Some(size) = held(tables, repository, digest)? else { return Ok(Err(Rejection::BlobUnknown)) };
     let mut counts = Counts { blobs: -1, bytes: -difference(size), ..Counts::default() };
     tables.delete(Table::Links, &key::of_content(repository, digest))?;
     tables.delete(Table::Holders, &key::of_holder(digest, repository))?;

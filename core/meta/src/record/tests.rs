@@ -127,7 +127,7 @@ fn invalid_records_are_rejected() {
     let mut longer = written;
     longer.push(0);
     assert_eq!(decode(1, &longer), Err(RecordError::Invalid("end")));
-    assert_eq!(decode(1, &[5, 1]), Err(RecordError::Version(5)));
+    assert_eq!(decode(1, &[6, 1]), Err(RecordError::Version(6)));
     assert_eq!(decode(1, &[v1::VERSION, 99, 0]), Err(RecordError::Invalid("kind")));
     let text =
         |name: &str| [&[1, 2, 0, u8::try_from(name.len()).unwrap()], name.as_bytes(), &[1, b'a']].concat();
@@ -231,6 +231,10 @@ fn the_format_of_gc_records_has_not_changed() {
         (
             Command::DropCopy { repository: repository("a"), digest: digest("x") },
             format!("0303ac02016102{}", x.hex()),
+        ),
+        (
+            Command::DropBlobCopy { repository: repository("a"), digest: digest("x") },
+            format!("0501ac02016102{}", x.hex()),
         ),
         (Command::NotePulls { manifests }, format!("0302ac0201016102{}", x.hex())),
     ] {

@@ -81,6 +81,7 @@ pub(super) fn encode(time_ms: u64, command: &Command) -> Vec<u8> {
         | Command::ForgetDeletions { .. }
         | Command::RemoveUnused { .. }
         | Command::DropCopy { .. }
+        | Command::DropBlobCopy { .. }
         | Command::NotePulls { .. }
         | Command::ChangeAccounts { .. } => {}
     }
@@ -105,6 +106,7 @@ const fn kind(command: &Command) -> u8 {
         | Command::ForgetDeletions { .. }
         | Command::RemoveUnused { .. }
         | Command::DropCopy { .. }
+        | Command::DropBlobCopy { .. }
         | Command::NotePulls { .. }
         | Command::ChangeAccounts { .. } => 0,
     }

@@ -102,6 +102,21 @@ impl Registry {
         }
         Ok(())
     }
+
+    /// Removes blobs of which enough other nodes have copies, but not the manifests that reference them.
+    pub async fn drop_blob_copies(
+        &self,
+        repository: &RepositoryName,
+        blobs: BTreeSet<Digest>,
+    ) -> Result<(), Error> {
+        self.local.writable()?;
+        for digest in blobs {
+            // It may have been removed meanwhile.
+            let _ =
+                self.local.submit(Command::DropBlobCopy { repository: repository.clone(), digest }).await?;
+        }
+        Ok(())
+    }
 }
 
 /// The indexes, platforms, subject and signatures of a manifest.

@@ -93,7 +93,7 @@ impl Running {
         if expiries.len() < EXPIRIES_MAX {
             let expiry = Expiry { copied_ms: now_ms, until_ms: now_ms.saturating_add(left_ms) };
             expiries.insert(format!("{repository}@{digest}"), expiry);
-            self.expiries_changed.notify_one();
+            self.state_changed.notify_one();
         }
     }
 }

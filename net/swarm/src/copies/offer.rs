@@ -7,8 +7,9 @@ use bytes::Bytes;
 use dockless_meta::{Keeper, LedgerError, NameChange, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_overlay::spread::Parts;
 use dockless_registry::Error;
-use dockless_transport::Member;
+use dockless_transport::{Member, PARTS};
 use http::{Request, StatusCode};
 use http_body_util::Full;
 
@@ -43,6 +44,8 @@ pub(super) struct Proof {
     /// When the member last confirmed everything, and when the latest changes.
     full_at: Duration,
     renewed_at: Duration,
+    /// Of a spread repository, the only blobs that it has confirmed.
+    parts: Option<Parts>,
     /// Manifests with blobs that neither node has.
     pub(super) incomplete: BTreeSet<Digest>,
 }
@@ -51,6 +54,11 @@ impl Proof {
     /// Whether it is valid for everything up to a ledger index.
     pub(super) fn covers(&self, member: &Member, index: u64) -> bool {
         self.session_ms == member.session_ms && self.index >= index
+    }
+
+    /// The blobs that it is about.
+    pub(super) fn parts(&self) -> Parts {
+        self.parts.unwrap_or(Parts::ALL)
     }
 
     /// When it must be renewed although nothing has changed.
@@ -77,12 +85,13 @@ pub(super) enum CopyError {
 }
 
 impl Running {
-    /// Makes a member copy what this node has of a repository. With an `earlier` proof, only the changes are offered, else
-    /// the differences.
+    /// Makes a member copy what this node has of a repository, of a spread one only the blobs of `parts`. With an
+    /// `earlier` proof, only the changes are offered, else the differences.
     pub(super) async fn prove(
         &self,
         member: &Member,
         repository: &RepositoryName,
+        parts: Option<Parts>,
         earlier: Option<Proof>,
     ) -> Result<Proof, CopyError> {
         // An idle member may have restarted, or have other rules by now.
@@ -91,13 +100,21 @@ impl Running {
         if member.is_cache || !self.sharing.may_read(Some(member), repository) {
             return Err(CopyError::Unconfirmed("it keeps no copy of that repository".to_owned()));
         }
+        if parts.is_some() && member.protocol < PARTS {
+            return Err(CopyError::Unconfirmed(
+                "its release keeps no parts of a repository: upgrade it".to_owned(),
+            ));
+        }
         let now = self.runtime.clock.monotonic();
-        let earlier =
-            earlier.filter(|proof| proof.covers(member, 0) && now < proof.full_at + CONFIRMED_EVERY);
+        let earlier = earlier.filter(|proof| {
+            proof.covers(member, 0)
+                && proof.parts().contains(parts.unwrap_or(Parts::ALL))
+                && now < proof.full_at + CONFIRMED_EVERY
+        });
         // What changes here during the comparison is in no bucket, and is offered afterwards.
         let (compared_at, mut differences) = (self.registry.snapshot()?.index(), Differences::all());
         if earlier.is_none() {
-            differences = self.differences(member, repository).await?;
+            differences = self.differences(member, repository, parts).await?;
             self.catch_up(member, repository, &differences).await?;
         }
         let view = self.registry.snapshot()?;
@@ -106,6 +123,7 @@ impl Running {
             index: view.index(),
             full_at: now,
             renewed_at: now,
+            parts,
             incomplete: BTreeSet::new(),
         };
         let mut changed = None;
@@ -136,7 +154,7 @@ impl Running {
         // Content goes first, so that a tag does not move to an image that is lost if this node fails now.
         if let Some((manifests, changes)) = changed {
             self.offer_manifests(member, repository, &manifests, &mut proof).await?;
-            self.offer_names(member, repository, &changes).await?;
+            self.offer_names(member, repository, &changes, parts).await?;
             return Ok(proof);
         }
         let (mut after, mut due) = (None, Vec::new());
@@ -165,7 +183,7 @@ impl Running {
             offered = view.index();
             drop(view);
             self.offer_manifests(member, repository, &manifests, &mut proof).await?;
-            self.offer_names(member, repository, &page).await?;
+            self.offer_names(member, repository, &page, parts).await?;
             after = next;
             if after.is_none() {
                 return Ok(proof);
@@ -219,10 +237,10 @@ impl Running {
             if manifests.is_empty() {
                 return Ok(());
             }
-            let receipt = self.send_offer(member, repository, &changes, &manifests).await?;
+            let receipt = self.send_offer(member, repository, &changes, &manifests, proof.parts).await?;
             for OfferedManifest { digest, .. } in manifests {
                 self.require_manifest(repository, &digest, &receipt)?;
-                let blobs = blobs_of(&self.registry.snapshot()?, repository, &digest)?;
+                let blobs = blobs_in(&self.registry.snapshot()?, repository, &digest, proof.parts)?;
                 for blob in blobs.difference(&receipt.blobs) {
                     if self.registry.stores_blob(repository, blob).await? {
                         return Err(unconfirmed(blob, &receipt));
@@ -261,13 +279,14 @@ impl Running {
         member: &Member,
         repository: &RepositoryName,
         changes: &[NameChange],
+        parts: Option<Parts>,
     ) -> Result<(), CopyError> {
         // Older members fetch the names themselves.
         if member.protocol < OFFERS_AND_HEARTBEATS {
             return Ok(());
         }
         for changes in changes.chunks(BATCH) {
-            let receipt = self.send_offer(member, repository, changes, &[]).await?;
+            let receipt = self.send_offer(member, repository, changes, &[], parts).await?;
             // Its garbage collection may have removed a manifest before the tag arrived.
             for target in changes.iter().filter_map(|change| change.target.as_ref()) {
                 self.require_manifest(repository, target, &receipt)?;
@@ -297,6 +316,7 @@ impl Running {
         repository: &RepositoryName,
         changes: &[NameChange],
         manifests: &[OfferedManifest],
+        parts: Option<Parts>,
     ) -> Result<Receipt, CopyError> {
         if member.protocol < OFFERS_AND_HEARTBEATS {
             return self.inspect(member, repository, manifests).await;
@@ -307,10 +327,16 @@ impl Running {
             now_ms: self.runtime.clock.unix_ms(),
             changes: changes.iter().map(|change| self.signed(change.clone())).collect(),
             manifests: manifests.to_vec(),
+            parts,
         };
         let body = self.poll(member, repository, post("/peer/v1/replicas", &offer), ANSWER_MAX).await?;
-        serde_json::from_slice(&body)
-            .map_err(|error| CopyError::Unconfirmed(format!("invalid receipt: {error}")))
+        let receipt: Receipt = serde_json::from_slice(&body)
+            .map_err(|error| CopyError::Unconfirmed(format!("invalid receipt: {error}")))?;
+        if receipt.is_spread {
+            self.note_spread(repository);
+            return Err(CopyError::Unconfirmed("it keeps only a part of that repository".to_owned()));
+        }
+        Ok(receipt)
     }
 
     /// Repeats a request while the member responds that it is still copying.
@@ -357,6 +383,18 @@ pub(super) fn blobs_of(
     let references = view.facts(repository, digest)?.unwrap_or_default().references;
     let blobs = references.into_iter().filter(|one| one.kind == ReferenceKind::Blob && !one.foreign);
     Ok(blobs.map(|one| one.digest).collect())
+}
+
+/// Those of [`blobs_of`] that are in `parts`, or all.
+pub(super) fn blobs_in(
+    view: &View,
+    repository: &RepositoryName,
+    digest: &Digest,
+    parts: Option<Parts>,
+) -> Result<BTreeSet<Digest>, LedgerError> {
+    let mut blobs = blobs_of(view, repository, digest)?;
+    blobs.retain(|blob| parts.is_none_or(|parts| parts.contains(Parts::of(blob.hex()))));
+    Ok(blobs)
 }
 
 /// `manifests` and those of `names`, with their platforms and referrers, which a new tag may have saved from expiry.

@@ -78,7 +78,7 @@ impl Running {
             running.copy_from(&running.member(&sender), &name).await?;
             Ok(Response::json(&serde_json::json!({ "copied": true })))
         };
-        self.run_job(key, repository, COPY_WAIT, Box::pin(copy)).await
+        self.run_job(key, (repository, None), COPY_WAIT, Box::pin(copy)).await
     }
 
     /// Copies a repository. Fails unless this node then has everything that the sender lists and serves.

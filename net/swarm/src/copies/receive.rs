@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use dockless_meta::{NameChange, NodeId};
 use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_overlay::spread::Parts;
 use dockless_registry::{Error, Manifest, RequestContext};
 use dockless_runtime::{BoxFuture, timeout};
+use dockless_transport::PARTS;
 use futures_util::stream::{self, StreamExt as _};
 use http::StatusCode;
 use tokio::sync::watch;
 
-use super::offer::{ANSWER_MAX, CopyError, blobs_of};
+use super::offer::{ANSWER_MAX, CopyError, blobs_in};
 use super::{COPIED_WITHIN, Copies};
 use crate::lock;
 use crate::requests::Response;
@@ -53,9 +55,13 @@ impl Copies {
         running.map(|((sender, _), _)| *sender).collect()
     }
 
-    /// A node that is giving up its copy confirms nothing: two nodes could otherwise rely on each other.
-    fn is_giving_up(&self, repository: &RepositoryName) -> bool {
-        self.is_leaving() || lock(&self.releasing).as_ref() == Some(repository)
+    /// A node confirms nothing that it is giving up: two nodes could otherwise rely on each other.
+    fn is_giving_up(&self, repository: &RepositoryName, parts: Option<Parts>) -> bool {
+        self.is_leaving()
+            || lock(&self.releasing).as_ref().is_some_and(|(name, released)| {
+                name == repository
+                    && released.zip(parts).is_none_or(|(one, other)| one & other != Parts::NONE)
+            })
     }
 }
 
@@ -65,16 +71,16 @@ impl Running {
         let Ok(offer) = serde_json::from_slice::<Offer>(body) else {
             return Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid offer");
         };
-        let (running, repository) = (self.clone(), offer.repository.clone());
+        let (running, subject) = (self.clone(), (offer.repository.clone(), offer.parts));
         let store = async move { Ok(Response::json(&running.store(sender, offer).await?)) };
-        self.run_job((sender, Digest::sha256(body)), repository, WAIT, Box::pin(store)).await
+        self.run_job((sender, Digest::sha256(body)), subject, WAIT, Box::pin(store)).await
     }
 
     /// Starts to copy, or waits for the copy that the same request has started before.
     pub(super) async fn run_job(
         self: &Arc<Self>,
         key: (NodeId, Digest),
-        repository: RepositoryName,
+        (repository, parts): (RepositoryName, Option<Parts>),
         wait: Duration,
         copy: BoxFuture<'static, Result<Response, CopyError>>,
     ) -> Response {
@@ -85,7 +91,7 @@ impl Running {
             || !self.sharing.trusts_names_of(&self.member(&key.0))
             || self.registry.settings().read_only
             || self.is_cache()
-            || self.copies.is_giving_up(&repository)
+            || self.copies.is_giving_up(&repository, parts)
         {
             return refusal();
         }
@@ -121,12 +127,17 @@ impl Running {
         let _ = timeout(clock, wait, response.changed()).await;
         let Some(response) = response.borrow().clone() else { return in_progress() };
         self.copies.jobs.discard(&key);
-        if self.copies.is_giving_up(&repository) { refusal() } else { response }
+        if self.copies.is_giving_up(&repository, parts) { refusal() } else { response }
     }
 
     async fn store(&self, sender: NodeId, offer: Offer) -> Result<Receipt, CopyError> {
-        let Offer { repository, now_ms, changes, manifests } = offer;
+        let Offer { repository, now_ms, changes, manifests, parts } = offer;
         let repository = &repository;
+        if parts.is_some() {
+            self.note_spread(repository);
+        } else if self.is_spread(repository) && self.member(&sender).protocol >= PARTS {
+            return Ok(Receipt { is_spread: true, ..Receipt::default() });
+        }
         let mut digests: BTreeSet<Digest> =
             changes.iter().filter_map(|change| change.target.clone()).collect();
         digests.extend(manifests.iter().map(|manifest| manifest.digest.clone()));
@@ -145,7 +156,8 @@ impl Running {
         }
         let (mut receipt, mut blobs) = (Receipt::default(), BTreeSet::new());
         // Manifests go first: they have the sizes of the blobs, and keep them from garbage collection.
-        let storing = manifests.into_iter().map(|offered| self.store_manifest(sender, repository, offered));
+        let storing =
+            manifests.into_iter().map(|offered| self.store_manifest(sender, repository, offered, parts));
         let mut storing = stream::iter(storing).buffer_unordered(AT_ONCE);
         while let Some(stored) = storing.next().await {
             match stored {
@@ -189,12 +201,13 @@ impl Running {
         Ok(accepted)
     }
 
-    /// Copies a manifest from the sender unless it is intact here and needs no renewal. Returns its blobs.
+    /// Copies a manifest from the sender unless it is intact here and needs no renewal. Returns its blobs in `parts`.
     async fn store_manifest(
         &self,
         sender: NodeId,
         repository: &RepositoryName,
         offered: OfferedManifest,
+        parts: Option<Parts>,
     ) -> Result<BTreeSet<Digest>, CopyError> {
         let needs_renewal = self.needs_renewal(repository, &offered)?;
         let OfferedManifest { digest, media_type, expires_in_ms } = offered;
@@ -209,6 +222,6 @@ impl Running {
                 .await?;
             self.inherit_expiry(repository, &digest, expires_in_ms);
         }
-        Ok(blobs_of(&self.registry.snapshot()?, repository, &digest)?)
+        Ok(blobs_in(&self.registry.snapshot()?, repository, &digest, parts)?)
     }
 }

@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use dockless_meta::{NameChange, NodeId};
 use dockless_oci::{Digest, Reference, RepositoryName, hex};
+use dockless_overlay::spread::Parts;
 use dockless_transport::{DIRECTORIES, Member};
 use http::StatusCode;
 
-use super::offer::{ANSWER_MAX, BATCH, CopyError, blobs_of};
+use super::offer::{ANSWER_MAX, BATCH, CopyError, blobs_in};
 use super::receive::WAIT;
 use crate::client::post;
 use crate::requests::Response;
@@ -93,6 +94,7 @@ impl Running {
         &self,
         member: &Member,
         repository: &RepositoryName,
+        parts: Option<Parts>,
     ) -> Result<Differences, CopyError> {
         let usage = self.registry.snapshot()?.usage(repository)?;
         let size = usage.manifests + usage.tags;
@@ -100,9 +102,10 @@ impl Running {
             return Ok(Differences::all());
         }
         let count = usize::try_from(size / PER_BUCKET).map_or(BUCKETS_MAX, |count| count.min(BUCKETS_MAX));
-        let own = self.checksums(repository, count.next_multiple_of(8)).await?;
+        // This node need not have the parts of the member.
+        let own = self.checksums(repository, count.next_multiple_of(8), parts.map(|_| Parts::NONE)).await?;
         let checksums = own.sums.iter().map(|sum| format!("{sum:x}")).collect();
-        let request = post("/peer/v1/summary", &Summary { repository: repository.clone(), checksums });
+        let request = post("/peer/v1/summary", &Summary { repository: repository.clone(), checksums, parts });
         let body = self.poll(member, repository, request, ANSWER_MAX).await?;
         let equal: BTreeSet<usize> = serde_json::from_slice(&body)
             .map_err(|error| CopyError::Unconfirmed(format!("invalid comparison: {error}")))?;
@@ -115,7 +118,7 @@ impl Running {
     /// while this node is giving up its copy.
     pub(crate) async fn on_summary(self: &Arc<Self>, sender: NodeId, body: &[u8]) -> Response {
         let summary = serde_json::from_slice::<Summary>(body).ok();
-        let Some(Summary { repository, checksums }) =
+        let Some(Summary { repository, checksums, parts }) =
             summary.filter(|summary| (1..=BUCKETS_MAX).contains(&summary.checksums.len()))
         else {
             return Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid summary");
@@ -127,15 +130,23 @@ impl Running {
             if !may_tell || running.registry.is_mirrored(&name) {
                 return Ok(Response::json(&[0; 0]));
             }
-            let own = running.checksums(&name, checksums.len()).await?;
+            if parts.is_some() {
+                running.note_spread(&name);
+            }
+            let own = running.checksums(&name, checksums.len(), parts).await?;
             let equal = (0..checksums.len())
                 .filter(|at| format!("{:x}", own.sums[*at]) == checksums[*at] && !own.unsettled.contains(at));
             Ok(Response::json(&equal.collect::<Vec<_>>()))
         };
-        self.run_job((sender, Digest::sha256(body)), repository, WAIT, Box::pin(compare)).await
+        self.run_job((sender, Digest::sha256(body)), (repository, parts), WAIT, Box::pin(compare)).await
     }
 
-    async fn checksums(&self, repository: &RepositoryName, count: usize) -> Result<Checksums, CopyError> {
+    async fn checksums(
+        &self,
+        repository: &RepositoryName,
+        count: usize,
+        parts: Option<Parts>,
+    ) -> Result<Checksums, CopyError> {
         let (mut sums, mut unsettled) = (vec![0; count], BTreeSet::new());
         let mut after = None;
         loop {
@@ -157,7 +168,7 @@ impl Running {
                 let held = view.manifest(repository, digest)?;
                 let mut is_settled = offered.expires_in_ms.is_none()
                     && held.is_some_and(|held| Digest::of(digest.algorithm(), &held.bytes) == *digest);
-                let blobs = blobs_of(&view, repository, digest)?;
+                let blobs = blobs_in(&view, repository, digest, parts)?;
                 drop(view);
                 for blob in &blobs {
                     is_settled = is_settled && self.registry.stores_blob(repository, blob).await?;

@@ -50,7 +50,10 @@ impl Model {
             | Command::MergeChanges { .. }
             | Command::CopyManifest(_)
             | Command::ForgetDeletions { .. } => unreachable!("the model is that of a node alone"),
-            Command::RemoveUnused { .. } | Command::DropCopy { .. } | Command::NotePulls { .. } => {
+            Command::RemoveUnused { .. }
+            | Command::DropCopy { .. }
+            | Command::DropBlobCopy { .. }
+            | Command::NotePulls { .. } => {
                 unreachable!("see the tests of the unused")
             }
             Command::ChangeAccounts { .. } => unreachable!("accounts have nothing to do with content"),

@@ -1,0 +1,36 @@
+//! Version 5 of a record: giving up the copy of one blob. Frozen like version 1, whose fields it uses.
+
+use super::field::{FieldReader, FieldWriter, RecordError};
+use crate::command::Command;
+
+/// The first byte of such a record.
+pub const VERSION: u8 = 5;
+
+const DROP_BLOB_COPY: u8 = 1;
+
+/// Writes a command that was accepted at `time_ms`; `None` for one of an earlier version.
+pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
+    let Command::DropBlobCopy { repository, digest } = command else { return None };
+    let mut writer = FieldWriter::default();
+    writer.byte(VERSION);
+    writer.byte(DROP_BLOB_COPY);
+    writer.integer(time_ms);
+    writer.text(repository.as_str());
+    writer.digest(digest);
+    Some(writer.finish())
+}
+
+/// Reads what follows the byte of version.
+pub(super) fn decode(bytes: &[u8]) -> Result<(u64, Command), RecordError> {
+    let mut reader = FieldReader::new(bytes);
+    let kind = reader.byte()?;
+    let time_ms = reader.integer()?;
+    let command = match kind {
+        DROP_BLOB_COPY => {
+            Command::DropBlobCopy { repository: reader.repository()?, digest: reader.digest()? }
+        }
+        _ => return Err(RecordError::Invalid("kind")),
+    };
+    reader.end()?;
+    Ok((time_ms, command))
+}

@@ -1,0 +1,115 @@
+//! A large repository is spread by digest over more members than `swarm.copies`.
+
+use dockless_oci::Digest;
+
+use super::*;
+
+const SPREAD: [(&str, &str); 5] = [
+    ("DOCKLESS_SWARM_COPIES", "2"),
+    ("DOCKLESS_SWARM_ACKNOWLEDGE", "2"),
+    ("DOCKLESS_SWARM_SPREAD_ABOVE", "10KiB"),
+    ("DOCKLESS_SWARM_SURPLUS_AFTER", "1s"),
+    ("DOCKLESS_GC_GRACE", "3s"),
+];
+
+fn images(count: u64) -> Vec<(String, Image)> {
+    (0..count).map(|seed| (format!("v{seed}"), ImageBuilder::new(seed).layers(3, 4_000).build())).collect()
+}
+
+fn blobs(images: &[(String, Image)]) -> impl Iterator<Item = &Digest> {
+    images.iter().flat_map(|(_, image)| image.blobs().map(|blob| &blob.digest))
+}
+
+#[expect(clippy::disallowed_methods, reason = "the files of a real process")]
+fn has_file(member: &Member, blob: &Digest) -> bool {
+    blob_path(&member.process.data().join("store"), blob).exists()
+}
+
+fn copies(members: &[Member], blob: &Digest) -> usize {
+    members.iter().filter(|member| has_file(member, blob)).count()
+}
+
+/// Waits until each blob has exactly `wanted` copies.
+async fn settle(members: &[Member], images: &[(String, Image)], wanted: usize) {
+    members[0]
+        .wait_for("each blob has the wanted copies", |_| {
+            members.iter().for_each(|member| drop(member.run(&["gc", "--now"]).expect(0)));
+            blobs(images).all(|blob| copies(members, blob) == wanted)
+        })
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_spread_repository_survives_deletions_restarts_and_departures() {
+    let mut members = Vec::from(swarm_of::<5>(180, &SPREAD).await);
+    let images = images(12);
+    for (tag, image) in &images {
+        members[0].client().push_image("big", Some(tag), image).await;
+        assert!(image.blobs().all(|blob| copies(&members, &blob.digest) >= 2), "acknowledged too early");
+    }
+    settle(&members, &images, 2).await;
+    for member in &members {
+        let share = blobs(&images).filter(|blob| has_file(member, blob)).count();
+        assert!((1..blobs(&images).count()).contains(&share), "a member has {share} blobs");
+        member.has_enough_copies().await;
+    }
+
+    let (deleted, images) = images.split_at(1);
+    let path = format!("/v2/big/manifests/{}", deleted[0].1.manifest.digest);
+    members[3].client().delete(&path).send().await.expect(202);
+    settle(&members, deleted, 0).await;
+
+    // The writer leaves after a restart, and another member dies.
+    let Member { process, port } = members.remove(0);
+    let writer = again(process.stop().1, port, 180, &SPREAD);
+    writer.knows(4).await;
+    writer.run(&["swarm", "leave"]).expect(0);
+    drop((writer, members.pop()));
+    let cache = member(180, Some(members[0].port), &[("DOCKLESS_SWARM_ROLE", "cache")], &[]);
+    cache.knows(3).await;
+    for (tag, image) in images {
+        pull(&cache.client(), "big", tag, image).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blob_whose_keepers_are_away_is_unavailable_and_is_reported() {
+    let mut members = Vec::from(swarm_of::<5>(181, &SPREAD).await);
+    let images = images(8);
+    for (tag, image) in &images {
+        members[0].client().push_image("big", Some(tag), image).await;
+    }
+    settle(&members, &images, 2).await;
+    let cache = member(181, Some(members[0].port), &[("DOCKLESS_SWARM_ROLE", "cache")], &[]);
+    cache.knows(5).await;
+    let blob = blobs(&images).find(|blob| !has_file(&members[0], blob)).unwrap();
+    members.retain(|member| !has_file(member, blob));
+    for asked in [&members[0], &cache] {
+        asked.knows(3).await;
+        asked.client().get(&format!("/v2/big/blobs/{blob}")).send().await.expect(503);
+    }
+    assert_eq!(members[0].status()["copies_away"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: forty processes"]
+async fn among_forty_members_sixteen_keep_a_spread_repository() {
+    let mut members = vec![member(182, None, &SPREAD, &[])];
+    for number in 1..40 {
+        members.push(member(182, Some(members[number / 2].port), &SPREAD, &[]));
+    }
+    for member in &members {
+        member.wait_for("it is established", |status| status["established"] == true).await;
+    }
+    let images = images(60);
+    for (number, (tag, image)) in images.iter().enumerate() {
+        members[number % 3].client().push_image("big", Some(tag), image).await;
+    }
+    settle(&members, &images, 2).await;
+    let keepers = members.iter().filter(|member| blobs(&images).any(|blob| has_file(member, blob))).count();
+    assert!((14..=16).contains(&keepers), "{keepers} members keep blobs");
+    drop(members.remove(0));
+    for (reader, (tag, image)) in members.iter().cycle().zip(&images) {
+        pull(&reader.client(), "big", tag, image).await;
+    }
+}
