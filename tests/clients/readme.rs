@@ -1,6 +1,6 @@
-//! Runs the commands in the README, in their order, with a shell.
+//! Runs the walk-throughs of the README and of the pages under `docs/` with a shell.
 //!
-//! Each machine of the README is a network namespace with its own loopback, so that port 5000 is free.
+//! Each machine of a walk-through is a network namespace with its own loopback, so that port 5000 is free.
 
 use std::fs;
 use std::path::PathBuf;
@@ -13,19 +13,28 @@ use crate::inside::network::Network;
 use crate::inside::tool::{Tool, contains_all};
 use crate::inside::{Containerd, Daemon, Dockerd, Node, Sandbox};
 
-/// The content of the `sh` blocks in a section.
+const README: &str = "README.md";
+const GETTING_STARTED: &str = "docs/getting-started.md";
+
+/// The text of a page, by its path in the repository.
 #[track_caller]
-fn block(heading: &str) -> String {
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md")).unwrap();
+fn read_page(path: &str) -> String {
+    fs::read_to_string(format!("{}/../{path}", env!("CARGO_MANIFEST_DIR"))).unwrap()
+}
+
+/// The content of the `sh` blocks in a section of a page.
+#[track_caller]
+fn block(path: &str, heading: &str) -> String {
+    let page = read_page(path);
     let section = page.split("\n## ").find(|section| section.lines().next() == Some(heading));
-    let section = section.unwrap_or_else(|| panic!("the README has no section {heading:?}"));
+    let section = section.unwrap_or_else(|| panic!("{path} has no section {heading:?}"));
     let blocks: Vec<&str> =
         section.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     assert!(!blocks.is_empty(), "{heading:?} has no block of commands");
     blocks.concat()
 }
 
-/// A machine for commands of the README.
+/// A machine for the commands of a walk-through.
 struct Machine {
     sandbox: Sandbox,
     network: Network,
@@ -75,7 +84,7 @@ impl Machine {
         self.engine.docker(&self.sandbox).words("image inspect --format {{.Id}}").arg(image).ok()
     }
 
-    /// Runs commands while a node is running that the given command of the README started.
+    /// Runs commands while a node is running that the given command started.
     #[track_caller]
     fn beside_a_node(&self, serve: &str, commands: &str) -> String {
         let serve = serve.replace("cargo run --release -- ", "dockless ");
@@ -87,15 +96,16 @@ impl Machine {
 #[test]
 fn section_push_and_pull() {
     let machine = Machine::new();
-    let commands = format!("{}\n{}", block("Push and pull"), block("Look around"));
-    let output = machine.beside_a_node(block("Run it").trim(), &commands);
+    let commands =
+        format!("{}\n{}", block(GETTING_STARTED, "Push and pull"), block(GETTING_STARTED, "Look around"));
+    let output = machine.beside_a_node(block(README, "Run it").trim(), &commands);
     contains_all(&output, &["you/app", "stable"]);
 }
 
 #[test]
 fn section_serve_what_docker_has() {
     let machine = Machine::new();
-    let commands = block("Serve what docker has");
+    let commands = block("docs/engines.md", "Serve what docker has");
     let (serve, commands) = commands.split_once('\n').unwrap();
     let serve = serve.split('#').next().unwrap().trim();
     let served = serve.replace("unix:///var/run/docker.sock", machine.engine.host());
@@ -118,7 +128,7 @@ fn section_serve_what_docker_has() {
 #[ignore = "long: needs a build as it ships"]
 fn section_in_a_container() {
     let machine = Machine::new();
-    let commands = block("In a container");
+    let commands = block("docs/install.md", "In a container");
     let (write, commands) = commands.split_once('\n').unwrap();
     // The image was already created for these tests, in the faster profile.
     assert_eq!(write.split('#').next().unwrap().trim(), "cargo xtask image");
@@ -137,7 +147,7 @@ fn section_in_a_container() {
 fn section_from_other_machines() {
     let machine = Machine::new();
     let host = format!("{}:{}", machine.network.outside(), dockless_testkit::process::free_port());
-    let commands = block("From other machines").replace("registry.lan:5000", &host);
+    let commands = block(GETTING_STARTED, "From other machines").replace("registry.lan:5000", &host);
     let mut lines = commands.lines().map(|line| line.split('#').next().unwrap().trim().to_owned());
     let htpasswd = lines.next().unwrap().replacen("htpasswd", "htpasswd -i", 1);
     machine.sandbox.tool("sh").arg("-ec").arg(htpasswd).input("secret").ok();
@@ -195,7 +205,7 @@ fn two_machines_form_a_swarm() {
     let help = Tool::new(binary()).words("swarm --help").ok();
     let lines = help.lines().filter(|line| line.starts_with("  a$ ") || line.starts_with("  b$ "));
     on_two_machines(&lines.collect::<Vec<_>>().join("\n"));
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md")).unwrap();
+    let page = read_page(README);
     for block in page.split("```console\n").skip(1) {
         on_two_machines(block.split("```").next().unwrap());
     }
