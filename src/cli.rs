@@ -125,7 +125,7 @@ enum Commands {
     Commit(commit::Commit),
     /// Let containerd start containers before their images have arrived
     Snapshotter(snapshotter::Snapshotter),
-    /// Give a manifest another tag
+    /// Add a tag to a manifest
     Tag(tag::Tag),
     /// Remove tags, manifests, blobs or repositories
     Rm(rm::Rm),
@@ -133,7 +133,7 @@ enum Commands {
     Sign(sign::Sign),
     /// Check the signatures of an image, and show who signed
     Verify(verify::Verify),
-    /// Show how much the repositories hold
+    /// Show the disk usage of repositories
     Du(du::Du),
     /// Write images to a directory or an archive, for machines without a network
     Export(export::Export),
@@ -157,17 +157,17 @@ enum Commands {
     Prune(prune::Prune),
     /// Show the latest pushes and deletions
     Changes(changes::Changes),
-    /// List the container engines whose images the node answers
+    /// List the container engines whose images the node serves
     Engines(engines::Engines),
     /// Show the latest pulls: which images, by whom, and where the bytes came from
     Pulls(pulls::Pulls),
     /// Serve images together with other nodes: create, join, status, leave, lookup
     Swarm(swarm::Swarm),
-    /// Agree with other nodes on one state, so that no failure of one of them loses a push: create, join, status
+    /// Replicate the registry with raft, so that a failed node loses no push: create, join, status
     Cluster(cluster::Cluster),
     /// Manage file systems for containers: create, mount, snapshot, clone
     Volume(volume::Volume),
-    /// Move blobs to another place: move
+    /// Manage the storage backend: move
     Storage(storage::Storage),
     /// Show the state of the node
     Status(status::Status),
@@ -183,7 +183,7 @@ enum Commands {
     Trust(trust::Trust),
     /// Let docker, podman, containerd and BuildKit on this machine pull through a node
     Mirror(mirror::Mirror),
-    /// Fetch images from the registries that a node mirrors, before anybody asks for them
+    /// Fetch images of mirrored registries into the cache
     Prefetch(prefetch::Prefetch),
     /// Push and pull signed files of any kind
     Client(client::Client),

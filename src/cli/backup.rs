@@ -50,7 +50,7 @@ pub(crate) struct Restore {
     /// The directory that `dockless backup` wrote
     #[arg(value_name = "DIR")]
     from: PathBuf,
-    /// Restore the state from before the backups that left something out
+    /// Restore the last complete state, if later backups skipped damaged blobs
     #[arg(long)]
     previous: bool,
     #[command(flatten)]

@@ -47,7 +47,7 @@ pub(crate) struct Client {
 
 #[derive(Subcommand)]
 enum Commands {
-    /// Begin the file with the keys of registries
+    /// Create the file that stores the keys of registries
     Init,
     /// Remember a repository and its key
     Add(Repository),

@@ -22,23 +22,23 @@ pub(crate) struct Cluster {
 
 #[derive(Subcommand)]
 enum Commands {
-    /// Begin a cluster with this node and its images, and print the command with which others join it
+    /// Create a cluster from this node and its images, and print the join command
     Create(Plain),
     /// Join the cluster of a token; only a node without images can
     Join(Join),
-    /// Show the nodes, which of them leads, and what they still have to copy
+    /// Show the members, the leader, and the blobs that each still has to replicate
     Status(Plain),
     /// Print the command with which another node is added
     #[command(visible_alias = "add")]
     Token(Plain),
-    /// Remove a node; it keeps its images, and goes on alone unless its configuration names the cluster
+    /// Remove a node; it keeps its images, and runs standalone unless its configuration names the cluster
     Remove(Remove),
     /// Replace the secret on all members, and print the new join command
     ///
     /// All members must be running. The old token admits no node afterwards, and users have to log in again unless
     /// `access.token_key` is set.
     Rotate(Plain),
-    /// Make this node the only member of a cluster that has lost most of its nodes for good
+    /// Make this node the only member of a cluster that has permanently lost its quorum
     ///
     /// Run it on a running survivor, once the lost nodes are switched off. Changes that never reached this node are lost.
     /// Other nodes then join with empty data directories.

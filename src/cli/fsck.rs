@@ -46,7 +46,7 @@ pub(crate) struct Fsck {
     /// Move damaged and unused files to store/quarantine
     #[arg(long)]
     repair: bool,
-    /// Make the tables of the ledger again from its newest snapshot and its journal
+    /// Rebuild the tables of the ledger from its newest snapshot and its journal
     #[arg(long)]
     rebuild: bool,
     #[command(flatten)]

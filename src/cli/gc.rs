@@ -26,7 +26,7 @@ pub(crate) struct Gc {
     /// Do not wait for `gc.grace`; what an upload or a push is using stays
     #[arg(long, conflicts_with = "dry_run")]
     now: bool,
-    /// Only show what will become of each manifest, and why
+    /// Only show whether each manifest will be kept, and why
     #[arg(long)]
     dry_run: bool,
     /// With --dry-run: only these repositories

@@ -48,7 +48,7 @@ pub(crate) struct Import {
     /// The output of `distribd export`, for the storage directory of distribd, which has no names of images
     #[arg(long, value_name = "FILE")]
     names: Option<PathBuf>,
-    /// Copy the blobs of a registry even if they lie on the same file system
+    /// Copy the blobs of a registry instead of hard-linking them
     #[arg(long)]
     copy: bool,
     #[command(flatten)]

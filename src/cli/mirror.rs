@@ -27,7 +27,7 @@ pub(crate) struct Mirror {
 
 #[derive(Subcommand)]
 enum MirrorAction {
-    /// Write the configuration that makes a client pull through a node, or take it back
+    /// Configure a client to pull through a node, or undo that
     Setup(Setup),
 }
 

@@ -39,9 +39,9 @@ pub(crate) struct Ndn {
 enum Commands {
     /// Serve the blobs of a registry over NDN
     Serve(serve::Serve),
-    /// Be the registry of this machine, which fetches blobs over NDN and everything else over HTTP
+    /// Run a local registry proxy that fetches blobs over NDN and everything else over HTTP
     Client(client::Client),
-    /// Forward packets between NDN programs, and keep copies of them
+    /// Forward packets between NDN programs, and cache them
     Forward(forward::Forward),
 }
 

@@ -86,7 +86,7 @@ struct Team {
     /// A member of the team; may be given several times
     #[arg(long, value_name = "USER")]
     member: Vec<String>,
-    /// What the team may do: `pull`, `push` or `delete`, each with the ones before; may be given several times
+    /// A permission of the team: `pull`, `push` (includes pull) or `delete` (includes both); may be given several times
     #[arg(long, value_name = "REPOSITORIES=PERMISSION")]
     grant: Vec<GrantArg>,
     /// Remove the team

@@ -19,13 +19,13 @@ tags stay. To do the same all the time, see `gc.retention` in the configuration.
 pub(crate) struct Prune {
     /// The repository
     repository: Target,
-    /// Keep so many tags, those that were pushed last
+    /// Keep this number of the most recently pushed tags
     #[arg(long, value_name = "NUMBER", required_unless_present = "older_than")]
     keep: Option<usize>,
     /// Keep tags that were pushed within this time, such as 30d
     #[arg(long, value_name = "TIME")]
     older_than: Option<Period>,
-    /// Only show which tags would go
+    /// Only show which tags would be removed
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]

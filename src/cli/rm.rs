@@ -25,7 +25,7 @@ pub(crate) struct Rm {
     /// The digests are those of blobs
     #[arg(long)]
     blob: bool,
-    /// It is no error if one does not exist
+    /// Ignore targets that do not exist
     #[arg(long)]
     ignore_missing: bool,
     #[command(flatten)]

@@ -71,7 +71,7 @@ pub(crate) struct Serve {
     /// Load pushed images into the engines too
     #[arg(long)]
     engine_load: bool,
-    /// Mirror another registry and keep copies of what is pulled; may be given several times
+    /// Mirror another registry as a pull-through cache; may be given several times
     ///
     /// Such as docker.io, quay.io or http://127.0.0.1:5001. Its images are pulled from this node by their full name:
     /// 127.0.0.1:5000/docker.io/library/alpine. Logins are set by `upstream` in the configuration file.
@@ -82,7 +82,7 @@ pub(crate) struct Serve {
     swarm_token: Option<String>,
     /// Be the volume plugin `dockless` of docker and podman; needs root
     ///
-    /// A node that runs as root with the default data directory is that anyway.
+    /// This is the default for a node that runs as root with the default data directory.
     #[arg(long)]
     volume_plugin: bool,
     /// Accept plain HTTP on all addresses, for a proxy that terminates TLS

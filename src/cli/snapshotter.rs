@@ -43,7 +43,7 @@ pub(crate) struct Snapshotter {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Write the configuration that makes containerd use the snapshotter, or take it back
+    /// Configure containerd to use the snapshotter, or undo that
     Setup(setup::Setup),
 }
 

@@ -26,23 +26,23 @@ pub(crate) struct Swarm {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Begin a swarm and print the command with which other nodes join it
+    /// Create a swarm and print the join command
     Create(Plain),
     /// Join the swarm of a token
     Join(Join),
-    /// Show the members, and the repositories with too few copies
+    /// Show the members and the under-replicated repositories
     Status(Plain),
     /// Print the command with which other nodes join
     Token(Plain),
     /// Replace the secret: all members learn the new one, except those that you name
     Rotate(Rotate),
-    /// Leave the swarm; what only this node has is handed to others first
+    /// Hand this node's images over to other members, then leave the swarm
     Leave(Leave),
-    /// Remove a member that is gone for good from the lists of all members
+    /// Remove a permanently lost member from all member lists
     Forget(Forget),
     /// Show which members have a repository, or a manifest or blob by its digest
     Lookup(Lookup),
-    /// Show the large layers that are exchanged with other members now: speed, and who sends and receives
+    /// Show running transfers of large layers, with their rates, senders and receivers
     Top(top::Top),
 }
 
@@ -63,7 +63,7 @@ struct Join {
 
 #[derive(Args)]
 struct Rotate {
-    /// A member that is shut out, by its name or the beginning of its id; may be given several times
+    /// A member to exclude, by its name or a prefix of its id; may be given several times
     #[arg(long, value_name = "NODE")]
     without: Vec<String>,
     #[command(flatten)]

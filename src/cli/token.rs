@@ -61,7 +61,7 @@ struct Add {
     /// Make a robot, whose user name is OWNER+NAME
     #[arg(long)]
     robot: bool,
-    /// What it may be used for: `pull`, `push` or `delete`, each with the ones before; may be given several times
+    /// A permission of the token: `pull`, `push` (includes pull) or `delete` (includes both); may be given several times
     #[arg(long, value_name = "REPOSITORIES=PERMISSION")]
     grant: Vec<GrantArg>,
     /// How long it is valid, such as `90d`

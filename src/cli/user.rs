@@ -100,7 +100,7 @@ struct Set {
     /// Whether the user may do everything
     #[arg(long, value_name = "true|false")]
     administrator: Option<bool>,
-    /// Whether the user is kept out
+    /// Whether the user's logins and tokens are refused
     #[arg(long, value_name = "true|false")]
     disabled: Option<bool>,
     #[command(flatten)]

@@ -14,7 +14,7 @@ use crate::output;
 
 #[derive(Args)]
 pub(in crate::cli) struct SetupArgs {
-    /// Put back what was there before
+    /// Restore the previous configuration
     #[arg(long)]
     pub(in crate::cli) undo: bool,
     /// Do not ask

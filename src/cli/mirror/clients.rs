@@ -11,7 +11,7 @@ pub(super) enum Client {
     Containerd,
     /// Podman, skopeo, buildah and CRI-O
     Podman,
-    /// BuildKit's own daemon; the one inside of Docker Engine follows that
+    /// BuildKit's own daemon; the one in Docker Engine uses the engine's mirrors
     Buildkit,
 }
 

@@ -39,10 +39,10 @@ pub(super) struct Client {
     /// The address to listen on
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:5000")]
     listen: Listen,
-    /// The registry that has everything
+    /// The registry for manifests, logins and the fallback to HTTP
     #[arg(long, value_name = "URL", default_value = "https://docker.yoursunny.dev")]
     upstream: String,
-    /// What the names of the blobs begin with
+    /// The NDN name prefix of the blobs
     #[arg(long, value_name = "NAME", default_value = "/yoursunny/docker")]
     name: Name,
     /// The NDN router: HOST:PORT for UDP, a unix socket, tcp://HOST or ws://HOST [default: one that --directory names]
@@ -54,10 +54,10 @@ pub(super) struct Client {
     /// The Interest that a router of the directory has to answer
     #[arg(long, value_name = "NAME", default_value = "/localhop/nfd/rib/list")]
     probe_interest: Name,
-    /// How often a segment is asked for again
+    /// The maximum number of retransmissions for a segment
     #[arg(long, value_name = "COUNT", default_value_t = 10)]
     retx: u32,
-    /// The most unanswered Interests of a blob
+    /// The maximum congestion window: pending Interests for one blob
     #[arg(long, value_name = "COUNT", default_value_t = 32)]
     max_cwnd: usize,
     /// How long a blob may take over NDN

@@ -33,7 +33,7 @@ pub(super) struct Forward {
     /// Send Interests for names that begin with NAME to another program; may be given several times
     #[arg(long, value_name = "NAME=ADDRESS")]
     route: Vec<RouteArg>,
-    /// Memory for copies of packets
+    /// The size of the packet cache in memory
     #[arg(long, value_name = "SIZE", default_value = "1GiB")]
     cache: Size,
     /// Let programs on other machines register names

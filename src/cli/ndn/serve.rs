@@ -42,7 +42,7 @@ pub(super) struct Serve {
     /// The registry, such as http://127.0.0.1:5000
     #[arg(long, value_name = "URL")]
     registry: Option<String>,
-    /// What the names of the blobs begin with, such as /example/docker
+    /// The NDN name prefix of the blobs, such as /example/docker
     #[arg(long, value_name = "NAME")]
     name: Option<Name>,
     /// The NDN forwarder: unix:///PATH, tcp://HOST, udp://HOST or ws://HOST [default: the socket of NFD]
