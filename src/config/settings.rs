@@ -63,7 +63,7 @@ pub(crate) struct Settings {
     pub(crate) access: Access,
     /// A provider of OpenID Connect, where users can log in to the web console. Needs `access.accounts`.
     pub(crate) openid: OpenId,
-    /// Object storage by the protocol of Amazon S3, on a port of its own.
+    /// Object storage with the Amazon S3 protocol, on a separate port.
     pub(crate) s3: S3,
     /// Volumes for containers; see `docs/volumes.md`.
     pub(crate) volumes: Volumes,
@@ -77,9 +77,9 @@ pub(crate) struct Settings {
     pub(crate) trust: Trust,
     /// Indexes of layers, for lazy start; see `docs/lazy-start.md`.
     pub(crate) index: Index,
-    /// How much of the disk may be used.
+    /// Storage backends, quotas and scrubbing.
     pub(crate) storage: Storage,
-    /// When content that nothing uses any more is removed.
+    /// Garbage collection and retention.
     pub(crate) gc: Gc,
     /// Bounds on connections, memory and disk.
     pub(crate) limits: Limits,
@@ -87,16 +87,16 @@ pub(crate) struct Settings {
     pub(crate) engine: Engine,
     /// Swarm: nodes that serve each other's images.
     pub(crate) swarm: Swarm,
-    /// Cluster: nodes that agree on one state.
+    /// Cluster: nodes that replicate one registry with raft.
     pub(crate) cluster: Cluster,
     /// Blobs over Named Data Networking, see `docs/ndn.md`.
     pub(crate) ndn: Ndn,
-    /// Registries that the node mirrors: it answers their images, keeps copies of what is pulled, and goes on to answer that
-    /// when they do not.
+    /// Registries that the node mirrors as a pull-through cache. Cached images are also served while their registry is
+    /// unavailable.
     pub(crate) upstream: Vec<Upstream>,
-    /// Images of these registries that the node fetches by itself, again and again.
+    /// Images of mirrored registries that the node prefetches periodically.
     pub(crate) sync: Vec<Sync>,
-    /// Programs that are told what was pushed and deleted.
+    /// Webhooks that are notified of pushes and deletions.
     pub(crate) webhook: Vec<Webhook>,
     /// Programs that run after each push. Their results are stored as referrers of the images.
     pub(crate) scan: Vec<Scan>,
@@ -154,9 +154,9 @@ pub(crate) struct Http {
     /// `Forwarded` or `X-Forwarded-Proto` and `-Host` headers of a proxy on this machine or in `http.trusted_proxies`.
     pub(crate) public_url: Option<String>,
     /// Addresses or networks (`10.0.0.0/8`) of the proxies in front, whose `Forwarded` and `X-Forwarded-*` headers are
-    /// believed, also about the client's address in the log; `unix` stands for every peer on a unix socket. `Forwarded`
-    /// counts before the others, so a proxy that does not write it must remove what a client sent. Others are believed
-    /// only for the address of the token: on this machine its scheme and host, elsewhere that the client uses HTTPS.
+    /// trusted, also for the client's address in the log; `unix` stands for every peer on a unix socket. `Forwarded` takes
+    /// precedence, so a proxy that does not set it must strip it. The headers of other peers affect only the token URL:
+    /// a peer on this machine can set its scheme and host, and a remote peer can only select HTTPS.
     pub(crate) trusted_proxies: Vec<String>,
     /// Origins of web pages that may use `/v2` and the REST API (CORS), such as `https://ui.example.org` for a registry
     /// UI. Pages of other origins can change nothing.
@@ -234,7 +234,7 @@ pub(crate) struct Access {
     /// passwords are supported, such as in a Kubernetes pull secret; refresh tokens that clients already have, or
     /// request with OAuth2, are then valid until the password changes.
     pub(crate) refresh_lifetime: Option<Period>,
-    /// Tokens by a key pair, which a token server and registries share.
+    /// Tokens signed with a key pair, which a token server and registries share.
     pub(crate) token: Token,
 }
 
@@ -296,12 +296,12 @@ pub(crate) struct Tags {
     pub(crate) immutable: Vec<ImmutableTags>,
 }
 
-/// How much of the disk may be used.
+/// Storage backends, quotas and scrubbing.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Storage {
-    /// Where blobs are kept. What is in another place stays readable as long as its section is there, and `dockless storage
-    /// move` moves it.
+    /// The backend for blobs. Blobs in another backend stay readable while its section is configured, and `dockless storage
+    /// move` moves them.
     pub(crate) driver: Driver,
     /// The bucket for the driver `s3`.
     pub(crate) s3: bucket::S3,
@@ -309,13 +309,13 @@ pub(crate) struct Storage {
     pub(crate) azure: bucket::Azure,
     /// The bucket for the driver `google`.
     pub(crate) google: bucket::Google,
-    /// Pushes are refused when less than this would stay free on the disk of the data directory; deletes go on. When not
-    /// given: `limits.disk_free_min`, its older name.
+    /// Pushes are refused when less than this would stay free on the disk of the data directory; deletes still work. If not
+    /// set: `limits.disk_free_min`, its older name.
     pub(crate) reserve: Option<Size>,
-    /// How much repositories may hold. All that match a repository count. What an upload has received counts at once, so
-    /// that pushes at the same time do not pass a limit together.
+    /// Quotas. Every quota that matches a repository applies. Uploaded bytes count at once, so concurrent pushes cannot
+    /// exceed a quota together.
     pub(crate) quotas: Vec<Quota>,
-    /// How often all stored blobs are read again, slowly, to find what the disk has damaged; `never` is possible.
+    /// The interval of the scrub, which slowly verifies all stored blobs; `never` disables it.
     pub(crate) scrub_every: PeriodOrNever,
 }
 
@@ -326,15 +326,15 @@ pub(crate) struct Quota {
     /// A pattern of the repositories: `team/app`, `team/**` for a namespace, `**` for the whole node.
     #[schemars(with = "String")]
     pub(crate) repositories: Pattern,
-    /// The most that they hold: their manifests and blobs. A blob counts in each repository that holds it, and for `**`
+    /// The maximum size of their manifests and blobs. A blob counts in each repository that holds it, but for `**` only
     /// once.
     pub(crate) bytes: Size,
-    /// The limit is one for each repository, not for all of them together.
+    /// Apply the limit to each repository separately, instead of to their sum.
     #[serde(default)]
     pub(crate) each: bool,
 }
 
-/// When content that nothing uses any more is removed.
+/// Garbage collection and retention.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Gc {
@@ -344,9 +344,9 @@ pub(crate) struct Gc {
     /// How long an untagged manifest is kept after it was pushed, last pulled, or lost its tag to another manifest;
     /// `never` keeps it until it is deleted.
     pub(crate) untagged_after: PeriodOrNever,
-    /// Which tags stay, by repository. The first rule that matches a repository counts, and removes each tag that nothing
-    /// in it keeps; without a rule all tags stay. Immutable tags stay always. `dockless gc --dry-run` shows what a rule
-    /// would do.
+    /// Retention rules. The first rule that matches a repository applies, and removes each tag that meets none of its
+    /// `keep_` conditions. Without a rule all tags are kept, and immutable tags always are. `dockless gc --dry-run` shows
+    /// what a rule would do.
     pub(crate) retention: Vec<Retention>,
 }
 
@@ -357,7 +357,7 @@ pub(crate) struct Retention {
     /// A pattern of the repositories.
     #[schemars(with = "String")]
     pub(crate) repositories: Pattern,
-    /// So many tags, those that were pushed last.
+    /// The number of most recently pushed tags to keep.
     #[serde(default)]
     pub(crate) keep_newest: usize,
     /// Tags that were pushed within this time.
@@ -411,14 +411,14 @@ pub(crate) struct Limits {
     /// The maximum number of open connections. At the limit, new connections wait until one ends. If not set: 95 % of
     /// the open files that the system allows the process.
     pub(crate) connections_max: Option<usize>,
-    /// Disk space for copies of mirrored registries; past it the images go that were not pulled for longest. They also go while
+    /// Disk space for the cache of mirrored registries. The least recently pulled images are evicted beyond it, and while
     /// less than twice `limits.disk_free_min` is free.
     pub(crate) copies_bytes_max: Option<Size>,
-    /// Memory for manifests and small blobs that are asked for often; 0 keeps none.
+    /// Memory for the cache of manifests and small blobs; 0 disables it.
     pub(crate) cache_bytes_max: Size,
     /// Memory for caching the metadata of repositories, tags and manifests, which may be larger on disk.
     pub(crate) ledger_cache_bytes_max: Size,
-    /// The older name of `storage.reserve`, which counts before it.
+    /// The older name of `storage.reserve`, which takes precedence.
     pub(crate) disk_free_min: Size,
 }
 
