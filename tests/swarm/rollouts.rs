@@ -124,3 +124,29 @@ async fn an_older_member_sends_and_receives_layers_of_all_sizes() {
         }
     }
 }
+
+/// The TCP connections to a port of the loopback address, also those that were closed within the last minute.
+#[expect(clippy::disallowed_methods, reason = "the kernel's table of sockets")]
+fn connections_to(port: u16) -> usize {
+    let (table, address) =
+        (std::fs::read_to_string("/proc/net/tcp").unwrap(), format!("0100007F:{port:04X}"));
+    table.lines().filter(|line| line.split_whitespace().nth(2) == Some(&address)).count()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn asking_for_many_layers_at_once_opens_no_connection_for_each() {
+    let [source, other, puller] = swarm_of(183, &ONE_COPY).await;
+    let image = ImageBuilder::new(1).layers(40, 1_000).build();
+    source.client().push_image("app", Some("v1"), &image).await;
+    let client = puller.client();
+    for reader in [&other.client(), &client] {
+        pull_manifest(reader, &image).await;
+    }
+    let before = connections_to(other.port);
+    let paths: Vec<_> = image.layers.iter().map(|layer| format!("/v2/app/blobs/{}", layer.digest)).collect();
+    for answer in join_all(paths.iter().map(|path| client.get(path).send())).await {
+        answer.expect(200);
+    }
+    let opened = connections_to(other.port).saturating_sub(before);
+    assert!(opened < 8, "{opened} connections to a member that has no layer");
+}

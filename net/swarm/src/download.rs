@@ -10,13 +10,13 @@ use dockless_meta::NodeId;
 use dockless_oci::{Algorithm, Digest, RepositoryName};
 use dockless_registry::{ArrivingFile, SourceBlob, SourceError, StreamedBlob};
 use dockless_runtime::timeout;
-use dockless_transport::Member;
+use dockless_transport::{DIRECTORIES, Member};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, FuturesUnordered};
 use http::{Method, StatusCode, header};
 use hyper::body::Incoming;
 
-use crate::client::request;
+use crate::client::{PeerError, request};
 use crate::holders::ASKED_ALONE_FOR;
 use crate::pieces::{EXCHANGED_BYTES_MIN, PieceDownload};
 use crate::swarm::Running;
@@ -280,6 +280,38 @@ async fn find(
     failed.filter(|_| !absent && !running.was_answered(repository)).map_or(Ok(None), Err)
 }
 
+/// The size of a blob on a member; `None` if it does not have it.
+async fn size_on(
+    running: &Running,
+    member: &Member,
+    repository: &RepositoryName,
+    digest: &Digest,
+) -> Result<Option<u64>, PeerError> {
+    let request = request(Method::HEAD, &path(repository, digest), Bytes::new());
+    // In a rollout, each member asks all others about many layers at once, and cancels most requests. A connection
+    // for each would fill the links with handshakes.
+    let in_passing = if member.connected && member.protocol >= DIRECTORIES {
+        Some(running.client.ask_in_passing(&member.node, request.clone(), ANSWER_MAX).await)
+    } else {
+        None
+    };
+    let answer = match in_passing {
+        // A member drops the streams for which its queue has no room.
+        None | Some(Err(PeerError::Unreachable(_))) => {
+            running.client.ask(&member.node, request, ANSWER_MAX).await
+        }
+        Some(answer) => answer,
+    };
+    match answer {
+        Ok(Some((head, _))) if head.status() == StatusCode::OK => {
+            let length = head.headers().get(header::CONTENT_LENGTH);
+            Ok(length.and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok()))
+        }
+        Err(PeerError::Refused(status)) if !status.is_server_error() => Ok(None),
+        other => other.map(|_| None),
+    }
+}
+
 async fn find_among(
     running: &Arc<Running>,
     repository: &RepositoryName,
@@ -288,16 +320,9 @@ async fn find_among(
 ) -> Result<Option<(Member, u64)>, SourceError> {
     let weight = |member: &Member| (running.suspects.weight(digest, &member.node), !running.is_near(member));
     members.sort_by_key(weight);
-    let ask = async |member: &Member| {
-        let request = request(Method::HEAD, &path(repository, digest), Bytes::new());
-        let answer = running.client.send(&member.node, request, ANSWER_MAX).await;
-        let response = answer.map_err(|error| format!("{}: {error}", Running::label(member)))?;
-        if response.status().is_server_error() {
-            return Err(format!("{}: {}", Running::label(member), response.status()));
-        }
-        let length = response.headers().get(header::CONTENT_LENGTH);
-        let size = length.and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok());
-        Ok(size.filter(|_| response.status() == StatusCode::OK).map(|size: u64| (member.clone(), size)))
+    let ask = async |member: &Member| match size_on(running, member, repository, digest).await {
+        Ok(size) => Ok(size.map(|size| (member.clone(), size))),
+        Err(error) => Err(format!("{}: {error}", Running::label(member))),
     };
     // Smaller blobs are not exchanged, and come from the member that answers first.
     let is_exchanged =
@@ -311,14 +336,18 @@ async fn find_among(
         {
             return Ok(Some(found));
         }
-        if is_exchanged
-            && let Some(likeliest) = running.likeliest(repository, equals)
-            && let Ok(Ok(Some(found))) =
-                timeout(&*running.runtime.clock, ASKED_ALONE_FOR, ask(likeliest)).await
-        {
-            return Ok(Some(found));
+        let likeliest = running.likeliest(repository, equals).filter(|_| is_exchanged);
+        let mut asking: FuturesUnordered<_> = likeliest.into_iter().map(ask).collect();
+        // Its request goes on beside the others: during a rollout, its answer waits behind pieces.
+        match timeout(&*running.runtime.clock, ASKED_ALONE_FOR, asking.next()).await {
+            Ok(Some(Ok(None))) => absent = true,
+            Ok(Some(Err(why))) => failed = Some(why),
+            Ok(Some(Ok(found))) => return Ok(found),
+            Ok(None) | Err(_) => {}
         }
-        let mut asking: FuturesUnordered<_> = equals.iter().map(ask).collect();
+        asking.extend(
+            equals.iter().filter(|one| likeliest.is_none_or(|asked| asked.node != one.node)).map(ask),
+        );
         while let Some(answer) = asking.next().await {
             match answer {
                 Ok(None) => absent = true,
