@@ -6,7 +6,7 @@ use std::time::Duration;
 use dockless_meta::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::table::{NEIGHBOURS, closest};
+use crate::table::{MEMBERS_MAX, NEIGHBOURS, closest};
 use crate::{ASKED_MAX, LEASE, Position};
 
 /// The number of storage members closest to a repository that every lookup reaches.
@@ -17,6 +17,10 @@ pub const ANSWERS_REUSED_FOR: Duration = Duration::from_secs(1);
 
 /// How long a repository stays hot after it had more readers than a writer could notify.
 const HOT_FOR: Duration = Duration::from_secs(5);
+
+/// The readers in one second above which a member that lookups only pass holds a lease. In a large swarm, hundreds of
+/// members share the first step, so each sees a small part of the readers.
+const PASSING_READERS_MAX: usize = 2;
 
 /// How long a member counts as a writer after its announcement: longer than the rest of any push takes.
 const CHANGING_FOR: Duration = Duration::from_secs(60);
@@ -217,10 +221,14 @@ impl<K: Ord + Clone> Directory<K> {
         writers.filter(|(_, until)| now < **until).map(|(writer, _)| *writer).collect()
     }
 
-    /// Whether this member should hold a lease for others.
+    /// Whether this member, which knows `members` others, should hold a lease for them.
     #[must_use]
-    pub fn has_many_readers(&self, repository: (Position, &K), now: Duration) -> bool {
-        self.find(repository).is_some_and(|entry| entry.reusing(now).count() > ASKED_MAX / 2)
+    pub fn has_many_readers(&self, repository: (Position, &K), members: usize, now: Duration) -> bool {
+        self.find(repository).is_some_and(|entry| {
+            let is_passed =
+                members > MEMBERS_MAX / 2 && entry.holders.values().all(|(claim, _)| *claim < Claim::Replica);
+            entry.reusing(now).count() > if is_passed { PASSING_READERS_MAX } else { ASKED_MAX / 2 }
+        })
     }
 
     /// Records that other members may have granted leases, for as long as a change that was announced now may take.

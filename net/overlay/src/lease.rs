@@ -39,10 +39,11 @@ impl Lease {
         self.until.checked_sub(now).filter(|left| !left.is_zero())
     }
 
-    /// Whether a member with many readers should renew it now. If so, that counts as begun.
-    pub fn begin_renewal(&mut self, now: Duration) -> bool {
-        let is_due =
-            self.until < now + LEASE * 3 / 4 && self.renewed_at.is_none_or(|at| at + RENEWED_AFTER <= now);
+    /// Whether a member with many readers should renew it now. If so, that counts as begun. A reader that `passes_on`
+    /// the lease needs a long one.
+    pub fn begin_renewal(&mut self, passes_on: bool, now: Duration) -> bool {
+        let needed = if passes_on { LEASE * 3 / 4 } else { LEASE / 4 };
+        let is_due = self.until < now + needed && self.renewed_at.is_none_or(|at| at + RENEWED_AFTER <= now);
         if is_due {
             self.renewed_at = Some(now);
         }

@@ -227,8 +227,8 @@ fn assert_scales(count: usize) {
     );
     assert!(costs.push <= 3 * log && costs.churn.0 <= 10 * log && costs.churn.1 <= 100 * log, "{costs:?}");
     assert!(costs.table <= MEMBERS_MAX && costs.links <= LINKS_MAX + 8, "{costs:?}");
-    // Each member that knows a keeper costs it a handshake and a request.
-    assert!(costs.herd <= 4 * MEMBERS_MAX, "{costs:?}");
+    // Each member that knows a keeper costs it a handshake and a request, and some of them renew leases.
+    assert!(costs.herd <= 300 * log, "{costs:?}");
 }
 
 #[test]

@@ -74,14 +74,16 @@ impl Running {
         self: &Arc<Self>,
         repository: &RepositoryName,
         name: &Reference,
+        passes_on: bool,
     ) -> Option<Duration> {
         // A mirror does not merge what other members know.
         if self.registry.is_mirrored(repository) {
             return None;
         }
         let (key, now) = (position(repository), self.runtime.clock.monotonic());
-        let has_many = lock(&self.directory).has_many_readers((key, repository), now);
-        if has_many && self.leases.change(repository, name, |lease| lease.begin_renewal(now)) {
+        let members = self.discovery.select(|_| Some(())).len();
+        let has_many = lock(&self.directory).has_many_readers((key, repository), members, now);
+        if has_many && self.leases.change(repository, name, |lease| lease.begin_renewal(passes_on, now)) {
             let (running, repository, names) = (self.clone(), repository.clone(), [name.clone()]);
             self.spawn("lease on a tag", async move {
                 let leasing = Leasing::Renews(key.distance(running.position));

@@ -253,7 +253,9 @@ impl Running {
         }
         if let (Some(entry), [name]) = (&mut entry, &names[..]) {
             entry.announced_by = self.writer_of(repository, name).map(|writer| writer.to_string());
-            let lease = request.get("leasing").and_then(|_| self.lease_for_reader(repository, name));
+            let lease = request
+                .get("leasing")
+                .and_then(|_| self.lease_for_reader(repository, name, request.get("renewing").is_some()));
             entry.lease_ms =
                 lease.filter(|_| self.knows(repository, Some(&names))).map(|left| left.as_millis() as u64);
         }

@@ -126,8 +126,8 @@ impl Network {
                 let asked = &mut self.nodes[member];
                 if is_reached
                     && leasing != Leasing::Never
-                    && asked.directory.has_many_readers((at, &repository), now)
-                    && asked.leases.entry(repository).or_default().begin_renewal(now)
+                    && asked.directory.has_many_readers((at, &repository), asked.table.len(), now)
+                    && asked.leases.entry(repository).or_default().begin_renewal(query.wants_lease, now)
                 {
                     renewing.push(member);
                 }
@@ -328,8 +328,12 @@ impl Network {
         }
     }
 
-    /// Each node removes the copies that the keepers confirm anew.
+    /// Each node removes the copies that the keepers confirm anew. That happens days after their last use, so each
+    /// holder has repeated its claims, and has met the closest members in doing so.
     pub(super) fn drop_surplus(&mut self) {
+        let held = self.nodes.iter_mut().flat_map(|node| node.held.values_mut());
+        held.for_each(|held| held.registered = None);
+        self.run(2, |_| {});
         for node in 0..self.nodes.len() {
             for repository in self.nodes[node].held.keys().copied().collect::<Vec<_>>() {
                 let ranking = self.ranking(node, repository, &BTreeSet::new()).nodes;
