@@ -225,3 +225,21 @@ async fn mirrored_images_need_permission_for_their_full_name() {
     let known = node.client().with_login("you", "password").get(path).send().await.expect(200);
     assert_eq!(known.body, image.manifest.bytes);
 }
+
+#[tokio::test]
+#[ignore = "long: waits a minute for the check of the free space"]
+async fn copies_are_evicted_before_the_reserve_is_reached() {
+    let registry = Process::start(&Options::default());
+    let image = ImageBuilder::new(1).build();
+    registry.client().push_image("library/app", Some("1"), &image).await;
+    let (directory, clock) = (tempfile::tempdir().unwrap(), RealClock::new());
+    let reserve = dockless_runtime::Disk::free_bytes(&RealDisk, directory.path()).unwrap() * 3 / 4;
+    let text = format!("storage.reserve = '{}MiB'", reserve >> 20);
+    let node = mirror_of(&registry, &["--config", &config(directory.path(), &text)]);
+    pull(&node.client(), "library/app", "", &image).await;
+    let until = clock.monotonic() + Duration::from_secs(150);
+    while !node.stderr().contains("removed copies of mirrored registries") {
+        assert!(clock.monotonic() < until, "{}", node.stderr());
+        clock.sleep(Duration::from_secs(1)).await;
+    }
+}

@@ -29,7 +29,7 @@ impl Settings {
     }
 
     /// What is to stay free on the disk.
-    pub(super) fn reserve(&self) -> Size {
+    pub(crate) fn reserve(&self) -> Size {
         self.storage.reserve.unwrap_or(self.limits.disk_free_min)
     }
 

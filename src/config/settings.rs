@@ -412,7 +412,7 @@ pub(crate) struct Limits {
     /// the open files that the system allows the process.
     pub(crate) connections_max: Option<usize>,
     /// Disk space for the cache of mirrored registries. The least recently pulled images are evicted beyond it, and while
-    /// less than twice `limits.disk_free_min` is free.
+    /// less than twice `storage.reserve` is free.
     pub(crate) copies_bytes_max: Option<Size>,
     /// Memory for the cache of manifests and small blobs; 0 disables it.
     pub(crate) cache_bytes_max: Size,

@@ -11,7 +11,7 @@ use dockless_upstream::{UpstreamMetrics, UpstreamRegistry};
 use crate::config::Settings;
 use crate::failure::Failure;
 
-/// How often the disk usage of copies is checked. The disk reserve `limits.disk_free_min` covers the time in between.
+/// How often the disk usage of copies is checked. The disk reserve `storage.reserve` covers the time in between.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
 /// Creates the sources. They do not connect yet. `via` is sent in the header of that name.
@@ -42,7 +42,7 @@ pub(super) fn make_room(runtime: &Runtime, settings: &Settings, registry: &Regis
         return;
     }
     let bytes_max = settings.limits.copies_bytes_max.map_or(u64::MAX, |size| size.0);
-    let free_wanted = settings.limits.disk_free_min.0.saturating_mul(2);
+    let free_wanted = settings.reserve().0.saturating_mul(2);
     let (within, registry, data) = (runtime.clone(), registry.clone(), data.to_owned());
     runtime.spawn("room for copies", async move {
         loop {
