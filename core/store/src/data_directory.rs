@@ -14,7 +14,8 @@
 //! index/       the indexes of stored layers
 //! spans/       a cache of parts of layers, and the layers of mounted images
 //! mounts/      what is mounted, and the layers that containerd relies on
-//! mounts.sock  the socket for mounting images; `holder.sock` is that of the process that keeps mounts
+//! mounts.socket  the socket for mounting images
+//! holder.sock  the socket of the process that keeps mounts, while there are any
 //! admin.sock   the socket of the admin API
 //! admin.path   the path of that socket, if it is elsewhere
 //! ```

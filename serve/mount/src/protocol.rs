@@ -1,4 +1,4 @@
-//! The messages on the socket `mounts.sock` of the data directory, as JSON. Whoever can open it owns the node.
+//! The messages on the socket `mounts.socket` of the data directory, as JSON. Whoever can open it owns the node.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use dockless_registry::{ImageProgress, ImageRecord};
 use serde::{Deserialize, Serialize};
 
 pub(crate) fn socket(data: &Path) -> PathBuf {
-    data.join("mounts.sock")
+    data.join("mounts.socket")
 }
 
 /// What a FUSE connection serves.
