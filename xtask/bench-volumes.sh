@@ -1,6 +1,6 @@
 #!/bin/bash
-# pgbench on a volume of one node and of three, beside ext4 on a plain loop device, in interleaved rounds.
-# Needs root and Debian's postgresql-15. Usage: bench-volumes.sh DOCKLESS [ROUNDS] [SECONDS]
+# Volumes of one node and of three, beside ext4 on a plain loop device, in interleaved rounds.
+# Needs root, curl and Debian's postgresql-15. Usage: bench-volumes.sh DOCKLESS [ROUNDS] [SECONDS]
 set -euo pipefail
 dockless=$(realpath "$1") rounds=${2:-3} seconds=${3:-20}
 PATH=/usr/lib/postgresql/15/bin:$PATH
@@ -11,15 +11,54 @@ nodes=()
 
 postgres() { setpriv --reuid=postgres --regid=postgres --clear-groups "$@"; }
 on() { DOCKLESS_DATA=$work/$1 "$dockless" "${@:2}"; }
+bench() { pgbench -n -c 4 -T "$seconds" -h "$work/$1.socket" -U postgres postgres | awk '/^tps/ { printf "%.0f ", $3 }'; }
+
+milliseconds() {
+    local begun=${EPOCHREALTIME/./}
+    "$@" >/dev/null
+    printf '%d ' $(((${EPOCHREALTIME/./} - begun) / 1000))
+}
+
+# Prints a line for each round, with what a function prints for each place.
+compare() {
+    printf '%s\nplain one three\n' "$1"
+    for round in $(seq "$rounds"); do
+        for place in plain one three; do "${@:2}" "$place"; done
+        echo
+    done
+}
+
+untar() { mkdir "$1/$round" && tar -xf files.tar -C "$1/$round" && sync -f "$1"; }
+
+# New bytes in each round, because equal chunks are stored once. The pause lets the compaction before it end.
+write() {
+    head -c 256M /dev/urandom >random
+    sync -f . && sleep 3
+    milliseconds dd if=random of="$1/$round.bin" bs=1M conv=fsync status=none
+}
+
+# The median time of 200 pushes of a small blob to the cluster.
+push() {
+    for number in $(seq 200); do
+        local blob=$1-$number
+        curl -sSfo /dev/null -w '%{time_total}\n' -H 'content-type: application/octet-stream' --data-binary "$blob" \
+            "http://127.0.0.1:19504/v2/bench/blobs/uploads/?digest=sha256:$(printf %s "$blob" | sha256sum | cut -c-64)"
+    done | sort -n | awk 'NR == 100 { printf "%.1f ", $1 * 1000 }'
+}
+
+take_over() { on "$1" volume mount data "$work/$1.mount" && cat "$1.mount/pg/PG_VERSION"; }
 
 finish() {
     set +e
+    kill -CONT "${nodes[@]}"
     for place in plain one three; do
         postgres pg_ctl -s -m immediate -D "$place/pg" stop 2>/dev/null
     done
     umount plain
     on alone volume unmount data --force >/dev/null
-    on first volume unmount data --force >/dev/null
+    on first volume unmount data --force >/dev/null 2>&1
+    on second volume unmount data --force >/dev/null 2>&1
+    on third volume unmount data --force >/dev/null 2>&1
     kill "${nodes[@]}"
     wait
     rm -rf --one-file-system "$work"
@@ -58,13 +97,25 @@ for place in plain one three; do
     sync -f "$place"
 done
 
-echo "transactions per second, 4 clients"
-echo "plain one three"
-for _ in $(seq "$rounds"); do
-    for place in plain one three; do
-        pgbench -n -c 4 -T "$seconds" -h "$work/$place.socket" -U postgres postgres | awk '/^tps/ { printf "%.0f ", $3 }'
-    done
-    echo
-done
-echo "peak memory of the nodes: alone, then the three members"
+tar -cf files.tar -C /usr include
+compare "pgbench with 4 clients, transactions per second" bench
+compare "tar -x of $(tar -tf files.tar | wc -l) entries ($(du -m files.tar | cut -f1) MiB) and sync, ms" milliseconds untar
+compare "256 MiB written and synced, ms" write
+
+echo "push to the cluster while its volume is idle and under pgbench, ms"
+push idle
+bench three >/dev/null &
+push loaded
+wait $!
+
+printf '\npeak memory of the nodes: alone, then the three members\n'
 for node in "${nodes[@]}"; do awk '/VmHWM|RssAnon/ { printf "%s %d MiB  ", $1, $2 / 1024 } END { print "" }' "/proc/$node/status"; done
+
+echo "mount on another member after an unmount and after the holder has stopped answering, ms"
+postgres pg_ctl -s -D three/pg stop
+on first volume unmount data >/dev/null
+milliseconds take_over second
+kill -STOP "${nodes[2]}"
+milliseconds take_over third
+kill -CONT "${nodes[2]}"
+echo
