@@ -206,7 +206,10 @@ impl Running {
                 Ok(if begun { Response::json(&true) } else { Response::unknown() })
             }
             path if reading => match path.strip_prefix("blobs/").and_then(|text| Digest::parse(text).ok()) {
-                Some(digest) => self.blob(member, readable, digest),
+                // The member links the blob into the repository that it names, and serves it to the readers of that.
+                Some(digest) => {
+                    self.blob(member.filter(|_| request.repository().is_none()), readable, digest)
+                }
                 None => Ok(Response::unknown()),
             },
             _ => Ok(Response::unknown()),
@@ -355,8 +358,8 @@ impl Running {
         Ok(Response::json(&Names { names: names.collect(), next }))
     }
 
-    /// A blob in any repository that is shared with the member. Otherwise, a blob that an engine may have in the given
-    /// repository.
+    /// A blob in any repository that is shared with the member, or public if there is none. Otherwise, the blob of the
+    /// given repository, which an engine may have.
     fn blob(
         &self,
         member: Option<&Member>,

@@ -13,6 +13,7 @@ use http::Method;
 use super::EXCHANGED_BYTES_MIN;
 use super::shared::SharedBlob;
 use crate::client::request;
+use crate::settings::Private;
 use crate::swarm::Running;
 use crate::wire::FetchRequest;
 
@@ -75,6 +76,14 @@ impl Running {
         holders.is_ok_and(|holders| !holders.is_empty())
     }
 
+    /// Whether a blob that this node has or receives may be given to the readers of a repository. Where private blobs are
+    /// shared, a manifest that names one is not enough.
+    fn belongs_to(&self, repository: &RepositoryName, digest: &Digest) -> bool {
+        self.sharing.settings.private != Private::Members
+            || self.registry.arriving_blob(repository, digest).is_some()
+            || self.registry.snapshot().is_ok_and(|view| matches!(view.blob(repository, digest), Ok(Some(_))))
+    }
+
     /// Fetches a blob for a member, and returns whether the member can rely on that. It cannot if the upstream registry
     /// refuses this node, is still spooling, or needed a login: then it must ask the registry itself.
     pub(crate) async fn fetch_for(self: &Arc<Self>, member: Option<&Member>, asked: FetchRequest) -> bool {
@@ -88,7 +97,10 @@ impl Running {
         }
         let clock = &self.runtime.clock;
         let until = clock.monotonic() + BEGUN_WITHIN;
-        let has_begun = || self.pieces.find(&digest).is_some() || self.has_blob(&digest);
+        let has_begun = || {
+            (self.pieces.find(&digest).is_some() || self.has_blob(&digest))
+                && self.belongs_to(&repository, &digest)
+        };
         while !has_begun() && self.pieces.is_fetched_here(&digest) && clock.monotonic() < until {
             clock.sleep(CHECK_EVERY).await;
         }
@@ -100,7 +112,9 @@ impl Running {
         if !self.registry.is_mirrored(&asked.repository) && self.sharing.settings.zone.is_empty() {
             return false;
         }
-        if self.pieces.find(&asked.digest).is_none() && self.pieces.begin_fetch(&asked.digest) {
+        let is_here =
+            self.pieces.find(&asked.digest).is_some() && self.belongs_to(&asked.repository, &asked.digest);
+        if !is_here && self.pieces.begin_fetch(&asked.digest) {
             let running = self.clone();
             self.runtime.spawn("blob for other members", async move {
                 let FetchRequest { repository, digest, .. } = &asked;
