@@ -13,7 +13,7 @@ use dockless_meta::event::Event;
 use dockless_meta::view::View;
 use dockless_meta::{Ledger, LedgerError};
 use dockless_oci::{Digest, RepositoryName};
-use dockless_runtime::{Runtime, Shutdown, ShutdownTrigger, shutdown};
+use dockless_runtime::{BoxFuture, Runtime, Shutdown, ShutdownTrigger, shutdown};
 use dockless_store::BlobStore;
 use tokio::sync::{MutexGuard, RwLock, oneshot};
 
@@ -39,6 +39,12 @@ pub trait Membership: Send + Sync {
 
     /// Whether the cluster is known to go on without this node: it has not joined yet, is behind, or was removed.
     fn is_left_behind(&self) -> bool;
+
+    /// Waits until this node has the changes that the leader has now. Returns at once without a majority.
+    ///
+    /// # Errors
+    /// The node did not get them in time.
+    fn catch_up(&self) -> BoxFuture<'_, Result<(), LedgerError>>;
 }
 
 /// The ledger and the blob store of this node. All other parts of the registry build on it.
@@ -173,6 +179,21 @@ impl LocalStorage {
 
     pub(crate) fn membership(&self) -> Option<Arc<dyn Membership>> {
         self.membership.get()?.upgrade()
+    }
+
+    /// Repeats a lookup of a manifest that failed on a cluster member, once the member has all acknowledged changes.
+    /// Acknowledgements do not wait for a member that is slow or has just returned.
+    pub(crate) async fn unless_behind<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        look_up: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let found = look_up().await;
+        if !matches!(found, Err(Error::ManifestUnknown)) || !self.ledger.is_replicated() {
+            return found;
+        }
+        let Some(membership) = self.membership() else { return found };
+        membership.catch_up().await?;
+        look_up().await
     }
 
     /// Refuses on a cluster member whose ledger may lack acknowledged changes.

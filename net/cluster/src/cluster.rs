@@ -334,6 +334,12 @@ impl Cluster {
         self.member().is_some()
     }
 
+    /// Whether the cluster has committed the removal of this node, which still names it in its configuration.
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.member().is_some_and(|member| member.exclusion() == Some(Exclusion::Removed))
+    }
+
     /// Whether this node does what one node does for all: the leader of a cluster, or a node alone.
     #[must_use]
     pub fn delivers(&self) -> bool {

@@ -460,6 +460,29 @@ impl Member {
         (seen.leads && seen.knows_you).then_some(seen.applied)
     }
 
+    /// Waits until this node has applied what the leader has now. Returns at once if it follows no majority.
+    pub(crate) async fn reach_leader(&self) -> Result<(), LedgerError> {
+        let until = self.runtime.clock.monotonic() + AGREED_WITHIN;
+        while self.check().is_ok() {
+            if let Some(leader) = self.leader()
+                && let Some(index) = self.leader_progress(leader).await
+                && self
+                    .wait_until(ANSWERED_WITHIN, || {
+                        *self.term.borrow() >= leader.term && self.applied() >= index
+                    })
+                    .await
+            {
+                break;
+            }
+            if self.runtime.clock.monotonic() > until {
+                let why = "this node is behind its cluster: try another node, or again later";
+                return Err(LedgerError::Unavailable(why.to_owned()));
+            }
+            self.pause(POLL_EVERY).await;
+        }
+        Ok(())
+    }
+
     /// Checks regularly whether this node keeps up with a leader that a majority follows.
     async fn watch_majority(self: Arc<Self>) {
         let mut known = None;

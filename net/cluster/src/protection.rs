@@ -7,6 +7,7 @@ use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_registry::Membership;
 use dockless_registry::access::Pattern;
+use dockless_runtime::BoxFuture;
 
 use crate::cluster::Cluster;
 use crate::member::Member;
@@ -124,5 +125,14 @@ impl Membership for Cluster {
 
     fn is_left_behind(&self) -> bool {
         self.member().is_some_and(|member| member.is_left_behind())
+    }
+
+    fn catch_up(&self) -> BoxFuture<'_, Result<(), LedgerError>> {
+        Box::pin(async move {
+            match self.member() {
+                Some(member) => member.reach_leader().await,
+                None => Ok(()),
+            }
+        })
     }
 }

@@ -1,8 +1,8 @@
 //! A change is acknowledged once the other nodes have applied it too, so that a client may send its next request to any of
 //! them.
 
-use std::collections::HashMap;
-use std::sync::Arc;
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -15,8 +15,8 @@ use crate::message::{Answer, Request};
 /// How long an acknowledgement waits for the other nodes.
 pub(crate) const SHOWN_WITHIN: Duration = Duration::from_millis(500);
 
-/// How long acknowledgements do not wait for a node that did not answer in time.
-const SKIPPED_FOR: Duration = Duration::from_secs(10);
+/// How often a skipped node is asked whether it keeps up again. A load balancer takes longer to notice that.
+const ASK_EVERY: Duration = Duration::from_millis(250);
 
 /// Which changes the other nodes have applied.
 pub(crate) struct Visible {
@@ -24,11 +24,19 @@ pub(crate) struct Visible {
     wanted: watch::Sender<u64>,
     /// The number of the latest change that the other nodes have applied, or were too slow for.
     shown: watch::Sender<u64>,
+    /// The nodes that did not answer in time. Acknowledgements do not wait for them.
+    skipped: Mutex<HashSet<u64>>,
+}
+
+impl Visible {
+    fn skipped(&self) -> MutexGuard<'_, HashSet<u64>> {
+        self.skipped.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Default for Visible {
     fn default() -> Self {
-        Self { wanted: watch::Sender::new(0), shown: watch::Sender::new(0) }
+        Self { wanted: watch::Sender::new(0), shown: watch::Sender::new(0), skipped: Mutex::default() }
     }
 }
 
@@ -51,26 +59,36 @@ impl Member {
     /// Asks the other nodes for all changes that wait at the same time.
     pub(crate) async fn watch_visible(self: Arc<Self>) {
         let mut wanted = self.visible.wanted.subscribe();
-        // By id, until when they are skipped.
-        let mut away: HashMap<u64, Duration> = HashMap::new();
         loop {
             tokio::select! {
                 () = self.stopping.requested() => return,
                 changed = wanted.changed() => if changed.is_err() { return },
             }
             let index = *wanted.borrow_and_update();
-            let now = self.runtime.clock.monotonic();
-            away.retain(|_, until| *until > now);
-            let members = self.members();
+            let (members, skipped) = (self.members(), self.visible.skipped().clone());
             let voters =
-                members.voters.iter().flatten().filter(|id| **id != self.id && !away.contains_key(id));
+                members.voters.iter().flatten().filter(|id| **id != self.id && !skipped.contains(*id));
             let asking = voters.filter_map(|id| Some((*id, members.nodes.get(id)?)));
             let asking = asking.map(async |(id, node)| (!self.shows(node, index).await).then_some(id));
-            let behind = join_all(asking).await.into_iter().flatten();
-            let until = self.runtime.clock.monotonic() + SKIPPED_FOR;
-            away.extend(behind.map(|id| (id, until)));
+            for id in join_all(asking).await.into_iter().flatten() {
+                if self.visible.skipped().insert(id) {
+                    self.runtime.spawn("cluster member that is behind", self.clone().skip_while_behind(id));
+                }
+            }
             self.visible.shown.send_replace(index);
         }
+    }
+
+    /// Lets acknowledgements wait for a node again as soon as it keeps up, because clients are then sent to it.
+    async fn skip_while_behind(self: Arc<Self>, id: u64) {
+        while !self.stopping.is_requested() {
+            self.pause(ASK_EVERY).await;
+            let Some(node) = self.members().nodes.remove(&id) else { break };
+            if self.shows(&node, self.applied()).await {
+                break;
+            }
+        }
+        self.visible.skipped().remove(&id);
     }
 
     async fn shows(&self, node: &Node, index: u64) -> bool {

@@ -18,7 +18,8 @@ impl Mirror {
     ) -> Result<(Manifest, Origin), Error> {
         let successor = self.successor(&context.repository, reference);
         let reference = successor.as_ref().unwrap_or(reference);
-        let found = match self.local.manifest(&context.repository, reference).await {
+        let here = self.local.unless_behind(|| self.local.manifest(&context.repository, reference));
+        let found = match here.await {
             Err(Error::ManifestUnknown) if !self.is_empty() => {
                 let found = self.manifest_elsewhere(context, reference).await;
                 found.map(|(manifest, source)| (manifest, Origin::Source(source)))
@@ -35,7 +36,8 @@ impl Mirror {
     ) -> Result<ManifestHead, Error> {
         let successor = self.successor(&context.repository, reference);
         let reference = successor.as_ref().unwrap_or(reference);
-        match self.local.manifest_head(&context.repository, reference) {
+        let here = || std::future::ready(self.local.manifest_head(&context.repository, reference));
+        match self.local.unless_behind(here).await {
             Err(Error::ManifestUnknown) if !self.is_empty() => {}
             here => return here,
         }
