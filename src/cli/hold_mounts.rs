@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use clap::Args;
 use dockless_fuse::{Filesystem, Options, Unavailable};
+use dockless_runtime::disk::create_dir_durable;
 use dockless_runtime::{BoxFuture, Runtime};
 
 use crate::failure::Failure;
 use crate::node::mounts::holder_socket;
+use crate::node::signals::Signals;
 
 /// How long the requests of a mount wait for the node, if the holder cannot answer them.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -20,6 +22,9 @@ pub(crate) struct HoldMounts {
     /// The data directory of the node
     #[arg(value_name = "DIR")]
     data: PathBuf,
+    /// Run until stopped, for a node in another container
+    #[arg(long)]
+    stay: bool,
 }
 
 impl HoldMounts {
@@ -39,7 +44,21 @@ impl HoldMounts {
                 Arc::new(Unavailable::new(runtime.clock.clone(), PATIENCE, options));
             Box::pin(std::future::ready(files))
         };
-        let held = dockless_fuse::hold(&runtime, &holder_socket(&self.data), stand_in).await;
+        let socket = holder_socket(&self.data);
+        let held = if self.stay {
+            let created = create_dir_durable(&*runtime.disk, &self.data);
+            created.map_err(|error| {
+                Failure::failed(format!("cannot create `{}`: {error}", self.data.display()))
+            })?;
+            // The first process of a container ignores signals that it does not catch.
+            let mut signals = Signals::catch()?;
+            tokio::select! {
+                held = dockless_fuse::hold_permanently(&socket, stand_in) => held,
+                () = signals.stop() => Ok(()),
+            }
+        } else {
+            dockless_fuse::hold(&runtime, &socket, stand_in).await
+        };
         held.map_err(|error| Failure::failed(format!("cannot hold mounts: {error}")))
     }
 }

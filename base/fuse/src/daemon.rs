@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 use crate::channel::Channel;
 use crate::connection::Connection;
 use crate::filesystem::Filesystem;
-use crate::holder::{DONE, HOLD, RELEASE, REPLY_TIMEOUT, message};
+use crate::holder::{DONE, HOLD, RELEASE, REPLY_TIMEOUT, message, permanent_socket};
 
 /// Polling interval while a new holder starts.
 const START_POLL: Duration = Duration::from_millis(2);
@@ -104,7 +104,8 @@ impl Daemon {
     }
 
     async fn connect(&self, state: &mut State) -> io::Result<()> {
-        let holder = Channel::connect(&self.socket)?;
+        let holder =
+            Channel::connect(&permanent_socket(&self.socket)).or_else(|_| Channel::connect(&self.socket))?;
         while let (message, Some(descriptor)) = self.receive(&holder).await? {
             let name = String::from_utf8_lossy(&message[1..]).into_owned();
             state.connections.entry(name).or_insert_with(|| descriptor.into());
@@ -119,17 +120,20 @@ impl Daemon {
         state.holder = None;
         // A holder that is about to end must not get the connections.
         let _: Result<(), _> = rustix::fs::unlink(&self.socket);
-        let mut command = (self.holder_command)();
-        // Its own process group, so that Ctrl-C in the node's terminal does not reach it.
-        command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        state.children.push(command.spawn()?);
-        let deadline = self.runtime.clock.monotonic() + REPLY_TIMEOUT;
-        loop {
-            match self.connect(state).await {
-                Err(error) if is_absent(&error) && self.runtime.clock.monotonic() < deadline => {
-                    self.runtime.clock.sleep(START_POLL).await;
+        // Only a permanent holder can answer now.
+        if self.connect(state).await.is_err() {
+            let mut command = (self.holder_command)();
+            // Its own process group, so that Ctrl-C in the node's terminal does not reach it.
+            command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+            state.children.push(command.spawn()?);
+            let deadline = self.runtime.clock.monotonic() + REPLY_TIMEOUT;
+            loop {
+                match self.connect(state).await {
+                    Err(error) if is_absent(&error) && self.runtime.clock.monotonic() < deadline => {
+                        self.runtime.clock.sleep(START_POLL).await;
+                    }
+                    connected => break connected?,
                 }
-                connected => break connected?,
             }
         }
         for (name, connection) in state.connections.clone() {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsFd as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,8 +40,38 @@ pub async fn hold(
     stand_in: impl Fn(&str) -> BoxFuture<'static, Arc<dyn Filesystem>>,
 ) -> io::Result<()> {
     let listener = Listener::bind(socket)?;
-    let mut node =
+    let node =
         timeout(&*runtime.clock, REPLY_TIMEOUT, listener.accept()).await.map_err(io::Error::other)??;
+    hold_for(&listener, node, &stand_in).await;
+    Ok(())
+}
+
+/// As [`hold`], but it never ends, and nodes use it instead of starting a holder. For a node in a container, whose
+/// processes all end with it.
+///
+/// # Errors
+/// If it cannot listen.
+pub async fn hold_permanently(
+    socket: &Path,
+    stand_in: impl Fn(&str) -> BoxFuture<'static, Arc<dyn Filesystem>>,
+) -> io::Result<()> {
+    let listener = Listener::bind(&permanent_socket(socket))?;
+    loop {
+        hold_for(&listener, listener.accept().await?, &stand_in).await;
+    }
+}
+
+/// Where a permanent holder listens instead of `socket`.
+pub(crate) fn permanent_socket(socket: &Path) -> PathBuf {
+    socket.with_extension("stay")
+}
+
+/// Holds the connections of a node and of its successors, until there is neither a node nor a connection.
+async fn hold_for(
+    listener: &Listener,
+    mut node: Channel,
+    stand_in: &impl Fn(&str) -> BoxFuture<'static, Arc<dyn Filesystem>>,
+) {
     let mut held = BTreeMap::new();
     loop {
         // However the channel ends, the node no longer serves.
@@ -63,7 +93,7 @@ pub async fn hold(
                 Ok(next) = listener.accept() => break next,
                 unmounted = serving.next() => match unmounted {
                     Some(name) => drop(held.remove(&name)),
-                    None => return Ok(()),
+                    None => return,
                 },
             }
         };

@@ -19,7 +19,7 @@ pub use channel::{Channel, Listener};
 pub use connection::Connection;
 pub use daemon::{Daemon, Held};
 pub use filesystem::{Attributes, DirectoryEntries, Filesystem, Options, ROOT_INODE, Unavailable};
-pub use holder::hold;
+pub use holder::{hold, hold_permanently};
 pub use mount::{MountOptions, mount, unmount};
 pub use protocol::Request;
 pub use rustix::io::Errno;
