@@ -20,6 +20,7 @@ mod healthcheck;
 mod hold_mounts;
 mod import;
 mod inspect;
+mod kubernetes;
 mod ls;
 mod mirror;
 mod missing;
@@ -191,6 +192,9 @@ enum Commands {
     Ndn(Box<ndn::Ndn>),
     /// Exit with 0 when the node on this machine works
     Healthcheck(healthcheck::Healthcheck),
+    /// What the Helm chart runs in its pods
+    #[command(hide = true)]
+    Kubernetes(kubernetes::Kubernetes),
     /// Keep the mounts of a node open while it restarts
     #[command(hide = true)]
     HoldMounts(hold_mounts::HoldMounts),
@@ -220,6 +224,7 @@ impl Commands {
                 | Self::Mirror(_)
                 | Self::Snapshotter(_)
                 | Self::Ndn(_)
+                | Self::Kubernetes(_)
                 | Self::HoldMounts(_)
                 | Self::ShareVolume(_)
                 | Self::Completion(_)
@@ -358,6 +363,7 @@ pub(crate) fn run() -> ExitCode {
         Commands::Client(client) => block_on(client.run()),
         Commands::Ndn(ndn) => ndn.run(),
         Commands::Healthcheck(healthcheck) => block_on(healthcheck.run()),
+        Commands::Kubernetes(kubernetes) => block_on(kubernetes.run()),
         Commands::HoldMounts(hold) => block_on(hold.run()),
         Commands::Completion(completion) => completion.run(),
         Commands::Reference(reference) => reference.run(),

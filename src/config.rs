@@ -1,5 +1,6 @@
 //! What a node is told: one TOML file, over it the environment, over it the flags.
 
+mod agent;
 mod bucket;
 mod cluster;
 pub(crate) mod decryption;
@@ -37,6 +38,7 @@ use dockless_registry::access::TOKEN_LIFETIME_MIN;
 use dockless_runtime::disk::{self, Disk};
 use toml::{Table, Value};
 
+pub(crate) use agent::AgentToken;
 pub(crate) use environment::CONFIG_VARIABLE;
 pub(crate) use settings::Settings;
 pub(crate) use trust::{Signers, read_key_file};
@@ -202,6 +204,7 @@ impl Settings {
                 "`access.rules` is set but `access.htpasswd` is not, so nobody could log in",
             );
         }
+        agent::Agent::check(self)?;
         self.engine.check()?;
         upstream::Upstream::check(&self.upstream)?;
         self.s3.check()?;

@@ -4,6 +4,7 @@ mod cli;
 mod config;
 mod encryption;
 mod failure;
+mod kubernetes;
 mod node;
 mod notify;
 mod output;

@@ -3,6 +3,7 @@
 pub(crate) mod activation;
 mod address;
 mod admin_socket;
+pub(crate) mod agent;
 mod audit;
 mod bind;
 mod blobs;
@@ -18,6 +19,7 @@ mod objects;
 mod openid;
 pub(crate) mod port_holder;
 pub(crate) mod signals;
+mod stateful_set;
 mod swarm;
 mod upstreams;
 mod volume_service;
@@ -50,6 +52,7 @@ use activation::PassedSocket;
 use bind::Bound;
 use listening::Listening;
 use signals::{Signals, Wish};
+use stateful_set::StatefulSet;
 
 /// Reads the configuration again, as it was read at the start.
 pub(crate) type Again<'a> = &'a dyn Fn() -> Result<Settings, Failure>;
@@ -85,6 +88,7 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
     let data =
         std::path::absolute(data).map_err(|error| Failure::failed(format!("{}: {error}", data.display())))?;
     let directory = data::open(&runtime, &data).await?;
+    let stateful_set = StatefulSet::open(&runtime, settings, &data).await?;
     let (admin, admin_path) =
         admin_socket::bind(&runtime, &directory, settings.admin_socket.as_deref()).await?;
     let bound = bind::bind(&runtime, &settings.listen, sockets).await?;
@@ -97,7 +101,7 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
     let beside = swarm::beside(&runtime, settings)?;
     let others = [beside.clone(), Some(SwarmSource::new(swarm.clone()) as Arc<dyn Source>)];
     let via = format!("1.1 dockless-{}", hex_id(&*runtime.entropy, 8));
-    let upstreams = upstreams::open(&runtime, settings, &metrics, &via)?;
+    let (upstreams, agent) = upstreams::open(&runtime, settings, &metrics, &via, &data).await?;
     let others =
         others.into_iter().flatten().chain(ndn::source(&runtime, settings)).chain(upstreams).collect();
     let opened =
@@ -143,15 +147,45 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
     mounts::serve_images(&runtime, &registry, parts.access.clone(), daemon.clone(), &data).await?;
     let volumes =
         volume_service::start(&runtime, settings, &data, (volumes, &registry, &daemon), &metrics).await?;
-    let (stop, served) = serve(parts, listeners, (&volumes, settings))?;
+    let handler = Handler::new(parts).map_err(|error| Failure::usage(error.to_string()))?;
+    handler.add_volumes(volumes.service.clone(), settings.volumes.dockyard.clone());
+    if let Some(agent) = &agent {
+        handler.set_agent(agent.clone(), settings.agent.local_only);
+    }
+    let (stop, served) = serve(&runtime, &handler, listeners);
     listening.announce(&data, start.json);
     start.notifier.tell(State::Ready);
     engines::warn_of_problems(&runtime, &registry);
     upstreams::make_room(&runtime, settings, &registry, &data);
-    workers::start(&runtime, settings, &registry, cluster, &data);
+    workers::start(&runtime, settings, &registry, cluster.clone(), &data);
+    if let Some(set) = &stateful_set {
+        runtime.spawn("members of the StatefulSet", set.clone().keep_members(cluster.clone()));
+    }
+    let delay = settings.http.stop_delay.0;
+    // Only `serve` may keep the handler, so that its parts end with it.
+    let announced = Arc::downgrade(&handler);
+    drop(handler);
+    let stop = async {
+        if !delay.is_zero() {
+            if let Some(handler) = announced.upgrade() {
+                handler.announce_stop();
+            }
+            runtime.clock.sleep(delay).await;
+        }
+        stop.trigger();
+    };
     let end = async {
         // An error means that the task is gone, and with it the sockets.
         let _ = served.await;
+        if !delay.is_zero() && cluster.is_joined() {
+            cluster::finish_uploads(&runtime, &registry, settings.http.drain_timeout.0).await;
+        }
+        if let Some(set) = &stateful_set {
+            set.leave_if_surplus(&cluster).await;
+        }
+        if let Some(agent) = &agent {
+            agent.save().await;
+        }
         volumes.stop(&runtime).await;
         if let Some(audit) = audit {
             audit.flush().await;
@@ -159,36 +193,33 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
         registry.stop().await.map_err(failed("cannot stop the registry cleanly"))
     };
     let reload = || start.reload(&runtime, tls.as_ref());
-    let ended = until_stopped(&start.notifier, &mut signals, &stop, end, reload).await;
+    let ended = until_stopped(&start.notifier, &mut signals, stop, Box::pin(end), reload).await;
     listening.remove_sockets(&runtime, &admin_path);
     ended
 }
 
 /// Opens the doors; gives what closes them, and what completes once they are closed.
 fn serve(
-    parts: HandlerParts,
+    runtime: &Runtime,
+    handler: &Arc<Handler>,
     listeners: Vec<BoundListener>,
-    (volumes, settings): (&volume_service::Running, &Settings),
-) -> Result<(ShutdownTrigger, oneshot::Receiver<()>), Failure> {
-    let runtime = parts.runtime.clone();
-    let handler = Handler::new(parts).map_err(|error| Failure::usage(error.to_string()))?;
-    handler.add_volumes(volumes.service.clone(), settings.volumes.dockyard.clone());
+) -> (ShutdownTrigger, oneshot::Receiver<()>) {
     let (stop, stopping) = shutdown();
     let (over, served) = oneshot::channel();
-    let serving = dockless_api::serve(handler, listeners, stopping);
+    let serving = dockless_api::serve(handler.clone(), listeners, stopping);
     runtime.spawn("serve", async move {
         serving.await;
         // The receiver is gone when a second signal stops the node at once.
         let _ = over.send(());
     });
-    Ok((stop, served))
+    (stop, served)
 }
 
 /// Obeys signals until the node has come to its `end`.
 async fn until_stopped(
     notifier: &Notifier,
     signals: &mut Signals,
-    stop: &ShutdownTrigger,
+    stop: impl Future<Output = ()>,
     end: impl Future<Output = Result<(), Failure>>,
     reload: impl Fn(),
 ) -> Result<(), Failure> {
@@ -204,9 +235,12 @@ async fn until_stopped(
     }
     notifier.tell(State::Stopping);
     tracing::info!("stopping: running requests may end; a second signal stops at once");
-    stop.trigger();
+    let stopped = async {
+        stop.await;
+        end.await
+    };
     tokio::select! {
-        ended = &mut end => {
+        ended = stopped => {
             tracing::info!("stopped");
             ended
         }
@@ -229,7 +263,9 @@ async fn open_access(
     directory: &DataDirectory,
 ) -> Result<Access, Failure> {
     let htpasswd = settings.access.htpasswd.clone();
-    if htpasswd.is_none() && !settings.access.accounts && settings.access.token.realm.is_none() {
+    // An agent has no users, so that nothing but its own checks admits a client.
+    let has_logins = htpasswd.is_some() || settings.access.accounts || settings.access.token.realm.is_some();
+    if !has_logins && !settings.agent.is_on() {
         return Ok(Access::anonymous());
     }
     let (within, settings, keys) = (runtime.clone(), settings.clone(), directory.keys());
@@ -280,7 +316,9 @@ async fn open_registry(
     let own_blobs = blobs?;
     let blobs = ClusterStore::new(own_blobs.clone(), cluster.clone());
     access.connect(Arc::new(LedgerAccounts(ledger.clone())));
-    let engines = engines::open(runtime, settings, directory, access, metrics, own_hosts);
+    // The clients of an agent have no names here. They were checked before a source is asked.
+    let of_engines = if settings.agent.is_on() { Arc::new(Access::anonymous()) } else { access.clone() };
+    let engines = engines::open(runtime, settings, directory, &of_engines, metrics, own_hosts);
     let sources: Vec<_> = engines.iter().map(|engine| engine.clone() as Arc<dyn Source>).collect();
     let registry = Registry::new(Parts {
         ledger: ledger.clone(),

@@ -45,7 +45,7 @@ impl CommandResult {
 }
 
 /// Runs `dockless` with only these environment variables.
-fn run_with(variables: &[(&str, &str)], arguments: &[&str]) -> CommandResult {
+pub(crate) fn run_with(variables: &[(&str, &str)], arguments: &[&str]) -> CommandResult {
     let mut command = Command::new(binary());
     command.env_clear().envs(variables.iter().copied()).args(arguments);
     command.stdin(std::process::Stdio::null());

@@ -30,7 +30,7 @@ enum Commands {
     Status(Plain),
     /// Print the command with which another node is added
     #[command(visible_alias = "add")]
-    Token(Plain),
+    Token(Token),
     /// Remove a node; it keeps its images, and runs standalone unless its configuration names the cluster
     Remove(Remove),
     /// Replace the secret on all members, and print the new join command
@@ -58,6 +58,15 @@ struct Remove {
 }
 
 #[derive(Args)]
+struct Token {
+    /// Print the token for agents instead, which allows reading all images and no change
+    #[arg(long)]
+    agent: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+#[derive(Args)]
 struct Plain {
     #[command(flatten)]
     node: NodeArgs,
@@ -78,9 +87,9 @@ impl Cluster {
         let node = match &self.command {
             Commands::Create(plain)
             | Commands::Status(plain)
-            | Commands::Token(plain)
             | Commands::Rotate(plain)
             | Commands::Recover(plain) => &plain.node,
+            Commands::Token(token) => &token.node,
             Commands::Join(join) => &join.node,
             Commands::Remove(remove) => &remove.node,
         };
@@ -95,12 +104,16 @@ impl Cluster {
             Commands::Rotate(_) => client.post("cluster/rotate", &json!({})).await?,
             Commands::Recover(_) => client.post("cluster/recover", &json!({})).await?,
             Commands::Status(_) => client.get("cluster").await?,
+            Commands::Token(Token { agent: true, .. }) => client.get("cluster/agent-token").await?,
             Commands::Token(_) => client.get("cluster/token").await?,
         };
         if node.json {
             return output::json(&answer);
         }
         match &self.command {
+            Commands::Token(Token { agent: true, .. }) => {
+                output::line(answer["token"].as_str().unwrap_or_default())
+            }
             Commands::Create(_) | Commands::Token(_) | Commands::Rotate(_) => output::text(&format!(
                 "dockless cluster join {}\n",
                 answer["token"].as_str().unwrap_or_default()

@@ -16,6 +16,7 @@ use super::client_files::record::Record;
 use super::client_files::setup::SetupArgs;
 use super::client_files::{Machine, PlannedFile};
 use crate::failure::Failure;
+use crate::output;
 use clients::{Client, Node};
 
 /// `dockless mirror`.
@@ -57,6 +58,11 @@ struct Setup {
     /// A registry that the node mirrors; may be given several times
     #[arg(long, value_name = "HOST", default_value = "docker.io")]
     registry: Vec<clients::Registry>,
+    /// Where containerd pulls while the node is down, such as a Service of Kubernetes
+    ///
+    /// The host is resolved now, because the machine itself may not know its name. If that fails, it is left out.
+    #[arg(long, value_name = "URL")]
+    fallback: Option<Node>,
     #[command(flatten)]
     files: SetupArgs,
 }
@@ -77,6 +83,14 @@ impl Setup {
 
     /// The files with which the client pulls through the node. Does not write them.
     fn plan(&self, machine: &Machine<'_>, record: &Record) -> Result<Vec<PlannedFile>, Failure> {
+        if self.fallback.is_some() && self.client != Client::Containerd {
+            return Err(Failure::usage("`--fallback` works only with `--for containerd`"));
+        }
+        let fallback = self.fallback.as_ref().and_then(|fallback| {
+            let left_out =
+                |error: &std::io::Error| output::note(&format!("{} is left out: {error}", fallback.url()));
+            fallback.resolved().inspect_err(left_out).ok()
+        });
         let mut edits = Edits::new(machine);
         for registry in &self.registry {
             match self.client {
@@ -91,7 +105,9 @@ impl Setup {
                     let text = docker::with_mirror(&edits.text(&path)?, &self.node.url());
                     edits.set(&path, text.map_err(|why| edit::unsupported(&path, &why))?);
                 }
-                Client::Containerd => containerd::add(&mut edits, &self.node, registry, record)?,
+                Client::Containerd => {
+                    containerd::add(&mut edits, (&self.node, fallback.as_ref()), registry, record)?
+                }
                 Client::Podman => podman::add(&mut edits, &self.node, registry, record)?,
                 Client::Buildkit => buildkit::add(&mut edits, &self.node, registry)?,
             }

@@ -41,6 +41,14 @@ pub(crate) struct Cluster {
     /// When a push is acknowledged: when its layers are on a `majority` of the nodes, or already when they are on the
     /// `local` one, which is faster but loses them with its disk.
     pub(crate) acknowledge: Acknowledge,
+    /// The token of the agents of this node: 64 hexadecimal digits, the same on all members. If not set, it is derived from
+    /// the secret of the cluster, and `dockless cluster rotate` replaces it.
+    pub(crate) agent_token: Option<Secret>,
+    /// A file with the value of `cluster.agent_token`.
+    pub(crate) agent_token_file: Option<PathBuf>,
+    /// The StatefulSet of Kubernetes whose pods are the members, as the Helm chart sets it. Members beyond its `replicas`
+    /// then leave the cluster. A member that was removed deletes its images at its next start, and joins again.
+    pub(crate) stateful_set: Option<String>,
 }
 
 /// When a push is acknowledged.
@@ -60,6 +68,16 @@ impl Cluster {
         if self.token.is_some() && self.token_file.is_some() {
             return Err(ConfigError::Contradiction(
                 "`cluster.token` and `cluster.token_file` are both set; one is enough".to_owned(),
+            ));
+        }
+        if self.agent_token.is_some() && self.agent_token_file.is_some() {
+            return Err(ConfigError::Contradiction(
+                "`cluster.agent_token` and `cluster.agent_token_file` are both set; one is enough".to_owned(),
+            ));
+        }
+        if self.stateful_set.is_some() && self.founders.is_empty() {
+            return Err(ConfigError::Contradiction(
+                "`cluster.stateful_set` needs `cluster.founders`, by which a pod joins again".to_owned(),
             ));
         }
         if !self.founders.is_empty() && self.token.is_none() && self.token_file.is_none() {

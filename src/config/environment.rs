@@ -14,10 +14,11 @@ pub(crate) const CONFIG_VARIABLE: &str = "DOCKLESS_CONFIG";
 
 /// Keys that restrict access. An empty variable for one of them is probably a mistake, and ignoring it would allow
 /// everything.
-const RESTRICTIONS: [&str; 8] = [
+const RESTRICTIONS: [&str; 9] = [
     "access.accounts",
     "access.htpasswd",
     "access.rules",
+    "agent.local_only",
     "engine.share",
     "manifests.require_blobs",
     "read_only",

@@ -124,7 +124,8 @@ impl Settings {
         dockless_api::Settings {
             allowed_origins: self.http.allowed_origins.clone(),
             allowed_hosts: self.http.allowed_hosts.iter().chain(tls_names).cloned().collect(),
-            anonymous_writes,
+            // An agent does not know whether its cluster needs logins.
+            anonymous_writes: anonymous_writes || self.agent.is_on(),
             public_url: self.http.public_url.clone(),
             trusted_proxies: self.http.trusted_proxies.clone(),
             header_timeout: self.http.header_timeout.0,

@@ -8,9 +8,11 @@ use super::keys::{self, Key, Kind, Section};
 use super::settings::Settings;
 
 /// Which flag of `dockless serve` sets which key; a test holds it against the flags themselves.
-pub(crate) const FLAGS: [(&str, &str); 13] = [
+pub(crate) const FLAGS: [(&str, &str); 15] = [
     ("access.accounts", "--accounts"),
     ("access.htpasswd", "--htpasswd"),
+    ("agent.servers", "--agent-of"),
+    ("agent.token", "--agent-token"),
     ("data", "--data"),
     ("engine.addresses", "--engine"),
     ("engine.load", "--engine-load"),

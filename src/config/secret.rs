@@ -37,6 +37,14 @@ impl Serialize for Secret {
     }
 }
 
+/// A secret of 64 hexadecimal digits, as `openssl rand -hex 32` prints them.
+pub(super) fn from_digits(text: &str) -> Option<dockless_transport::Secret> {
+    dockless_oci::hex::decode(&text.trim().to_ascii_lowercase())?
+        .try_into()
+        .ok()
+        .map(dockless_transport::Secret)
+}
+
 /// The whole text of a file with a secret or with certificates.
 pub(super) fn read_text(disk: &dyn Disk, path: &Path) -> Result<String, ConfigError> {
     read_secret_file(disk, path)

@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::agent::Agent;
 use super::bucket::{self, Driver};
 use super::cluster::Cluster;
 use super::decryption::Decryption;
@@ -89,6 +90,8 @@ pub(crate) struct Settings {
     pub(crate) swarm: Swarm,
     /// Cluster: nodes that replicate one registry with raft.
     pub(crate) cluster: Cluster,
+    /// Agent: a cache on each machine in front of a cluster; see `docs/agents.md`.
+    pub(crate) agent: Agent,
     /// Blobs over Named Data Networking, see `docs/ndn.md`.
     pub(crate) ndn: Ndn,
     /// Registries that the node mirrors as a pull-through cache. Cached images are also served while their registry is
@@ -176,6 +179,9 @@ pub(crate) struct Http {
     pub(crate) idle_timeout: Period,
     /// How long running requests may continue after the node was told to stop.
     pub(crate) drain_timeout: Period,
+    /// How long the node still accepts requests after it was told to stop, so that a load balancer can turn away first.
+    /// Meanwhile `/readyz` fails. If set, a member of a cluster also waits for uploads that continue through others.
+    pub(crate) stop_delay: Period,
 }
 
 /// Older protocols, for clients that do not speak `/v2`.
@@ -441,6 +447,7 @@ impl Default for Http {
             keep_alive_timeout: Period(http.keep_alive_timeout),
             idle_timeout: Period(http.idle_timeout),
             drain_timeout: Period(http.drain_timeout),
+            stop_delay: Period(std::time::Duration::ZERO),
         }
     }
 }

@@ -32,7 +32,8 @@ const ZONE_BYTES_MAX: usize = 64;
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Swarm {
-    /// The token of the swarm to join, as printed by `dockless swarm create`. Everybody who has it can join.
+    /// The token of the swarm to join, as printed by `dockless swarm create`, or 64 hexadecimal digits. Everybody who has
+    /// it can join.
     pub(crate) token: Option<Secret>,
     /// A file with the value of `swarm.token`.
     pub(crate) token_file: Option<PathBuf>,
@@ -232,8 +233,9 @@ impl Settings {
             spread_above: swarm.spread_above.0,
             share: swarm.share.clone(),
             private: match swarm.private {
-                Private::Nobody => dockless_swarm::Private::Nobody,
-                Private::Members => dockless_swarm::Private::Members,
+                // Only agents are in the swarm of agents, and each checks its own clients.
+                Private::Nobody if !self.agent.is_on() => dockless_swarm::Private::Nobody,
+                Private::Nobody | Private::Members => dockless_swarm::Private::Members,
             },
             upload_limit: swarm.upload_limit.map(|limit| limit.0),
             writers: swarm.writers.clone(),
@@ -261,11 +263,17 @@ impl Settings {
     /// # Errors
     /// The file cannot be read, or what was given is no token; it is not repeated in the error.
     pub(crate) fn swarm_token(&self, disk: &dyn Disk) -> Result<Option<Token>, ConfigError> {
+        if let Some(agent) = self.agent_token(disk)? {
+            return Ok(Some(Token::new(agent.swarm(), Vec::new())));
+        }
         let text = match (&self.swarm.token, &self.swarm.token_file) {
             (Some(secret), _) => secret.reveal().to_owned(),
             (None, Some(path)) => super::secret::read_text(disk, path)?,
             (None, None) => return Ok(None),
         };
+        if let Some(secret) = super::secret::from_digits(&text) {
+            return Ok(Some(Token::new(secret, Vec::new())));
+        }
         text.parse().map(Some).map_err(|error| ConfigError::Contradiction(format!("`swarm.token`: {error}")))
     }
 }

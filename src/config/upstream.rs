@@ -39,7 +39,8 @@ pub(crate) struct Upstream {
     /// `credsStore`) are asked as docker asks them.
     pub(crate) auth_file: Option<PathBuf>,
     /// Whether all members of a swarm may read the copies of repositories that the registry hides from anonymous callers.
-    /// Otherwise these count as private, see `swarm.private`.
+    /// Otherwise these count as private, see `swarm.private`. An agent then serves them to all its clients, without asking
+    /// the registry about each.
     #[serde(default)]
     pub(crate) share_private: bool,
     /// The host that gives out tokens for it and so gets the password, if that is another host than the registry's own.

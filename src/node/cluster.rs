@@ -1,10 +1,12 @@
 //! Connects the cluster with the other parts of the node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dockless_api::{SwarmAnswer, SwarmRequest};
 use dockless_cluster::{Cluster, ClusterError};
 use dockless_oci::Digest;
+use dockless_registry::Registry;
 use dockless_registry::access::Access;
 use dockless_runtime::Runtime;
 use dockless_store::DataDirectory;
@@ -12,8 +14,14 @@ use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::config::Settings;
+use crate::config::{AgentToken, Settings};
 use crate::failure::Failure;
+
+/// An upload that gets no bytes for this time does not delay the stop. Clients send their requests without a pause.
+const UPLOAD_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// The polling interval while the stop waits for uploads.
+const UPLOADS_CHECKED_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Deserialize)]
 struct Join {
@@ -65,9 +73,26 @@ pub(super) async fn join(
     joined.map_err(|error| Failure::failed(error.to_string()))
 }
 
+/// Waits for uploads that began on this node and continue through other members, at most for `limit`.
+pub(super) async fn finish_uploads(runtime: &Runtime, registry: &Registry, limit: Duration) {
+    let clock = &runtime.clock;
+    let until = clock.monotonic() + limit;
+    let is_recent =
+        |at_ms: u64| Duration::from_millis(clock.unix_ms().saturating_sub(at_ms)) < UPLOAD_PAUSE_MAX;
+    while clock.monotonic() < until
+        && registry.last_upload_ms().await.is_ok_and(|at| at.is_some_and(is_recent))
+    {
+        clock.sleep(UPLOADS_CHECKED_EVERY).await;
+    }
+}
+
 /// Answers a request of the node's owner below `/admin/v1/cluster`.
-pub(super) async fn administer(cluster: &Arc<Cluster>, request: &SwarmRequest) -> SwarmAnswer {
-    match answer(cluster, request).await {
+pub(super) async fn administer(
+    cluster: &Arc<Cluster>,
+    agents: Option<AgentToken>,
+    request: &SwarmRequest,
+) -> SwarmAnswer {
+    match answer(cluster, agents, request).await {
         Ok(Some(value)) => SwarmAnswer::Json(StatusCode::OK, value.to_string().into_bytes()),
         Ok(None) => refusal(StatusCode::NOT_FOUND, "no such endpoint"),
         Err(error) => {
@@ -97,12 +122,17 @@ pub(super) fn refusal(status: StatusCode, message: &str) -> SwarmAnswer {
     SwarmAnswer::Json(status, body.to_string().into_bytes())
 }
 
-async fn answer(cluster: &Arc<Cluster>, request: &SwarmRequest) -> Result<Option<Value>, ClusterError> {
+async fn answer(
+    cluster: &Arc<Cluster>,
+    agents: Option<AgentToken>,
+    request: &SwarmRequest,
+) -> Result<Option<Value>, ClusterError> {
     let reading = request.method == Method::GET || request.method == Method::HEAD;
     let writing = request.method == Method::POST;
     Ok(Some(match request.path.as_str() {
         "" if reading => json!(cluster.status().await),
         "token" if reading => json!({ "token": cluster.token()?.to_string() }),
+        "agent-token" if reading => json!({ "token": agents.ok_or(ClusterError::Alone)?.reveal() }),
         path if reading && path.starts_with("providers/") => {
             let Ok(digest) = Digest::parse(&path["providers/".len()..]) else { return Ok(None) };
             json!({ "providers": cluster.providers(&digest).await? })

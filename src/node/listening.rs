@@ -72,7 +72,7 @@ impl Listening {
 
     /// Warns about what a node exposes that other machines can reach.
     pub(super) fn warn(&self, settings: &Settings, login: bool, tls: Option<&Certificates>) {
-        if self.wide.is_empty() {
+        if self.wide.is_empty() || settings.agent.local_only {
             return;
         }
         let addresses = self.wide.join(", ");

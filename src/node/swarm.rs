@@ -19,7 +19,7 @@ use http::StatusCode;
 use tokio::sync::mpsc;
 
 use super::cluster;
-use crate::config::Settings;
+use crate::config::{AgentToken, Settings};
 use crate::failure::Failure;
 
 /// The number of connections of other members that may wait for the HTTP server.
@@ -87,12 +87,21 @@ pub(super) async fn start(
         return Err(Failure::usage("this node is in a cluster, so it cannot join a swarm")
             .hint("leave out `swarm.token`, `swarm.token_file` and `--swarm-token`"));
     }
-    Ok(SwarmParts { api: Arc::new(Api { swarm: swarm.clone(), cluster }), registry: shared })
+    let agents = settings.token_of_agents(&*runtime.disk)?;
+    Ok(SwarmParts { api: Arc::new(Api { swarm: swarm.clone(), cluster, agents }), registry: shared })
 }
 
 struct Api {
     swarm: Arc<Swarm>,
     cluster: Arc<Cluster>,
+    /// The configured token of agents.
+    agents: Option<AgentToken>,
+}
+
+impl Api {
+    fn token_of_agents(&self) -> Option<AgentToken> {
+        self.agents.clone().or_else(|| Some(AgentToken::of_cluster(&self.cluster.token().ok()?.secret)))
+    }
 }
 
 fn request(request: SwarmRequest) -> Request {
@@ -113,6 +122,12 @@ impl SwarmApi for Api {
         self.swarm.may_read(member, repository)
     }
 
+    fn is_agent(&self, token: &str) -> bool {
+        // The time of a comparison of digests says nothing about the token.
+        let is_equal = |login: String| Digest::sha256(login.as_bytes()) == Digest::sha256(token.as_bytes());
+        !token.contains('.') && self.token_of_agents().is_some_and(|agents| is_equal(agents.login()))
+    }
+
     async fn answer(&self, member: &NodeId, asked: SwarmRequest) -> SwarmAnswer {
         answer(self.swarm.answer(member, request(asked)).await)
     }
@@ -125,7 +140,7 @@ impl SwarmApi for Api {
     }
 
     async fn administer_cluster(&self, asked: SwarmRequest) -> SwarmAnswer {
-        cluster::administer(&self.cluster, &asked).await
+        cluster::administer(&self.cluster, self.token_of_agents(), &asked).await
     }
 }
 

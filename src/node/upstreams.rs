@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dockless_agent::Agent;
 use dockless_registry::{Registry, Source};
 use dockless_runtime::{MetricRegistry, Runtime};
 use dockless_upstream::{UpstreamMetrics, UpstreamRegistry};
@@ -14,31 +15,40 @@ use crate::failure::Failure;
 /// How often the disk usage of copies is checked. The disk reserve `storage.reserve` covers the time in between.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
-/// Creates the sources. They do not connect yet. `via` is sent in the header of that name.
-pub(super) fn open(
+/// Creates the sources, and the agent in front of them if the node is one. They do not connect yet. `via` is sent in the
+/// header of that name.
+pub(super) async fn open(
     runtime: &Runtime,
     settings: &Settings,
     metrics: &MetricRegistry,
     via: &str,
-) -> Result<Vec<Arc<dyn Source>>, Failure> {
-    let upstreams = settings.upstreams(&*runtime.disk)?;
-    if upstreams.is_empty() {
-        return Ok(Vec::new());
+    data: &Path,
+) -> Result<(Vec<Arc<dyn Source>>, Option<Arc<Agent>>), Failure> {
+    if !has_copies(settings) {
+        return Ok((Vec::new(), None));
     }
     let metrics = UpstreamMetrics::new(metrics);
     let open = |upstream: dockless_upstream::Settings| {
         let name = upstream.address.name().to_owned();
         let upstream = dockless_upstream::Settings { via: Some(via.to_owned()), ..upstream };
-        let opened = UpstreamRegistry::new(runtime.clone(), upstream, &metrics)
-            .map(|upstream| upstream as Arc<dyn Source>);
+        let opened = UpstreamRegistry::new(runtime.clone(), upstream.clone(), &metrics);
+        let opened = opened.map(|registry| (registry, upstream));
         opened.map_err(|error| Failure::usage(format!("cannot use the upstream `{name}`: {error}")))
     };
-    upstreams.into_iter().map(open).collect()
+    let mirrored =
+        settings.upstreams(&*runtime.disk)?.into_iter().map(open).collect::<Result<Vec<_>, _>>()?;
+    let mut sources = mirrored.iter().map(|(registry, _)| registry.clone() as Arc<dyn Source>).collect();
+    let agent = super::agent::open(runtime, settings, (mirrored, &metrics), &mut sources, data).await?;
+    Ok((sources, agent))
+}
+
+fn has_copies(settings: &Settings) -> bool {
+    !settings.upstream.is_empty() || settings.agent.is_on()
 }
 
 /// Regularly removes copies while they use too much space.
 pub(super) fn make_room(runtime: &Runtime, settings: &Settings, registry: &Registry, data: &Path) {
-    if settings.upstream.is_empty() {
+    if !has_copies(settings) {
         return;
     }
     let bytes_max = settings.limits.copies_bytes_max.map_or(u64::MAX, |size| size.0);

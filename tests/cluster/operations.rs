@@ -1,9 +1,13 @@
 //! What operators do to a cluster: move, clone, roll back, repair, remove, rotate, recover, and configure unevenly.
 
 use std::net::TcpListener;
+use std::time::Duration;
 
+use dockless_runtime::Clock as _;
+use dockless_runtime::clock::real::RealClock;
 use dockless_store::blob_path;
 use dockless_testkit::{Content, Image, ImageBuilder};
+use rustix::process::Signal;
 
 use super::machine::{Machine, form, free_address, leader_first, settle, start_all};
 use super::until;
@@ -241,7 +245,7 @@ async fn a_member_deletes_nothing_that_another_protects() {
     client.put_manifest("app", "v1", &image(2).manifest).await.expect(409);
     machines[2].start();
     settle(&machines).await;
-    dockless_runtime::Runtime::real().clock.sleep(std::time::Duration::from_secs(1)).await;
+    dockless_runtime::Runtime::real().clock.sleep(Duration::from_secs(1)).await;
     machines[0].run(&["gc", "--now"]).expect(0);
     for (reference, image) in &images {
         crate::swarm::pull(&client, "app", reference, image).await;
@@ -310,4 +314,36 @@ async fn removals_and_pushes_count_only_files_that_are_on_the_disks() {
     client.head(&format!("/v2/app/blobs/{}", layer.digest)).send().await.expect(404);
     machines[0].push("2", &image).await;
     settle(&machines[..1]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_was_skipped_does_not_deny_an_acknowledged_tag() {
+    let machines = three(|_| {}).await;
+    let (slow, client) = (machines[2].process.as_ref().unwrap(), machines[2].client());
+    slow.signal(Signal::STOP);
+    machines[0].push("2", &image(2)).await;
+    // The request waits at the member, and competes with the changes that it has missed.
+    let resume = async {
+        RealClock::new().sleep(Duration::from_millis(100)).await;
+        slow.signal(Signal::CONT);
+    };
+    let (response, ()) = tokio::join!(client.head("/v2/app/manifests/2").send(), resume);
+    assert!([200, 503].contains(&response.status), "{}", response.status);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upload_outlives_the_delayed_stop_of_its_member() {
+    let mut machines =
+        three(|machines| machines.iter_mut().for_each(|one| one.set("HTTP_STOP_DELAY", "1s"))).await;
+    let (stopping, blob) = (machines[2].process.take().unwrap(), Content::random(1, 1_000));
+    let client = stopping.client();
+    stopping.signal(Signal::TERM);
+    until("the node stays ready", async || client.get("/readyz?for=pulls").send().await.status == 503).await;
+    let begun = client.post("/v2/app/blobs/uploads/").send().await.expect(202);
+    assert_eq!(begun.header("connection"), Some("close"));
+    until("the node still listens", async || client.get("/healthz").try_send().await.is_err()).await;
+    RealClock::new().sleep(Duration::from_millis(500)).await;
+    let end = format!("{}&digest={}", begun.location(), blob.digest);
+    machines[0].client().put(&end).body(blob.bytes).send().await.expect(201);
+    assert!(stopping.wait().success());
 }

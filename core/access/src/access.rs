@@ -10,6 +10,7 @@ use dockless_runtime::metric::Family;
 use dockless_runtime::{MetricRegistry, Runtime};
 
 use crate::accounts::{AccountError, AccountStore, Accounts};
+use crate::agent::TokenKey;
 use crate::caller::{Caller, Principal, TokenGrant};
 use crate::error::{OpenError, Refusal, ScopesTooLong};
 use crate::guard::Guard;
@@ -29,6 +30,9 @@ use crate::token::{KEY_BYTES, Purpose, Signer};
 
 /// How long a link works: longer than most files are exchanged by BitTorrent.
 pub const LINK_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The token that a node without access control issues.
+const OPEN_TOKEN: &str = "anonymous";
 
 /// The credentials of a request.
 #[derive(Clone, PartialEq, Eq)]
@@ -260,6 +264,10 @@ impl Access {
         match credentials {
             Credentials::None => Ok(guard.nobody(&*guard.accounts.current().await)),
             Credentials::Basic { user, password } => Box::pin(guard.login(&user, &password, address)).await,
+            // From another member of the cluster, while accounts are switched on one member after the other.
+            Credentials::Bearer(token) if token == OPEN_TOKEN => {
+                Ok(guard.nobody(&*guard.accounts.current().await))
+            }
             Credentials::Bearer(token) => {
                 if let Some(id) = secret::id(&token) {
                     return guard.login_by_token(id, &token, None).await;
@@ -337,7 +345,7 @@ impl Access {
         let Some(guard) = &self.guard else {
             // Without access control, the content of the token does not matter.
             let scopes = scopes.to_vec();
-            return Ok(IssuedToken { token: "anonymous".to_owned(), expires_in, issued_at_ms: 0, scopes });
+            return Ok(IssuedToken { token: OPEN_TOKEN.to_owned(), expires_in, issued_at_ms: 0, scopes });
         };
         let granted: Vec<Scope> = scopes.iter().filter_map(|scope| allowed_part(caller, scope)).collect();
         let mut claims = guard.new_claims(caller, &self.settings.service, Purpose::Access, expires_in);
@@ -361,6 +369,13 @@ impl Access {
         }
         let token = guard.signer.sign(&claims).ok_or(ScopesTooLong)?;
         Ok(IssuedToken { token, expires_in, issued_at_ms: claims.iat * 1000, scopes: granted })
+    }
+
+    /// A token of [`Access::issue`] in the form that agents can verify, with the key for that. `None` unless it is a
+    /// token for this registry.
+    pub fn for_agents(&self, token: &str) -> Option<(String, TokenKey)> {
+        let guard = self.guard.as_ref()?;
+        guard.signer.sign_for_agents(&guard.claims(token, &self.settings.service, Purpose::Access).ok()?)
     }
 
     /// A user who proved to be that one in another way, such as a signature; `None` if there is no such user now.

@@ -24,6 +24,7 @@ pub enum Principal {
 const PREFIXES_MAX: usize = 50;
 
 static OPEN: LazyLock<Arc<Policy>> = LazyLock::new(|| Arc::new(Policy::open()));
+static PULL_ONLY: LazyLock<Arc<Policy>> = LazyLock::new(|| Arc::new(Policy::pull_only()));
 
 /// An authenticated caller. For one request only, because rights may change.
 ///
@@ -110,6 +111,11 @@ impl Caller {
     /// The caller of a node without access control, who may do everything.
     pub fn anonymous() -> Self {
         Self::new(None, OPEN.clone())
+    }
+
+    /// A caller without a name who may pull from every repository, and nothing else.
+    pub fn reader() -> Self {
+        Self::new(None, PULL_ONLY.clone())
     }
 
     /// The operator, who uses the admin socket and may do everything.

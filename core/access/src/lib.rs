@@ -4,6 +4,7 @@
 
 mod access;
 mod accounts;
+mod agent;
 mod caller;
 mod error;
 pub mod fuzz;
@@ -33,6 +34,7 @@ pub use accounts::{
     AccountError, AccountStore, Accounts, Grant, Identity, NewToken, Organisation, PASSWORD_CHARS_MIN,
     PUBLIC_PATTERNS_MAX, Permission, Role, RowChange, Rows, TOKENS_MAX, Team, Token, TokenRequest, User,
 };
+pub use agent::TokenKey;
 pub use caller::{Caller, Principal};
 pub use error::{OpenError, Refusal, ScopesTooLong};
 pub use htpasswd::{Htpasswd, HtpasswdError};

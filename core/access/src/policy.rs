@@ -91,21 +91,23 @@ pub struct Policy {
 impl Policy {
     /// Everybody may do everything: no access control.
     pub fn open() -> Self {
-        Self::of_all(ANONYMOUS)
+        Self::of_all(ANONYMOUS, &Action::ALL)
+    }
+
+    /// Everybody may pull everything, and do nothing else.
+    pub(super) fn pull_only() -> Self {
+        Self::of_all(ANONYMOUS, &[Action::Pull])
     }
 
     /// Every authenticated user may do everything, and nobody else anything: a password file without rules.
     pub fn authenticated() -> Self {
-        Self::of_all(AUTHENTICATED)
+        Self::of_all(AUTHENTICATED, &Action::ALL)
     }
 
-    fn of_all(user: &str) -> Self {
+    fn of_all(user: &str, actions: &[Action]) -> Self {
         let everything = Pattern::parse("**").expect("two stars are a pattern");
-        let rule = Rule {
-            users: vec![user.to_owned()],
-            repositories: vec![everything],
-            actions: Action::ALL.to_vec(),
-        };
+        let rule =
+            Rule { users: vec![user.to_owned()], repositories: vec![everything], actions: actions.to_vec() };
         Self { rules: vec![rule] }
     }
 

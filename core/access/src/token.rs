@@ -1,6 +1,6 @@
 //! The node's own JSON Web Tokens, signed with HMAC-SHA256 (`HS256`, RFC 7518, section 3.2).
 //!
-//! Only tokens in the exact format written here are accepted: a fixed header, so that a token cannot choose how it is
+//! Only tokens in the exact format written here or in `agent.rs` are accepted: a fixed header, so that a token cannot choose how it is
 //! verified. The signature is checked before anything is parsed.
 
 use std::sync::{PoisonError, RwLock};
@@ -10,6 +10,7 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
+use super::agent::{self, TokenKey};
 use super::jwt::{self, Jwt};
 use super::scope::ScopeClaim;
 
@@ -109,8 +110,18 @@ impl Signer {
         jwt::encode(HEADER, claims, |signed| Some(self.signature(signed))).expect("HMAC cannot fail")
     }
 
+    /// As [`Signer::sign`], in the form that agents can verify with the returned key.
+    pub(super) fn sign_for_agents(&self, claims: &Claims) -> Option<(String, TokenKey)> {
+        let seed = seed_for_agents(self.current());
+        agent::sign(&seed, claims).zip(TokenKey::of_seed(&seed))
+    }
+
     /// The claims of a token that was signed with this key. Does not check its validity period.
     pub(super) fn verify(&self, token: &str) -> Result<Claims, InvalidToken> {
+        if token.starts_with(agent::HEADER) {
+            let mut keys = self.accepted().filter_map(|mac| TokenKey::of_seed(&seed_for_agents(mac)));
+            return keys.find_map(|key| key.verify(token)).ok_or(InvalidToken);
+        }
         let jwt = Jwt::split(token)
             .filter(|jwt| token.len() <= TOKEN_BYTES_MAX && jwt.header == HEADER)
             .ok_or(InvalidToken)?;
@@ -149,6 +160,11 @@ impl Signer {
 
 fn keyed(key: &[u8; KEY_BYTES]) -> Hmac<Sha256> {
     Hmac::new_from_slice(key).expect("HMAC takes keys of any length")
+}
+
+fn seed_for_agents(mac: Hmac<Sha256>) -> [u8; 32] {
+    // Nothing else that is signed with this key begins so.
+    mac.chain_update(b"agents\0").finalize().into_bytes().into()
 }
 
 fn fingerprint(mac: Hmac<Sha256>, secret: &[u8]) -> String {

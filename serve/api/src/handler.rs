@@ -1,5 +1,6 @@
 //! Handles one request: request id, access log, limits, and the response headers that all responses share.
 
+mod agent;
 mod browser;
 mod close;
 mod head;
@@ -20,8 +21,8 @@ use dockless_common::body::BoxError;
 use dockless_common::body::request::RequestBody;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::browser::{Guard, Initiator, NOSNIFF, SANDBOX};
-use dockless_common::connection::Connection;
 use dockless_common::connection::proxy::{RequestOrigin, TrustedProxies};
+use dockless_common::connection::{Connection, Peer};
 use dockless_common::error::ApiError;
 use dockless_common::objects::ObjectApi;
 use dockless_common::reply;
@@ -41,6 +42,8 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, Version, header};
 use http_body::Body;
 use tracing::Instrument as _;
+
+pub use self::agent::BUCKETS_PREFIX;
 
 /// The longest request id accepted from a client: twice the length of a UUID.
 const REQUEST_ID_BYTES_MAX: usize = 72;
@@ -105,6 +108,7 @@ pub struct Handler {
     pub(crate) objects: OnceLock<Arc<dyn ObjectApi>>,
     /// The volumes, and the directory of Dockyard's API for them.
     volumes: OnceLock<(Arc<VolumeService>, Option<PathBuf>)>,
+    agent: OnceLock<agent::AgentRole>,
 }
 
 impl std::fmt::Debug for Handler {
@@ -145,6 +149,7 @@ impl Handler {
             telemetry: parts.telemetry,
             objects: OnceLock::new(),
             volumes: OnceLock::new(),
+            agent: OnceLock::new(),
         }))
     }
 
@@ -152,6 +157,12 @@ impl Handler {
     /// Dockyard is answered too.
     pub fn add_volumes(&self, service: Arc<VolumeService>, dockyard: Option<PathBuf>) {
         self.volumes.get_or_init(|| (service, dockyard));
+    }
+
+    /// Sends clients to other nodes, while requests are still answered: `/readyz` fails, and each response closes its
+    /// connection.
+    pub fn announce_stop(&self) {
+        self.draining.store(true, Ordering::Relaxed);
     }
 
     /// Answers one request.
@@ -208,6 +219,9 @@ impl Handler {
         self.set_common_headers(&mut response, &parts, &record);
         if parts.version < Version::HTTP_2 {
             close::discard_body(&mut response, &parts, &mut body, connection, &*self.runtime.clock).await;
+            if self.draining.load(Ordering::Relaxed) && !matches!(connection.peer, Peer::Member(_)) {
+                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            }
         }
         record.received = body.received();
         if let Some(log) = &self.telemetry.audit

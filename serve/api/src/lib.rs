@@ -17,5 +17,5 @@ pub use dockless_common::swarm::{SwarmAnswer, SwarmApi, SwarmParts, SwarmRequest
 pub use dockless_common::telemetry::audit::{AuditLog, AuditTarget};
 pub use dockless_common::telemetry::details::Details as AuditDetails;
 pub use dockless_common::telemetry::{ContinueTrace, Telemetry};
-pub use handler::{Handler, HandlerParts};
+pub use handler::{BUCKETS_PREFIX, Handler, HandlerParts};
 pub use server::{BoundListener, Duplex, ListenerSocket, MemberStream, Served, serve};

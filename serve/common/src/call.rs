@@ -181,6 +181,7 @@ impl Call<'_> {
             self.address.is_some_and(|address| address.to_canonical().is_loopback())
                 && self.host.is_some_and(is_loopback)
                 && !is_forwarded(self.headers)
+                && !self.headers.contains_key(crate::reply::AGENT)
         };
         self.caller.is_administrator() || (!self.access.required() && is_here())
     }

@@ -28,6 +28,10 @@ pub const OCI_FILTERS_APPLIED: HeaderName = HeaderName::from_static("oci-filters
 pub const OCI_NAMESPACE: HeaderName = HeaderName::from_static("oci-namespace");
 /// `X-Request-Id`
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+/// `Dockless-Agent`: marks a request that an agent passes on for its client.
+pub const AGENT: HeaderName = HeaderName::from_static("dockless-agent");
+/// `Dockless-Token-Key`: the key with which an agent verifies the token in a response.
+pub const TOKEN_KEY: HeaderName = HeaderName::from_static("dockless-token-key");
 
 /// A response without a body.
 pub fn empty(status: StatusCode) -> Response<ResponseBody> {

@@ -64,6 +64,9 @@ pub trait SwarmApi: Send + Sync {
     /// Whether a member may read a repository.
     fn may_read(&self, member: &NodeId, repository: &RepositoryName) -> bool;
 
+    /// Whether a bearer token is the one with which the agents of this node log in.
+    fn is_agent(&self, token: &str) -> bool;
+
     /// Answers a member's request below `/peer/v1/`.
     async fn answer(&self, member: &NodeId, request: SwarmRequest) -> SwarmAnswer;
 

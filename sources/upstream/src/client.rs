@@ -10,13 +10,16 @@ use bytes::{Bytes, BytesMut};
 use dockless_http::{ClientOptions, root_cause};
 use dockless_registry::SourceError;
 use dockless_runtime::{Runtime, timeout};
+use futures_util::future::Either;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use reqwest::{Response, Url};
 
 use crate::address::UpstreamAddress;
 use crate::limits::{Limits, Operation, Pulls};
 use crate::login::{Account, AccountFiles, Logins};
+use crate::servers::Servers;
 use crate::settings::{Settings, UpstreamMetrics};
+use crate::upstream::CLUSTER;
 
 /// The time limit for connecting.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
@@ -47,6 +50,8 @@ pub(crate) struct UpstreamClient {
     pub(crate) limits: Limits,
     metrics: UpstreamMetrics,
     problem: Mutex<Option<String>>,
+    /// For the cluster of an agent: its servers, and the `Authorization` of the agent.
+    pub(crate) cluster: Option<(Arc<Servers>, HeaderValue)>,
 }
 
 /// A request for a repository.
@@ -100,7 +105,36 @@ impl UpstreamClient {
             limits,
             metrics,
             problem,
+            cluster: None,
         })
+    }
+
+    /// A client with the same connections that logs in with `account`.
+    pub(crate) fn with_account(&self, account: Account) -> Self {
+        Self {
+            http: self.http.clone(),
+            runtime: self.runtime.clone(),
+            address: self.address.clone(),
+            accounts: Mutex::new(vec![account]),
+            account_files: None,
+            token_server: self.token_server.clone(),
+            via: self.via.clone(),
+            logins: Logins::new(),
+            limits: Limits::default(),
+            metrics: self.metrics.clone(),
+            problem: Mutex::default(),
+            cluster: None,
+        }
+    }
+
+    /// Uses the token of another client for a repository, unless this one has an account for it.
+    pub(crate) fn borrow_login(&self, other: &Self, repository: &str, time: Duration) {
+        let (url, now) = (&self.address.url, self.runtime.clock.monotonic());
+        if self.account(repository).is_none()
+            && let Some(authorization) = other.logins.find(url, repository, now)
+        {
+            self.logins.keep(url, repository, authorization, now + time);
+        }
     }
 
     /// Sends a request; `None` if the registry does not have the content.
@@ -122,6 +156,9 @@ impl UpstreamClient {
                 Err(self.refused("answers 403 with a web page: a firewall or proxy may block it"))
             }
             status @ StatusCode::TOO_MANY_REQUESTS => Err(self.refused(&format!("answers {status}"))),
+            StatusCode::UNAUTHORIZED if self.cluster.is_some() => Err(self.refused(
+                "does not accept `agent.token`, so layers are not shared: `dockless cluster token --agent` prints it",
+            )),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 let repository = request.repository;
                 let who = match self.account(repository) {
@@ -187,6 +224,16 @@ impl UpstreamClient {
     /// Sends a request and follows redirects.
     async fn follow(&self, request: &Request<'_>) -> Result<Response, String> {
         let mut url = self.url(request)?;
+        if let Some((servers, authorization)) = &self.cluster {
+            // With `ns`, a name never stands for a repository of a registry that the cluster mirrors.
+            url.query_pairs_mut().append_pair("ns", CLUSTER);
+            let target = format!("{}?{}", url.path(), url.query().unwrap_or_default());
+            let mut headers = request.headers.clone();
+            headers.insert(header::AUTHORIZATION, authorization.clone());
+            let answer = servers.send(&request.method, &target, &headers, Either::Left(Bytes::new())).await?;
+            self.learn(request.operation(), &answer);
+            return Ok(answer);
+        }
         for _ in 0..=REDIRECTS_MAX {
             let answer = self.log_in_and_send(request, &url).await?;
             let location =
@@ -305,7 +352,7 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Describes a connection error without the URL, which may contain a signature.
-fn plain(error: &reqwest::Error) -> String {
+pub(crate) fn plain(error: &reqwest::Error) -> String {
     let cause = root_cause(error);
     match error {
         error if error.is_connect() || error.is_timeout() => format!("cannot be reached: {cause}"),

@@ -6,6 +6,7 @@
 mod accounts;
 mod address;
 mod blob;
+mod callers;
 mod challenge;
 mod client;
 mod credential_program;
@@ -14,6 +15,7 @@ mod login;
 mod name;
 mod parts;
 mod public;
+mod servers;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -21,8 +23,10 @@ mod upstream;
 
 pub use accounts::accounts;
 pub use address::{UpstreamAddress, UpstreamAddressError};
+pub use callers::CallerCheck;
 pub use credential_program::CredentialProgram;
 pub use login::{Account, AccountFiles, Credentials};
 pub use public::PublicBlobs;
+pub use servers::Servers;
 pub use settings::{FRESH_FOR, Settings, UpstreamMetrics};
-pub use upstream::UpstreamRegistry;
+pub use upstream::{CLUSTER, UpstreamRegistry};

@@ -165,7 +165,7 @@ pub(crate) fn is_trusted(address: &UpstreamAddress, realm: &Url, token_server: O
 }
 
 /// A header value that is not shown in logs.
-fn secret(text: &str) -> Option<HeaderValue> {
+pub(crate) fn secret(text: &str) -> Option<HeaderValue> {
     let mut value = HeaderValue::from_str(text).ok()?;
     value.set_sensitive(true);
     Some(value)

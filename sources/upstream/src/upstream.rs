@@ -21,11 +21,17 @@ use reqwest::Response;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use crate::address::UpstreamAddress;
 use crate::blob::Download;
 use crate::client::{Request, SPOOL_MAX, UpstreamClient, is_web_page};
 use crate::limits::Pulls;
+use crate::login::secret;
 use crate::name;
+use crate::servers::Servers;
 use crate::settings::{Settings, UpstreamMetrics};
+
+/// What the copies of an agent's cluster begin with.
+pub const CLUSTER: &str = "cluster";
 
 /// How long the absence of content in the registry is cached. Short, because it may be pushed there soon.
 const ABSENCE_HOLDS: Duration = Duration::from_secs(10);
@@ -47,7 +53,7 @@ const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-diges
 
 /// A registry that this node mirrors.
 pub struct UpstreamRegistry {
-    client: Arc<UpstreamClient>,
+    pub(crate) client: Arc<UpstreamClient>,
     /// A client without credentials, if private repositories must be told from public ones.
     anonymous: Option<UpstreamClient>,
     traits: SourceTraits,
@@ -79,8 +85,31 @@ impl UpstreamRegistry {
         Ok(Arc::new(Self { client, anonymous: anonymous.transpose()?, traits, fresh_for }))
     }
 
+    /// The cluster of an agent, which logs in there with `token`. Nothing that it says about names is cached.
+    ///
+    /// # Errors
+    /// If the settings of this machine are invalid.
+    pub fn cluster(
+        runtime: Runtime,
+        servers: Arc<Servers>,
+        token: &str,
+        metrics: &UpstreamMetrics,
+    ) -> Result<Arc<Self>, String> {
+        let address = format!("{CLUSTER}={}", servers.first()).parse::<UpstreamAddress>();
+        let settings = Settings::new(address.map_err(|error| error.to_string())?);
+        let mut client = UpstreamClient::new(runtime, settings, metrics.clone())?;
+        client.cluster = Some((servers, secret(&format!("Bearer {token}")).ok_or("the token is invalid")?));
+        let traits = SourceTraits {
+            label: CLUSTER.to_owned(),
+            kind: SourceKind::Upstream,
+            absence_holds: Duration::ZERO,
+            private: false,
+        };
+        Ok(Arc::new(Self { client: Arc::new(client), anonymous: None, traits, fresh_for: Duration::ZERO }))
+    }
+
     /// The name of a repository in the registry.
-    fn there(&self, repository: &RepositoryName) -> Option<String> {
+    pub(crate) fn there(&self, repository: &RepositoryName) -> Option<String> {
         let inner = repository.as_str().strip_prefix(self.client.address.name())?.strip_prefix('/')?;
         Some(match self.client.address.url.path().trim_matches('/') {
             "" => inner.to_owned(),
@@ -130,7 +159,7 @@ impl UpstreamRegistry {
     }
 }
 
-fn manifest_request<'a>(method: Method, repository: &'a str, rest: &'a str) -> Request<'a> {
+pub(crate) fn manifest_request<'a>(method: Method, repository: &'a str, rest: &'a str) -> Request<'a> {
     let headers = ACCEPTED.map(|accepted| (header::ACCEPT, HeaderValue::from_static(accepted)));
     Request { method, repository, rest, headers: headers.into_iter().collect() }
 }
@@ -162,7 +191,12 @@ impl dockless_registry::Upstream for UpstreamRegistry {
     }
 
     fn named(&self, context: &RequestContext) -> Option<UpstreamName> {
-        name::named(self.client.address.name(), context)
+        name::named(self.client.address.name(), context).or_else(|| {
+            // On an agent, names without a registry are those of its cluster.
+            self.client.cluster.as_ref().filter(|_| context.namespace.is_none())?;
+            let repository = RepositoryName::parse(&format!("{CLUSTER}/{}", context.repository)).ok()?;
+            Some(UpstreamName { repository, explicit: false })
+        })
     }
 
     fn fresh_for(&self) -> Duration {

@@ -1,5 +1,7 @@
 //! The clients that can pull through a node, and the addresses that they are given.
 
+use std::io;
+use std::net::ToSocketAddrs as _;
 use std::str::FromStr;
 
 /// A client that can pull through a mirror.
@@ -68,6 +70,12 @@ impl FromStr for Node {
 impl Node {
     pub(super) fn url(&self) -> String {
         format!("{}://{}", if self.https { "https" } else { "http" }, self.host)
+    }
+
+    /// The same with an IP address instead of a name. Blocks.
+    pub(super) fn resolved(&self) -> io::Result<Self> {
+        let address = self.host.to_socket_addrs()?.next().ok_or(io::ErrorKind::NotFound)?;
+        Ok(Self { https: self.https, host: address.to_string() })
     }
 }
 

@@ -18,10 +18,10 @@ pub(super) const CERTIFICATES: &str = "containerd/certs.d";
 
 const FILE: &str = "hosts.toml";
 
-/// Makes the node the first host for a registry, instead of the node of an earlier run.
+/// Makes the node the first host for a registry, instead of the node of an earlier run. The fallback is the last one.
 pub(super) fn add(
     edits: &mut Edits<'_>,
-    node: &Node,
+    (node, fallback): (&Node, Option<&Node>),
     registry: &Registry,
     record: &Record,
 ) -> Result<(), Failure> {
@@ -52,6 +52,9 @@ pub(super) fn add(
             of_registry.add_to(root)?;
         }
         let (hosts, url) = (table(root, "host")?, node.url());
+        if let Some(fallback) = fallback.map(Node::url).filter(|fallback| !hosts.contains_key(fallback)) {
+            table(hosts, &fallback)?["capabilities"] = value(Array::from_iter(["pull", "resolve"]));
+        }
         if !hosts.contains_key(&url) {
             table(hosts, &url)?["capabilities"] = value(Array::from_iter(["pull", "resolve"]));
             hosts.sort_values_by(|one, _, other, _| (one.get() != url).cmp(&(other.get() != url)));

@@ -27,6 +27,7 @@ const WITHIN_LAYER: &[(&str, &str)] = &[
     ("*", "net/transport"),
     ("*", "serve/common"),
     ("serve/admin", "serve/tls"),
+    ("serve/agent", "serve/v2"),
     ("serve/console", "serve/admin"),
     ("serve/legacy", "serve/v2"),
     ("serve/volumes", "serve/sharing"),

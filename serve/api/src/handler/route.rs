@@ -43,6 +43,7 @@ impl Handler {
         }
         if self.settings.protocols.torrents
             && !matches!(connection.peer, Peer::Member(_))
+            && self.agent.get().is_none()
             && let Some(torrent) = legacy::torrent_request(parts.uri.path())
         {
             // Its queries are not text.
@@ -52,6 +53,9 @@ impl Handler {
         let path = percent_decode(parts.uri.path(), false).ok_or_else(ApiError::no_such_endpoint)?;
         if let Peer::Member(member) = &connection.peer {
             return self.answer_member(member, &path, query, request).await;
+        }
+        if let Some(role) = self.agent_for(&path, connection) {
+            return self.pass_to_agent(role, &path, query, request).await;
         }
         match path.as_str() {
             // `/token` is the older address; existing proxies may be set up for it.
@@ -144,14 +148,20 @@ impl Handler {
         let endpoint = v2::endpoint(path)?;
         record.route = v2::route(&endpoint);
         record.repository = endpoint.repository().cloned();
-        let realm = self.realm(origin);
+        let realm = self.realm_for(parts, origin);
         let wanted = v2::wanted(&endpoint, &parts.method, &query);
+        let is_agent = self.is_from_agent(parts, &endpoint);
         let caller = if connection.admin {
             Caller::administrator()
+        } else if is_agent {
+            Caller::reader()
         } else {
             self.caller(Some(&endpoint), parts, origin, &realm, &wanted).await?
         };
         record.identify(&caller);
+        if is_agent {
+            "(agent)".clone_into(&mut record.subject);
+        }
         let namespace = query.get("ns").and_then(head::namespace);
         let mut call = self.call(query, parts, caller, origin, body);
         (call.wanted, call.realm) = (wanted, realm);
@@ -167,7 +177,7 @@ impl Handler {
         let signatures = v2::signatures::Signatures::parse(path)?;
         record.route = "signatures";
         record.repository = Some(signatures.repository.clone());
-        let (realm, wanted) = (self.realm(origin), signatures.wanted(&parts.method));
+        let (realm, wanted) = (self.realm_for(parts, origin), signatures.wanted(&parts.method));
         let caller = self.caller(None, parts, origin, &realm, &wanted).await?;
         record.identify(&caller);
         let mut call = self.call(query, parts, caller, origin, body);

@@ -143,9 +143,12 @@ impl TokenRequest<'_> {
         let issued_at_ms = if issued.issued_at_ms == 0 { self.now_ms } else { issued.issued_at_ms };
         let scope =
             oauth.then(|| issued.scopes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "));
+        let is_for_agent = self.headers.contains_key(reply::AGENT);
+        let (token, key) = is_for_agent.then(|| self.access.for_agents(&issued.token)).flatten().unzip();
+        let token = token.unwrap_or(issued.token);
         let answer = TokenAnswer {
-            access_token: issued.token.clone(),
-            token: issued.token,
+            access_token: token.clone(),
+            token,
             expires_in: issued.expires_in,
             issued_at: rfc3339(issued_at_ms),
             refresh_token,
@@ -154,6 +157,9 @@ impl TokenRequest<'_> {
         let body = serde_json::to_vec(&answer).expect("strings and integers always serialise");
         let mut response = reply::json(StatusCode::OK, body);
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        if let Some(key) = key {
+            reply::set(response.headers_mut(), reply::TOKEN_KEY, &key.to_string());
+        }
         Ok(response)
     }
 

@@ -1,0 +1,84 @@
+//! Serves the agent's copies, which come from its own store, from other agents or from their registry. Callers have
+//! been checked.
+
+use dockless_common::call::Call;
+use dockless_common::query::Query;
+use dockless_common::reply;
+use dockless_oci::endpoint::Endpoint;
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_registry::Error;
+use http::{HeaderMap, HeaderValue, header};
+
+use crate::Answer;
+
+/// Answers a read of `endpoint` from the repository `copy`.
+pub(crate) async fn serve(call: &mut Call<'_>, endpoint: &Endpoint, copy: &RepositoryName) -> Answer {
+    let repository = copy.clone();
+    let endpoint = match endpoint.clone() {
+        Endpoint::Manifest { reference, .. } => Endpoint::Manifest { repository, reference },
+        Endpoint::Blob { digest, .. } => Endpoint::Blob { repository, digest },
+        Endpoint::Referrers { digest, .. } => Endpoint::Referrers { repository, digest },
+        Endpoint::Tags { .. } => Endpoint::Tags { repository },
+        _ => return Err(Error::BlobUploadUnknown.into()),
+    };
+    // The name is complete, and must not be resolved again.
+    call.query = Query::parse(&call.query.with(&[("ns", "")])).unwrap_or_default();
+    Box::pin(dockless_v2::answer(call, &endpoint)).await
+}
+
+/// As [`serve`], where it is known which digest the request means.
+pub(crate) async fn serve_digest(
+    call: &mut Call<'_>,
+    endpoint: &Endpoint,
+    copy: &RepositoryName,
+    digest: &Digest,
+) -> Answer {
+    if tag(endpoint).is_none() {
+        return serve(call, endpoint, copy).await;
+    }
+    let exact = Endpoint::Manifest { repository: copy.clone(), reference: digest.to_string() };
+    let mut response = serve(call, &exact, copy).await?;
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    Ok(response)
+}
+
+/// As [`serve_digest`], while the registry does not say whether a tag has moved.
+pub(crate) async fn serve_stale(
+    call: &mut Call<'_>,
+    endpoint: &Endpoint,
+    copy: &RepositoryName,
+    digest: &Digest,
+) -> Answer {
+    let mut response = serve_digest(call, endpoint, copy, digest).await?;
+    if tag(endpoint).is_some() {
+        let warning =
+            "110 - \"the registry does not answer: this is the newest version that this agent has\"";
+        response.headers_mut().append(header::WARNING, HeaderValue::from_static(warning));
+    }
+    Ok(response)
+}
+
+/// The tag that a request names.
+pub(crate) fn tag(endpoint: &Endpoint) -> Option<Tag> {
+    let Endpoint::Manifest { reference, .. } = endpoint else { return None };
+    match Reference::parse(reference).ok()? {
+        Reference::Tag(tag) => Some(tag),
+        Reference::Digest(_) => None,
+    }
+}
+
+/// The digest that a request means: the one in it, or that of the agent's copy of its tag.
+pub(crate) fn digest(call: &Call<'_>, endpoint: &Endpoint, copy: &RepositoryName) -> Option<Digest> {
+    match (tag(endpoint), endpoint) {
+        (Some(tag), _) => call.registry.snapshot().ok()?.tag(copy, &tag).ok()?,
+        (None, Endpoint::Manifest { reference: digest, .. } | Endpoint::Blob { digest, .. }) => {
+            Digest::parse(digest).ok()
+        }
+        _ => None,
+    }
+}
+
+/// The digest of the content of a response.
+pub(crate) fn digest_in(headers: &HeaderMap) -> Option<Digest> {
+    Digest::parse(headers.get(reply::DOCKER_CONTENT_DIGEST)?.to_str().ok()?).ok()
+}

@@ -1,0 +1,202 @@
+//! The registry API of an agent: a cache in front of a cluster and other registries.
+//!
+//! An agent has no users. The registry that an image comes from decides who may read it: `cluster.rs` and `upstream.rs`
+//! ask it, and `copies.rs` then serves the agent's copy. `forward.rs` passes all other requests on to the cluster.
+
+mod cluster;
+mod copies;
+mod forward;
+mod memory;
+mod upstream;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use dockless_common::auth::challenge::TOKEN_PATH;
+use dockless_common::body::BoxError;
+use dockless_common::body::response::ResponseBody;
+use dockless_common::call::Call;
+use dockless_common::error::ApiError;
+use dockless_common::reply;
+use dockless_oci::endpoint::Endpoint;
+use dockless_oci::{Digest, ErrorCode, RepositoryName};
+use dockless_registry::{Error, RequestContext, SourceError};
+use dockless_runtime::entropy::hex_id;
+use dockless_runtime::{Lru, Runtime};
+use futures_util::future::Either;
+use futures_util::stream::BoxStream;
+use http::{Method, Request, Response, StatusCode, Uri};
+
+use crate::memory::Memory;
+
+/// How long a registry's consent counts for further requests, and so how long a revoked caller may still read layers.
+const CONSENT_HOLDS: Duration = Duration::from_secs(60);
+
+/// How long a registry may take to answer before the agent does without it, where it can.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The number of remembered consents, about 100 bytes each.
+const CONSENTS_MAX: usize = 10_000;
+
+type Answer = Result<Response<ResponseBody>, ApiError>;
+
+/// A body that arrives while it is sent.
+pub type Chunks = BoxStream<'static, Result<Bytes, BoxError>>;
+
+/// Where a repository that a client names comes from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Location {
+    /// From the cluster.
+    Cluster {
+        /// The name of its copies here; `None` if the agent keeps none.
+        copy: Option<RepositoryName>,
+    },
+    /// From another registry.
+    Upstream {
+        /// The name of its copies here.
+        copy: RepositoryName,
+        /// Whether every client may read them.
+        is_open: bool,
+    },
+}
+
+/// The registries behind an agent.
+#[async_trait]
+pub trait Registries: Send + Sync {
+    /// Whether one of them is a cluster.
+    fn has_cluster(&self) -> bool;
+
+    /// `None` if the client means a registry that the agent does not know.
+    fn locate(&self, context: &RequestContext) -> Option<Location>;
+
+    /// Sends a request to the cluster. Its body is in memory or a stream.
+    ///
+    /// # Errors
+    /// Why no server answered.
+    async fn send(&self, request: Request<Either<Bytes, Chunks>>) -> Result<Response<Chunks>, String>;
+
+    /// Whether the upstream registry of `copy` has `path`, such as `manifests/latest`, for a client with this user and
+    /// password.
+    ///
+    /// # Errors
+    /// [`SourceError::Denied`] if it refuses the client; another one if it gave no answer.
+    async fn finds(
+        &self,
+        copy: &RepositoryName,
+        path: &str,
+        login: Option<(&str, &str)>,
+    ) -> Result<bool, SourceError>;
+}
+
+/// Answers the clients of an agent.
+pub struct Agent {
+    runtime: Runtime,
+    registries: Arc<dyn Registries>,
+    memory: Arc<Memory>,
+    /// When a registry last let a caller pull from a repository, by [`Agent::consent_key`].
+    consents: Lru<Digest, Duration>,
+    /// Keeps the keys of `consents` from revealing passwords.
+    salt: String,
+    /// When the cluster last did not answer, in milliseconds of the monotonic clock; 0 for never.
+    cluster_failed_ms: AtomicU64,
+}
+
+impl Agent {
+    /// `file` keeps what the agent must know after a restart while its registries are down.
+    pub async fn open(runtime: Runtime, registries: Arc<dyn Registries>, file: PathBuf) -> Arc<Self> {
+        Arc::new(Self {
+            memory: Memory::open(runtime.clone(), file).await,
+            consents: Lru::new(CONSENTS_MAX),
+            salt: hex_id(&*runtime.entropy, 16),
+            cluster_failed_ms: AtomicU64::new(0),
+            runtime,
+            registries,
+        })
+    }
+
+    /// Writes the file now.
+    pub async fn save(&self) {
+        self.memory.save().await;
+    }
+
+    /// Answers a request. `path` is the decoded path of `uri`. The caller in `call` may pull everything, and is used
+    /// only after the check.
+    ///
+    /// # Errors
+    /// The response for a request that is refused or fails.
+    pub async fn answer(&self, call: &mut Call<'_>, uri: &Uri, path: &str) -> Answer {
+        let has_cluster = self.registries.has_cluster();
+        if has_cluster && (path == TOKEN_PATH || path == "/token" || path.starts_with("/extensions/v2/")) {
+            return self.forward(call, uri).await;
+        }
+        if path != "/v2" && !path.starts_with("/v2/") {
+            let message = "this is an agent, which answers only /v2: ask a server of its cluster";
+            return Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::Unsupported, message));
+        }
+        let endpoint = dockless_v2::endpoint(path)?;
+        let is_read = *call.method == Method::GET || *call.method == Method::HEAD;
+        let Some(repository) = endpoint.repository() else {
+            let answer = if has_cluster { self.forward(call, uri).await } else { Err(no_cluster()) };
+            // Without this answer, docker and podman would not ask for the images that need no cluster.
+            return match answer {
+                Err(_) if is_read && endpoint == Endpoint::Base => {
+                    Ok(reply::json(StatusCode::OK, b"{}".to_vec()))
+                }
+                answer => answer,
+            };
+        };
+        let is_get = *call.method == Method::GET;
+        match (self.registries.locate(&call.context(repository)), &endpoint) {
+            (Some(Location::Cluster { copy: Some(copy) }), Endpoint::Manifest { .. }) if is_read => {
+                self.read_cluster(call, uri, &endpoint, &copy).await
+            }
+            // A push skips a blob after a HEAD, so only the cluster may answer that.
+            (Some(Location::Cluster { copy: Some(copy) }), Endpoint::Blob { .. }) if is_get => {
+                self.read_cluster(call, uri, &endpoint, &copy).await
+            }
+            (Some(Location::Cluster { .. }), _) => self.forward(call, uri).await,
+            (Some(Location::Upstream { copy, is_open: true }), _) if is_read => {
+                copies::serve(call, &endpoint, &copy).await
+            }
+            (Some(Location::Upstream { copy, .. }), _) if is_read => {
+                self.read_upstream(call, &endpoint, &copy).await
+            }
+            (Some(Location::Upstream { copy, .. }), _) => {
+                Err(Error::Denied(format!("{copy} is a copy of another registry: push to that one")).into())
+            }
+            (None, _) if is_read || has_cluster => {
+                let message =
+                    "this agent does not mirror that registry: add it to `upstream`, or to `agent.names`";
+                Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::NameUnknown, message))
+            }
+            (None, _) => Err(no_cluster()),
+        }
+    }
+
+    fn consent_key(&self, copy: &RepositoryName, login: Option<(&str, &str)>) -> Digest {
+        Digest::sha256(format!("{} {copy} {login:?}", self.salt).as_bytes())
+    }
+
+    fn note_consent(&self, copy: &RepositoryName, login: Option<(&str, &str)>) {
+        self.consents.insert(self.consent_key(copy, login), self.runtime.clock.monotonic());
+    }
+
+    fn note_refusal(&self, copy: &RepositoryName, login: Option<(&str, &str)>) {
+        self.consents.remove(&self.consent_key(copy, login));
+    }
+
+    /// Whether the registry has let this caller pull from a repository within `time`.
+    fn has_consent(&self, copy: &RepositoryName, login: Option<(&str, &str)>, time: Duration) -> bool {
+        let given = self.consents.get(&self.consent_key(copy, login));
+        given.is_some_and(|at| self.runtime.clock.monotonic() < at + time)
+    }
+}
+
+fn no_cluster() -> ApiError {
+    let message = "this agent has no cluster: set `agent.servers`";
+    ApiError::new(StatusCode::FORBIDDEN, ErrorCode::Denied, message)
+}

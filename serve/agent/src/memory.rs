@@ -1,0 +1,149 @@
+//! What an agent must know while its registries are down, also after a restart: the keys of the cluster's tokens, and
+//! which content was public.
+//!
+//! Content is remembered by digest, because a repository may have become private since, and have new images.
+
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::access::TokenKey;
+use dockless_runtime::Runtime;
+use dockless_runtime::disk::{read_file, write_file_durable};
+use hashlink::LinkedHashSet;
+use serde::{Deserialize, Serialize};
+
+/// The number of keys: servers with a key of their own have one each, and a rotation adds one.
+const KEYS_MAX: usize = 8;
+
+/// The number of public manifests and layers: those of some thousand images.
+const PUBLIC_MAX: usize = 20_000;
+
+/// The length of an entry in hexadecimal digits: 128 bits of a hash.
+const ENTRY_DIGITS: usize = 32;
+
+/// More than the entries need.
+const FILE_BYTES_MAX: usize = 2 << 20;
+
+/// How often changes are written. What a crash loses is refused until its registry answers.
+const SAVE_EVERY: Duration = Duration::from_secs(5);
+
+/// The content of the file, oldest entries first.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Stored {
+    keys: Vec<String>,
+    public: Vec<String>,
+}
+
+#[derive(Default)]
+struct State {
+    keys: Vec<TokenKey>,
+    public: LinkedHashSet<String>,
+    is_changed: bool,
+}
+
+pub(crate) struct Memory {
+    runtime: Runtime,
+    file: PathBuf,
+    state: Mutex<State>,
+    /// Held while the file is written.
+    saving: futures_util::lock::Mutex<()>,
+}
+
+impl Memory {
+    pub(crate) async fn open(runtime: Runtime, file: PathBuf) -> Arc<Self> {
+        let (disk, path) = (runtime.disk.clone(), file.clone());
+        let read = move || -> io::Result<Stored> {
+            Ok(serde_json::from_slice(&read_file(&*disk, &path, FILE_BYTES_MAX)?)?)
+        };
+        let read = runtime.blocking("read the agent's file", read).await.map_err(io::Error::other).flatten();
+        let stored = read.unwrap_or_else(|error| {
+            if error.kind() != ErrorKind::NotFound {
+                tracing::warn!(%error, file = %file.display(), "copies are served only once their registries answer");
+            }
+            Stored::default()
+        });
+        let keys = stored.keys.iter().filter_map(|key| TokenKey::parse(key)).collect();
+        // The file also marks the data directory as that of an agent.
+        let state = Mutex::new(State { keys, public: stored.public.into_iter().collect(), is_changed: true });
+        let memory = Arc::new(Self { runtime: runtime.clone(), file, state, saving: Default::default() });
+        let (clock, weak) = (runtime.clock.clone(), Arc::downgrade(&memory));
+        runtime.spawn("the agent's file", async move {
+            loop {
+                clock.sleep(SAVE_EVERY).await;
+                let Some(memory) = weak.upgrade() else { return };
+                memory.save().await;
+            }
+        });
+        memory
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The keys, the newest first.
+    pub(crate) fn keys(&self) -> Vec<TokenKey> {
+        self.state().keys.iter().rev().copied().collect()
+    }
+
+    pub(crate) fn note_key(&self, key: TokenKey) {
+        let mut state = self.state();
+        if !state.keys.contains(&key) {
+            let surplus = (state.keys.len() + 1).saturating_sub(KEYS_MAX);
+            state.keys.drain(..surplus);
+            state.keys.push(key);
+            state.is_changed = true;
+        }
+    }
+
+    /// Whether this agent has served content to a caller without credentials, with the consent of its registry.
+    pub(crate) fn was_public(&self, copy: &RepositoryName, digest: &Digest) -> bool {
+        self.state().public.contains(&entry(copy, digest))
+    }
+
+    pub(crate) fn note_public(&self, copy: &RepositoryName, digest: &Digest) {
+        let mut state = self.state();
+        // An entry that is there already moves to the end.
+        let is_new = state.public.insert(entry(copy, digest));
+        state.is_changed |= is_new;
+        if state.public.len() > PUBLIC_MAX {
+            state.public.pop_front();
+        }
+    }
+
+    pub(crate) fn forget_public(&self, copy: &RepositoryName, digest: &Digest) {
+        let mut state = self.state();
+        let was_there = state.public.remove(&entry(copy, digest));
+        state.is_changed |= was_there;
+    }
+
+    /// Writes the file if something has changed.
+    pub(crate) async fn save(&self) {
+        let _alone = self.saving.lock().await;
+        let stored = {
+            let mut state = self.state();
+            if !std::mem::take(&mut state.is_changed) {
+                return;
+            }
+            let keys = state.keys.iter().map(ToString::to_string).collect();
+            Stored { keys, public: state.public.iter().cloned().collect() }
+        };
+        let (disk, path) = (self.runtime.disk.clone(), self.file.clone());
+        let write = move || -> io::Result<()> {
+            write_file_durable(&*disk, &path, &serde_json::to_vec(&stored)?, true)
+        };
+        let written = self.runtime.blocking("write the agent's file", write).await;
+        if let Err(error) = written.map_err(io::Error::other).flatten() {
+            tracing::warn!(%error, file = %self.file.display(), "cannot store which copies are public");
+            self.state().is_changed = true;
+        }
+    }
+}
+
+fn entry(copy: &RepositoryName, digest: &Digest) -> String {
+    Digest::sha256(format!("{copy}@{digest}").as_bytes()).hex()[..ENTRY_DIGITS].to_owned()
+}

@@ -1,0 +1,92 @@
+//! Requests to an agent, and those of agents to their cluster.
+
+use std::sync::Arc;
+
+use dockless_agent::Agent;
+use dockless_common::auth::challenge::{self, TOKEN_PATH};
+use dockless_common::auth::credentials::credentials;
+use dockless_common::connection::proxy::RequestOrigin;
+use dockless_common::connection::{Connection, Peer};
+use dockless_common::error::ApiError;
+use dockless_common::query::Query;
+use dockless_common::reply;
+use dockless_oci::endpoint::Endpoint;
+use dockless_registry::Error;
+use dockless_registry::access::{Caller, Credentials};
+use dockless_v2 as v2;
+use http::request::Parts;
+use http::{HeaderValue, Version, header};
+
+use super::{Answer, Handler, Incoming, head};
+
+/// What the repositories of object storage begin with. Agents cannot read them.
+pub const BUCKETS_PREFIX: &str = "s3/";
+
+/// The role of a node that is an agent.
+pub(super) struct AgentRole {
+    agent: Arc<Agent>,
+    is_local_only: bool,
+}
+
+impl Handler {
+    /// Lets `agent` answer all clients, once. With `is_local_only`, other machines get only health and metrics.
+    pub fn set_agent(&self, agent: Arc<Agent>, is_local_only: bool) {
+        self.agent.get_or_init(|| AgentRole { agent, is_local_only });
+    }
+
+    /// The role, if a request is one for the agent.
+    pub(super) fn agent_for(&self, path: &str, connection: &Connection) -> Option<&AgentRole> {
+        self.agent.get().filter(|_| !connection.admin && !["/healthz", "/readyz", "/metrics"].contains(&path))
+    }
+
+    pub(super) async fn pass_to_agent(
+        &self,
+        role: &AgentRole,
+        path: &str,
+        query: Query,
+        request: Incoming<'_>,
+    ) -> Answer {
+        let Incoming { parts, body, connection, origin, record } = request;
+        let is_remote = matches!(connection.peer, Peer::Tcp(peer) if !peer.ip().to_canonical().is_loopback());
+        if role.is_local_only && is_remote {
+            return Err(
+                Error::Denied("this agent serves only its own machine, at 127.0.0.1".to_owned()).into()
+            );
+        }
+        if let Ok(endpoint) = v2::endpoint(path) {
+            record.route = v2::route(&endpoint);
+        }
+        let namespace = query.get("ns").and_then(head::namespace);
+        let mut call = self.call(query, parts, Caller::reader(), origin, body);
+        call.realm = challenge::realm(self.settings.public_url.as_deref(), origin);
+        let mut response = Box::pin(role.agent.answer(&mut call, &parts.uri, path))
+            .await
+            .unwrap_or_else(ApiError::into_response);
+        // The client may still be sending a body that the cluster has refused.
+        if !response.status().is_success() && call.body.received() > 0 && parts.version < Version::HTTP_2 {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            if let Some(activity) = &connection.activity {
+                activity.ask_linger();
+            }
+        }
+        if let Some(namespace) = namespace {
+            response.headers_mut().insert(reply::OCI_NAMESPACE, namespace);
+        }
+        Ok(response)
+    }
+
+    /// Whether an agent of this node asks for images on its own behalf. It may only pull them.
+    pub(super) fn is_from_agent(&self, parts: &Parts, endpoint: &Endpoint) -> bool {
+        let Some(swarm) = self.swarm.as_ref().filter(|_| self.access.required()) else { return false };
+        matches!(credentials(&parts.headers), Ok(Credentials::Bearer(token)) if swarm.api.is_agent(&token))
+            && endpoint.repository().is_some_and(|name| !name.as_str().starts_with(BUCKETS_PREFIX))
+    }
+
+    /// As [`Handler::realm`]. An agent puts its own address in front of the path.
+    pub(super) fn realm_for(&self, parts: &Parts, origin: &RequestOrigin) -> String {
+        if parts.headers.contains_key(reply::AGENT) && self.access.token_realm().is_none() {
+            return TOKEN_PATH.to_owned();
+        }
+        self.realm(origin)
+    }
+}

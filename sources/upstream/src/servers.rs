@@ -1,0 +1,217 @@
+//! The servers of an agent's cluster. A request that fails at one is repeated at the next, or on a new connection,
+//! which a load balancer leads to another one.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_http::ClientOptions;
+use dockless_runtime::{Runtime, timeout};
+use futures_util::future::Either;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use http::{HeaderMap, Method, Request, StatusCode};
+use http_body::Frame;
+use http_body_util::StreamBody;
+use reqwest::{Body, Response, Url};
+
+use crate::client::plain;
+
+/// The time limit for connecting. Servers are near, and the next one is waiting.
+const CONNECT_MAX: Duration = Duration::from_secs(2);
+
+/// The number of unused connections to a server that stay open: those of a few pulls.
+const IDLE_MAX: usize = 8;
+
+/// How often a request is sent at least. With the pauses, that covers the election of a leader.
+const ATTEMPTS_MIN: usize = 5;
+
+/// The pause before the second attempt. It grows by as much with each one.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// How long a server may take to begin its response to a read, unless it is the last attempt.
+const READ_MAX: Duration = Duration::from_secs(10);
+
+/// The same for other requests with a short body. The last one of an upload waits until the blob is copied.
+const ANSWER_MAX: Duration = Duration::from_secs(10 * 60);
+
+/// The maximum pause in the body of a response.
+const STALL_MAX: Duration = Duration::from_secs(60);
+
+type Chunks = BoxStream<'static, Result<Bytes, Box<dyn std::error::Error + Send + Sync>>>;
+
+/// The addresses at which a cluster answers its clients.
+pub struct Servers {
+    runtime: Runtime,
+    /// Scheme, host and port of each; not empty.
+    origins: Vec<String>,
+    /// The position of the one that is asked first.
+    preferred: AtomicUsize,
+    pooled: reqwest::Client,
+    /// Opens a connection for each request.
+    unpooled: reqwest::Client,
+}
+
+/// Prefers the next server unless this one has answered, also if the request is given up.
+struct Attempt<'a> {
+    servers: &'a Servers,
+    position: usize,
+    is_answered: bool,
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        let next = self.position + usize::from(!self.is_answered);
+        self.servers.preferred.store(next % self.servers.origins.len(), Ordering::Relaxed);
+    }
+}
+
+impl Servers {
+    /// Scheme, host and port of an address such as `https://registry.lan:5000`; `None` if it has other parts.
+    #[must_use]
+    pub fn origin(address: &str) -> Option<String> {
+        let url = Url::parse(address).ok().filter(|url| matches!(url.scheme(), "http" | "https"))?;
+        let origin = url.origin().ascii_serialization();
+        (url.as_str().trim_end_matches('/') == origin).then_some(origin)
+    }
+
+    /// Does not connect yet. `ca` has certificates in PEM format that are trusted beside those of this machine.
+    ///
+    /// # Errors
+    /// If there is no address, or one of them or `ca` is invalid.
+    pub fn new(runtime: Runtime, addresses: &[String], ca: Option<&[u8]>) -> Result<Arc<Self>, String> {
+        let origins: Option<Vec<String>> = addresses.iter().map(|address| Self::origin(address)).collect();
+        let origins =
+            origins.filter(|origins| !origins.is_empty()).ok_or("an address is missing or invalid")?;
+        let client = |idle_max: usize| -> Result<reqwest::Client, String> {
+            let builder = dockless_http::client(ClientOptions { ca, ..ClientOptions::default() });
+            let builder = builder.map_err(|error| error.to_string())?.connect_timeout(CONNECT_MAX);
+            // Only HTTP/1 lets a stopping server close a connection with its response.
+            builder.http1_only().pool_max_idle_per_host(idle_max).build().map_err(|error| plain(&error))
+        };
+        // Agents spread over the servers.
+        let mut first = [0];
+        runtime.entropy.fill(&mut first);
+        let preferred = AtomicUsize::new(usize::from(first[0]) % origins.len());
+        Ok(Arc::new(Self { runtime, origins, preferred, pooled: client(IDLE_MAX)?, unpooled: client(0)? }))
+    }
+
+    pub(crate) fn first(&self) -> &str {
+        &self.origins[0]
+    }
+
+    /// Passes on a request whose URI is a path and query. A body in memory is sent again if a server fails, a stream
+    /// only if none of it was sent.
+    ///
+    /// # Errors
+    /// Why no server answered.
+    pub async fn forward(
+        &self,
+        request: Request<Either<Bytes, Chunks>>,
+    ) -> Result<http::Response<Chunks>, String> {
+        let (parts, body) = request.into_parts();
+        let answer = self.send(&parts.method, &parts.uri.to_string(), &parts.headers, body).await?;
+        let (status, headers) = (answer.status(), answer.headers().clone());
+        let chunks =
+            stream::try_unfold((answer, self.runtime.clock.clone()), |(mut answer, clock)| async move {
+                let next = timeout(&*clock, STALL_MAX, answer.chunk()).await;
+                let next = next.map_err(|_| format!("the cluster sent nothing for {STALL_MAX:?}"))?;
+                let next = next.map_err(|error| format!("the cluster {}", plain(&error)))?;
+                Ok::<_, String>(next.map(|bytes| (bytes, (answer, clock))))
+            });
+        let mut response: http::Response<Chunks> = http::Response::new(chunks.err_into().boxed());
+        (*response.status_mut(), *response.headers_mut()) = (status, headers);
+        Ok(response)
+    }
+
+    pub(crate) async fn send(
+        &self,
+        method: &Method,
+        target: &str,
+        headers: &HeaderMap,
+        body: Either<Bytes, Chunks>,
+    ) -> Result<Response, String> {
+        let body = match body {
+            Either::Left(bytes) => Either::Left(bytes),
+            Either::Right(chunks) => Either::Right(Arc::new(Mutex::new(chunks))),
+        };
+        let (clock, is_stream) = (&*self.runtime.clock, matches!(body, Either::Right(_)));
+        let (first, attempts) =
+            (self.preferred.load(Ordering::Relaxed), self.origins.len().max(ATTEMPTS_MIN));
+        let mut last = Err(String::new());
+        for (number, pause) in (0..attempts).zip(0u32..) {
+            if pause > 0 {
+                clock.sleep(PAUSE * pause).await;
+            }
+            let position = (first + number) % self.origins.len();
+            let url = url(&self.origins[position], target).ok_or("does not accept this path")?;
+            // A pooled connection may turn out to be closed when it is too late for a stream.
+            let client = if number == 0 && !is_stream { &self.pooled } else { &self.unpooled };
+            let request = client.request(method.clone(), url).headers(headers.clone());
+            let mut attempt = Attempt { servers: self, position, is_answered: false };
+            let sent = match &body {
+                Either::Left(bytes) => {
+                    let is_read = *method == Method::GET || *method == Method::HEAD;
+                    let limit = if is_read && number + 1 < attempts { READ_MAX } else { ANSWER_MAX };
+                    timeout(clock, limit, request.body(bytes.clone()).send()).await
+                }
+                Either::Right(chunks) => Ok(request.body(shared_body(chunks.clone())).send().await),
+            };
+            match sent {
+                Ok(Ok(answer)) if is_stream || !is_temporary(answer.status()) => {
+                    attempt.is_answered = true;
+                    return Ok(answer);
+                }
+                Ok(Ok(answer)) => last = Ok(answer),
+                Ok(Err(error)) if is_stream && !error.is_connect() => return Err(plain(&error)),
+                // The response of another server says more.
+                _ if last.is_ok() => {}
+                Ok(Err(error)) => last = Err(plain(&error)),
+                Err(_) => last = Err("does not answer in time".to_owned()),
+            }
+        }
+        last
+    }
+}
+
+/// `None` if parsing changes the path, as for `..`: the server must decide about the request that the agent saw.
+fn url(origin: &str, target: &str) -> Option<Url> {
+    let url = Url::parse(&format!("{origin}{target}")).ok()?;
+    (Some(url.path()) == target.split('?').next()).then_some(url)
+}
+
+fn is_temporary(status: StatusCode) -> bool {
+    matches!(status, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
+}
+
+/// A body that leaves the stream for the next attempt if it is never read.
+fn shared_body(chunks: Arc<Mutex<Chunks>>) -> Body {
+    let chunks = stream::poll_fn(move |context| {
+        chunks.lock().unwrap_or_else(PoisonError::into_inner).poll_next_unpin(context)
+    });
+    Body::wrap(StreamBody::new(chunks.map_ok(Frame::data)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_has_only_scheme_host_and_port() {
+        assert_eq!(Servers::origin("https://A.lan:5000/").as_deref(), Some("https://a.lan:5000"));
+        for bad in
+            ["a.lan:5000", "ftp://a.lan", "http://a.lan/v2", "http://you:secret@a.lan", "http://a.lan?x"]
+        {
+            assert_eq!(Servers::origin(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_path_that_would_change_is_not_sent() {
+        assert!(url("http://a.lan", "/v2/a/manifests/1?ns=b:5000").is_some());
+        for bad in ["/v2/a/manifests/..", "/v2/a/manifests/%2e%2e", "/v2/a/blobs/..\\..\\b", "@b.lan/v2/"] {
+            assert_eq!(url("http://a.lan", bad), None, "{bad}");
+        }
+    }
+}

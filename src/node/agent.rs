@@ -1,0 +1,107 @@
+//! Connects an agent with its cluster and its mirrored registries.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use dockless_agent::{Agent, Chunks, Location, Registries};
+use dockless_api::BUCKETS_PREFIX;
+use dockless_oci::RepositoryName;
+use dockless_registry::{DECRYPTED_PREFIX, RequestContext, Source, SourceError, Upstream as _};
+use dockless_runtime::Runtime;
+use dockless_upstream::{CLUSTER, CallerCheck, Servers, UpstreamMetrics, UpstreamRegistry};
+use futures_util::future::Either;
+use http::{Request, Response};
+
+use crate::config::Settings;
+use crate::failure::Failure;
+
+/// The file of an agent in its data directory.
+pub(crate) const FILE: &str = "agent.json";
+
+/// A mirrored registry, and its settings.
+pub(super) type Mirrored = (Arc<UpstreamRegistry>, dockless_upstream::Settings);
+
+struct Behind {
+    servers: Option<Arc<Servers>>,
+    /// The names of the cluster in images.
+    names: Vec<String>,
+    /// Each with its check, unless all clients may read its copies.
+    upstreams: Vec<(Arc<UpstreamRegistry>, Option<CallerCheck>)>,
+}
+
+/// Creates the agent if the node is one, and puts its cluster in front of `sources`.
+pub(super) async fn open(
+    runtime: &Runtime,
+    settings: &Settings,
+    (mirrored, metrics): (Vec<Mirrored>, &UpstreamMetrics),
+    sources: &mut Vec<Arc<dyn Source>>,
+    data: &Path,
+) -> Result<Option<Arc<Agent>>, Failure> {
+    let Some(token) = settings.agent_token(&*runtime.disk)? else { return Ok(None) };
+    let agent = &settings.agent;
+    let unusable =
+        |error: String| Failure::usage(format!("cannot use `agent.servers` or `agent.ca`: {error}"));
+    let ca = agent.ca(&*runtime.disk)?;
+    let servers =
+        (!agent.servers.is_empty()).then(|| Servers::new(runtime.clone(), &agent.servers, ca.as_deref()));
+    let servers = servers.transpose().map_err(unusable)?;
+    if let Some(servers) = &servers {
+        let cluster = UpstreamRegistry::cluster(runtime.clone(), servers.clone(), &token.login(), metrics);
+        sources.insert(0, cluster.map_err(unusable)?);
+    }
+    let mut upstreams = Vec::new();
+    for (registry, settings) in mirrored {
+        let is_checked = !settings.share_private;
+        let check = is_checked.then(|| CallerCheck::new(runtime.clone(), settings, registry.clone()));
+        upstreams.push((registry, check.transpose().map_err(Failure::usage)?));
+    }
+    let hosts =
+        agent.servers.iter().filter_map(|server| Some(server.split_once("://")?.1.trim_end_matches('/')));
+    let names = hosts.map(str::to_owned).chain(agent.names.iter().cloned()).collect();
+    let behind = Arc::new(Behind { servers, names, upstreams });
+    Ok(Some(Agent::open(runtime.clone(), behind, data.join(FILE)).await))
+}
+
+#[async_trait]
+impl Registries for Behind {
+    fn has_cluster(&self) -> bool {
+        self.servers.is_some()
+    }
+
+    fn locate(&self, context: &RequestContext) -> Option<Location> {
+        let named =
+            self.upstreams.iter().filter_map(|(registry, check)| Some((registry.named(context)?, check)));
+        // A name without a registry is one of the cluster, and never also one of docker.io.
+        let named = named.filter(|(name, _)| name.explicit || !self.has_cluster());
+        if let Some((name, check)) = named.min_by_key(|(name, _)| !name.explicit) {
+            return Some(Location::Upstream { copy: name.repository, is_open: check.is_none() });
+        }
+        let is_name = |host: &str| self.names.iter().any(|name| name.eq_ignore_ascii_case(host));
+        if !self.has_cluster() || !context.namespace.as_deref().is_none_or(is_name) {
+            return None;
+        }
+        let name = context.repository.as_str();
+        // Plain text must not reach the disk.
+        let is_kept = !name.starts_with(DECRYPTED_PREFIX) && !name.starts_with(BUCKETS_PREFIX);
+        let copy = RepositoryName::parse(&format!("{CLUSTER}/{name}")).ok().filter(|_| is_kept);
+        Some(Location::Cluster { copy })
+    }
+
+    async fn send(&self, request: Request<Either<Bytes, Chunks>>) -> Result<Response<Chunks>, String> {
+        self.servers.as_ref().ok_or("is not configured")?.forward(request).await
+    }
+
+    async fn finds(
+        &self,
+        copy: &RepositoryName,
+        path: &str,
+        login: Option<(&str, &str)>,
+    ) -> Result<bool, SourceError> {
+        match self.upstreams.iter().find(|(registry, _)| registry.owns(copy)) {
+            Some((_, Some(check))) => check.finds(copy, path, login).await,
+            _ => Ok(false),
+        }
+    }
+}

@@ -1,0 +1,287 @@
+//! Agents in front of a cluster and of other registries.
+
+use dockless_oci::hex;
+use dockless_testkit::client::parameter;
+use dockless_testkit::process::{Options, free_port};
+use dockless_testkit::{Client, Image, ImageBuilder, Process};
+use dockless_transport::Secret;
+use futures_util::future::join_all;
+
+use crate::cli::{on, run_with};
+use crate::cluster::machine::{Machine, free_address};
+use crate::cluster::until;
+use crate::swarm::{Member, pull};
+
+type Settings<'a> = &'a [(&'a str, &'a str)];
+
+fn options(port: u16, knows: Option<u16>, settings: Settings<'_>) -> Options {
+    let (listen, known) = (format!("127.0.0.1:{port}"), knows.map(|port| format!("127.0.0.1:{port}")));
+    let own = [
+        ("SWARM_LISTEN", &*listen),
+        ("SWARM_MDNS", "false"),
+        ("SWARM_BOOTSTRAP", known.as_deref().unwrap_or("")),
+    ];
+    let environment =
+        own.iter().chain(settings).map(|(name, value)| (format!("DOCKLESS_{name}"), (*value).to_owned()));
+    Options { environment: environment.collect(), ..Options::default() }
+}
+
+async fn agents<const N: usize>(settings: Settings<'_>) -> [Member; N] {
+    let mut first = None;
+    let agents = [(); N].map(|()| {
+        let port = free_port();
+        let process = Process::start(&options(port, first, settings));
+        first.get_or_insert(port);
+        Member { process, port }
+    });
+    for agent in &agents {
+        agent.knows(N - 1).await;
+    }
+    agents
+}
+
+fn restart(agent: Member, settings: Settings<'_>) -> Process {
+    Process::start_in(agent.process.stop().1, &options(agent.port, None, settings))
+}
+
+/// A cluster of one server with accounts.
+fn server() -> Machine {
+    let mut server = Machine::new();
+    server.set("ACCESS_ACCOUNTS", "true");
+    server.start();
+    server.token("create");
+    server
+}
+
+fn url(machine: &Machine) -> String {
+    format!("http://{}", machine.client().address())
+}
+
+/// Adds a user, and returns a token of theirs, which is faster to check than a password.
+fn user(server: &Machine, name: &str) -> String {
+    server.run(&["user", "add", name]).expect(0);
+    token(server, &["login", "--for", name])
+}
+
+fn token(server: &Machine, arguments: &[&str]) -> String {
+    let added = server.run(&[&["token", "add", "--json"], arguments].concat()).expect(0).json();
+    added["token"].as_str().unwrap().to_owned()
+}
+
+/// The `Authorization` for pulls from a repository, as a client gets it through an agent.
+async fn bearer(agent: &Client, (user, password): (&str, &str), repository: &str) -> String {
+    let target = format!("/v2/token?scope=repository:{repository}:pull");
+    let issued = agent.with_basic(user, password).get(&target).send().await.expect(200).json();
+    format!("Bearer {}", issued["token"].as_str().unwrap())
+}
+
+async fn sent_bytes(server: &Client) -> usize {
+    let metrics = server.get("/metrics").send().await.expect(200).body;
+    let mut lines = std::str::from_utf8(&metrics).unwrap().lines();
+    lines.find_map(|line| line.strip_prefix("dockless_http_sent_bytes_total ")).unwrap().parse().unwrap()
+}
+
+fn paths(repository: &str, image: &Image) -> [String; 3] {
+    [
+        format!("/v2/{repository}/manifests/1"),
+        format!("/v2/{repository}/manifests/{}", image.manifest.digest),
+        format!("/v2/{repository}/blobs/{}", image.layers[0].digest),
+    ]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn private_layers_leave_the_cluster_once_and_reach_only_its_users() {
+    const LAYER_BYTES: usize = 6 << 20;
+    let server = server();
+    let (alice, bob) = (user(&server, "alice"), user(&server, "bob"));
+    let secret = server.run(&["cluster", "token", "--agent"]).expect(0).stdout;
+    // One of the servers is down.
+    let servers = format!("http://{},{}", free_address(), url(&server));
+    let agents: [Member; 3] = agents(&[("AGENT_TOKEN", &secret), ("AGENT_SERVERS", &servers)]).await;
+    let clients = agents.each_ref().map(|agent| agent.process.client());
+    let logins = clients.each_ref().map(|client| client.with_login("alice", &alice));
+    let image = ImageBuilder::new(1).layers(1, LAYER_BYTES).build();
+    logins[0].push_image("alice/app", Some("1"), &image).await;
+    let before = sent_bytes(&server.client()).await;
+    join_all(logins.iter().map(|client| pull(client, "alice/app", "1", &image))).await;
+    let sent = sent_bytes(&server.client()).await - before;
+    assert!((LAYER_BYTES..LAYER_BYTES * 3 / 2).contains(&sent), "the cluster sent {sent} bytes");
+
+    let of_bob = bearer(&clients[1], ("bob", &bob), "bob/app").await;
+    for path in paths("alice/app", &image) {
+        let refused = clients[1].get(&path).send().await.expect(401);
+        let realm = parameter(refused.header("www-authenticate").unwrap(), "realm");
+        assert_eq!(realm, Some(format!("http://{}/v2/token", clients[1].address())));
+        clients[1].with_login("bob", &bob).get(&path).send().await.expect(403);
+        clients[1].get(&path).header("authorization", &of_bob).send().await.expect(403);
+        // The name of the copy leads nowhere.
+        clients[1].get(&path.replace("/v2/", "/v2/cluster/")).send().await.expect(401);
+        logins[1].get(&format!("{path}?ns=other.example")).send().await.expect_error(404, "NAME_UNKNOWN");
+    }
+    // A manifest that names the layer does not make it part of another repository, also on an agent that lacks it.
+    server.client().with_login("bob", &bob).push_manifest("bob/app", "1", &image.manifest).await;
+    let settings = [("AGENT_TOKEN", &*secret), ("AGENT_SERVERS", &*servers)];
+    let port = free_port();
+    let empty = Member { process: Process::start(&options(port, Some(agents[0].port), &settings)), port };
+    empty.knows(3).await;
+    let [manifest, _, layer] = paths("bob/app", &image);
+    for client in [empty.process.client(), agents[1].process.client()] {
+        let of_bob = bearer(&client, ("bob", &bob), "bob/app").await;
+        client.get(&manifest).header("authorization", &of_bob).send().await.expect(200);
+        for range in ["bytes=0-", "bytes=0-99"] {
+            let response =
+                client.get(&layer).header("authorization", &of_bob).header("range", range).send().await;
+            assert_eq!(response.status, 404, "{range}");
+        }
+    }
+    for path in ["/api/v1/repositories", "/v1/search?q=app", "/"] {
+        logins[1].get(path).send().await.expect(404);
+    }
+    assert!(!String::from_utf8_lossy(&clients[1].get("/metrics").send().await.body).contains("alice"));
+
+    // The token of agents reads images, and does nothing else.
+    let shared = Secret(hex::decode(secret.trim().trim_start_matches("dla1-")).unwrap().try_into().unwrap());
+    let login = format!("Bearer {}", hex::encode(&shared.derive("agent login")));
+    for (method, path, status) in [
+        ("GET", "/v2/alice/app/manifests/1", 200),
+        ("POST", "/v2/alice/app/blobs/uploads/", 401),
+        ("PUT", "/v2/alice/app/manifests/2", 401),
+        ("DELETE", "/v2/alice/app/manifests/1", 401),
+        ("GET", "/v2/s3/bucket/tags/list", 401),
+        ("GET", "/v2/token", 401),
+        ("GET", "/api/v1/repositories", 401),
+    ] {
+        server.client().request(method, path).header("authorization", &login).send().await.expect(status);
+    }
+    on(&agents[0].process.data(), &["cluster", "join", secret.trim()])
+        .expect(1)
+        .assert_stderr("not a cluster token");
+
+    // Moved tags, deletions and revocations count with the next request.
+    let next = ImageBuilder::new(2).build();
+    server.client().with_login("alice", &alice).push_image("alice/app", Some("1"), &next).await;
+    join_all(logins.iter().map(|client| pull(client, "alice/app", "1", &next))).await;
+    let [by_tag, by_digest, _] = paths("alice/app", &image);
+    logins[0].delete(&by_digest).send().await.expect(202);
+    logins[1].get(&by_digest).send().await.expect(404);
+    let of_alice = bearer(&clients[1], ("alice", &alice), "alice/app").await;
+    clients[1].get(&by_tag).header("authorization", &of_alice).send().await.expect(200);
+    server.run(&["user", "set", "alice", "--disabled", "true"]).expect(0);
+    clients[1].get(&by_tag).header("authorization", &of_alice).send().await.expect(401);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_its_cluster_an_agent_serves_valid_tokens_and_what_was_public() {
+    let mut server = server();
+    let alice = user(&server, "alice");
+    let (secret, servers) = (server.run(&["cluster", "token", "--agent"]).expect(0).stdout, url(&server));
+    let settings = [("AGENT_TOKEN", &*secret), ("AGENT_SERVERS", &*servers)];
+    let [agent] = agents(&settings).await;
+    let (client, owner) = (agent.process.client(), agent.process.client().with_login("alice", &alice));
+    let [public, later, private] = [1, 2, 3].map(|seed| ImageBuilder::new(seed).build());
+    owner.push_image("alice/open", Some("1"), &public).await;
+    owner.push_image("alice/app", Some("1"), &private).await;
+    server.run(&["public", "add", "alice/open"]).expect(0);
+    pull(&client, "alice/open", "1", &public).await;
+    pull(&owner, "alice/app", "1", &private).await;
+    let token = bearer(&client, ("alice", &alice), "alice/app").await;
+    // The repository becomes private, and gets an image that never was public.
+    server.run(&["public", "rm", "alice/open"]).expect(0);
+    owner.push_image("alice/open", Some("2"), &later).await;
+    let of_open = bearer(&client, ("alice", &alice), "alice/open").await;
+    for path in &paths("alice/open", &later)[1..] {
+        client.get(path).header("authorization", &of_open).send().await.expect(200);
+    }
+    until("the tags are not copied", async || {
+        let has_tag = |name| agent.run(&["inspect", name]).code == Some(0);
+        has_tag("cluster/alice/app:1") && has_tag("cluster/alice/open:1")
+    })
+    .await;
+
+    server.kill();
+    let agent = restart(agent, &settings);
+    let client = agent.client();
+    client.get("/v2/").send().await.expect(200);
+    client.get("/readyz?for=pulls").send().await.expect(200);
+    pull(&client, "alice/open", "1", &public).await;
+    for path in paths("alice/app", &private) {
+        let served = client.get(&path).header("authorization", &token).send().await.expect(200);
+        assert_eq!(served.header("warning").is_some(), path.ends_with("/1"), "{path}");
+    }
+    let ([_, _, layer], [_, manifest, later_layer]) =
+        (paths("alice/app", &private), paths("alice/open", &later));
+    let forged = format!("{}AAAA", &token[..token.len() - 4]);
+    let refused = [
+        client.get(&layer),
+        client.get(&layer).header("authorization", &forged),
+        client.get(&layer).header("authorization", &of_open),
+        client.get(&manifest),
+        client.get(&later_layer),
+        // A push would skip the layer.
+        client.head(&layer).header("authorization", &token),
+        client.post("/v2/alice/app/blobs/uploads/").header("authorization", &token),
+    ];
+    for response in join_all(refused.map(|request| request.send())).await {
+        response.expect(503);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_private_upstream_image_goes_only_to_callers_whom_the_upstream_accepts() {
+    let mut registry = server();
+    let (alice, bob) = (user(&registry, "alice"), user(&registry, "bob"));
+    let (private, public) = (ImageBuilder::new(1).layers(1, 1 << 20).build(), ImageBuilder::new(2).build());
+    let owner = registry.client().with_login("alice", &alice);
+    owner.push_image("alice/app", Some("1"), &private).await;
+    owner.push_image("alice/open", Some("1"), &public).await;
+    registry.run(&["public", "add", "alice/open"]).expect(0);
+    let address = url(&registry);
+    let upstreams = format!(
+        "[{{ address = 'hub.example={address}' }},
+          {{ address = 'open.example={address}', username = 'alice', password = '{alice}', share_private = true }}]"
+    );
+    let secret = "ab".repeat(32);
+    let settings = [("AGENT_TOKEN", &*secret), ("UPSTREAM", &*upstreams)];
+    let [first, second] = agents(&settings).await;
+    let mirrored = paths("alice/app", &private).map(|path| format!("{path}?ns=hub.example"));
+    let before = sent_bytes(&registry.client()).await;
+    for client in [first.process.client(), second.process.client()] {
+        for path in &mirrored {
+            client.with_basic("alice", &alice).get(path).send().await.expect(200);
+            let refused = client.get(path).send().await.expect(401);
+            assert!(refused.header("www-authenticate").unwrap().starts_with("Basic"));
+            client.with_basic("bob", &bob).get(path).send().await.expect(403);
+        }
+        // A login for the agent itself is not passed on.
+        for path in paths("hub.example/alice/app", &private) {
+            client.with_basic("alice", &alice).get(&path).send().await.expect(403);
+        }
+    }
+    assert!(sent_bytes(&registry.client()).await - before < 3 << 19, "the layer was sent twice");
+    pull(&second.process.client(), "open.example/alice/app", "1", &private).await;
+    pull(&second.process.client(), "hub.example/alice/open", "1", &public).await;
+    second.process.client().post("/v2/hub.example/alice/app/blobs/uploads/").send().await.expect(403);
+
+    registry.kill();
+    let second = restart(second, &settings);
+    pull(&second.client(), "hub.example/alice/open", "1", &public).await;
+    for path in &mirrored {
+        second.client().get(path).send().await.expect(503);
+    }
+}
+
+#[test]
+fn settings_that_an_agent_would_ignore_are_refused() {
+    let secret = "ab".repeat(32);
+    let (token, servers) =
+        (("DOCKLESS_AGENT_TOKEN", &*secret), ("DOCKLESS_AGENT_SERVERS", "http://127.0.0.1:1"));
+    for (variables, cause) in [
+        (&[servers][..], "needs `agent.token`"),
+        (&[token], "has no cluster"),
+        (&[token, ("DOCKLESS_AGENT_SERVERS", "a.lan:5000")], "only scheme, host and port"),
+        (&[token, servers, ("DOCKLESS_ACCESS_ACCOUNTS", "true")], "cannot have `access.accounts`"),
+        (&[token, servers, ("DOCKLESS_READ_ONLY", "true")], "cannot have `read_only`"),
+    ] {
+        run_with(variables, &["config"]).expect(2).assert_stderr(cause);
+    }
+}
