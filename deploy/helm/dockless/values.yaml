@@ -1,17 +1,35 @@
-# The image of dockless, from a registry that the machines reach without this one.
+# docs/kubernetes.md describes the chart.
+
+# The image of dockless, from a registry that the machines reach without this one, or imported on each of them.
 image:
   repository: dockless
-  tag: ""                 # if empty: the appVersion of the chart
+  tag: ""                 # if empty: the appVersion of the chart, or `latest` for the imported image `dockless`
+  digest: ""              # sha256:..., instead of the tag
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# 3 or 5. The cluster begins when all of them answer.
+# The level of Pod Security to satisfy: privileged, baseline or restricted. If empty: the one that the namespace enforces.
+# Agents need `privileged`. With `restricted`, the servers run as user 65532.
+podSecurity: ""
+
+commonLabels: {}
+commonAnnotations: {}
+
+# The values from here to `agents` describe the servers.
+servers:
+  enabled: true
+
+# 3 or 5. The cluster begins when all of them answer, and follows later changes.
 replicas: 3
 
-# The secret of the cluster: 64 hexadecimal digits, as `openssl rand -hex 32` prints them.
+# The secret of the cluster. If both are empty, it is generated once and kept.
 token:
-  value: ""
+  value: ""               # 64 hexadecimal digits, as `openssl rand -hex 32` prints them
   existingSecret: ""      # with the key `token`, instead of `value`
+
+accounts:
+  enabled: false
+  anonymous: []           # what everybody may do in all repositories: pull, push, delete, catalog. Replaces `access.rules`
 
 # A Secret of the type kubernetes.io/tls with the certificate of the registry. Without one, the registry speaks plain
 # HTTP: let an ingress do TLS before clients outside of Kubernetes use it.
@@ -21,6 +39,7 @@ tls:
 service:
   type: ClusterIP
   port: 5000
+  annotations: {}
 
 ingress:
   enabled: false
@@ -30,7 +49,7 @@ ingress:
   annotations: {}         # nginx: nginx.ingress.kubernetes.io/proxy-body-size: "0", proxy-request-buffering: "off"
 
 persistence:
-  size: 50Gi
+  size: 50Gi              # after a change, the notes of the upgrade have the command that grows the claims
   storageClass: ""        # if empty: the default one
 
 # Further settings: the content of a configuration file, without `[cluster]`.
@@ -41,8 +60,89 @@ env: []
 volumes: []
 volumeMounts: []
 
+# How long a stopping server still takes requests, until the Service has turned away from it.
+stopDelay: 5s
+
 resources:
   requests: { cpu: 100m, memory: 128Mi }
 nodeSelector: {}
 tolerations: []
+affinity: {}
+priorityClassName: ""
 podAnnotations: {}
+podLabels: {}
+# Laid over the defaults: no capabilities, no privilege escalation, a read-only root and the runtime's seccomp profile.
+podSecurityContext: {}
+securityContext: {}
+
+# An agent on every machine. containerd pulls through it, and agents share layers.
+agents:
+  enabled: null           # if null: yes, unless `token` is set or Pod Security forbids agents
+  # The token of the agents. If both are empty, it is generated once and kept.
+  token:
+    value: ""             # 64 hexadecimal digits, or what `dockless cluster token --agent` prints
+    existingSecret: ""    # with the key `token`
+  servers: []             # addresses such as https://registry.lan:5000. If empty: the Service of this release
+  caSecretName: ""        # a Secret whose key `ca.crt` has the authority of their certificates
+  names: []               # further names of the cluster in images; the host of the ingress is one already
+  # Other registries to mirror, with the keys of `[[upstream]]`: [{ address: docker.io }, { address: quay.io }]
+  upstreams: []
+  port: 5000              # on each machine; others get only health and metrics there
+  peerPort: 5001          # on each machine, for the other agents
+  dataDir: /var/lib/dockless-agent
+  cacheSize: 20GiB
+  containerd:
+    configure: true       # write hosts.toml for each name and upstream
+    configPath: /etc/containerd/certs.d   # containerd's `config_path`
+    share: false          # also serve the images of upstreams that containerd has already
+    socket: /run/containerd/containerd.sock
+    root: /var/lib/containerd
+  cleanUp: true           # at uninstall, put back containerd's files and delete the caches
+  config: ""
+  env: []
+  volumes: []
+  volumeMounts: []
+  resources:
+    requests: { cpu: 50m, memory: 64Mi }
+  nodeSelector: {}
+  tolerations: [{ operator: Exists }]
+  affinity: {}
+  priorityClassName: ""
+  podAnnotations: {}
+  podLabels: {}
+  podSecurityContext: {}
+  securityContext: {}
+
+# Lazy start, beside each agent. It is privileged, and containerd must be told of it.
+snapshotter:
+  enabled: false
+  root: /var/lib/dockless-snapshotter
+  runtimeHandler: dockless   # the runtime of containerd that uses it, for the RuntimeClass; none if empty
+  resources: {}
+
+# Volumes: the driver object, the storage class and the controller. The driver is a node on each host.
+csi:
+  enabled: false
+  kubelet: /var/lib/kubelet
+  provisionerImage: registry.k8s.io/sig-storage/csi-provisioner:v5.3.0
+  resizerImage: registry.k8s.io/sig-storage/csi-resizer:v1.14.0
+
+# The servers read `replicas` from their own StatefulSet. Agents have no access to Kubernetes.
+serviceAccount:
+  create: true
+  name: ""
+  annotations: {}
+rbac:
+  create: true
+
+# For the Prometheus operator.
+serviceMonitor:
+  enabled: false
+  interval: 30s
+  labels: {}
+  tlsConfig: {}           # for servers with `tls.secretName`
+
+# Only servers reach the port between servers. Agents use the network of their machines, to which no policy applies.
+networkPolicy:
+  enabled: false
+  from: []                # who may reach the registry; everybody if empty. Include the machines as an ipBlock

@@ -23,17 +23,42 @@ fn template(sandbox: &Sandbox, settings: &[&str]) -> Tool {
     settings.iter().fold(helm, |helm, setting| helm.arg("--set").arg(setting))
 }
 
+/// The value in a Secret or ConfigMap that a variable refers to.
+fn referred(resources: &Value, from: &Value) -> String {
+    let (kind, field, reference) = match from.get("secretKeyRef") {
+        Some(reference) => ("Secret", "stringData", reference),
+        None => ("ConfigMap", "data", &from["configMapKeyRef"]),
+    };
+    let is_it =
+        |resource: &&Value| resource["kind"] == kind && resource["metadata"]["name"] == reference["name"];
+    let resource = resources.as_array().unwrap().iter().find(is_it).unwrap();
+    resource[field][reference["key"].as_str().unwrap()].as_str().unwrap().to_owned()
+}
+
 #[test]
 fn the_chart_is_valid_and_its_pods_form_a_cluster() {
     let sandbox = Sandbox::new();
     let python = |program: &str| Tool::new(tools().join("python/bin").join(program));
     let token = format!("token.value={TOKEN}");
-    let more =
-        ["tls.secretName=a", "ingress.enabled=true", "ingress.tlsSecretName=b", "config=read_only=true"];
-    let default = sandbox.write("default.yaml", &template(&sandbox, &[&token]).ok());
-    let full = sandbox.write("full.yaml", &template(&sandbox, &[&[token.as_str()], &more[..]].concat()).ok());
+    let more = [
+        "tls.secretName=a,ingress.enabled=true,ingress.tlsSecretName=b,config=read_only=true,networkPolicy.enabled=true",
+        "accounts.enabled=true,accounts.anonymous={pull},agents.upstreams[0].address=docker.io,agents.config=#",
+        "agents.containerd.share=true,snapshotter.enabled=true,csi.enabled=true",
+    ];
+    // Values with a token mean servers alone.
+    let servers = template(&sandbox, &[&token]).ok();
+    assert!(!servers.contains("DaemonSet"));
+    let default = sandbox.write("default.yaml", &servers);
+    let full = sandbox.write("full.yaml", &template(&sandbox, &more).ok());
     python("kubernetes-validate").words("--strict").arg(&default).arg(full).ok();
-    contains_all(&template(&sandbox, &[]).fails(), &["64 hexadecimal digits"]);
+    for (wrong, cause) in [
+        ("token.value=short", "64 hexadecimal digits"),
+        ("agents.enable=true", "enable"),
+        ("servers.enabled=false", "agents.servers"),
+        ("podSecurity=restricted,agents.enabled=true", "privileged namespace"),
+    ] {
+        contains_all(&template(&sandbox, &[wrong]).fails(), &[cause]);
+    }
 
     let read = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(open(sys.argv[1])))))";
     let resources: Value =
@@ -56,11 +81,13 @@ fn the_chart_is_valid_and_its_pods_form_a_cluster() {
             let key = variable["name"].as_str().unwrap();
             let value = match (key, variable["value"].as_str()) {
                 ("POD_NAME", _) => pod_name.clone(),
+                // It needs the API of Kubernetes.
+                ("DOCKLESS_CLUSTER_STATEFUL_SET", _) => continue,
                 ("DOCKLESS_DATA", _) => data.display().to_string(),
                 // Each pod has all addresses for itself; here they share one machine.
                 ("DOCKLESS_LISTEN", Some(all)) => all.replace("0.0.0.0", &format!("127.0.1.{}", pod + 1)),
                 (_, Some(value)) => value.replace("$(POD_NAME)", &pod_name),
-                (_, None) => of_kind("Secret").unwrap()["stringData"]["token"].as_str().unwrap().to_owned(),
+                (_, None) => referred(&resources, &variable["valueFrom"]),
             };
             command.env(key, value);
         }

@@ -2,15 +2,33 @@
 {{- if contains "dockless" .Release.Name }}{{ .Release.Name }}{{ else }}{{ .Release.Name }}-dockless{{ end -}}
 {{- end }}
 
+{{/* The labels that select the pods of a part. Takes the root and the suffix of the part; the servers have none. */}}
 {{- define "dockless.selector" -}}
-app.kubernetes.io/name: dockless
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/name: dockless{{ index . 1 }}
+app.kubernetes.io/instance: {{ (index . 0).Release.Name }}
 {{- end }}
 
-{{- define "dockless.labels" -}}
-{{ include "dockless.selector" . }}
-app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
-app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{/* The metadata of a resource. Takes the root, the suffix of its name, the suffix of its part, and annotations. */}}
+{{- define "dockless.metadata" -}}
+{{- $root := index . 0 -}}
+name: {{ include "dockless.name" $root }}{{ index . 1 }}
+{{- with merge (dict) (index . 3 | default dict) ($root.Values.commonAnnotations | default dict) }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
+labels:
+  {{- include "dockless.selector" (list $root (index . 2)) | nindent 2 }}
+  app.kubernetes.io/version: {{ $root.Chart.AppVersion | quote }}
+  app.kubernetes.io/managed-by: {{ $root.Release.Service }}
+  {{- with $root.Values.commonLabels }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+{{- end }}
+
+{{- define "dockless.image" -}}
+{{- $image := .Values.image -}}
+{{- $tag := $image.tag | default (ternary "latest" .Chart.AppVersion (eq $image.repository "dockless")) -}}
+image: "{{ $image.repository }}{{ if $image.digest }}@{{ $image.digest }}{{ else }}:{{ $tag }}{{ end }}"
+imagePullPolicy: {{ $image.pullPolicy }}
 {{- end }}
 
 {{- define "dockless.founders" -}}
@@ -20,4 +38,100 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 
 {{- define "dockless.tokenSecret" -}}
 {{ .Values.token.existingSecret | default (printf "%s-token" (include "dockless.name" .)) }}
+{{- end }}
+
+{{- define "dockless.agentSecret" -}}
+{{ .Values.agents.token.existingSecret | default (printf "%s-agent-token" (include "dockless.name" .)) }}
+{{- end }}
+
+{{- define "dockless.serviceAccount" -}}
+{{ .Values.serviceAccount.name | default (ternary (include "dockless.name" .) "default" .Values.serviceAccount.create) }}
+{{- end }}
+
+{{/* The address of the Service, which is also the name of the registry in images. */}}
+{{- define "dockless.url" -}}
+{{ if .Values.tls.secretName }}https{{ else }}http{{ end }}://{{ include "dockless.name" . }}.{{ .Release.Namespace }}.svc:{{ .Values.service.port }}
+{{- end }}
+
+{{- define "dockless.podSecurity" -}}
+{{- if .Values.podSecurity }}{{ .Values.podSecurity }}{{ else -}}
+{{ lookup "v1" "Namespace" "" .Release.Namespace | dig "metadata" "labels" "pod-security.kubernetes.io/enforce" "privileged" }}
+{{- end }}
+{{- end }}
+
+{{/* Not empty if there are agents. Values with a token may be older than agents, and keep their meaning. */}}
+{{- define "dockless.hasAgents" -}}
+{{- if not .Values.agents }}
+{{- fail "the values are those of an earlier chart: use --reset-then-reuse-values instead of --reuse-values" }}
+{{- else if kindIs "bool" .Values.agents.enabled }}
+{{- if .Values.agents.enabled }}yes{{ end }}
+{{- else if not .Values.servers.enabled }}yes
+{{- else if and (not .Values.token.value) (not .Values.token.existingSecret) (eq (include "dockless.podSecurity" .) "privileged") }}yes
+{{- end }}
+{{- end }}
+
+{{/* The addresses of the cluster for agents, separated by commas. */}}
+{{- define "dockless.agentServers" -}}
+{{- if .Values.agents.servers }}{{ join "," .Values.agents.servers }}
+{{- else if .Values.servers.enabled }}{{ include "dockless.url" . }}
+{{- end }}
+{{- end }}
+
+{{/* The names of the cluster in images, separated by commas. */}}
+{{- define "dockless.names" -}}
+{{- $names := list }}
+{{- if .Values.servers.enabled }}
+{{- $names = list (include "dockless.url" .) (ternary .Values.ingress.host "" .Values.ingress.enabled) }}
+{{- end }}
+{{- $hosts := list }}
+{{- range concat $names .Values.agents.servers .Values.agents.names }}
+{{- if . }}{{ $hosts = append $hosts (regexReplaceAll "^https?://|/$" . "" | lower) }}{{ end }}
+{{- end }}
+{{- $hosts | uniq | join "," }}
+{{- end }}
+
+{{/* Where a pod may run. Takes the root and the values of its part. */}}
+{{- define "dockless.placement" -}}
+enableServiceLinks: false
+{{- with (index . 0).Values.imagePullSecrets }}
+imagePullSecrets: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- range $key, $value := pick (index . 1) "nodeSelector" "tolerations" "affinity" "priorityClassName" }}
+{{- if $value }}
+{{ dict $key $value | toYaml }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The security context of a pod. Takes whether it runs without root, and what to lay over the defaults. */}}
+{{- define "dockless.podContext" -}}
+{{- $context := dict "seccompProfile" (dict "type" "RuntimeDefault") }}
+{{- if index . 0 }}
+{{- $user := dict "runAsNonRoot" true "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532 "fsGroupChangePolicy" "OnRootMismatch" }}
+{{- $context = merge $context $user }}
+{{- end }}
+{{- range $key, $value := index . 1 }}{{ $_ := set $context $key $value }}{{ end -}}
+securityContext: {{- toYaml $context | nindent 2 }}
+{{- end }}
+
+{{/* The security context of a container. Takes what to lay over the defaults. */}}
+{{- define "dockless.containerContext" -}}
+{{- $context := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
+{{- range $key, $value := . }}{{ $_ := set $context $key $value }}{{ end -}}
+securityContext: {{- toYaml $context | nindent 2 }}
+{{- end }}
+
+{{/* The volumes that `mirror setup` writes to, and their mounts. It keeps its record in the agent's directory. */}}
+{{- define "dockless.hostVolumes" -}}
+- { name: data, hostPath: { path: {{ .Values.agents.dataDir | quote }}, type: DirectoryOrCreate } }
+{{- if .Values.agents.containerd.configure }}
+- { name: hosts, hostPath: { path: {{ .Values.agents.containerd.configPath | quote }}, type: DirectoryOrCreate } }
+{{- end }}
+{{- end }}
+
+{{- define "dockless.hostMounts" -}}
+- { name: data, mountPath: /host/etc/dockless }
+{{- if .Values.agents.containerd.configure }}
+- { name: hosts, mountPath: /host/etc/containerd/certs.d }
+{{- end }}
 {{- end }}

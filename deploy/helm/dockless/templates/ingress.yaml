@@ -1,13 +1,8 @@
-{{- if .Values.ingress.enabled }}
+{{- if and .Values.servers.enabled .Values.ingress.enabled }}
 {{- $name := include "dockless.name" . -}}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
-metadata:
-  name: {{ $name }}
-  labels: {{- include "dockless.labels" . | nindent 4 }}
-  {{- with .Values.ingress.annotations }}
-  annotations: {{- toYaml . | nindent 4 }}
-  {{- end }}
+metadata: {{- include "dockless.metadata" (list . "" "" .Values.ingress.annotations) | nindent 2 }}
 spec:
   {{- with .Values.ingress.className }}
   ingressClassName: {{ . }}

@@ -1,10 +1,16 @@
+{{- if .Values.servers.enabled }}
 {{- $name := include "dockless.name" . -}}
-{{- $scheme := ternary "HTTPS" "HTTP" (not (empty .Values.tls.secretName)) -}}
+{{- $scheme := ternary "HTTPS" "HTTP" (not (empty .Values.tls.secretName)) }}
+{{- $needsTmp := true }}
+{{- range .Values.volumeMounts }}{{ if eq .mountPath "/tmp" }}{{ $needsTmp = false }}{{ end }}{{ end }}
+{{- $size := .Values.persistence.size }}
+{{- /* Kubernetes refuses a change of the template of the claims. */}}
+{{- range lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "volumeClaimTemplates" list }}
+{{- $size = .spec.resources.requests.storage }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
-metadata:
-  name: {{ $name }}
-  labels: {{- include "dockless.labels" . | nindent 4 }}
+metadata: {{- include "dockless.metadata" (list . "" "" nil) | nindent 2 }}
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ .Values.replicas }}
@@ -12,39 +18,36 @@ spec:
   podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:
-    matchLabels: {{- include "dockless.selector" . | nindent 6 }}
+    matchLabels: {{- include "dockless.selector" (list . "") | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "dockless.selector" . | nindent 8 }}
+      labels:
+        {{- include "dockless.selector" (list . "") | nindent 8 }}
+        {{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       annotations:
-        settings: {{ printf "%s%s" .Values.config .Values.token.value | sha256sum }}
+        settings: {{ print .Values.config .Values.token.value .Values.agents.token.value | sha256sum }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
-      # The node hands over to another leader and ends the running requests.
-      terminationGracePeriodSeconds: 60
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      # The node ends the running requests and uploads, may leave the cluster, and hands over to another leader.
+      terminationGracePeriodSeconds: 180
+      serviceAccountName: {{ include "dockless.serviceAccount" . }}
+      {{- include "dockless.placement" (list . .Values) | nindent 6 }}
+      {{- include "dockless.podContext" (list (eq (include "dockless.podSecurity" .) "restricted") .Values.podSecurityContext) | nindent 6 }}
       # Two nodes on one machine would fail together.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {{- include "dockless.selector" . | nindent 14 }}
-      enableServiceLinks: false
+            matchLabels: {{- include "dockless.selector" (list . "") | nindent 14 }}
       containers:
         - name: dockless
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "dockless.image" . | nindent 10 }}
+          {{- include "dockless.containerContext" .Values.securityContext | nindent 10 }}
           args: [serve]
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
@@ -56,10 +59,23 @@ spec:
             {{- else }}
             - { name: DOCKLESS_HTTP_PLAIN_HTTP, value: "true" }
             {{- end }}
-            - { name: DOCKLESS_CLUSTER_FOUNDERS, value: "{{ include "dockless.founders" . }}" }
+            - { name: DOCKLESS_HTTP_STOP_DELAY, value: {{ .Values.stopDelay }} }
+            - { name: DOCKLESS_VOLUMES_PLUGIN, value: "false" }
+            {{- if .Values.accounts.enabled }}
+            - { name: DOCKLESS_ACCESS_ACCOUNTS, value: "true" }
+            {{- end }}
+            {{- with .Values.accounts.anonymous }}
+            - name: DOCKLESS_ACCESS_RULES
+              value: '[{ users = ["anonymous"], repositories = ["**"], actions = {{ toJson . }} }]'
+            {{- end }}
+            - { name: DOCKLESS_CLUSTER_STATEFUL_SET, value: {{ $name }} }
+            - name: DOCKLESS_CLUSTER_FOUNDERS
+              valueFrom: { configMapKeyRef: { name: {{ $name }}, key: founders } }
             - { name: DOCKLESS_CLUSTER_ADVERTISE, value: "$(POD_NAME).{{ $name }}-nodes" }
             - name: DOCKLESS_CLUSTER_TOKEN
               valueFrom: { secretKeyRef: { name: {{ include "dockless.tokenSecret" . }}, key: token } }
+            - name: DOCKLESS_CLUSTER_AGENT_TOKEN
+              valueFrom: { secretKeyRef: { name: {{ include "dockless.agentSecret" . }}, key: token } }
             {{- if .Values.config }}
             - { name: DOCKLESS_CONFIG, value: /etc/dockless/settings/dockless.toml }
             {{- end }}
@@ -75,14 +91,19 @@ spec:
             failureThreshold: 300
           livenessProbe:
             httpGet: { path: /healthz, port: registry, scheme: {{ $scheme }} }
+            timeoutSeconds: 5
             failureThreshold: 6
           # A node whose cluster has lost its majority still serves pulls; one that is empty, behind or removed does not.
           readinessProbe:
             httpGet: { path: "/readyz?for=pulls", port: registry, scheme: {{ $scheme }} }
             periodSeconds: 5
+            timeoutSeconds: 3
           resources: {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/dockless }
+            {{- if $needsTmp }}
+            - { name: dockless-tmp, mountPath: /tmp }
+            {{- end }}
             {{- if .Values.tls.secretName }}
             - { name: tls, mountPath: /etc/dockless/tls, readOnly: true }
             {{- end }}
@@ -93,6 +114,7 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
+        - { name: dockless-tmp, emptyDir: {} }
         {{- if .Values.tls.secretName }}
         - { name: tls, secret: { secretName: {{ .Values.tls.secretName }} } }
         {{- end }}
@@ -109,4 +131,5 @@ spec:
         {{- with .Values.persistence.storageClass }}
         storageClassName: {{ . }}
         {{- end }}
-        resources: { requests: { storage: {{ .Values.persistence.size }} } }
+        resources: { requests: { storage: {{ $size }} } }
+{{- end }}

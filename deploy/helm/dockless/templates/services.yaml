@@ -1,25 +1,36 @@
-{{- $name := include "dockless.name" . -}}
+{{- if .Values.servers.enabled }}
 # What clients use. Each request may reach another node.
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ $name }}
-  labels: {{- include "dockless.labels" . | nindent 4 }}
+metadata: {{- include "dockless.metadata" (list . "" "" .Values.service.annotations) | nindent 2 }}
 spec:
   type: {{ .Values.service.type }}
-  selector: {{- include "dockless.selector" . | nindent 4 }}
+  selector: {{- include "dockless.selector" (list . "") | nindent 4 }}
   ports:
     - { name: registry, port: {{ .Values.service.port }}, targetPort: registry }
 ---
 # The names under which the nodes reach each other, also while they start.
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ $name }}-nodes
-  labels: {{- include "dockless.labels" . | nindent 4 }}
+metadata: {{- include "dockless.metadata" (list . "-nodes" "" nil) | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {{- include "dockless.selector" . | nindent 4 }}
+  selector: {{- include "dockless.selector" (list . "") | nindent 4 }}
   ports:
     - { name: nodes, port: 5001, targetPort: nodes }
+{{- end }}
+{{- if include "dockless.hasAgents" . }}
+---
+# The name by which agents find each other, and Prometheus finds them.
+apiVersion: v1
+kind: Service
+metadata: {{- include "dockless.metadata" (list . "-agents" "-agent" nil) | nindent 2 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "dockless.selector" (list . "-agent") | nindent 4 }}
+  ports:
+    - { name: peers, port: {{ .Values.agents.peerPort }}, targetPort: peers }
+    - { name: registry, port: {{ .Values.agents.port }}, targetPort: registry }
+{{- end }}

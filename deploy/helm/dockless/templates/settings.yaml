@@ -1,24 +1,21 @@
-{{- $name := include "dockless.name" . -}}
-{{- if not .Values.token.existingSecret }}
-{{- if not (regexMatch "^[0-9a-fA-F]{64}$" .Values.token.value) }}
-{{- fail "token.value: 64 hexadecimal digits are needed, as `openssl rand -hex 32` prints them; or name a Secret in token.existingSecret" }}
-{{- end }}
+{{- if .Values.servers.enabled }}
 apiVersion: v1
-kind: Secret
-metadata:
-  name: {{ include "dockless.tokenSecret" . }}
-  labels: {{- include "dockless.labels" . | nindent 4 }}
-stringData:
-  token: {{ .Values.token.value | quote }}
+kind: ConfigMap
+metadata: {{- include "dockless.metadata" (list . "" "" nil) | nindent 2 }}
+data:
+  # Not in the pod template, so that a change of `replicas` restarts no server.
+  founders: {{ include "dockless.founders" . | quote }}
+  {{- with .Values.config }}
+  dockless.toml: |
+    {{- . | nindent 4 }}
+  {{- end }}
 {{- end }}
-{{- if .Values.config }}
+{{- if and (include "dockless.hasAgents" .) .Values.agents.config }}
 ---
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  name: {{ $name }}
-  labels: {{- include "dockless.labels" . | nindent 4 }}
+metadata: {{- include "dockless.metadata" (list . "-agent" "-agent" nil) | nindent 2 }}
 data:
   dockless.toml: |
-    {{- .Values.config | nindent 4 }}
+    {{- .Values.agents.config | nindent 4 }}
 {{- end }}

@@ -1,0 +1,153 @@
+{{- if include "dockless.hasAgents" . }}
+{{- $name := include "dockless.name" . }}
+{{- $agents := .Values.agents }}
+{{- $servers := include "dockless.agentServers" . }}
+{{- $tables := list }}
+{{- $mirrored := list }}
+{{- range $agents.upstreams }}
+{{- $pairs := list }}
+{{- range $key, $value := . }}{{ $pairs = append $pairs (printf "%s = %s" $key (toJson $value)) }}{{ end }}
+{{- $tables = append $tables (printf "{ %s }" (join ", " $pairs)) }}
+{{- /* The host in images: the name in front of `=`, or the host of the address. */}}
+{{- $mirrored = append $mirrored (regexReplaceAll "^https?://|[=/].*$" .address "" | replace "_" ":" | lower) }}
+{{- end }}
+{{- $setups := dict "cluster" (include "dockless.names" . | splitList "," | compact) "upstreams" $mirrored }}
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {{- include "dockless.metadata" (list . "-agent" "-agent" nil) | nindent 2 }}
+spec:
+  selector:
+    matchLabels: {{- include "dockless.selector" (list . "-agent") | nindent 6 }}
+  updateStrategy:
+    rollingUpdate: { maxUnavailable: 10% }
+  template:
+    metadata:
+      labels:
+        {{- include "dockless.selector" (list . "-agent") | nindent 8 }}
+        {{- with $agents.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      annotations:
+        settings: {{ print $agents.config $agents.token.value | sha256sum }}
+        {{- with $agents.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+    spec:
+      # containerd reaches the agent on loopback, where no pod and no other machine does.
+      hostNetwork: true
+      dnsPolicy: ClusterFirstWithHostNet
+      serviceAccountName: {{ include "dockless.serviceAccount" . }}
+      automountServiceAccountToken: false
+      terminationGracePeriodSeconds: 60
+      {{- include "dockless.placement" (list . $agents) | nindent 6 }}
+      {{- include "dockless.podContext" (list false $agents.podSecurityContext) | nindent 6 }}
+      {{- if $agents.containerd.configure }}
+      initContainers:
+        {{- range $kind, $hosts := $setups }}
+        {{- if $hosts }}
+        - name: setup-{{ $kind }}
+          {{- include "dockless.image" $ | nindent 10 }}
+          {{- include "dockless.containerContext" $agents.securityContext | nindent 10 }}
+          args:
+            - mirror
+            - setup
+            - --for=containerd
+            - --root=/host
+            - --yes
+            - --node=http://127.0.0.1:{{ $agents.port }}
+            {{- range $hosts }}
+            - --registry={{ . }}
+            {{- end }}
+            {{- /* An IP address would not match a certificate. */}}
+            {{- if and (eq $kind "cluster") (hasPrefix "http://" $servers) }}
+            - --fallback={{ splitList "," $servers | first }}
+            {{- end }}
+          resources: {{- toYaml $agents.resources | nindent 12 }}
+          volumeMounts: {{- include "dockless.hostMounts" $ | nindent 12 }}
+        {{- end }}
+        {{- end }}
+      {{- end }}
+      containers:
+        - name: dockless
+          {{- include "dockless.image" . | nindent 10 }}
+          {{- include "dockless.containerContext" $agents.securityContext | nindent 10 }}
+          args: [serve]
+          env:
+            - { name: DOCKLESS_DATA, value: /var/lib/dockless/agent }
+            - { name: DOCKLESS_LISTEN, value: "0.0.0.0:{{ $agents.port }}" }
+            - { name: DOCKLESS_HTTP_PLAIN_HTTP, value: "true" }
+            - { name: DOCKLESS_AGENT_LOCAL_ONLY, value: "true" }
+            - { name: DOCKLESS_AGENT_SERVERS, value: {{ $servers | quote }} }
+            - { name: DOCKLESS_AGENT_NAMES, value: {{ include "dockless.names" . | quote }} }
+            - name: DOCKLESS_AGENT_TOKEN
+              valueFrom: { secretKeyRef: { name: {{ include "dockless.agentSecret" . }}, key: token } }
+            {{- if $agents.caSecretName }}
+            - { name: DOCKLESS_AGENT_CA, value: /etc/dockless/ca/ca.crt }
+            {{- end }}
+            - { name: DOCKLESS_SWARM_LISTEN, value: "0.0.0.0:{{ $agents.peerPort }},[::]:{{ $agents.peerPort }}" }
+            - { name: DOCKLESS_SWARM_BOOTSTRAP, value: "{{ $name }}-agents.{{ .Release.Namespace }}.svc:{{ $agents.peerPort }}" }
+            - { name: DOCKLESS_SWARM_MDNS, value: "false" }
+            - { name: DOCKLESS_LIMITS_COPIES_BYTES_MAX, value: {{ $agents.cacheSize | quote }} }
+            {{- if $tables }}
+            - { name: DOCKLESS_UPSTREAM, value: {{ printf "[%s]" (join ", " $tables) | quote }} }
+            {{- end }}
+            {{- if $agents.containerd.share }}
+            - { name: DOCKLESS_ENGINE, value: "unix://{{ $agents.containerd.socket }}" }
+            - { name: DOCKLESS_SWARM_ENGINES, value: "**" }
+            {{- else }}
+            - { name: DOCKLESS_ENGINE, value: "" }
+            {{- end }}
+            {{- if $agents.config }}
+            - { name: DOCKLESS_CONFIG, value: /etc/dockless/settings/dockless.toml }
+            {{- end }}
+            {{- with $agents.env }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          ports:
+            - { name: registry, containerPort: {{ $agents.port }} }
+            - { name: peers, containerPort: {{ $agents.peerPort }} }
+          startupProbe:
+            httpGet: { path: /healthz, port: registry }
+            periodSeconds: 2
+            failureThreshold: 150
+          livenessProbe:
+            httpGet: { path: /healthz, port: registry }
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # An agent is ready while its registries are down: it serves what it has.
+          readinessProbe:
+            httpGet: { path: "/readyz?for=pulls", port: registry }
+            timeoutSeconds: 3
+          resources: {{- toYaml $agents.resources | nindent 12 }}
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/dockless }
+            {{- if $agents.caSecretName }}
+            - { name: ca, mountPath: /etc/dockless/ca, readOnly: true }
+            {{- end }}
+            {{- if $agents.containerd.share }}
+            - { name: socket, mountPath: {{ dir $agents.containerd.socket | quote }}, readOnly: true }
+            - { name: content, mountPath: {{ $agents.containerd.root | quote }}, readOnly: true }
+            {{- end }}
+            {{- if $agents.config }}
+            - { name: settings, mountPath: /etc/dockless/settings, readOnly: true }
+            {{- end }}
+            {{- with $agents.volumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+      volumes:
+        {{- include "dockless.hostVolumes" . | nindent 8 }}
+        {{- with $agents.caSecretName }}
+        - { name: ca, secret: { secretName: {{ . }}, items: [{ key: ca.crt, path: ca.crt }] } }
+        {{- end }}
+        {{- if $agents.containerd.share }}
+        # The directory, because containerd makes a new socket when it restarts.
+        - { name: socket, hostPath: { path: {{ dir $agents.containerd.socket | quote }}, type: Directory } }
+        - { name: content, hostPath: { path: {{ $agents.containerd.root | quote }}, type: Directory } }
+        {{- end }}
+        {{- if $agents.config }}
+        - { name: settings, configMap: { name: {{ $name }}-agent } }
+        {{- end }}
+        {{- with $agents.volumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+{{- end }}

@@ -1,0 +1,21 @@
+{{- $hasAgents := include "dockless.hasAgents" . }}
+{{- if and .Values.token.value (not .Values.token.existingSecret) (not (regexMatch "^[0-9a-fA-F]{64}$" .Values.token.value)) }}
+{{- fail "token.value: 64 hexadecimal digits are needed, as `openssl rand -hex 32` prints them; or leave it empty" }}
+{{- end }}
+{{- if and .Values.accounts.anonymous (not .Values.accounts.enabled) }}
+{{- fail "accounts.anonymous needs accounts.enabled: without accounts, everybody may do everything" }}
+{{- end }}
+{{- if and $hasAgents (ne (include "dockless.podSecurity" .) "privileged") }}
+{{- fail "agents use the network and directories of their machines, which Pod Security forbids here: install them as a second release in a privileged namespace" }}
+{{- end }}
+{{- if and $hasAgents (not .Values.servers.enabled) }}
+{{- if not (or .Values.agents.servers .Values.agents.upstreams) }}
+{{- fail "without servers, agents need agents.servers or agents.upstreams" }}
+{{- end }}
+{{- if and .Values.agents.servers (not (or .Values.agents.token.value .Values.agents.token.existingSecret)) }}
+{{- fail "agents.servers needs agents.token.value or agents.token.existingSecret: `dockless cluster token --agent` prints the token on a server" }}
+{{- end }}
+{{- end }}
+{{- if and .Values.snapshotter.enabled (not $hasAgents) }}
+{{- fail "the snapshotter reads images from the agent of its machine: set agents.enabled" }}
+{{- end }}
