@@ -26,6 +26,7 @@ mod engines;
 mod extra;
 mod image;
 mod inside;
+mod kubernetes;
 mod large;
 mod lazy;
 mod mirror;

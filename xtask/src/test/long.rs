@@ -21,10 +21,19 @@ const DENY: &str = "deny_rejects";
 /// The client tests of the area `volumes`.
 const VOLUMES: &str = "volumes::";
 
+/// The client tests of the area `kubernetes`. The test of the chart without Kubernetes has this in its name, too, but is
+/// not ignored.
+const KUBERNETES: &str = "kubernetes::";
+
 type Area = fn(&Path, &mut Runner<'_>, &[&str]) -> Result<(), String>;
 
-const AREAS: [(&str, Area); 4] =
-    [("faults", faults), ("discovery", discovery), ("volumes", volumes), ("installs", installs)];
+const AREAS: [(&str, Area); 5] = [
+    ("faults", faults),
+    ("discovery", discovery),
+    ("volumes", volumes),
+    ("installs", installs),
+    ("kubernetes", kubernetes),
+];
 
 /// `cargo xtask test --long [AREA [TEST]...]`.
 pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
@@ -77,7 +86,21 @@ fn installs(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), 
     })?;
     runner.set("DOCKLESS_IMAGE", image);
     runner.set("DOCKLESS_PACKAGE", package);
-    runner.run(Suite::Clients, &[&["--ignored", "--skip", VOLUMES], tests].concat())
+    runner.run(Suite::Clients, &[&["--ignored", "--skip", VOLUMES, "--skip", KUBERNETES], tests].concat())
+}
+
+/// The Helm chart on a real Kubernetes, with the image as it ships unless `DOCKLESS_IMAGE` names one.
+fn kubernetes(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
+    let target = target(root)?;
+    packages::require_root()?;
+    packages::install()?;
+    packages::install_kubernetes(&target.join("tools/kubernetes"))?;
+    if std::env::var_os("DOCKLESS_IMAGE").is_none() {
+        image::run(root, &target, &[])?;
+        runner.set("DOCKLESS_IMAGE", image::path(&target, SHIPPING_PROFILE));
+    }
+    let tests = if tests.is_empty() { &[KUBERNETES][..] } else { tests };
+    runner.run(Suite::Clients, &[&["--ignored"], tests].concat())
 }
 
 /// Builds [`OLDEST_PEER`] from the history of this repository.

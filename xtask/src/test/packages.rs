@@ -81,6 +81,27 @@ pub(crate) fn install_databases() -> Result<(), String> {
     apt(&["install", "--yes", "--quiet", "--no-install-recommends", "postgresql-15", "sqlite3"])
 }
 
+/// Installs what the long tests of Kubernetes run. Debian has no Kubernetes, so that goes into `folder`.
+pub(crate) fn install_kubernetes(folder: &Path) -> Result<(), String> {
+    if !["/usr/lib/cni/bridge", "/usr/sbin/iptables", "/usr/bin/pgrep"]
+        .iter()
+        .all(|path| Path::new(path).exists())
+    {
+        apt(&["update", "--quiet"])?;
+        let packages = ["containernetworking-plugins", "iptables", "procps"];
+        apt(&[&["install", "--yes", "--quiet", "--no-install-recommends"][..], &packages].concat())?;
+    }
+    if folder.join("bin/coredns").exists() {
+        return Ok(());
+    }
+    Program::new("micromamba", "micromamba, which installs Kubernetes")
+        .arguments(["create", "--quiet", "--yes", "--channel=conda-forge", "--prefix"])
+        .arguments([folder])
+        .arguments(["kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34"])
+        .arguments(["kubernetes-helm", "etcd", "coredns"])
+        .run()
+}
+
 fn apt(arguments: &[&str]) -> Result<(), String> {
     Program::new("apt-get", "a Debian 12 system; other systems need these programs installed beforehand")
         .arguments(arguments)
