@@ -27,6 +27,7 @@ use crate::secret;
 use crate::settings::Settings;
 use crate::throttle::Throttle;
 use crate::token::{KEY_BYTES, Purpose, Signer};
+use crate::workload::WorkloadIssuer;
 
 /// How long a link works: longer than most files are exchanged by BitTorrent.
 pub const LINK_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -123,7 +124,8 @@ impl Access {
             account_policy,
             passwords: passwords.map(Arc::new),
             no_file: Arc::new(Htpasswd::parse(b"").expect("an empty file is valid")),
-            accounts: Accounts::new(runtime.clone(), settings.upstreams.clone()),
+            accounts: Accounts::new(runtime.clone(), &settings),
+            issuers: Vec::new(),
             administrators: settings.administrators.clone(),
             logins: Logins::new(runtime.clone(), &settings),
             throttle: Throttle::new(runtime.clock.clone()),
@@ -139,6 +141,21 @@ impl Access {
     #[must_use]
     pub fn with_provider(self, provider: Arc<dyn IdentityProvider>) -> Self {
         Self { provider: Some(provider), ..self }
+    }
+
+    /// Lets robots trust the tokens of these issuers.
+    #[must_use]
+    pub fn with_issuers(mut self, issuers: Vec<WorkloadIssuer>) -> Self {
+        if let Some(guard) = &mut self.guard {
+            guard.accounts.issuers = issuers.iter().map(|issuer| issuer.settings.name.clone()).collect();
+            guard.issuers = issuers;
+        }
+        self
+    }
+
+    /// The issuers that robots can trust.
+    pub fn issuers(&self) -> impl Iterator<Item = &crate::IssuerSettings> {
+        self.guard.iter().flat_map(|guard| &guard.issuers).map(|issuer| &issuer.settings)
     }
 
     /// Issues tokens for other registries as well.
@@ -441,7 +458,9 @@ impl Access {
         let mut claims = guard.new_claims(caller, &self.settings.service, purpose, expires_in);
         // Exchanging a refresh token for another one does not restart its lifetime.
         claims.iat = caller.origin.began_s.unwrap_or(claims.iat);
-        if caller.user().is_none() || caller.has_token() { None } else { guard.signer.sign(&claims) }
+        // A workload's login must end with the token of its issuer.
+        let is_refused = caller.user().is_none() || caller.has_token() || caller.is_workload();
+        if is_refused { None } else { guard.signer.sign(&claims) }
     }
 }
 

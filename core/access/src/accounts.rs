@@ -1,13 +1,17 @@
 //! Accounts in the ledger: users, organisations with teams, tokens and robots, and public repositories.
 
+mod audience;
 mod directory;
+mod groups;
 mod identity;
 mod name;
 mod record;
 mod store;
 #[cfg(test)]
 mod tests;
+mod workload;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use dockless_oci::RepositoryName;
@@ -17,10 +21,13 @@ use dockless_runtime::entropy::hex_id;
 use crate::caller::Caller;
 use crate::pattern::Pattern;
 use crate::secret;
+use crate::settings::Settings;
 
+pub use audience::{Audience, Reader, Visibility};
 pub(crate) use directory::{Directory, ReadToken};
 use directory::{LINEAGE_MAX, ORGANISATION, PUBLIC, TOKEN, USER};
-pub use record::{Grant, Identity, Organisation, Permission, Role, Team, Token, User};
+pub use groups::GroupRules;
+pub use record::{Grant, Identity, Organisation, Permission, Role, Team, Token, User, Workload};
 pub(crate) use record::{decode, encode};
 pub use store::{AccountStore, RowChange, Rows};
 
@@ -45,6 +52,10 @@ pub(crate) const ATTEMPTS_MAX: usize = 10;
 /// The most derived tokens that are deleted together with their origin: half of what one change of the ledger holds.
 /// Further ones stay listed, but are refused as well.
 const DERIVED_DELETED_MAX: usize = 500;
+
+/// The most groups of a team, and the longest name of one in bytes.
+const TEAM_GROUPS_MAX: usize = 100;
+const GROUP_BYTES_MAX: usize = 512;
 
 /// Why accounts were not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -75,7 +86,7 @@ pub struct NewToken {
     pub id: String,
     /// The user name of a login with it.
     pub user: String,
-    /// The token, used as a password.
+    /// The token, used as a password; empty for the robot of a workload.
     pub secret: String,
     /// When it ends, which is no later than `parent` does.
     pub expires_ms: Option<u64>,
@@ -96,6 +107,8 @@ pub struct TokenRequest {
     pub grants: Vec<Grant>,
     /// When it ends, in milliseconds since 1970.
     pub expires_ms: Option<u64>,
+    /// The workloads that log in as the robot, in place of a secret.
+    pub workload: Option<Workload>,
 }
 
 /// The accounts of a node.
@@ -106,11 +119,21 @@ pub struct Accounts {
     loaded: RwLock<Arc<Directory>>,
     /// The names of mirrored registries, which no user may have.
     upstreams: Vec<String>,
+    groups: GroupRules,
+    /// The names of the issuers of workloads' tokens.
+    pub(crate) issuers: Vec<String>,
 }
 
 impl Accounts {
-    pub(crate) fn new(runtime: Runtime, upstreams: Vec<String>) -> Self {
-        Self { runtime, store: OnceLock::new(), loaded: RwLock::default(), upstreams }
+    pub(crate) fn new(runtime: Runtime, settings: &Settings) -> Self {
+        Self {
+            runtime,
+            store: OnceLock::new(),
+            loaded: RwLock::default(),
+            upstreams: settings.upstreams.clone(),
+            groups: settings.groups.clone(),
+            issuers: Vec::new(),
+        }
     }
 
     /// Uses `store` from now on. Called once.
@@ -277,8 +300,10 @@ impl Accounts {
     /// The organisations: all for an administrator, else those of the caller.
     pub async fn organisations(&self, caller: &Caller) -> Result<Vec<(String, Organisation)>> {
         let directory = self.try_current().await?;
+        let groups = caller.user().and_then(|name| directory.user(name)).map(|user| self.groups_of(user));
         let seen = |organisation: &Organisation| {
-            let is_member = caller.user().is_some_and(|user| organisation.members.contains_key(user));
+            let is_member = caller.user().is_some_and(|user| organisation.members.contains_key(user))
+                || groups.is_some_and(|groups| organisation.teams_of(groups).next().is_some());
             caller.is_administrator() || (is_member && !caller.is_limited())
         };
         let organisations = directory.organisations.iter().filter(|(_, organisation)| seen(organisation));
@@ -308,6 +333,16 @@ impl Accounts {
             }
             let mut rows = vec![(format!("{ORGANISATION}{name}"), None)];
             rows.extend(delete_tokens(directory, |token| token.owner == name));
+            // Whoever gets the name later must not inherit the robots of others.
+            for (id, token) in &directory.tokens {
+                let key = format!("{TOKEN}{id}");
+                if reached_by(&token.record).any(|other| other == name) && rows.iter().all(|row| row.0 != key)
+                {
+                    let mut record = token.record.clone();
+                    record.grants.retain(|grant| namespace_of(grant.repositories.as_str()) != name);
+                    rows.push((key, Some(encode(record))));
+                }
+            }
             Ok((rows, ()))
         })
         .await
@@ -338,21 +373,31 @@ impl Accounts {
         .await
     }
 
-    /// Adds or replaces a team, or removes it (`None`).
+    /// Adds or replaces a team with the groups of the identity provider that are in it, or removes it (`None`).
     pub async fn set_team(
         &self,
         caller: &Caller,
         organisation: &str,
         name: &str,
-        team: Option<Team>,
+        team: Option<(Team, BTreeSet<String>)>,
     ) -> Result<()> {
         name::check(name)?;
-        if let Some(team) = &team {
+        if let Some((team, groups)) = &team {
             check_within(organisation, &team.grants)?;
+            let fits = |group: &String| (1..=GROUP_BYTES_MAX).contains(&group.len());
+            if groups.len() > TEAM_GROUPS_MAX || !groups.iter().all(fits) {
+                return Err(AccountError::Invalid(format!(
+                    "a team has at most {TEAM_GROUPS_MAX} groups, with names of 1 to {GROUP_BYTES_MAX} bytes"
+                )));
+            }
         }
         self.change_organisation(caller, organisation, |organisation| {
+            organisation.groups.remove(name);
             match &team {
-                Some(team) => {
+                Some((team, groups)) => {
+                    if !groups.is_empty() {
+                        organisation.groups.insert(name.to_owned(), groups.clone());
+                    }
                     let stranger =
                         team.members.iter().find(|member| !organisation.members.contains_key(*member));
                     if let Some(member) = stranger {
@@ -387,20 +432,28 @@ impl Accounts {
         .await
     }
 
-    /// The tokens of the caller and of the organisations that the caller owns, with their ids; all for an administrator.
+    /// The tokens of the caller, and the robots that reach the organisations that the caller owns, with their ids; all for
+    /// an administrator.
     pub async fn tokens(&self, caller: &Caller) -> Result<Vec<(String, Token)>> {
         let directory = self.try_current().await?;
-        let seen = |token: &Token| require_owner(&directory, caller, &token.owner).is_ok();
+        let seen = |token: &Token| may_revoke(&directory, caller, token);
         let tokens = directory.tokens.iter().filter(|(_, token)| seen(&token.record));
         Ok(tokens.map(|(id, token)| (id.clone(), token.record.clone())).collect())
     }
 
     /// Makes a token. One that is made with another token ends with it.
     pub async fn add_token(&self, caller: &Caller, request: &TokenRequest) -> Result<NewToken> {
-        let TokenRequest { owner, name, robot, grants, expires_ms } = request;
+        let TokenRequest { owner, name, robot, grants, expires_ms, workload } = request;
+        if let Some(workload) = workload {
+            if !robot {
+                return Err(AccountError::Invalid(
+                    "only a robot can log in with the token of an issuer".into(),
+                ));
+            }
+            workload.check(&self.issuers)?;
+        }
         if *robot {
             name::check(name)?;
-            check_within(owner, grants)?;
             if grants.is_empty() {
                 return Err(AccountError::Invalid(
                     "say what the robot may do: it has no other rights".into(),
@@ -421,6 +474,7 @@ impl Accounts {
         let entropy = &*self.runtime.entropy;
         let id = hex_id(entropy, secret::ID_BYTES);
         let (secret, hash) = secret::create(entropy, &id);
+        let secret = if workload.is_some() { String::new() } else { secret };
         self.update(|directory| {
             require_owner(directory, caller, owner)?;
             if parent.as_ref().is_some_and(|parent| directory.lineage(parent).count() >= LINEAGE_MAX) {
@@ -434,6 +488,9 @@ impl Accounts {
             if !is_user && !robot {
                 let why = "an organisation cannot log in: make a robot of it";
                 return Err(AccountError::Invalid(why.into()));
+            }
+            if *robot {
+                check_reach(directory, caller, owner, grants)?;
             }
             let mut own = directory.tokens.values().filter(|token| token.record.owner == *owner);
             if own.clone().count() >= TOKENS_MAX {
@@ -452,7 +509,8 @@ impl Accounts {
                 grants: grants.clone(),
                 created_ms,
                 expires_ms,
-parent: parent.clone(),
+                parent: parent.clone(),
+                workload: workload.clone(),
             };
             let made = NewToken { id: id.clone(), user: token.user(), secret: secret.clone(), expires_ms, parent: parent.clone() };
             Ok((vec![(format!("{TOKEN}{id}"), Some(encode(token)))], made))
@@ -464,7 +522,7 @@ parent: parent.clone(),
     pub async fn remove_token(&self, caller: &Caller, id: &str) -> Result<Token> {
         self.update(|directory| {
             let token = directory.tokens.get(id);
-            let token = token.filter(|token| require_owner(directory, caller, &token.record.owner).is_ok());
+            let token = token.filter(|token| may_revoke(directory, caller, &token.record));
             let token = token.ok_or_else(|| AccountError::Unknown(format!("you have no token {id}")))?;
             Ok((delete_tokens(directory, |other| *other == token.record), token.record.clone()))
         })
@@ -597,6 +655,37 @@ fn check_within(owner: &str, grants: &[Grant]) -> Result<()> {
             "{repositories} is not among the repositories of {owner}: write {owner}/NAME or {owner}/**"
         ))),
     }
+}
+
+/// Checks the grants of a new robot. That of an organisation may reach other organisations that the caller owns, and for an
+/// administrator everything. That of a user may not: it would outlast the user's membership.
+fn check_reach(directory: &Directory, caller: &Caller, owner: &str, grants: &[Grant]) -> Result<()> {
+    if !directory.organisations.contains_key(owner) {
+        return check_within(owner, grants);
+    }
+    let is_owned = |name: &str| {
+        directory.organisations.contains_key(name) && require_owner(directory, caller, name).is_ok()
+    };
+    match grants
+        .iter()
+        .find(|grant| !caller.is_administrator() && !is_owned(namespace_of(grant.repositories.as_str())))
+    {
+        None => Ok(()),
+        Some(Grant { repositories, .. }) => Err(AccountError::Invalid(format!(
+            "{repositories} is not among the repositories of {owner} or of another organisation that you own: write \
+             {owner}/NAME or {owner}/**"
+        ))),
+    }
+}
+
+/// The namespaces that the grants of a robot name.
+fn reached_by(token: &Token) -> impl Iterator<Item = &str> {
+    token.grants.iter().filter(|_| token.robot).map(|grant| namespace_of(grant.repositories.as_str()))
+}
+
+/// Whether the caller manages the owner of a token, or a namespace that a robot names.
+fn may_revoke(directory: &Directory, caller: &Caller, token: &Token) -> bool {
+    reached_by(token).chain([token.owner.as_str()]).any(|name| require_owner(directory, caller, name).is_ok())
 }
 
 /// The first component of a pattern; empty if it has only one, or if that has a star.

@@ -73,6 +73,8 @@ pub(super) struct LoginToken {
     pub(super) grants: Option<Arc<Policy>>,
     /// When it expires, in milliseconds since 1970.
     pub(super) expires_ms: Option<u64>,
+    /// Whether it is a robot that logs in with the tokens of an issuer.
+    pub(super) is_workload: bool,
 }
 
 /// The rights of a user's account.
@@ -297,6 +299,11 @@ impl Caller {
     /// When the token of [`Caller::login_token`] expires.
     pub(super) fn login_expires_ms(&self) -> Option<u64> {
         self.login.as_ref()?.expires_ms
+    }
+
+    /// Whether the caller logged in with the token of an issuer.
+    pub(super) fn is_workload(&self) -> bool {
+        self.login.as_ref().is_some_and(|login| login.is_workload)
     }
 
     /// Whether the caller used a token.

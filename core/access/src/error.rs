@@ -18,6 +18,9 @@ pub enum Refusal {
     /// Too many logins are waiting. Results in `429` with `Retry-After`.
     #[error("too many logins at once, or too many wrong passwords: try again in a moment")]
     TooMany,
+    /// The OpenID Connect token of a workload is not accepted, with the reason. Results in `401`.
+    #[error("the OIDC token is refused: {0}")]
+    Workload(&'static str),
 }
 
 /// Why a node cannot start with its access control.

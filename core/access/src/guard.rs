@@ -8,7 +8,7 @@ use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::metric::{Counter, Family};
 
-use super::accounts::{Accounts, Directory, ReadToken};
+use super::accounts::{Accounts, Directory, ReadToken, User};
 use super::caller::{AccountRights, Caller, LoginToken, TokenGrant};
 use super::error::Refusal;
 use super::htpasswd::Htpasswd;
@@ -20,6 +20,7 @@ use super::scope::ScopeClaim;
 use super::secret;
 use super::throttle::Throttle;
 use super::token::{Claims, Purpose, Signer};
+use super::workload::{self, WorkloadIssuer};
 
 /// Tokens issued further in the future are refused. The clock was set back, and they would live too long.
 const CLOCK_STEP_MAX: Duration = Duration::from_secs(60);
@@ -36,6 +37,7 @@ pub(super) struct Guard {
     pub(super) no_file: Arc<Htpasswd>,
     pub(super) accounts: Accounts,
     pub(super) administrators: Vec<String>,
+    pub(super) issuers: Vec<WorkloadIssuer>,
     pub(super) logins: Logins,
     pub(super) throttle: Throttle,
     pub(super) logouts: Logouts,
@@ -61,7 +63,7 @@ impl Guard {
         let result = match answer {
             Ok(_) => "accepted",
             Err(Refusal::TooMany) => "postponed",
-            Err(Refusal::Invalid | Refusal::Expired) => "refused",
+            Err(Refusal::Invalid | Refusal::Expired | Refusal::Workload(_)) => "refused",
         };
         self.counted.get_or_create(&[("result", result)]).inc();
         answer
@@ -75,6 +77,10 @@ impl Guard {
     ) -> Result<Caller, Refusal> {
         if let Some(id) = secret::id(password) {
             return self.login_by_token(id, password, Some(user)).await;
+        }
+        if !self.issuers.is_empty() && workload::is_token(password) && self.file().await.hash(user).is_none()
+        {
+            return self.login_workload(user, password).await;
         }
         let attempt = self.throttle.admit(address, user).await?;
         let (file, directory) = (self.file().await, self.accounts.current().await);
@@ -111,7 +117,7 @@ impl Guard {
     pub(super) async fn hash_of_token(&self, id: &str) -> Option<String> {
         let directory = self.accounts.current().await;
         let token = directory.token(id, self.runtime.clock.unix_ms())?;
-        Some(token.record.hash.clone())
+        token.record.workload.is_none().then(|| token.record.hash.clone())
     }
 
     /// The caller with a token that is valid now.
@@ -128,11 +134,21 @@ impl Guard {
         let token =
             directory.token(id, self.runtime.clock.unix_ms()).filter(|one| one.record.user() == user)?;
         let owner = &token.record.owner;
-        if directory.user(owner).is_some_and(|account| account.is_shadowed(file.hash(owner).is_some())) {
+        let is_unusable = |account: &User| {
+            account.is_shadowed(file.hash(owner).is_some()) || self.accounts.is_excluded(account)
+        };
+        let workload = token.record.workload.as_ref();
+        let lost_issuer = workload.is_some_and(|one| !self.accounts.issuers.contains(&one.issuer));
+        if directory.user(owner).is_some_and(is_unusable) || lost_issuer {
             return None;
         }
         let expires_ms = token.record.expires_ms;
-        let login = Some(LoginToken { id: id.into(), grants: token.grants.clone(), expires_ms });
+        let login = Some(LoginToken {
+            id: id.into(),
+            grants: token.grants.clone(),
+            expires_ms,
+            is_workload: workload.is_some(),
+        });
         let caller = if token.record.robot {
             self.robot(&directory, &token, login)
         } else {
@@ -150,7 +166,7 @@ impl Guard {
     fn user(&self, file: &Htpasswd, directory: &Directory, user: &str) -> Option<Caller> {
         // An administrator may have declared the account and the user of the file to be the same person.
         let own = directory.account(user).filter(|account| account.file_user || file.hash(user).is_none());
-        if own.is_some_and(|account| account.disabled) {
+        if own.is_some_and(|account| account.disabled || self.accounts.is_excluded(account)) {
             return None;
         }
         let (policy, mut proof, administrator) = match (file.hash(user), directory.user(user)) {
@@ -165,9 +181,12 @@ impl Guard {
         if let Some(link) = own.and_then(|account| account.link_id.as_deref()) {
             proof.push_str(link);
         }
+        let has_groups = own.is_some_and(|account| !self.accounts.groups_of(account).is_empty());
         let rights = AccountRights {
-            administrator: administrator || self.administrators.iter().any(|name| name == user),
-            account: directory.rights(user),
+            administrator: administrator
+                || self.administrators.iter().any(|name| name == user)
+                || own.is_some_and(|account| self.accounts.is_administrator_by_group(account)),
+            account: if has_groups { directory.rights_with_groups(user) } else { directory.rights(user) },
             public: directory.public(),
             login: None,
         };

@@ -5,6 +5,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 /// The parts of a token, still encoded and not verified.
 pub(crate) struct Jwt<'a> {
@@ -58,4 +59,21 @@ pub(crate) fn encode<S: AsRef<[u8]>>(
 ) -> Option<String> {
     let signed = format!("{header}.{}", URL_SAFE_NO_PAD.encode(claims));
     Some(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(sign(signed.as_bytes())?)))
+}
+
+/// The values of a claim as text; `None` if it is missing. Dots lead into nested objects, whose names may have dots too, as
+/// in `kubernetes.io.namespace`.
+pub(crate) fn values(claims: &Map<String, Value>, path: &str) -> Option<Vec<String>> {
+    let text = |value: &Value| match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
+        Value::Null | Value::Array(_) | Value::Object(_) => None,
+    };
+    match claims.get(path) {
+        Some(Value::Array(list)) => Some(list.iter().filter_map(text).collect()),
+        Some(one) => text(one).map(|one| vec![one]),
+        None => path
+            .match_indices('.')
+            .find_map(|(dot, _)| values(claims.get(&path[..dot])?.as_object()?, &path[dot + 1..])),
+    }
 }

@@ -21,6 +21,7 @@ mod pattern;
 mod policy;
 mod public;
 mod scope;
+pub mod seal;
 mod secret;
 mod secret_file;
 mod settings;
@@ -28,11 +29,13 @@ mod settings;
 mod tests;
 mod throttle;
 mod token;
+mod workload;
 
 pub use access::{Access, Credentials, IssuedToken, LINK_LIFETIME};
 pub use accounts::{
-    AccountError, AccountStore, Accounts, Grant, Identity, NewToken, Organisation, PASSWORD_CHARS_MIN,
-    PUBLIC_PATTERNS_MAX, Permission, Role, RowChange, Rows, TOKENS_MAX, Team, Token, TokenRequest, User,
+    AccountError, AccountStore, Accounts, Audience, Grant, GroupRules, Identity, NewToken, Organisation,
+    PASSWORD_CHARS_MIN, PUBLIC_PATTERNS_MAX, Permission, Reader, Role, RowChange, Rows, TOKENS_MAX, Team,
+    Token, TokenRequest, User, Visibility, Workload,
 };
 pub use agent::TokenKey;
 pub use caller::{Caller, Principal};
@@ -48,3 +51,4 @@ pub use scope::{Actions, Resource, SCOPES_MAX, Scope, ScopeError};
 pub use secret_file::{NotText, SecretSource, decode_text, read_secret_file};
 pub use settings::{Settings, TOKEN_LIFETIME_MIN};
 pub use token::{KEY_BYTES, TOKEN_BYTES_MAX};
+pub use workload::{IssuerKeys, IssuerSettings, WorkloadIssuer};

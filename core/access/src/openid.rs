@@ -10,10 +10,13 @@ mod provider;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 
 use crate::accounts::Identity;
 pub use provider::{OpenIdProvider, Settings, SettingsError};
+pub(crate) use provider::{answer, check_encrypted, client};
 
 /// A login that began. The browser goes to the provider and comes back with an answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +36,8 @@ pub struct ProvenUser {
     pub name: String,
     /// How far the name can be relied on.
     pub proof: NameProof,
+    /// The user's groups there.
+    pub groups: BTreeSet<String>,
 }
 
 /// How far a provider vouches for the name of a user.

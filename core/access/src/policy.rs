@@ -152,6 +152,14 @@ impl Policy {
         self.of(user, action).next().is_some()
     }
 
+    /// The names in the rules that allow `action` in `repository`.
+    pub(super) fn users<'a>(&'a self, repository: &'a str, action: Action) -> impl Iterator<Item = &'a str> {
+        let rules = self.rules.iter().filter(move |rule| {
+            rule.actions.contains(&action) && rule.repositories.iter().any(|one| one.matches(repository))
+        });
+        rules.flat_map(|rule| &rule.users).map(String::as_str)
+    }
+
     /// Whether a rule names a user, or repositories below that name.
     pub(super) fn mentions(&self, name: &str) -> bool {
         let namespace = format!("{name}/");

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::accounts::GroupRules;
 use crate::issuer::TokenServer;
 
 /// The shortest `token_lifetime`: containers/image uses each token for at least this long.
@@ -29,6 +30,8 @@ pub struct Settings {
     pub issuer: Option<String>,
     /// Earlier addresses of the identity provider, at which its users had the same subjects.
     pub former_issuers: Vec<String>,
+    /// What the groups of the identity provider mean.
+    pub groups: GroupRules,
     /// The names of mirrored registries, with which their repositories begin here.
     pub upstreams: Vec<String>,
     /// Users who may manage the node and its accounts, beside those whose account says so.
@@ -51,6 +54,7 @@ impl Default for Settings {
             create_users: false,
             issuer: None,
             former_issuers: Vec::new(),
+            groups: GroupRules::default(),
             upstreams: Vec::new(),
             administrators: Vec::new(),
             password_file_checked: Duration::from_secs(2),

@@ -26,6 +26,8 @@ pub(crate) struct Directory {
     pub(super) tokens: BTreeMap<String, Arc<ReadToken>>,
     /// What users may do in their own repositories and in those of their organisations.
     rights: HashMap<String, Arc<Policy>>,
+    /// The same with the teams of their groups, for users who have any.
+    group_rights: HashMap<String, Arc<Policy>>,
     /// The ids of robots' tokens by their user names.
     robots: HashMap<String, String>,
     pub(super) public: Arc<PublicRepositories>,
@@ -64,7 +66,7 @@ impl Directory {
             }
         }
         directory.public = Arc::new(public);
-        directory.rights = rights(&directory.users, &directory.organisations);
+        (directory.rights, directory.group_rights) = rights(&directory.users, &directory.organisations);
         let robots = directory.tokens.iter().filter(|(_, token)| token.record.robot);
         directory.robots = robots.map(|(id, token)| (token.record.user(), id.clone())).collect();
         directory.rows = rows;
@@ -83,6 +85,11 @@ impl Directory {
 
     pub(crate) fn rights(&self, name: &str) -> Option<Arc<Policy>> {
         self.rights.get(name).cloned()
+    }
+
+    /// As [`Directory::rights`], with those of the user's groups.
+    pub(crate) fn rights_with_groups(&self, name: &str) -> Option<Arc<Policy>> {
+        self.group_rights.get(name).cloned().or_else(|| self.rights(name))
     }
 
     pub(crate) fn public(&self) -> Arc<PublicRepositories> {
@@ -112,6 +119,11 @@ impl Directory {
         self.token(self.robots.get(user)?, now_ms)
     }
 
+    /// The id of a robot's token.
+    pub(crate) fn robot_id(&self, user: &str) -> Option<&str> {
+        self.robots.get(user).map(String::as_str)
+    }
+
     /// Whether a user may manage what belongs to a name: is that user, or owns that organisation.
     pub(super) fn owns(&self, user: &str, name: &str) -> bool {
         let role = self.organisations.get(name).and_then(|organisation| organisation.members.get(user));
@@ -139,10 +151,13 @@ pub(super) fn namespace(name: &str) -> Pattern {
     Pattern::parse(&format!("{name}/**")).expect("account names can begin the names of repositories")
 }
 
+type Rights = HashMap<String, Arc<Policy>>;
+
+/// The rights of users without and with their groups.
 fn rights(
     users: &BTreeMap<String, User>,
     organisations: &BTreeMap<String, Organisation>,
-) -> HashMap<String, Arc<Policy>> {
+) -> (Rights, Rights) {
     let mut rules: HashMap<&str, Vec<Rule>> = HashMap::new();
     for name in users.keys() {
         rules.entry(name).or_default().push(rule(namespace(name), Permission::Delete));
@@ -159,5 +174,18 @@ fn rights(
             }
         }
     }
-    rules.into_iter().map(|(name, rules)| (name.to_owned(), Arc::new(Policy::of_rules(rules)))).collect()
+    let mut with_groups: HashMap<&str, Vec<Rule>> = HashMap::new();
+    for (name, organisation) in organisations.iter().filter(|(_, one)| !one.groups.is_empty()) {
+        for (member, user) in users {
+            for team in organisation.teams_of(&user.groups) {
+                let own = with_groups.entry(member).or_insert_with(|| rules[member.as_str()].clone());
+                own.push(rule(namespace(name), Permission::Pull));
+                own.extend(team.grants.iter().map(|one| rule(one.repositories.clone(), one.permission)));
+            }
+        }
+    }
+    let policies = |rules: HashMap<&str, Vec<Rule>>| -> Rights {
+        rules.into_iter().map(|(name, rules)| (name.to_owned(), Arc::new(Policy::of_rules(rules)))).collect()
+    };
+    (policies(rules), policies(with_groups))
 }

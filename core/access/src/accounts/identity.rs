@@ -69,14 +69,33 @@ impl Access {
     ) -> Result<Caller> {
         let guard = self.guard_with_accounts()?;
         let is_known = self.linked(&*guard.accounts.current().await, &user.identity).is_some();
+        let is_admitted = self.settings.groups.admit(&user.groups);
+        let excluded = || {
+            let groups = Vec::from_iter(user.groups.iter().map(String::as_str)).join(", ");
+            let groups = if groups.is_empty() {
+                "none; check `openid.groups_claim` and `openid.scopes`"
+            } else {
+                &groups
+            };
+            AccountError::Denied(format!(
+                "you are in none of `openid.allowed_groups`. The provider names these: {groups}"
+            ))
+        };
+        let groups_ms = (!user.groups.is_empty()).then(|| guard.accounts.now_ms());
         let has_repositories = is_known || has_repositories.await;
         let file = guard.file().await;
         let decide = |directory: &Directory| {
             let (name, account) = match self.linked(directory, &user.identity) {
                 Some((name, account)) => (name.clone(), account.clone()),
+                None if !is_admitted => return Err(excluded()),
                 None => self.first_login(guard, directory, user, has_repositories)?,
             };
-            let account = User { identity: Some(user.identity.clone()), ..account };
+            let account = User {
+                identity: Some(user.identity.clone()),
+                groups: user.groups.clone(),
+                groups_ms,
+                ..account
+            };
             if account.is_shadowed(file.hash(&name).is_some()) {
                 return Err(AccountError::Exists(
                     user.refusal(&format!("there is another user {name} here")),
@@ -87,7 +106,11 @@ impl Access {
             }
             Ok((vec![(format!("{USER}{name}"), Some(encode(account)))], name))
         };
+        // A refused login is recorded too, so that the user's tokens lose the former groups.
         let name = guard.accounts.update(decide).await?;
+        if !is_admitted {
+            return Err(excluded());
+        }
         guard.known(&name, None).await.ok_or_else(|| AccountError::Denied(format!("{name} may not log in")))
     }
 
@@ -124,7 +147,15 @@ impl Access {
                 return Err(AccountError::Exists(why));
             }
             let file_user = account.file_user || links_file_user;
-            let account = User { identity: identity.clone(), link_id: link_id.clone(), file_user, ..account };
+            let (groups, groups_ms) = Default::default();
+            let account = User {
+                identity: identity.clone(),
+                link_id: link_id.clone(),
+                file_user,
+                groups,
+                groups_ms,
+                ..account
+            };
             Ok((vec![(format!("{USER}{name}"), Some(encode(account)))], ()))
         };
         guard.accounts.update(decide).await

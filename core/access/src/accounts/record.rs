@@ -77,6 +77,12 @@ pub struct User {
     /// Whether an administrator linked the identity to the user of this name in the password file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub file_user: bool,
+    /// The user's groups at the OpenID provider, as of the last login there.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub groups: BTreeSet<String>,
+    /// The time of that login, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub groups_ms: Option<u64>,
 }
 
 impl User {
@@ -116,6 +122,9 @@ pub struct Organisation {
     /// The teams by name.
     #[serde(default)]
     pub teams: BTreeMap<String, Team>,
+    /// By team, the groups of the OpenID provider whose users are in it. Older releases refuse further fields in a team.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub groups: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// Members of an organisation with the same permissions.
@@ -153,6 +162,19 @@ pub struct Token {
     /// The id of the token with which it was made. It is valid only as long as that one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<String>,
+    /// The workloads that log in as this robot. Nobody has its secret then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workload: Option<Workload>,
+}
+
+/// Workloads, by the OpenID Connect tokens that their platform gives them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Workload {
+    /// The name of the issuer in the configuration.
+    pub issuer: String,
+    /// The claims that a token must all have. In a value, `*` matches any text.
+    pub claims: BTreeMap<String, String>,
 }
 
 impl Token {
@@ -210,6 +232,7 @@ mod tests {
             created_ms: 5,
             members: [("a".to_owned(), Role::Owner), ("b".to_owned(), Role::Member)].into(),
             teams: [("t".to_owned(), team)].into(),
+            groups: BTreeMap::new(),
         };
         let token = Token {
             owner: "a".to_owned(),
@@ -220,6 +243,7 @@ mod tests {
             created_ms: 5,
             expires_ms: Some(6),
             parent: None,
+            workload: None,
         };
         fn check<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(record: T, expected: &str) {
             assert_eq!(encode(&record), expected);

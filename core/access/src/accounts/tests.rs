@@ -131,7 +131,9 @@ fn teams_add_permissions_in_some_repositories() {
         grants: vec![grant(repositories, Permission::Push)],
     };
     let set = |caller: &Caller, team: Team| {
-        fixture.run(|accounts, _| async move { accounts.set_team(caller, "acme", "web", Some(team)).await })
+        fixture.run(|accounts, _| async move {
+            accounts.set_team(caller, "acme", "web", Some((team, Default::default()))).await
+        })
     };
     set(&alice, team(&["bob"], "acme/web/*")).unwrap();
     assert_eq!(rights(&fixture.user("bob"), "acme/web/shop"), [Action::Pull, Action::Push, Action::Catalog]);
@@ -215,7 +217,7 @@ fn a_robot_has_the_rights_of_its_token_only() {
         name: name.into(),
         robot: true,
         grants,
-        expires_ms: None,
+        ..TokenRequest::default()
     };
     let add = |request: TokenRequest| {
         fixture.run(|accounts, _| async { accounts.add_token(&alice, &request).await })
@@ -312,6 +314,7 @@ fn a_user_of_a_provider_gets_an_account_of_the_same_name() {
         identity: Identity { issuer: "https://login.example".into(), subject: subject.into() },
         name: name.into(),
         proof: NameProof::Verified,
+        groups: Default::default(),
     };
     let mut fixture = Fixture::new();
     let log_in = |fixture: &Fixture, subject: &str, name: &str| {

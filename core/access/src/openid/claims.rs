@@ -68,6 +68,11 @@ impl Claims {
         value.filter(|text| !text.is_empty())
     }
 
+    /// The values of a claim that may be a list, or nested; `None` if it is missing.
+    pub(crate) fn list(&self, path: &str) -> Option<Vec<String>> {
+        jwt::values(&self.others, path)
+    }
+
     /// Whether the provider has verified `email`; `None` if it does not say. Some send the value as text.
     pub(crate) fn email_verified(&self) -> Option<bool> {
         self.others.get("email_verified").map(|value| *value == true || *value == "true")

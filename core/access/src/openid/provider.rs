@@ -44,6 +44,10 @@ pub struct Settings {
     pub client_secret: Option<SecretSource>,
     /// The claim with the user name.
     pub name_claim: String,
+    /// The claim with the user's groups.
+    pub groups_claim: String,
+    /// The scopes that are requested besides `openid profile email`.
+    pub scopes: Vec<String>,
     /// The domains of addresses that are admitted at a first login; all if empty.
     pub domains: Vec<String>,
     /// What people call the provider.
@@ -98,11 +102,7 @@ impl OpenIdProvider {
     /// [`SettingsError`] if the address is none, or if it is not encrypted and not on this machine.
     pub fn new(runtime: Runtime, settings: Settings) -> Result<Self, SettingsError> {
         check_encrypted(&settings.issuer).map_err(SettingsError)?;
-        let http = dockless_http::client(ClientOptions { ca: settings.ca.as_deref(), ..Default::default() })
-            .map_err(|error| SettingsError(error.to_string()))?
-            .timeout(ANSWER_MAX)
-            .build()
-            .map_err(|error| SettingsError(error.to_string()))?;
+        let http = client(settings.ca.as_deref()).map_err(SettingsError)?;
         Ok(Self {
             runtime,
             settings,
@@ -174,13 +174,19 @@ impl OpenIdProvider {
     }
 }
 
+/// A client for a provider. `ca` has additional trusted certificates.
+pub(crate) fn client(ca: Option<&[u8]>) -> Result<reqwest::Client, String> {
+    let builder = dockless_http::client(ClientOptions { ca, ..Default::default() });
+    builder.map_err(|error| error.to_string())?.timeout(ANSWER_MAX).build().map_err(|error| error.to_string())
+}
+
 fn form_encoded(text: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 /// Refuses an address over which others could read secrets or answer in the provider's place.
-fn check_encrypted(address: &str) -> Result<(), String> {
+pub(crate) fn check_encrypted(address: &str) -> Result<(), String> {
     let url = Url::parse(address)
         .map_err(|_| format!("{address} is no address such as https://login.example.org"))?;
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
@@ -192,9 +198,10 @@ fn check_encrypted(address: &str) -> Result<(), String> {
 }
 
 /// Sends a request and reads the answer, which is JSON.
-async fn answer<T: DeserializeOwned>(request: reqwest::RequestBuilder) -> Result<T, String> {
-    let unreachable =
-        |error: reqwest::Error| format!("the provider does not answer: {}", error.without_url());
+pub(crate) async fn answer<T: DeserializeOwned>(request: reqwest::RequestBuilder) -> Result<T, String> {
+    let unreachable = |error: reqwest::Error| {
+        format!("the provider does not answer: {}", dockless_http::root_cause(&error.without_url()))
+    };
     let mut response = request.send().await.map_err(unreachable)?;
     let status = response.status();
     let mut body = Vec::new();
@@ -241,11 +248,13 @@ impl IdentityProvider for OpenIdProvider {
         let random = |bytes| hex_id(&*self.runtime.entropy, bytes);
         let (state, nonce, verifier) = (random(RANDOM_BYTES), random(RANDOM_BYTES), random(VERIFIER_BYTES));
         let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(verifier.as_bytes()));
+        let scope =
+            self.settings.scopes.iter().fold("openid profile email".to_owned(), |all, one| all + " " + one);
         let url = Url::parse_with_params(
             &endpoints.authorization_endpoint,
             [
                 ("response_type", "code"),
-                ("scope", "openid profile email"),
+                ("scope", &scope),
                 ("client_id", &self.settings.client_id),
                 ("redirect_uri", callback),
                 ("state", &state),
@@ -268,7 +277,7 @@ impl IdentityProvider for OpenIdProvider {
         let proof = Proof::read(proof).filter(|proof| proof.state == state && !state.is_empty());
         let proof = proof.ok_or("the login began in another browser, or too long ago: begin again")?;
         let endpoints = self.endpoints().await?;
-        let Settings { client_id, name_claim, domains, .. } = &self.settings;
+        let Settings { client_id, name_claim, domains, groups_claim, .. } = &self.settings;
         let form = [
             ("grant_type", "authorization_code"),
             ("code", code),
@@ -280,7 +289,10 @@ impl IdentityProvider for OpenIdProvider {
         let expected = Expected { issuer: &endpoints.issuer, client_id, nonce: proof.nonce, now_s };
         let mut claims = Claims::read(&tokens.id_token, &expected)?;
         let has_name = claims.text(name_claim).is_some();
-        if !has_name || name_of(&claims, name_claim, domains).1 != NameProof::Verified {
+        if !has_name
+            || name_of(&claims, name_claim, domains).1 != NameProof::Verified
+            || claims.list(groups_claim).is_none()
+        {
             match self.user_info(endpoints, &tokens).await {
                 Ok(Some(user)) => claims.complete(user)?,
                 // A new account would keep a substitute name for good.
@@ -290,6 +302,7 @@ impl IdentityProvider for OpenIdProvider {
         }
         let (name, proof) = name_of(&claims, name_claim, domains);
         Ok(ProvenUser {
+            groups: claims.list(groups_claim).into_iter().flatten().collect(),
             identity: Identity { issuer: endpoints.issuer.clone(), subject: claims.sub },
             name,
             proof,

@@ -77,6 +77,8 @@ fn settings(issuer: &str) -> Settings {
         client_id: "dockless".to_owned(),
         client_secret: Some("se:cret+".into()),
         domains: Vec::new(),
+        groups_claim: "groups".to_owned(),
+        scopes: Vec::new(),
         name_claim: "email".to_owned(),
         label: "Example".to_owned(),
         ca: None,

@@ -167,7 +167,7 @@ impl TokenRequest<'_> {
     fn refused(&self, refusal: Refusal) -> ApiError {
         match refusal {
             Refusal::TooMany => too_many(refusal),
-            Refusal::Invalid | Refusal::Expired => {
+            Refusal::Invalid | Refusal::Expired | Refusal::Workload(_) => {
                 let realm = format!("Basic realm=\"{}\"", self.realm);
                 let error =
                     ApiError::new(StatusCode::UNAUTHORIZED, ErrorCode::Unauthorized, refusal.to_string());
@@ -181,7 +181,7 @@ impl TokenRequest<'_> {
 pub fn refused(refusal: Refusal, realm: &str, service: &str, wanted: &[RequiredScope]) -> ApiError {
     match refusal {
         Refusal::TooMany => too_many(refusal),
-        Refusal::Invalid | Refusal::Expired => {
+        Refusal::Invalid | Refusal::Expired | Refusal::Workload(_) => {
             challenge::unauthorized(realm, service, wanted, ChallengeReason::Invalid)
         }
     }

@@ -32,9 +32,10 @@ fn fixture() -> Fixture {
 impl Fixture {
     fn arrive_from(&self, issuer: &str, subject: &str, name: &str, proof: NameProof) -> Result<Caller> {
         let identity = Identity { issuer: issuer.into(), subject: subject.into() };
-        self.simulation.block_on(
-            self.access.log_in_proven(&ProvenUser { identity, name: name.into(), proof }, async { false }),
-        )
+        self.simulation.block_on(self.access.log_in_proven(
+            &ProvenUser { identity, name: name.into(), proof, groups: Default::default() },
+            async { false },
+        ))
     }
 
     fn arrive(&self, subject: &str, name: &str) -> Result<Caller> {

@@ -1,0 +1,93 @@
+//! Who can pull from a repository.
+
+use dockless_oci::RepositoryName;
+use serde::Serialize;
+
+use super::record::Role;
+use super::{Directory, namespace_of, require_owner};
+use crate::access::Access;
+use crate::caller::Caller;
+use crate::guard::Guard;
+use crate::policy::{ANONYMOUS, AUTHENTICATED, Action};
+
+/// The most readers that are listed.
+const READERS_MAX: usize = 200;
+
+/// How widely a repository can be pulled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Visibility {
+    /// By everybody who reaches the node.
+    Public,
+    /// By all users of the node, or all of its password file.
+    Internal,
+    /// By those who were granted it.
+    Private,
+}
+
+/// Somebody who can pull from a repository.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Reader {
+    /// A user, a robot, or a group of the identity provider.
+    pub name: String,
+    /// Why: `owner`, `member`, `group`, `robot` or `rule`.
+    pub by: &'static str,
+}
+
+/// Who can pull from a repository, besides administrators.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Audience {
+    /// How widely.
+    pub visibility: Visibility,
+    /// Whether the configuration makes it public, so that accounts cannot make it private.
+    pub by_configuration: bool,
+    /// The first 200 with a permission of their own. Only for a caller who manages the repository.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub readers: Option<Vec<Reader>>,
+}
+
+impl Access {
+    /// Who can pull from a repository, as far as the caller may know.
+    pub async fn audience(&self, caller: &Caller, repository: &RepositoryName) -> Audience {
+        let Some(guard) = &self.guard else {
+            return Audience { visibility: Visibility::Public, by_configuration: true, readers: None };
+        };
+        let (directory, name) = (guard.accounts.current().await, repository.as_str());
+        let by_configuration = guard.policy.allows(None, name, Action::Pull);
+        let for_users = if guard.passwords.is_some() { &guard.policy } else { &guard.account_policy };
+        let visibility = if by_configuration || directory.public.allows(name, Action::Pull) {
+            Visibility::Public
+        } else if for_users.allows(Some(AUTHENTICATED), name, Action::Pull) {
+            Visibility::Internal
+        } else {
+            Visibility::Private
+        };
+        let manages = require_owner(&directory, caller, namespace_of(name)).is_ok();
+        Audience { visibility, by_configuration, readers: manages.then(|| readers(guard, &directory, name)) }
+    }
+}
+
+fn readers(guard: &Guard, directory: &Directory, repository: &str) -> Vec<Reader> {
+    let (namespace, now_ms) = (namespace_of(repository), guard.accounts.now_ms());
+    let mut found = Vec::from_iter(directory.user(namespace).map(|_| (namespace.to_owned(), "owner")));
+    if let Some(organisation) = directory.organisations.get(namespace) {
+        let is_enabled = |name: &str| directory.account(name).is_none_or(|user| !user.disabled);
+        for (member, role) in organisation.members.iter().filter(|(member, _)| is_enabled(member)) {
+            found.push((member.clone(), if *role == Role::Owner { "owner" } else { "member" }));
+        }
+        let groups: std::collections::BTreeSet<_> = organisation.groups.values().flatten().collect();
+        found.extend(groups.into_iter().map(|group| (group.clone(), "group")));
+    }
+    for (id, token) in directory.tokens.iter().filter(|(_, token)| token.record.robot) {
+        let mut grants = token.record.grants.iter();
+        let pulls = grants.any(|grant| grant.repositories.matches(repository));
+        if pulls && directory.token(id, now_ms).is_some() {
+            found.push((token.record.user(), "robot"));
+        }
+    }
+    let named = guard.account_policy.users(repository, Action::Pull);
+    found.extend(
+        named.filter(|user| ![ANONYMOUS, AUTHENTICATED].contains(user)).map(|user| (user.to_owned(), "rule")),
+    );
+    found.into_iter().take(READERS_MAX).map(|(name, by)| Reader { name, by }).collect()
+}

@@ -1,0 +1,135 @@
+//! The conditions under which an OpenID Connect token is the password of a robot.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde_json::{Map, Value};
+
+use super::record::Workload;
+use super::{AccountError, Result};
+use crate::jwt;
+
+/// The most conditions of a robot, and the longest name or value in bytes.
+const CLAIMS_MAX: usize = 20;
+const CLAIM_BYTES_MAX: usize = 512;
+
+/// The claims that say whose workload it is. GitHub and GitLab issue tokens with all others to anybody.
+const OWNERS: [&str; 13] = [
+    "sub",
+    "repository",
+    "repository_id",
+    "repository_owner",
+    "repository_owner_id",
+    "workflow_ref",
+    "project_path",
+    "project_id",
+    "namespace_path",
+    "namespace_id",
+    "kubernetes.io.namespace",
+    "kubernetes.io.serviceaccount.uid",
+    "email",
+];
+
+impl fmt::Display for Workload {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "tokens of {} with", self.issuer)?;
+        self.claims.iter().try_for_each(|(name, value)| write!(formatter, " {name}={value}"))
+    }
+}
+
+impl Workload {
+    /// Reads conditions of the form `NAME=VALUE`.
+    pub fn parse<'a>(issuer: &str, conditions: impl Iterator<Item = &'a str>) -> Result<Self> {
+        let mut claims = BTreeMap::new();
+        for condition in conditions {
+            let pair = condition
+                .split_once('=')
+                .map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()));
+            if pair.is_none_or(|(name, value)| claims.insert(name, value).is_some()) {
+                let why = format!("{condition:?} is no new condition: write NAME=VALUE, once for each claim");
+                return Err(AccountError::Invalid(why));
+            }
+        }
+        Ok(Self { issuer: issuer.to_owned(), claims })
+    }
+
+    /// Refuses conditions that anybody could meet. `issuers` are the configured names.
+    pub(super) fn check(&self, issuers: &[String]) -> Result<()> {
+        let invalid = |why: String| Err(AccountError::Invalid(why));
+        if !issuers.contains(&self.issuer) {
+            let known = if issuers.is_empty() { "none".to_owned() } else { issuers.join(", ") };
+            return invalid(format!("`access.issuers` has no issuer {:?}; it has: {known}", self.issuer));
+        }
+        let fits = |text: &String| (1..=CLAIM_BYTES_MAX).contains(&text.len());
+        if self.claims.len() > CLAIMS_MAX
+            || !self.claims.iter().all(|(name, value)| fits(name) && fits(value))
+        {
+            return invalid(format!(
+                "a robot has at most {CLAIMS_MAX} claims, with names and values of 1 to {CLAIM_BYTES_MAX} bytes"
+            ));
+        }
+        if !self.claims.iter().any(|(name, value)| OWNERS.contains(&name.as_str()) && names_owner(value)) {
+            return invalid(format!(
+                "the claims must say whose workload it is, with no `*` in the name of the owner, such as \
+                 `repository=acme/*`; use one of: {}",
+                OWNERS.join(", ")
+            ));
+        }
+        Ok(())
+    }
+
+    /// The first condition that the claims of a token do not meet.
+    pub(crate) fn unmet(&self, claims: &Map<String, Value>) -> Option<&str> {
+        let is_met = |name: &str, pattern: &str| {
+            jwt::values(claims, name).is_some_and(|values| values.iter().any(|value| matches(pattern, value)))
+        };
+        self.claims.iter().find(|(name, pattern)| !is_met(name, pattern)).map(|(name, _)| name.as_str())
+    }
+}
+
+/// Whether a pattern spells out the owner. Anybody can register `acme-evil`, which `acme*` matches.
+fn names_owner(pattern: &str) -> bool {
+    let Some((start, _)) = pattern.split_once('*') else { return true };
+    let start = ["repo:", "project_path:"].iter().find_map(|kind| start.strip_prefix(kind)).unwrap_or(start);
+    start.find(['/', ':']).is_some_and(|end| end > 0)
+}
+
+/// `*` matches any text.
+fn matches(pattern: &str, value: &str) -> bool {
+    let Some((start, rest)) = pattern.split_once('*') else { return pattern == value };
+    let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let inner = value.strip_prefix(start).and_then(|value| value.strip_suffix(end));
+    inner
+        .and_then(|inner| middle.split('*').try_fold(inner, |left, part| Some(left.split_once(part)?.1)))
+        .is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_star_matches_any_text() {
+        for (pattern, value, expected) in [
+            ("acme/app", "acme/app", true),
+            ("acme/app", "acme/app2", false),
+            ("acme/*", "acme/a/b", true),
+            ("acme/*", "acme2/a", false),
+            ("a*a", "a", false),
+            ("repo:acme/*:ref:*/main", "repo:acme/x:ref:refs/heads/main", true),
+            ("repo:acme/*:ref:*/main", "repo:acme/x:pull_request/main", false),
+        ] {
+            assert_eq!(matches(pattern, value), expected, "{pattern} {value}");
+        }
+    }
+
+    #[test]
+    fn a_pattern_must_spell_out_the_owner() {
+        for pattern in ["acme", "acme/*", "repo:acme/*", "system:serviceaccount:ci:*"] {
+            assert!(names_owner(pattern), "{pattern}");
+        }
+        for pattern in ["*", "acme*", "*/app", "repo:*", "repo:acme*", "project_path:*"] {
+            assert!(!names_owner(pattern), "{pattern}");
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The public keys of an issuer (RFC 7517), fetched when they are needed.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use aws_lc_rs::signature::{
+    ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA384,
+    RSA_PKCS1_2048_8192_SHA512, RSA_PSS_2048_8192_SHA256, RsaPublicKeyComponents, UnparsedPublicKey,
+};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use dockless_runtime::Runtime;
+use serde::Deserialize;
+
+use super::{Header, IssuerKeys, IssuerSettings};
+use crate::openid::{answer, check_encrypted, client};
+use crate::secret_file::read_secret_file;
+
+/// How long keys are used without asking again, and so how late a withdrawn key is noticed.
+const FRESH_FOR: Duration = Duration::from_secs(5 * 60);
+
+/// How long keys stay in use while the issuer does not answer.
+const USABLE_FOR: Duration = Duration::from_secs(24 * 3600);
+
+/// The shortest time between two requests. Anybody can send a token that names an unknown key.
+const PAUSE_MIN: Duration = Duration::from_secs(5);
+
+#[derive(Deserialize)]
+struct KeySet {
+    keys: Vec<Key>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Key {
+    kty: String,
+    kid: Option<String>,
+    alg: Option<String>,
+    #[serde(rename = "use")]
+    purpose: Option<String>,
+    n: String,
+    e: String,
+    x: String,
+    y: String,
+}
+
+impl Key {
+    /// The algorithm must fit the key, so a token cannot choose `none` or an HMAC.
+    pub(super) fn verifies(&self, header: &Header, signed: &str, signature: &[u8]) -> bool {
+        let bytes = |text: &str| URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).unwrap_or_default();
+        let rsa = |parameters| {
+            // Some issuers write a leading zero.
+            let n = bytes(&self.n).into_iter().skip_while(|byte| *byte == 0).collect();
+            let key = RsaPublicKeyComponents::<Vec<u8>> { n, e: bytes(&self.e) };
+            key.verify(parameters, signed.as_bytes(), signature).is_ok()
+        };
+        let curve = |algorithm| {
+            let point = [vec![4], bytes(&self.x), bytes(&self.y)].concat();
+            UnparsedPublicKey::new(algorithm, point).verify(signed.as_bytes(), signature).is_ok()
+        };
+        let is_meant = (header.kid.is_none() || self.kid.is_none() || header.kid == self.kid)
+            && self.alg.as_ref().is_none_or(|alg| *alg == header.alg)
+            && self.purpose.as_deref().is_none_or(|purpose| purpose == "sig");
+        is_meant
+            && match (self.kty.as_str(), header.alg.as_str()) {
+                ("RSA", "RS256") => rsa(&RSA_PKCS1_2048_8192_SHA256),
+                ("RSA", "RS384") => rsa(&RSA_PKCS1_2048_8192_SHA384),
+                ("RSA", "RS512") => rsa(&RSA_PKCS1_2048_8192_SHA512),
+                ("RSA", "PS256") => rsa(&RSA_PSS_2048_8192_SHA256),
+                ("EC", "ES256") => curve(&ECDSA_P256_SHA256_FIXED),
+                ("EC", "ES384") => curve(&ECDSA_P384_SHA384_FIXED),
+                _ => false,
+            }
+    }
+}
+
+/// The keys of one issuer.
+pub(super) struct KeyCache {
+    runtime: Runtime,
+    http: reqwest::Client,
+    /// With the time at which they were fetched.
+    known: Mutex<Option<(Arc<[Key]>, Duration)>>,
+    /// When the last request ended. Held during a request, so that concurrent logins share it.
+    asked: tokio::sync::Mutex<Option<Duration>>,
+}
+
+impl KeyCache {
+    pub(super) fn new(runtime: &Runtime, settings: &IssuerSettings) -> Result<Self, String> {
+        match &settings.keys {
+            IssuerKeys::Discovered => check_encrypted(&settings.url)?,
+            IssuerKeys::Url(url) => check_encrypted(url)?,
+            IssuerKeys::File(path) => drop(read(runtime, path)?),
+        }
+        let http = client(settings.ca.as_deref())?;
+        Ok(Self {
+            runtime: runtime.clone(),
+            http,
+            known: Mutex::default(),
+            asked: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// The keys, fetched again if they are old or lack the key `id`; `None` if there are no usable ones.
+    pub(super) async fn current(&self, settings: &IssuerSettings, id: Option<&str>) -> Option<Arc<[Key]>> {
+        let has_id = |keys: &Arc<[Key]>| id.is_none() || keys.iter().any(|key| key.kid.as_deref() == id);
+        if let Some(keys) = self.younger_than(FRESH_FOR).filter(has_id) {
+            return Some(keys);
+        }
+        let clock = &self.runtime.clock;
+        let mut asked = self.asked.lock().await;
+        if asked.is_none_or(|at| at + PAUSE_MIN <= clock.monotonic()) {
+            // Also noted before, because a client that disconnects cancels the request.
+            *asked = Some(clock.monotonic());
+            match self.fetch(settings).await {
+                Ok(set) => {
+                    let fetched = (set.keys.into(), clock.monotonic());
+                    *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Some(fetched);
+                }
+                Err(cause) => {
+                    tracing::warn!(issuer = settings.name, cause, "cannot fetch the keys of an issuer")
+                }
+            }
+            *asked = Some(clock.monotonic());
+        }
+        self.younger_than(USABLE_FOR)
+    }
+
+    fn younger_than(&self, age: Duration) -> Option<Arc<[Key]>> {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        known.filter(|(_, at)| self.runtime.clock.monotonic() < *at + age).map(|(keys, _)| keys)
+    }
+
+    async fn fetch(&self, settings: &IssuerSettings) -> Result<KeySet, String> {
+        #[derive(Deserialize)]
+        struct Description {
+            jwks_uri: String,
+        }
+        let bearer = match &settings.bearer {
+            Some(bearer) => Some(bearer.current(&self.runtime).await),
+            None => None,
+        };
+        let get =
+            |url: &str| bearer.iter().fold(self.http.get(url), |request, token| request.bearer_auth(token));
+        let url = match &settings.keys {
+            IssuerKeys::File(path) => {
+                let (runtime, path) = (self.runtime.clone(), path.clone());
+                let keys = self.runtime.blocking("keys of an issuer", move || read(&runtime, &path)).await;
+                return keys.map_err(|lost| lost.to_string())?;
+            }
+            IssuerKeys::Url(url) => url.clone(),
+            IssuerKeys::Discovered => {
+                let url = format!("{}/.well-known/openid-configuration", settings.url.trim_end_matches('/'));
+                answer::<Description>(get(&url)).await?.jwks_uri
+            }
+        };
+        check_encrypted(&url)?;
+        answer(get(&url)).await
+    }
+}
+
+fn read(runtime: &Runtime, path: &std::path::Path) -> Result<KeySet, String> {
+    let name = path.display();
+    let text =
+        read_secret_file(&*runtime.disk, path).map_err(|error| format!("cannot read `{name}`: {error}"))?;
+    serde_json::from_str(&text).map_err(|error| format!("`{name}` is no JSON Web Key Set: {error}"))
+}
