@@ -227,6 +227,26 @@ impl View {
         Ok(rows::tagged_since(&*self.tables, repository, digest, tag)?)
     }
 
+    /// All tags of a repository, in no useful order, each with the time of [`View::tagged_since`] or 0.
+    ///
+    /// # Errors
+    /// See [`View`].
+    pub fn tag_times(&self, repository: &RepositoryName) -> Result<Vec<(u64, Tag)>, LedgerError> {
+        let (prefix, mut tags) = (key::of_repository(repository), Vec::new());
+        rows::each(
+            &*self.tables,
+            Table::Tagged,
+            &prefix,
+            key::after_prefix(&prefix).as_deref(),
+            &mut |row| {
+                let since_ms = if row.value.is_empty() { 0 } else { rows::decode_integer(&row.value)? };
+                tags.push((since_ms, key::tag(key::split_digest(&row.key[prefix.len()..])?.1)?));
+                Ok(ControlFlow::Continue(()))
+            },
+        )?;
+        Ok(tags)
+    }
+
     /// The first tags of a repository that point to a manifest.
     ///
     /// # Errors

@@ -30,7 +30,7 @@ impl AccountStore for LedgerAccounts {
             let last = page.len() < ROWS_AT_ONCE;
             rows.rows.extend(page);
             if last {
-                rows.rows.retain(|key, _| !WebhookCursor::is_key(key));
+                rows.rows.retain(|key, _| !WebhookCursor::is_key(key) && key != crate::scans::KEY_ROW);
                 return Ok(rows);
             }
         }

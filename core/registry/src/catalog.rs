@@ -10,6 +10,7 @@ use dockless_oci::RepositoryName;
 
 use crate::access::Caller;
 use crate::error::Error;
+use crate::name_cache;
 use crate::page::{PAGE_ITEMS_MAX, Page};
 use crate::registry::Registry;
 use crate::source::Principal;
@@ -49,7 +50,16 @@ impl Registry {
         if limit == 0 {
             return Ok(Page::default());
         }
-        let here = self.catalog_page((caller, terms), limit, last, NAMES_LOOKED_AT_MAX)?;
+        let view = self.local.view()?;
+        let here = if !terms.0.is_empty() && name_cache::REPOSITORIES.contains(&view.totals()?.repositories) {
+            let (cache, caller, terms) = (self.name_cache.clone(), caller.clone(), terms.clone());
+            let last = last.unwrap_or_default().to_owned();
+            let wanted = move |name: &RepositoryName| terms.are_in(name.as_str()) && caller.sees(name);
+            self.local.runtime.blocking("search", move || cache.search(&view, wanted, limit, &last)).await??
+        } else {
+            drop(view);
+            self.catalog_page((caller, terms), limit, last, NAMES_LOOKED_AT_MAX)?
+        };
         if self.mirror.is_empty() {
             return Ok(here);
         }

@@ -141,6 +141,7 @@ impl Registry {
                 let deleting = blobs.iter().map(|digest| self.delete_blob(repository, digest));
                 removed.blobs += count(join_all(deleting).await)?;
             } else {
+                self.pull_counts.forget(repository);
                 removed.complete = true;
                 break;
             }

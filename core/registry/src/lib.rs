@@ -26,12 +26,14 @@ mod local;
 mod maintenance;
 mod mirror;
 mod mount;
+mod name_cache;
 mod names;
 mod objects;
 mod page;
 mod policy;
 mod prefetch;
 mod pull;
+mod pull_counts;
 mod pulled_images;
 mod pulls;
 mod push;
@@ -40,6 +42,7 @@ mod readiness;
 mod referrers;
 mod registry;
 mod replica;
+pub mod scans;
 mod scrub;
 mod settings;
 mod signature_tag;
@@ -48,6 +51,7 @@ mod source;
 mod statistics;
 mod sweep;
 mod tag;
+mod tag_order;
 #[cfg(test)]
 mod tests;
 mod upload;
@@ -73,6 +77,7 @@ pub use names::{Freshness, Names};
 pub use page::{PAGE_ITEMS_MAX, Page};
 pub use policy::{Encryption, SignatureReport, TrustReport, Verdict};
 pub use prefetch::{ImagePattern, ImagePlan, PlannedBlob, Progress, Selection};
+pub use pull_counts::PullCount;
 pub use pulled_images::PulledImage;
 pub use pulls::{ClientInfo, Delivery, PULLS_MAX, Pull, PulledContent};
 pub use push::{PutDone, PutRequest, TAGS_PER_PUT_MAX};
@@ -82,7 +87,10 @@ pub use referrers::{REFERRERS_PAGE_BYTES_MAX, ReferrersPage};
 pub use registry::{Parts, Registry};
 pub use replica::copies::Lifetime;
 pub use scrub::ScrubStatus;
-pub use settings::{DecryptionRule, ImmutableTags, PolicyMode, PolicyRule, Quota, Settings};
+pub use settings::{
+    DecryptionRule, ImmutableTags, PolicyMode, PolicyRule, Quota, ScanException, ScanPolicy, ScanScope,
+    Settings,
+};
 pub use signature_tag::signature_subject;
 pub use source::{
     ArrivingFile, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus,

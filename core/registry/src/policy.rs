@@ -1,11 +1,14 @@
 //! The trust policy: which images a repository serves. Every pull of a manifest or blob passes through here.
 //!
 //! A manifest is served if it has a trusted signature, an index that lists it has one, it is an index with a signed
-//! entry, or it is an [attachment](attachments). A blob is served if such a manifest uses it.
+//! entry, or it is an [attachment](attachments). A blob is served if such a manifest uses it. A rule can also require
+//! [results of scans](scanned).
 
 mod attachments;
 mod evidence;
 mod report;
+mod runnable;
+mod scanned;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +18,7 @@ use dockless_runtime::Lru;
 use dockless_trust::signatures::{Checked, explain};
 
 use self::attachments::Layers;
+pub(crate) use self::attachments::{entries_of, is_attached};
 use self::evidence::Proof;
 pub use self::report::{Encryption, SignatureReport, TrustReport, Verdict};
 use crate::content::Manifest;
@@ -72,6 +76,9 @@ struct Decision {
     holds_until: Duration,
 }
 
+/// Why a rule is violated, if it is.
+type Reason = Option<Arc<str>>;
+
 type InRepository<T> = (RepositoryName, T);
 
 /// The results for the signatures in a manifest, and until when they hold.
@@ -86,6 +93,12 @@ pub(crate) struct PolicyCaches {
     parents: Lru<InRepository<Digest>, Digest>,
     /// Whether a blob is text.
     texts: Lru<Digest, bool>,
+    /// Whether a manifest can run.
+    runnable: Lru<InRepository<Digest>, bool>,
+    /// What the scans of a manifest violate, with the newest command of the ledger then, and until when it holds.
+    scanned: Lru<InRepository<Digest>, (Reason, u64, Duration)>,
+    /// What a list of vulnerabilities violates, and until when that holds.
+    tables: Lru<InRepository<Digest>, (Reason, Duration)>,
 }
 
 impl Default for PolicyCaches {
@@ -95,6 +108,9 @@ impl Default for PolicyCaches {
             verifications: Lru::with_cost(REMEMBERED_MAX, REMEMBERED_MAX as u64),
             parents: Lru::new(REMEMBERED_MAX),
             texts: Lru::new(REMEMBERED_MAX),
+            runnable: Lru::new(REMEMBERED_MAX),
+            scanned: Lru::new(REMEMBERED_MAX),
+            tables: Lru::new(REMEMBERED_MAX),
         }
     }
 }
@@ -128,7 +144,7 @@ impl Registry {
         digest: &Digest,
     ) -> Result<Option<Arc<str>>, Error> {
         let Some(rule) = self.rule_in_force(&context.repository) else { return Ok(None) };
-        let finding = self.decide(rule, context, digest, Wanted::of(reference)).await;
+        let finding = self.judge(rule, context, digest, Wanted::of(reference)).await;
         let name = || match reference {
             Reference::Tag(tag) => format!("{}:{tag}", context.repository),
             Reference::Digest(digest) => format!("{}@{digest}", context.repository),
@@ -143,10 +159,19 @@ impl Registry {
 
     /// Applies the trust policy to a blob. The errors are those of [`Registry::admit_manifest`].
     pub async fn admit_blob(&self, context: &RequestContext, digest: &Digest) -> Result<(), Error> {
-        let needs_signature = |rule: &&PolicyRule| rule.mode == PolicyMode::Enforce && !rule.trust.is_empty();
-        let Some(rule) = self.rule_in_force(&context.repository).filter(needs_signature) else {
+        let Some(rule) =
+            self.rule_in_force(&context.repository).filter(|rule| rule.mode == PolicyMode::Enforce)
+        else {
             return Ok(());
         };
+        if let Some(policy) = &rule.scans
+            && let Some(reason) = Box::pin(self.scan_violation_of_blob(policy, context, digest)).await?
+        {
+            return self.violated(rule, &format!("the image of the blob {digest}"), &reason).map(drop);
+        }
+        if rule.trust.is_empty() {
+            return Ok(());
+        }
         let Finding::Violation(reason) = &self.decide(rule, context, digest, Wanted::Blob).await?.finding
         else {
             return Ok(());
@@ -181,6 +206,25 @@ impl Registry {
         }
         tracing::warn!(%name, %reason, "an image does not meet the trust policy");
         Ok(Some(format!("{name} does not meet the trust policy for `{pattern}`: {reason}").into()))
+    }
+
+    /// The decision about a manifest by its signatures and encryption, and then by its scans.
+    async fn judge(
+        &self,
+        rule: &PolicyRule,
+        context: &RequestContext,
+        digest: &Digest,
+        wanted: Wanted,
+    ) -> Result<Arc<Decision>, Error> {
+        let decision = self.decide(rule, context, digest, wanted).await?;
+        let policy = rule.scans.as_ref().filter(|_| !matches!(decision.finding, Finding::Violation(_)));
+        let Some(policy) = policy else { return Ok(decision) };
+        Ok(match self.scan_violation(policy, context, digest).await? {
+            Some(reason) => {
+                Arc::new(Decision { finding: Finding::Violation(reason.to_string()), ..*decision })
+            }
+            None => decision,
+        })
     }
 
     /// The remembered decision if it still holds, or else a new one.

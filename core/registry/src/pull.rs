@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::names::Freshness;
 use crate::pulls::{ClientInfo, Delivery, PulledContent};
 use crate::registry::Registry;
-use crate::source::{RequestContext, UpstreamName};
+use crate::source::{Principal, RequestContext, UpstreamName};
 use crate::statistics::Content;
 
 impl Registry {
@@ -42,6 +42,10 @@ impl Registry {
         self.note_use(&context.repository, reference, &manifest.digest).await;
         if self.serves_clients {
             self.mirror.begin_pull(&context.repository, client.address, &manifest.digest);
+        }
+        // The node's own reads have no client.
+        if self.serves_clients && client != ClientInfo::default() && context.principal != Principal::Owner {
+            self.pull_counts.count(&context.repository, &manifest, self.local.runtime.clock.unix_ms());
         }
         let tag = if let Reference::Tag(tag) = reference { Some(tag.clone()) } else { None };
         let size = manifest.bytes.len() as u64;
@@ -218,6 +222,11 @@ impl Registry {
         bytes_max: usize,
     ) -> Result<Option<Bytes>, Error> {
         self.mirror.read_blob(context, digest, bytes_max).await
+    }
+
+    /// Like [`Registry::blob`], for work of the node itself: it is no pull, so the trust policy does not apply.
+    pub async fn open_blob(&self, context: &RequestContext, digest: &Digest) -> Result<BlobContent, Error> {
+        self.mirror.open_blob(context, digest).await
     }
 
     /// A blob that the repository has on this node, with its chain list, for the exchange of pieces with other nodes.

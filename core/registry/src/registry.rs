@@ -16,8 +16,10 @@ use crate::layers::Layers;
 use crate::local::LocalStorage;
 use crate::mirror::Mirror;
 use crate::mirror::report::{STATUS_MAX, SourceReport};
+use crate::name_cache::NameCache;
 use crate::names::{NameSync, Names};
 use crate::policy::PolicyCaches;
+use crate::pull_counts::{self, PullCounts};
 use crate::pulls::{Pull, Pulls};
 use crate::quota::{Quotas, SpaceCollector};
 use crate::scrub::{self, Scrubber};
@@ -25,6 +27,7 @@ use crate::settings::Settings;
 use crate::source::Source;
 use crate::statistics::{Statistics, TotalsCollector};
 use crate::sweep;
+use crate::tag_order::TagOrders;
 
 /// The number of promised blobs that are remembered: those of about a thousand pushes.
 const PROMISED_MAX: usize = 20_000;
@@ -60,6 +63,9 @@ pub struct Registry {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) mirror: Arc<Mirror>,
     pub(crate) pulls: Arc<Pulls>,
+    pub(crate) pull_counts: Arc<PullCounts>,
+    pub(crate) name_cache: Arc<NameCache>,
+    pub(crate) tag_orders: Arc<TagOrders>,
     pub(crate) gc: Arc<GarbageCollector>,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) scrubber: Arc<Scrubber>,
@@ -107,11 +113,16 @@ impl Registry {
         runtime
             .spawn("garbage collector", gc::run(Arc::downgrade(&gc), sources(), runtime.clone(), stopping()));
         runtime.spawn("scrub", scrub::run(Arc::downgrade(&scrubber), sources(), runtime.clone(), stopping()));
+        let pull_counts = Arc::new(PullCounts::new(&local.settings));
+        runtime.spawn("save pull counts", pull_counts::run(pull_counts.clone(), runtime.clone(), stopping()));
         let (promised, gathered) = (Arc::new(Lru::new(PROMISED_MAX)), Arc::new(Lru::new(GATHERED_MAX)));
         Self {
             local,
             mirror,
             pulls,
+            pull_counts,
+            name_cache: Arc::default(),
+            tag_orders: Arc::default(),
             gc,
             quotas,
             scrubber,
@@ -150,6 +161,7 @@ impl Registry {
     /// after the servers have stopped; it can be called again.
     pub async fn stop(&self) -> Result<(), Error> {
         self.local.begin_stop();
+        self.pull_counts.synchronize(&self.local.runtime).await;
         if let Err(error) = self.gc.uses.note_pulls().await {
             tracing::debug!(%error, "the latest pulls are not stored");
         }

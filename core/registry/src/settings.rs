@@ -11,6 +11,7 @@ use dockless_trust::signatures::Trust;
 
 use crate::access::Pattern;
 use crate::layers::IndexSettings;
+use crate::scans::Severity;
 
 /// Settings of a [`Registry`](crate::Registry). The limits of uploads are settings of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +35,8 @@ pub struct Settings {
     pub retention: Vec<Retention>,
     /// `trust.policy`: what images must meet to be served; the first matching rule applies.
     pub policy: Vec<PolicyRule>,
+    /// `scan`: which scans the images of which repositories get.
+    pub scans: Vec<ScanScope>,
     /// `trust.signature_api`: see [`Settings::announces_signature_api`].
     pub signature_api: bool,
     /// `storage.quotas`: the maximum size of repositories.
@@ -65,6 +68,7 @@ impl Default for Settings {
             scrub_every: Some(Duration::from_secs(30 * 24 * 3600)),
             retention: Vec::new(),
             policy: Vec::new(),
+            scans: Vec::new(),
             signature_api: false,
             quotas: Vec::new(),
             decryption: Vec::new(),
@@ -89,6 +93,12 @@ impl Settings {
     /// Whether clients are told to keep GPG signatures on this node. They then ignore their lookaside storage.
     pub fn announces_signature_api(&self) -> bool {
         self.signature_api || self.policy.iter().any(|rule| rule.trust.has_gpg_keys())
+    }
+
+    /// The names of the scans that the images of a repository get.
+    pub fn scans_of<'a>(&'a self, repository: &'a RepositoryName) -> impl Iterator<Item = &'a str> {
+        let scans = self.scans.iter().filter(|scan| scan.repositories.matches(repository.as_str()));
+        scans.map(|scan| scan.name.as_str())
     }
 
     /// Whether the repository can have immutable tags.
@@ -182,6 +192,43 @@ pub struct PolicyRule {
     pub trust: Trust,
     /// Whether all layers must be encrypted.
     pub require_encryption: bool,
+    /// What their scans must say.
+    pub scans: Option<ScanPolicy>,
+}
+
+/// A scan, and the repositories whose images get it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScanScope {
+    /// The name of the scan.
+    pub name: String,
+    /// The pattern for repositories.
+    pub repositories: Pattern,
+}
+
+/// What the scans of an image must say.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScanPolicy {
+    /// Whether every scan must have passed.
+    pub require_passed: bool,
+    /// The lowest severity that is refused.
+    pub refuse_severity: Option<Severity>,
+    /// Whether vulnerabilities without a fixed version are accepted.
+    pub ignore_unfixed: bool,
+    /// Vulnerabilities that are accepted.
+    pub exceptions: Vec<ScanException>,
+    /// Whether an image is served while no scan of it has completed.
+    pub serve_unscanned: bool,
+}
+
+/// A vulnerability that is accepted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScanException {
+    /// Such as `CVE-2024-3094`.
+    pub id: String,
+    /// Only in this package.
+    pub package: Option<String>,
+    /// When the exception ends, in milliseconds since 1970.
+    pub until_ms: Option<u64>,
 }
 
 /// Keys, and the repositories for which they are used.

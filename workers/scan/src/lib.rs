@@ -1,21 +1,22 @@
-//! Runs programs over pushed images, and stores what they say as referrers of the images.
+//! Runs programs over images, and stores what they say as referrers of the images.
+//!
+//! The ledger's events tell what was pushed or requested. Between them, a sweep visits all manifests, for images that
+//! lack a result or whose result is old.
 
-use std::collections::BTreeMap;
-use std::io::{self, Read as _};
+mod layout;
+mod program;
+mod report;
+
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use dockless_meta::LedgerError;
 use dockless_meta::event::Event;
-use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, media_type};
-use dockless_registry::access::{Caller, Pattern};
-use dockless_registry::{Error, LayoutFile, PutRequest, Registry, RequestContext};
-use dockless_runtime::disk::{OpenMode, create_dir_durable, remove_tree, write_all_at};
-use dockless_runtime::{Runtime, timeout};
-use serde_json::json;
+use dockless_oci::{Descriptor, Digest, Reference, RepositoryName};
+use dockless_registry::access::Pattern;
+use dockless_registry::scans::{ImageScans, NewResult, REQUEST_TYPE, RESULT_TYPE, ScanState};
+use dockless_registry::{Error, Manifest, Registry, RequestContext};
+use dockless_runtime::{Lru, Runtime};
 
 /// How often new pushes are looked for. It costs microseconds.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -23,268 +24,325 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Events that are read at once.
 const EVENTS_MAX: usize = 1_000;
 
-/// The longest result that is stored. Reports about large images have some hundred KiB.
-const RESULT_BYTES_MAX: u64 = 4 << 20;
+/// Manifests that a sweep visits, or repositories that it skips, before it looks for pushes again.
+const SWEPT_AT_ONCE: usize = 100;
 
-/// The results of one image that are looked through for one of the same scan.
-const RESULTS_MAX: usize = 1_000;
+/// The longest pause between two sweeps.
+const SWEEP_EVERY_MAX: Duration = Duration::from_secs(15 * 60);
 
-/// The type of results.
-const RESULT: &str = "application/vnd.dockless.scan.v1";
+/// When a scan that ended with an error runs again.
+const RETRY_AFTER: Duration = Duration::from_secs(3600);
 
-/// The annotations of a result: the name of the scan, and whether the program succeeded.
-const NAME: &str = "vnd.dockless.scan.name";
-const OUTCOME: &str = "vnd.dockless.scan.outcome";
+/// The images that are looked at when one of their blobs arrives late.
+const USERS_MAX: usize = 100;
 
-/// A program that runs after each push.
+/// How the problem of an incomplete image begins.
+const UNREADABLE: &str = "the image cannot be read";
+
+/// A program that examines images.
 #[derive(Clone, Debug)]
 pub struct Scan {
-    /// Each image is scanned once for each name.
+    /// By which its results are known.
     pub name: String,
     /// The repositories whose images are scanned.
     pub repositories: Pattern,
     /// The program with its arguments, in which `{directory}` stands for the OCI layout of the image.
     pub command: Vec<String>,
+    /// The exit code that rejects an image. Without one, the output tells a rejection from an error.
+    pub failure_code: Option<u8>,
     /// How long the program may take.
     pub time_max: Duration,
+    /// The age at which a result is replaced.
+    pub every: Option<Duration>,
 }
 
 /// Runs scans one after another.
 pub struct Scanner {
-    /// Clock, tasks and disk.
-    pub runtime: Runtime,
-    /// Has the images, and stores the results.
-    pub registry: Registry,
-    /// The scans.
-    pub scans: Vec<Scan>,
-    /// For the files of the image that is being scanned.
-    pub directory: PathBuf,
+    runtime: Runtime,
+    registry: Registry,
+    scans: Vec<Scan>,
+    directory: PathBuf,
+    /// The results that this scanner stored. Another one with its seal is an old one that somebody pushed again.
+    stored: Lru<Digest, ()>,
+}
+
+/// Why an image is looked at.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// It may lack a result, or have an old one.
+    Routine,
+    /// One of its blobs arrived, whose absence may have caused an error.
+    Completed,
+    /// Its results are in doubt.
+    Replayed,
+}
+
+/// How far a sweep has come.
+#[derive(Default)]
+struct Sweep {
+    /// The last repository that is done.
+    done: Option<RepositoryName>,
+    /// The last visited manifest, and its repository.
+    at: Option<(RepositoryName, Digest)>,
 }
 
 impl Scanner {
+    /// `directory` is for the files of the image that is being scanned.
+    #[must_use]
+    pub fn new(runtime: Runtime, registry: Registry, scans: Vec<Scan>, directory: PathBuf) -> Self {
+        Self { runtime, registry, scans, directory, stored: Lru::default() }
+    }
+
     /// Scans while this node `is_active`, which in a cluster is one node at a time. Ends with the registry.
     pub async fn run(self, is_active: impl Fn() -> bool, is_in_cluster: impl Fn() -> bool) {
-        // Pushes from before the start are in the journal, too. Those with a result are skipped.
-        let mut after = 0;
+        let shortest = self.scans.iter().filter_map(|scan| scan.every).min();
+        let pause = shortest.map_or(SWEEP_EVERY_MAX, |every| (every / 10).min(SWEEP_EVERY_MAX));
+        let clock = &self.runtime.clock;
+        let (mut seen, mut sweep, mut sweep_at) = (None, Sweep::default(), Duration::ZERO);
         loop {
-            if is_active() {
-                match self.look(after).await {
-                    Ok(seen) => after = seen,
-                    // A cluster may find a majority again.
-                    Err(Error::Unavailable(_)) if !is_in_cluster() => return,
-                    Err(error) => tracing::warn!(%error, "pushed images cannot be scanned"),
+            if !is_active() {
+                // The first sweep finds what happened meanwhile.
+                (seen, sweep, sweep_at) = (None, Sweep::default(), Duration::ZERO);
+                clock.sleep(LOOK_EVERY).await;
+                continue;
+            }
+            let round = async {
+                let is_complete = self.follow(&mut seen).await?;
+                if !is_complete {
+                    (sweep, sweep_at) = (Sweep::default(), Duration::ZERO);
+                }
+                if sweep_at <= clock.monotonic() && !self.sweep(&mut sweep).await? {
+                    (sweep, sweep_at) = (Sweep::default(), clock.monotonic() + pause);
+                }
+                Ok(())
+            };
+            let result: Result<(), Error> = Box::pin(round).await;
+            match result {
+                Ok(()) if sweep_at <= clock.monotonic() => clock.sleep(Duration::from_millis(1)).await,
+                Ok(()) => clock.sleep(LOOK_EVERY).await,
+                // A cluster may find a majority again.
+                Err(Error::Unavailable(_)) if !is_in_cluster() => return,
+                Err(error) => {
+                    tracing::warn!(%error, "images cannot be scanned");
+                    clock.sleep(LOOK_EVERY).await;
                 }
             }
-            self.runtime.clock.sleep(LOOK_EVERY).await;
         }
     }
 
-    /// Scans what was pushed after a command; returns the last command that it has seen.
-    async fn look(&self, after: u64) -> Result<u64, Error> {
+    /// Handles the events after the command `seen`; returns false if some were missed.
+    async fn follow(&self, seen: &mut Option<u64>) -> Result<bool, Error> {
         let view = self.registry.snapshot()?;
-        let events = match view.events(after, EVENTS_MAX) {
-            Ok(events) => events,
-            Err(LedgerError::Trimmed { first }) => return Ok(first.saturating_sub(1)),
-            Err(error) => return Err(error.into()),
+        let events = match seen.filter(|seen| *seen <= view.index()).map(|seen| view.events(seen, EVENTS_MAX))
+        {
+            None | Some(Err(LedgerError::Trimmed { .. })) => {
+                *seen = Some(view.index());
+                return Ok(false);
+            }
+            Some(events) => events?,
         };
-        let seen = events.last().map_or(view.index(), |(index, _)| *index);
+        *seen = Some(events.last().map_or(view.index(), |(index, _)| *index));
         drop(view);
         for (_, event) in events {
-            if let Event::ManifestPut { repository, digest, subject: None, .. } = event {
-                self.scan_all(&repository, &digest).await;
+            match event {
+                Event::ManifestPut { repository, digest, subject, created, .. }
+                    if self.covers(&repository) =>
+                {
+                    self.visit(&repository, &digest, Cause::Routine).await;
+                    if let Some(subject) = subject.filter(|_| created && self.stored.get(&digest).is_none()) {
+                        self.on_referrer(&repository, &subject, &digest).await?;
+                    }
+                }
+                Event::ManifestDeleted { repository, subject: Some(subject), .. }
+                    if self.holds(&repository, &subject)? =>
+                {
+                    self.visit(&repository, &subject, Cause::Routine).await;
+                }
+                Event::BlobLinked { repository, digest, .. } if self.covers(&repository) => {
+                    let users = self.registry.snapshot()?.referencing(&repository, &digest, USERS_MAX)?;
+                    for user in users {
+                        self.visit(&repository, &user, Cause::Completed).await;
+                    }
+                }
+                _ => {}
             }
         }
-        Ok(seen)
+        Ok(true)
     }
 
-    async fn scan_all(&self, repository: &RepositoryName, digest: &Digest) {
-        for scan in self.scans.iter().filter(|scan| scan.repositories.matches(repository.as_str())) {
-            match self.scan(scan, repository, digest).await {
-                Ok(None) => {}
-                Ok(Some(outcome)) => {
-                    tracing::info!(%repository, %digest, scan = scan.name, outcome, "scanned an image");
-                }
-                // It was deleted meanwhile.
-                Err(Error::ManifestUnknown) => {}
-                Err(error) => {
-                    tracing::warn!(%repository, %digest, scan = scan.name, %error, "an image was not scanned");
-                }
-            }
-        }
-    }
-
-    /// Scans an image unless it has a result; returns the outcome.
-    async fn scan(
+    /// Handles a new referrer that may be a request or a result.
+    async fn on_referrer(
         &self,
-        scan: &Scan,
         repository: &RepositoryName,
-        digest: &Digest,
-    ) -> Result<Option<&'static str>, Error> {
-        if self.is_scanned(scan, repository, digest)? {
-            return Ok(None);
-        }
-        let context = RequestContext::by_owner(repository);
-        let manifest = self.registry.manifest(&context, &Reference::Digest(digest.clone())).await?;
-        let size = manifest.bytes.len() as u64;
-        let subject = Descriptor::new(manifest.media_type.clone(), digest.clone(), size);
-        let files = self.registry.layout(&context, manifest).await?;
-        self.clear().await?;
-        let written = self.write(&context, files).await;
-        let ran = match written {
-            Ok(()) => self.run_program(scan, repository, digest).await,
-            Err(error) => Err(error),
-        };
-        self.clear().await?;
-        let (outcome, result) = ran?;
-        self.store(scan, repository, subject, outcome, result).await?;
-        Ok(Some(outcome))
-    }
-
-    fn is_scanned(&self, scan: &Scan, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
-        let results = self.registry.snapshot()?.referrers(repository, digest, None, RESULTS_MAX)?;
-        Ok(results.iter().any(|result| {
-            let name = result.annotations.as_ref().and_then(|annotations| annotations.get(NAME));
-            result.artifact_type.as_deref() == Some(RESULT) && name == Some(&scan.name)
-        }))
-    }
-
-    async fn clear(&self) -> Result<(), Error> {
-        let (disk, directory) = (self.runtime.disk.clone(), self.directory.clone());
-        let work = move || match remove_tree(&*disk, &directory) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        };
-        self.runtime.blocking("remove a scanned image", work).await?.map_err(failed)
-    }
-
-    /// Writes the files of an image.
-    async fn write(
-        &self,
-        context: &RequestContext,
-        files: BTreeMap<String, LayoutFile>,
+        image: &Digest,
+        referrer: &Digest,
     ) -> Result<(), Error> {
-        for (path, file) in files {
-            let (disk, path) = (self.runtime.disk.clone(), self.directory.join(path));
-            let open = move || {
-                create_dir_durable(&*disk, path.parent().unwrap_or(&path))?;
-                disk.open(&path, OpenMode::CreateNewPrivate)
-            };
-            let open = self.runtime.blocking("write an image for a scan", open).await?.map_err(failed)?;
-            let mut at = 0;
-            let content = match file {
-                LayoutFile::Memory(bytes) => {
-                    self.append(&open, bytes, &mut at).await?;
-                    continue;
-                }
-                LayoutFile::Blob(digest, _) => self.registry.blob(context, &digest).await?,
-            };
-            while at < content.size {
-                let bytes = content.read(at).await?;
-                self.append(&open, bytes, &mut at).await?;
+        let facts = self.registry.snapshot()?.facts(repository, referrer)?.unwrap_or_default();
+        let is_sealed = |scans: ImageScans| {
+            scans.results.iter().any(|(digest, _)| digest == referrer) || scans.tagged.contains(referrer)
+        };
+        match facts.artifact_type.as_deref() {
+            Some(REQUEST_TYPE) => {
+                self.visit(repository, image, Cause::Routine).await;
             }
+            Some(RESULT_TYPE) if self.registry.image_scans(repository, image).is_ok_and(is_sealed) => {
+                self.visit(repository, image, Cause::Replayed).await;
+            }
+            _ => {}
         }
         Ok(())
     }
 
-    async fn append(
-        &self,
-        file: &Arc<dyn dockless_runtime::DiskFile>,
-        bytes: Bytes,
-        at: &mut u64,
-    ) -> Result<(), Error> {
-        let (file, offset) = (file.clone(), *at);
-        *at += bytes.len() as u64;
-        let work = move || write_all_at(&*file, &bytes, offset);
-        self.runtime.blocking("write an image for a scan", work).await?.map_err(failed)
+    /// Continues a sweep until a program has run; returns whether manifests are left.
+    async fn sweep(&self, sweep: &mut Sweep) -> Result<bool, Error> {
+        for _ in 0..SWEPT_AT_ONCE {
+            let view = self.registry.snapshot()?;
+            let (repository, after) = match sweep.at.take() {
+                Some((repository, digest)) => (repository, Some(digest)),
+                None => match view.repositories(sweep.done.as_ref().map(RepositoryName::as_str), 1)?.pop() {
+                    Some(repository) => (repository, None),
+                    None => return Ok(false),
+                },
+            };
+            let next =
+                view.manifests(&repository, after.as_ref(), 1)?.pop().filter(|_| self.covers(&repository));
+            let Some(digest) = next else {
+                sweep.done = Some(repository);
+                continue;
+            };
+            let facts = view.facts(&repository, &digest)?.unwrap_or_default();
+            drop(view);
+            // A request may be for an image that only a source has.
+            let requested = facts.subject.filter(|_| facts.artifact_type.as_deref() == Some(REQUEST_TYPE));
+            let mut has_run = false;
+            for image in requested.iter().chain([&digest]) {
+                has_run |= self.visit(&repository, image, Cause::Routine).await;
+            }
+            sweep.at = Some((repository, digest));
+            if has_run {
+                break;
+            }
+        }
+        Ok(true)
     }
 
-    /// Runs the program; returns the outcome and its standard output.
-    async fn run_program(
+    fn scans_of<'a>(&'a self, repository: &'a RepositoryName) -> impl Iterator<Item = &'a Scan> {
+        // Of several with the same name, the first applies.
+        let mut names = std::collections::HashSet::new();
+        self.scans
+            .iter()
+            .filter(move |scan| scan.repositories.matches(repository.as_str()) && names.insert(&scan.name))
+    }
+
+    fn covers(&self, repository: &RepositoryName) -> bool {
+        self.scans_of(repository).next().is_some()
+    }
+
+    fn holds(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+        Ok(self.covers(repository) && self.registry.snapshot()?.manifest_head(repository, digest)?.is_some())
+    }
+
+    /// Runs the scans of a manifest that are due; returns whether it tried one. The next sweep repeats what fails.
+    async fn visit(&self, repository: &RepositoryName, digest: &Digest, cause: Cause) -> bool {
+        match Box::pin(self.update(repository, digest, cause)).await {
+            Ok(has_run) => has_run,
+            // It was deleted meanwhile.
+            Err(Error::ManifestUnknown) => false,
+            Err(error) => {
+                tracing::warn!(%repository, %digest, %error, "an image was not scanned");
+                true
+            }
+        }
+    }
+
+    async fn update(
         &self,
-        scan: &Scan,
         repository: &RepositoryName,
         digest: &Digest,
-    ) -> Result<(&'static str, Vec<u8>), Error> {
-        let directory = self.directory.to_string_lossy().into_owned();
-        let mut words = scan.command.iter().map(|word| word.replace("{directory}", &directory));
-        let program = words.next().unwrap_or_default();
-        let mut command = Command::new(&program);
-        command.args(words).current_dir(&self.directory).env("DOCKLESS_SCAN_DIRECTORY", &directory);
-        command
-            .env("DOCKLESS_SCAN_REPOSITORY", repository.as_str())
-            .env("DOCKLESS_SCAN_DIGEST", digest.as_str());
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = match command.spawn() {
-            Ok(child) => child,
-            Err(error) => return Err(Error::Internal(format!("{program} cannot be run: {error}"))),
-        };
-        let output = child.stdout.take();
-        let mut running = Running(child);
-        let read = move || {
-            let mut result = Vec::new();
-            if let Some(mut output) = output {
-                output.by_ref().take(RESULT_BYTES_MAX).read_to_end(&mut result)?;
-                // The program could not end while nobody reads the rest.
-                io::copy(&mut output, &mut io::sink())?;
+        cause: Cause,
+    ) -> Result<bool, Error> {
+        let before = self.registry.image_scans(repository, digest)?;
+        let due: Vec<_> =
+            self.scans_of(repository).filter(|scan| self.is_due(scan, &before, cause)).collect();
+        // Looking up a manifest that was evicted would fetch it again.
+        if due.is_empty() || (before.requests.is_empty() && !self.holds(repository, digest)?) {
+            return Ok(false);
+        }
+        let context = RequestContext::by_owner(repository);
+        let (manifest, _) = self.registry.look_up(&context, &Reference::Digest(digest.clone())).await?;
+        let is_runnable = self.registry.is_runnable(&context, &manifest).await;
+        if is_runnable {
+            let scanned = self.scan(&context, manifest, &due).await;
+            layout::clear(&self.runtime, &self.directory).await?;
+            scanned?;
+        }
+        let after = self.registry.image_scans(repository, digest)?;
+        for old in superseded(&after).chain(&before.requests) {
+            match self.registry.delete_manifest(repository, old).await {
+                Ok(()) | Err(Error::ManifestUnknown | Error::TagImmutable) => {}
+                Err(error) => return Err(error),
             }
-            Ok::<_, io::Error>(result)
-        };
-        let limit = scan.time_max;
-        let read = timeout(&*self.runtime.clock, limit, self.runtime.blocking("read a result", read)).await;
-        let Ok(result) = read else {
-            return Ok(("timeout", format!("{program} did not end within {limit:?}").into_bytes()));
-        };
-        let result = result?.map_err(failed)?;
-        let ended = move || running.0.wait();
-        let status = self.runtime.blocking("end of a scan", ended).await?.map_err(failed)?;
-        Ok((if status.success() { "passed" } else { "failed" }, result))
+        }
+        Ok(is_runnable)
     }
 
-    /// Adds a result to the image.
-    async fn store(
-        &self,
-        scan: &Scan,
-        repository: &RepositoryName,
-        subject: Descriptor,
-        outcome: &str,
-        result: Vec<u8>,
-    ) -> Result<(), Error> {
-        let caller = Caller::administrator();
-        let size = result.len() as u64;
-        let empty = self.registry.store_blob(&caller, repository, Bytes::from_static(b"{}")).await?;
-        let result = self.registry.store_blob(&caller, repository, result.into()).await?;
-        let manifest = json!({
-            "schemaVersion": 2,
-            "mediaType": media_type::OCI_MANIFEST,
-            "artifactType": RESULT,
-            "config": Descriptor::new(media_type::OCI_EMPTY, empty, 2),
-            "layers": [Descriptor::new("text/plain", result, size)],
-            "subject": subject,
-            "annotations": { NAME: scan.name, OUTCOME: outcome },
-        });
-        let bytes = Bytes::from(manifest.to_string());
-        let request = PutRequest {
-            reference: Reference::Digest(Digest::sha256(&bytes)),
-            tags: Vec::new(),
-            content_type: Some(media_type::OCI_MANIFEST.to_owned()),
-            bytes,
-            if_match: None,
-        };
-        self.registry.put_manifest(&RequestContext::by_owner(repository), request).await.map(drop)
+    fn is_due(&self, scan: &Scan, known: &ImageScans, cause: Cause) -> bool {
+        let Some(latest) = known.latest(&scan.name) else { return true };
+        let age = Duration::from_millis(self.runtime.clock.unix_ms().saturating_sub(latest.at_ms));
+        cause == Cause::Replayed
+            || !known.requests.is_empty()
+            || scan.every.is_some_and(|every| age >= every)
+            || (latest.outcome == ScanState::Error && age >= RETRY_AFTER)
+            || (cause == Cause::Completed
+                && latest.problem.as_ref().is_some_and(|why| why.starts_with(UNREADABLE)))
+    }
+
+    /// Runs programs over an image, and stores their results.
+    async fn scan(&self, context: &RequestContext, manifest: Manifest, scans: &[&Scan]) -> Result<(), Error> {
+        let (repository, size) = (&context.repository, manifest.bytes.len() as u64);
+        let image = Descriptor::new(manifest.media_type.clone(), manifest.digest.clone(), size);
+        for scan in scans {
+            // Each program gets its own copy, which it may change.
+            let written =
+                layout::write(&self.runtime, &self.registry, context, manifest.clone(), &self.directory);
+            let result = match written.await {
+                Ok(()) => program::run(&self.runtime, scan, &self.directory, repository, &image.digest).await,
+                Err(error) => unexamined(format!("{UNREADABLE}: {error}")),
+            };
+            let (digest, outcome) = (&image.digest, result.outcome.as_str());
+            match &result.problem {
+                Some(problem) => {
+                    tracing::warn!(%repository, %digest, scan = scan.name, problem, "a scanner failed")
+                }
+                None => tracing::info!(%repository, %digest, scan = scan.name, outcome, "scanned an image"),
+            }
+            // A result would bring back a repository that was deleted meanwhile.
+            if !self.registry.snapshot()?.repository_exists(repository)? {
+                return Err(Error::ManifestUnknown);
+            }
+            let stored = self.registry.store_scan(repository, &image, &scan.name, result).await;
+            // Also after an error: a swarm keeps a result of which too few members have confirmed a copy.
+            let results = self.registry.image_scans(repository, digest)?.results;
+            if let Some((newest, _)) = results.into_iter().find(|(_, result)| result.name == scan.name) {
+                self.stored.insert(newest, ());
+            }
+            stored?;
+        }
+        Ok(())
     }
 }
 
-fn failed(error: io::Error) -> Error {
-    Error::Internal(format!("a scan: {error}"))
+/// The results that no longer count.
+fn superseded(scans: &ImageScans) -> impl Iterator<Item = &Digest> {
+    let old = scans.results.iter().filter(|(_, result)| {
+        let counting = [scans.latest(&result.name), scans.completed(&result.name)];
+        !counting.into_iter().flatten().any(|one| std::ptr::eq(one, result))
+    });
+    old.map(|(digest, _)| digest).chain(&scans.tagged)
 }
 
-/// Killed when dropped: nobody waits for the program any more.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // An error means that it ended by itself.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// The result for an image that no program examined.
+fn unexamined(problem: String) -> NewResult {
+    let (output, log) = Default::default();
+    NewResult { outcome: ScanState::Error, problem: Some(problem), output, log, vulnerabilities: None }
 }

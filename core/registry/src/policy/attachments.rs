@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Descriptor, Digest, media_type};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -22,7 +23,7 @@ const STATEMENTS: [&str; 3] = [
 ];
 
 /// The most bytes that are read to see that an attachment is text. Large SBOMs have some 50 MB.
-const TEXT_BYTES_MAX: u64 = 256 << 20;
+pub(super) const TEXT_BYTES_MAX: u64 = 256 << 20;
 
 /// The tags of a manifest that are read. An attachment has one.
 const TAGS_MAX: usize = 8;
@@ -30,19 +31,21 @@ const TAGS_MAX: usize = 8;
 /// The members of a manifest that the policy reads.
 #[derive(Default, Deserialize)]
 pub(super) struct Layers {
-    config: Option<Config>,
+    pub(super) config: Option<Config>,
     layers: Option<Vec<Descriptor>>,
     manifests: Option<Vec<Descriptor>>,
     subject: Option<IgnoredAny>,
     #[serde(flatten)]
     others: BTreeMap<String, IgnoredAny>,
     #[serde(skip)]
-    is_unreadable: bool,
+    pub(super) is_unreadable: bool,
 }
 
 #[derive(Deserialize)]
-struct Config {
-    digest: Digest,
+pub(super) struct Config {
+    pub(super) digest: Digest,
+    #[serde(rename = "mediaType")]
+    pub(super) media_type: Option<String>,
     #[serde(flatten)]
     others: BTreeMap<String, IgnoredAny>,
 }
@@ -57,7 +60,7 @@ impl Layers {
                     .config
                     .iter()
                     .flat_map(|config| config.others.keys())
-                    .any(|name| is_any(name, &["DIGEST"]))
+                    .any(|name| is_any(name, &["DIGEST", "MEDIATYPE"]))
         };
         let parts = serde_json::from_slice(&manifest.bytes).ok().filter(is_unambiguous);
         parts.unwrap_or(Self { is_unreadable: true, ..Self::default() })
@@ -85,6 +88,20 @@ impl Layers {
             plain.digest
         ))
     }
+}
+
+/// The manifests that an index lists, as the ledger reads them.
+pub(crate) fn entries_of(index: &Manifest) -> Vec<Digest> {
+    let parsed = ParsedManifest::parse(&index.bytes, Some(&index.media_type));
+    let references = parsed.into_iter().flat_map(|parsed| parsed.facts.references);
+    references.filter(|one| one.kind == ReferenceKind::Manifest).map(|one| one.digest).collect()
+}
+
+/// Whether a manifest says that it belongs to another one. Only for statistics: it may be an image all the same.
+pub(crate) fn is_attached(manifest: &Manifest) -> bool {
+    let parts = Layers::of(manifest);
+    parts.subject.is_some()
+        || parts.layers().iter().any(|layer| STATEMENTS.contains(&layer.media_type.as_str()))
 }
 
 fn is_manifest(entry: &Descriptor) -> bool {
@@ -133,7 +150,7 @@ impl Registry {
         Ok(true)
     }
 
-    async fn is_text(
+    pub(super) async fn is_text(
         &self,
         context: &RequestContext,
         digest: &Digest,

@@ -85,8 +85,7 @@ impl Registry {
         let (verdict, reason) = match rule {
             None => (Verdict::Unchecked, None),
             Some(rule) => {
-                match self.decide(rule, context, digest, Wanted::Digest).await.map(|one| one.finding.clone())
-                {
+                match self.judge(rule, context, digest, Wanted::Digest).await.map(|one| one.finding.clone()) {
                     Ok(Finding::Exempt) => (Verdict::Allowed, None),
                     Ok(Finding::Signed(proof)) => {
                         images.extend((proof.image != *digest).then_some(proof.image));

@@ -1,0 +1,78 @@
+//! The names of all repositories in memory, for searches in a large registry. Names that are newer are read from the
+//! ledger's events.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use dockless_meta::{Event, LedgerError, View};
+use dockless_oci::RepositoryName;
+
+use crate::error::Error;
+use crate::page::{Page, scan};
+use crate::tag_order::EVENTS_MAX;
+
+/// The numbers of repositories for which it is used. Fewer are read within milliseconds; the most take some 60 MB.
+pub(crate) const REPOSITORIES: std::ops::RangeInclusive<u64> = 1_000..=1_000_000;
+
+/// The names in byte order, with the number of the newest command that they reflect.
+#[derive(Default)]
+pub(crate) struct NameCache(Mutex<Option<(u64, Arc<[RepositoryName]>)>>);
+
+impl NameCache {
+    /// One page of at most `limit` repositories with a manifest that are `wanted`, after `last`. Blocks.
+    pub(crate) fn search(
+        &self,
+        view: &View,
+        wanted: impl Fn(&RepositoryName) -> bool,
+        limit: usize,
+        last: &str,
+    ) -> Result<Page<RepositoryName>, Error> {
+        let (known, newer) = self.names(view)?;
+        let mut found = BTreeSet::new();
+        for names in [&known[..], &newer[..]] {
+            let (rest, enough) =
+                (&names[names.partition_point(|name| name.as_str() <= last)..], found.len() + limit + 1);
+            for name in rest.iter().filter(|name| wanted(name)) {
+                if view.usage(name)?.manifests > 0 && found.insert(name) && found.len() == enough {
+                    break;
+                }
+            }
+        }
+        let items: Vec<RepositoryName> = found.iter().take(limit).map(|name| (*name).clone()).collect();
+        let next = items.last().filter(|_| found.len() > limit).map(RepositoryName::to_string);
+        Ok(Page { items, next })
+    }
+
+    /// Two sorted lists that together have all names, and may have deleted ones.
+    fn names(&self, view: &View) -> Result<(Arc<[RepositoryName]>, Vec<RepositoryName>), Error> {
+        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some((index, known)) = kept
+            && let Some(newer) = pushed_since(view, index)?
+        {
+            return Ok((known, newer.into_iter().collect()));
+        }
+        let all = scan(|after, limit| view.repositories(after.map(RepositoryName::as_str), limit));
+        let all: Arc<[RepositoryName]> = all.collect::<Result<Vec<_>, _>>()?.into();
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((view.index(), all.clone()));
+        Ok((all, Vec::new()))
+    }
+}
+
+/// The repositories that got a manifest after a command; `None` if that is not known, or would take long.
+fn pushed_since(view: &View, mut after: u64) -> Result<Option<BTreeSet<RepositoryName>>, Error> {
+    let (mut names, mut seen) = (BTreeSet::new(), 0);
+    while seen <= EVENTS_MAX && after <= view.index() {
+        let events = match view.events(after, EVENTS_MAX) {
+            Err(LedgerError::Trimmed { .. }) => return Ok(None),
+            events => events?,
+        };
+        let Some((last, _)) = events.last() else { return Ok(Some(names)) };
+        (after, seen) = (*last, seen + events.len());
+        for (_, event) in events {
+            if let Event::ManifestPut { repository, .. } = event {
+                names.insert(repository);
+            }
+        }
+    }
+    Ok(None)
+}

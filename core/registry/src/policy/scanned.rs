@@ -1,0 +1,151 @@
+//! The part of the trust policy that refuses images by the results of their scans.
+
+use std::sync::Arc;
+
+use dockless_oci::{Digest, RepositoryName};
+
+use super::VALID_FOR;
+use crate::error::Error;
+use crate::registry::Registry;
+use crate::scans::{ScanResult, ScanRow, ScanState, Vulnerability};
+use crate::settings::ScanPolicy;
+use crate::source::RequestContext;
+
+/// The vulnerabilities that a refusal names.
+const NAMED_MAX: usize = 3;
+
+/// A blob that more manifests share is served. Base layers are used by thousands.
+const USERS_MAX: usize = 16;
+
+impl ScanPolicy {
+    /// Whether an image with this vulnerability is refused.
+    #[must_use]
+    pub fn refuses(&self, vulnerability: &Vulnerability, now_ms: u64) -> bool {
+        let Vulnerability { id, aliases, severity, package, fixed, .. } = vulnerability;
+        let is_excepted = self.exceptions.iter().any(|exception| {
+            aliases.iter().chain([id]).any(|id| id.eq_ignore_ascii_case(&exception.id))
+                && exception.package.as_ref().is_none_or(|only| only == package)
+                && exception.until_ms.is_none_or(|until_ms| now_ms < until_ms)
+        });
+        self.refuse_severity.is_some_and(|lowest| *severity >= lowest)
+            && (fixed.is_some() || !self.ignore_unfixed)
+            && !is_excepted
+    }
+}
+
+impl Registry {
+    /// Why the scans of a manifest do not meet the policy.
+    pub(super) async fn scan_violation(
+        &self,
+        policy: &ScanPolicy,
+        context: &RequestContext,
+        digest: &Digest,
+    ) -> Result<Option<Arc<str>>, Error> {
+        let (key, now) = ((context.repository.clone(), digest.clone()), self.local.runtime.clock.monotonic());
+        let index = self.local.view()?.index();
+        if let Some((reason, ..)) =
+            self.policy.scanned.get(&key).filter(|known| known.1 == index && now < known.2)
+        {
+            return Ok(reason);
+        }
+        let reason = Box::pin(self.examine_scans(policy, context, digest)).await?.map(Arc::from);
+        self.policy.scanned.insert(key, (reason.clone(), index, now + VALID_FOR));
+        Ok(reason)
+    }
+
+    /// As [`Registry::scan_violation`], for a blob that only refused images use.
+    pub(super) async fn scan_violation_of_blob(
+        &self,
+        policy: &ScanPolicy,
+        context: &RequestContext,
+        digest: &Digest,
+    ) -> Result<Option<Arc<str>>, Error> {
+        let users = self.local.view()?.referencing(&context.repository, digest, USERS_MAX + 1)?;
+        let mut reason = None;
+        for user in users.iter().filter(|_| users.len() <= USERS_MAX) {
+            reason = self.scan_violation(policy, context, user).await?;
+            if reason.is_none() {
+                break;
+            }
+        }
+        Ok(reason)
+    }
+
+    async fn examine_scans(
+        &self,
+        policy: &ScanPolicy,
+        context: &RequestContext,
+        digest: &Digest,
+    ) -> Result<Option<String>, Error> {
+        let repository = &context.repository;
+        if self.settings().scans_of(repository).next().is_none() {
+            let manifest = self.read_manifest(context, digest).await?;
+            let is_refused = !policy.serve_unscanned && self.is_runnable(context, &manifest).await;
+            return Ok(is_refused.then(|| "no `scan` of this node covers its repository".to_owned()));
+        }
+        let rows = self.scan_summary(context, digest).await?.scans;
+        for ScanRow { name, digest: image, platform, result, error, held, .. } in &rows {
+            let on = platform.as_ref().map(|platform| format!(" for {platform}")).unwrap_or_default();
+            let reason = match (result, error) {
+                (Some(result), _) if policy.require_passed && result.outcome != ScanState::Passed => {
+                    Some(format!("it failed the scan `{name}`{on}"))
+                }
+                (Some(result), _) => self
+                    .refused_vulnerabilities(policy, repository, result)
+                    .await?
+                    .map(|text| format!("{text}{on}")),
+                // The platform is judged when it is pulled. A mirror learns of it only then.
+                (None, _) if policy.serve_unscanned || image != digest => None,
+                (None, Some(_)) => {
+                    Some(format!("the scan `{name}` could not examine it; `dockless scan` shows why"))
+                }
+                (None, None) if *held => {
+                    Some(format!("the scan `{name}` has not examined it yet; try again later"))
+                }
+                (None, None) => Some(
+                    "it was not pushed to this node; request a scan with `dockless scan --again`".to_owned(),
+                ),
+            };
+            if reason.is_some() {
+                return Ok(reason);
+            }
+        }
+        let own = || rows.iter().filter(|row| row.digest == *digest);
+        let lacks_list = |row: &ScanRow| row.result.as_ref().is_some_and(|result| result.table.is_none());
+        let is_unknown = policy.refuse_severity.is_some() && own().next().is_some() && own().all(lacks_list);
+        Ok(is_unknown.then(|| {
+            "no scan lists its vulnerabilities; one must print the JSON of Trivy or Grype".to_owned()
+        }))
+    }
+
+    async fn refused_vulnerabilities(
+        &self,
+        policy: &ScanPolicy,
+        repository: &RepositoryName,
+        result: &ScanResult,
+    ) -> Result<Option<Arc<str>>, Error> {
+        let worst = result.vulnerabilities.iter().flat_map(|counts| counts.keys()).max();
+        let lowest = policy.refuse_severity.filter(|lowest| worst >= Some(lowest));
+        let Some((lowest, table)) = lowest.zip(result.table.clone()) else { return Ok(None) };
+        let (key, clock) = ((repository.clone(), table), &self.local.runtime.clock);
+        if let Some((reason, _)) = self.policy.tables.get(&key).filter(|known| clock.monotonic() < known.1) {
+            return Ok(reason);
+        }
+        let mut refused = self.vulnerabilities(repository, result).await?;
+        refused.retain(|vulnerability| policy.refuses(vulnerability, clock.unix_ms()));
+        let mut named: Vec<_> =
+            refused.iter().take(NAMED_MAX).map(|one| format!("{} in {}", one.id, one.package)).collect();
+        if refused.len() > NAMED_MAX {
+            named.push(format!("and {} more", refused.len() - NAMED_MAX));
+        }
+        let reason = (!named.is_empty()).then(|| {
+            Arc::from(format!(
+                "it has vulnerabilities of severity {} or worse ({})",
+                lowest.as_str(),
+                named.join(", ")
+            ))
+        });
+        self.policy.tables.insert(key, (reason.clone(), clock.monotonic() + VALID_FOR));
+        Ok(reason)
+    }
+}

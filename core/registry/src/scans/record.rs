@@ -1,0 +1,311 @@
+//! Writes and reads the referrers that hold results of scans, and requests for them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use dockless_meta::{AccountChange, Command, View};
+use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, media_type};
+use dockless_runtime::entropy::hex_id;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::KEY_ROW;
+use super::vulnerability::{Counts, Vulnerability};
+use crate::access::{Caller, seal};
+use crate::error::Error;
+use crate::push::PutRequest;
+use crate::registry::Registry;
+use crate::source::RequestContext;
+
+/// The artifact type of results.
+pub const RESULT_TYPE: &str = "application/vnd.dockless.scan.v1";
+
+/// The artifact type of a request to scan an image again. As a referrer, it reaches the leader and survives a restart.
+pub const REQUEST_TYPE: &str = "application/vnd.dockless.scan.request.v1";
+
+/// Annotations for other programs. The node reads only the record.
+const NAME: &str = "vnd.dockless.scan.name";
+const OUTCOME: &str = "vnd.dockless.scan.outcome";
+
+/// The annotations with the [`ScanResult`] as JSON, and with its seal.
+const RECORD: &str = "vnd.dockless.scan.record";
+const SEAL: &str = "vnd.dockless.scan.seal";
+
+const KEY_BYTES: usize = 32;
+
+/// The largest table of vulnerabilities that is read: some 200,000.
+const TABLE_BYTES_MAX: usize = 64 << 20;
+
+/// What a scan says about an image, the worst last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ScanState {
+    /// The program accepted the image.
+    Passed,
+    /// There is no result yet.
+    Unscanned,
+    /// The program could not examine the image.
+    Error,
+    /// The program rejected the image.
+    Failed,
+}
+
+impl ScanState {
+    /// The name in annotations and responses.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Passed => "passed",
+            Self::Unscanned => "unscanned",
+            Self::Error => "error",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+/// The result of one run of a scan. Stored: only optional fields may be added.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScanResult {
+    /// The name of the scan.
+    pub name: String,
+    /// How it ended.
+    pub outcome: ScanState,
+    /// When, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The cause of an error.
+    pub problem: Option<String>,
+    /// `None` unless the output was a report of vulnerabilities.
+    pub vulnerabilities: Option<Counts>,
+    /// The blob with the standard output.
+    pub output: Digest,
+    /// The blob with the end of the standard error, unless that was empty.
+    pub log: Option<Digest>,
+    /// The blob with the list of vulnerabilities.
+    pub table: Option<Digest>,
+}
+
+/// What a program said about an image.
+#[derive(Debug)]
+pub struct NewResult {
+    /// How it ended.
+    pub outcome: ScanState,
+    /// The cause of an error.
+    pub problem: Option<String>,
+    /// Its standard output.
+    pub output: Bytes,
+    /// The end of its standard error.
+    pub log: Bytes,
+    /// `None` unless the output is a report of vulnerabilities.
+    pub vulnerabilities: Option<Vec<Vulnerability>>,
+}
+
+/// The node's own results for one image, and the requests for new ones.
+#[derive(Debug, Default)]
+pub struct ImageScans {
+    /// With the digests of their manifests, newest first.
+    pub results: Vec<(Digest, ScanResult)>,
+    /// Results that somebody tagged. They do not count: an immutable tag would keep one beyond its successor.
+    pub tagged: Vec<Digest>,
+    /// The manifests of requests.
+    pub requests: Vec<Digest>,
+}
+
+impl ImageScans {
+    /// The newest result of a scan.
+    #[must_use]
+    pub fn latest(&self, name: &str) -> Option<&ScanResult> {
+        self.results.iter().map(|(_, result)| result).find(|result| result.name == name)
+    }
+
+    /// The newest result of a scan that is no error. It stays in force while the scanner is out of order.
+    #[must_use]
+    pub fn completed(&self, name: &str) -> Option<&ScanResult> {
+        let mut results = self.results.iter().map(|(_, result)| result);
+        results.find(|result| result.name == name && result.outcome != ScanState::Error)
+    }
+}
+
+fn key(view: &View) -> Result<Option<String>, Error> {
+    Ok(view.accounts(KEY_ROW, None, 1)?.pop().filter(|(name, _)| name == KEY_ROW).map(|(_, key)| key))
+}
+
+/// The result in a referrer of `image`, if it has the seal.
+fn sealed(
+    key: &str,
+    repository: &RepositoryName,
+    image: &Digest,
+    referrer: &Descriptor,
+) -> Option<ScanResult> {
+    let annotations = referrer.annotations.as_ref()?;
+    let record = annotations.get(RECORD)?;
+    let is_own = seal::is_valid(key, &[repository.as_str(), image.as_str(), record], annotations.get(SEAL)?);
+    is_own.then(|| serde_json::from_str(record).ok())?
+}
+
+impl Registry {
+    /// The results that this node or its cluster wrote for an image.
+    ///
+    /// [`Error::Denied`] if the image has so many referrers that some were not read.
+    pub fn image_scans(&self, repository: &RepositoryName, image: &Digest) -> Result<ImageScans, Error> {
+        let page =
+            self.referrers(repository, image, &[RESULT_TYPE.to_owned(), REQUEST_TYPE.to_owned()], None)?;
+        if page.next.is_some() {
+            return Err(Error::Denied("it has too many referrers to find its scans; delete some".to_owned()));
+        }
+        let mut scans = ImageScans::default();
+        if page.descriptors.is_empty() {
+            return Ok(scans);
+        }
+        let view = self.local.view()?;
+        let key = key(&view)?;
+        for referrer in page.descriptors {
+            let is_tagged = !view.tags_of(repository, &referrer.digest, 1)?.is_empty();
+            if referrer.artifact_type.as_deref() == Some(REQUEST_TYPE) {
+                scans.requests.extend((!is_tagged).then_some(referrer.digest));
+            } else if let Some(result) =
+                key.as_ref().and_then(|key| sealed(key, repository, image, &referrer))
+            {
+                // A copy of the annotations alone would not keep the blobs.
+                let references = view.facts(repository, &referrer.digest)?.unwrap_or_default().references;
+                let is_kept = |blob: &Digest| references.iter().any(|reference| reference.digest == *blob);
+                if is_tagged {
+                    scans.tagged.push(referrer.digest);
+                } else if result.log.iter().chain(&result.table).chain([&result.output]).all(is_kept) {
+                    scans.results.push((referrer.digest, result));
+                }
+            }
+        }
+        scans.results.sort_by_key(|(_, result)| std::cmp::Reverse(result.at_ms));
+        Ok(scans)
+    }
+
+    /// The vulnerabilities of a result, the worst first; none if its output was no such report.
+    pub async fn vulnerabilities(
+        &self,
+        repository: &RepositoryName,
+        result: &ScanResult,
+    ) -> Result<Vec<Vulnerability>, Error> {
+        let Some(table) = &result.table else { return Ok(Vec::new()) };
+        let bytes = self.read_blob(&RequestContext::by_owner(repository), table, TABLE_BYTES_MAX).await?;
+        let parse = move || serde_json::from_slice(&bytes.unwrap_or_default());
+        let parsed = self.local.runtime.blocking("read vulnerabilities", parse).await?;
+        parsed.map_err(|error| {
+            Error::Internal(format!("the vulnerabilities in {table} cannot be read: {error}"))
+        })
+    }
+
+    /// Adds the result of the scan `name` to an image; returns the digest of its manifest.
+    pub async fn store_scan(
+        &self,
+        repository: &RepositoryName,
+        image: &Descriptor,
+        name: &str,
+        new: NewResult,
+    ) -> Result<Digest, Error> {
+        let key = self.scan_key().await?;
+        let NewResult { outcome, problem, output, log, mut vulnerabilities } = new;
+        let mut counts = vulnerabilities.as_ref().map(|_| Counts::new());
+        if let Some((list, counts)) = vulnerabilities.as_mut().zip(counts.as_mut()) {
+            list.sort_by(|one, other| other.severity.cmp(&one.severity).then_with(|| one.cmp(other)));
+            list.dedup_by(|one, other| {
+                (&one.id, &one.package, &one.installed) == (&other.id, &other.package, &other.installed)
+            });
+            list.iter().for_each(|one| *counts.entry(one.severity).or_default() += 1);
+        }
+        let output = self.store_part(repository, "text/plain", output).await?;
+        let mut layers = vec![output.clone()];
+        let parts = [
+            ("text/plain", Some(log).filter(|log| !log.is_empty())),
+            ("application/json", vulnerabilities.map(|list| json!(list).to_string().into())),
+        ];
+        let mut digests = [None, None];
+        for ((kind, bytes), digest) in parts.into_iter().zip(&mut digests) {
+            if let Some(bytes) = bytes {
+                let layer = self.store_part(repository, kind, bytes).await?;
+                *digest = Some(layer.digest.clone());
+                layers.push(layer);
+            }
+        }
+        let [log, table] = digests;
+        // It must be the newest, also if the clock of an earlier leader was ahead.
+        let earliest_ms =
+            self.image_scans(repository, &image.digest)?.latest(name).map_or(0, |last| last.at_ms + 1);
+        let at_ms = self.local.runtime.clock.unix_ms().max(earliest_ms);
+        let (name, output) = (name.to_owned(), output.digest);
+        let result =
+            ScanResult { name, outcome, at_ms, problem, vulnerabilities: counts, output, log, table };
+        let record = json!(result).to_string();
+        let seal = seal::create(&key, &[repository.as_str(), image.digest.as_str(), &record]);
+        let annotations = json!({ NAME: result.name, OUTCOME: outcome.as_str(), RECORD: record, SEAL: seal });
+        self.attach(repository, image, RESULT_TYPE, layers, annotations).await
+    }
+
+    /// Asks for new scans of an image, unless that was done already.
+    pub(super) async fn request_scan(
+        &self,
+        repository: &RepositoryName,
+        image: &Descriptor,
+    ) -> Result<(), Error> {
+        if self.image_scans(repository, &image.digest)?.requests.is_empty() {
+            // In a swarm, a manifest that was deleted before could be taken for the old one.
+            let unique =
+                BTreeMap::from([("vnd.dockless.scan.request", hex_id(&*self.local.runtime.entropy, 8))]);
+            self.attach(repository, image, REQUEST_TYPE, Vec::new(), json!(unique)).await?;
+        }
+        Ok(())
+    }
+
+    async fn store_part(
+        &self,
+        repository: &RepositoryName,
+        kind: &str,
+        bytes: Bytes,
+    ) -> Result<Descriptor, Error> {
+        let size = bytes.len() as u64;
+        Ok(Descriptor::new(kind, self.store_blob(&Caller::administrator(), repository, bytes).await?, size))
+    }
+
+    async fn attach(
+        &self,
+        repository: &RepositoryName,
+        image: &Descriptor,
+        artifact_type: &str,
+        mut layers: Vec<Descriptor>,
+        annotations: Value,
+    ) -> Result<Digest, Error> {
+        let empty = self.store_part(repository, media_type::OCI_EMPTY, Bytes::from_static(b"{}")).await?;
+        if layers.is_empty() {
+            layers.push(empty.clone());
+        }
+        let manifest = json!({
+            "schemaVersion": 2,
+            "mediaType": media_type::OCI_MANIFEST,
+            "artifactType": artifact_type,
+            "config": empty,
+            "layers": layers,
+            "subject": image,
+            "annotations": annotations,
+        });
+        let bytes = Bytes::from(manifest.to_string());
+        let request = PutRequest {
+            reference: Reference::Digest(Digest::sha256(&bytes)),
+            tags: Vec::new(),
+            content_type: Some(media_type::OCI_MANIFEST.to_owned()),
+            bytes,
+            if_match: None,
+        };
+        Ok(self.put_manifest(&RequestContext::by_owner(repository), request).await?.digest)
+    }
+
+    /// The key of the seals. The first result creates it, so that an unused node stays empty and can join a cluster.
+    async fn scan_key(&self) -> Result<String, Error> {
+        if key(&self.local.view()?)?.is_none() {
+            let after = Some(hex_id(&*self.local.runtime.entropy, KEY_BYTES));
+            let changes = vec![AccountChange { key: KEY_ROW.to_owned(), before: None, after }];
+            // Refused only if another node was first.
+            let _ = self.local.submit(Command::ChangeAccounts { changes }).await?;
+        }
+        key(&self.local.view()?)?
+            .ok_or_else(|| Error::Unavailable("the key for scans cannot be stored".to_owned()))
+    }
+}

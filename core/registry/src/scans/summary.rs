@@ -1,0 +1,167 @@
+//! What the scans say about an image, or about all platforms of an index.
+
+use std::collections::{BTreeSet, HashSet, VecDeque};
+
+use dockless_oci::{Descriptor, Digest, Index, Reference, media_type};
+use serde::Serialize;
+
+use super::record::{ImageScans, ScanResult, ScanState};
+use super::vulnerability::Counts;
+use crate::content::Manifest;
+use crate::error::Error;
+use crate::policy::entries_of;
+use crate::registry::Registry;
+use crate::source::RequestContext;
+
+/// The most manifests of an index that are read. Further ones count as not scanned.
+const MANIFESTS_MAX: usize = 200;
+
+/// The platform under which BuildKit lists attestations.
+const NO_PLATFORM: &str = "unknown/unknown";
+
+/// One scan of one image.
+#[derive(Clone, Debug, Serialize)]
+pub struct ScanRow {
+    /// The name of the scan.
+    pub name: String,
+    /// The image.
+    pub digest: Digest,
+    /// Its platform in the index.
+    pub platform: Option<String>,
+    /// How the newest run ended.
+    pub state: ScanState,
+    /// Whether this node has the image. It scans no others by itself.
+    pub held: bool,
+    /// Whether a new run was requested and has not ended.
+    pub requested: bool,
+    /// The newest run that was no error.
+    pub result: Option<ScanResult>,
+    /// The newest run, if it was an error.
+    pub error: Option<ScanResult>,
+}
+
+/// The scans of a manifest.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct ScanSummary {
+    /// The worst state of all; `None` if nothing in it can run, or no scan applies.
+    pub state: Option<ScanState>,
+    /// For each severity, the largest number in one result; `None` if no result lists vulnerabilities.
+    pub vulnerabilities: Option<Counts>,
+    /// By platform and scan.
+    pub scans: Vec<ScanRow>,
+}
+
+/// An image that a manifest is or lists.
+struct Runnable {
+    digest: Digest,
+    platform: Option<String>,
+    /// `None` if its manifest is elsewhere.
+    descriptor: Option<Descriptor>,
+}
+
+impl Registry {
+    /// The scans of a manifest that the repository or a source has.
+    pub async fn scan_summary(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+    ) -> Result<ScanSummary, Error> {
+        let repository = &context.repository;
+        let configured: BTreeSet<_> = self.settings().scans_of(repository).map(str::to_owned).collect();
+        let mut summary = ScanSummary::default();
+        if configured.is_empty() && self.local.view()?.accounts(super::KEY_ROW, None, 1)?.is_empty() {
+            return Ok(summary);
+        }
+        for Runnable { digest, platform, descriptor } in self.runnables(context, digest).await? {
+            let scans = match self.image_scans(repository, &digest) {
+                Err(Error::Denied(_)) => ImageScans::default(),
+                scans => scans?,
+            };
+            // A member of a cluster may lack the settings of its leader.
+            let found = || scans.results.iter().map(|(_, result)| result.name.clone()).collect();
+            for name in if configured.is_empty() { found() } else { configured.clone() } {
+                let (latest, result) = (scans.latest(&name), scans.completed(&name).cloned());
+                let state = latest.map_or(ScanState::Unscanned, |latest| latest.outcome);
+                summary.state = summary.state.max(Some(state)).max(result.as_ref().map(|one| one.outcome));
+                if let Some(counts) = result.as_ref().and_then(|result| result.vulnerabilities.as_ref()) {
+                    let largest = summary.vulnerabilities.get_or_insert_default();
+                    for (severity, count) in counts {
+                        let entry = largest.entry(*severity).or_default();
+                        *entry = (*entry).max(*count);
+                    }
+                }
+                summary.scans.push(ScanRow {
+                    digest: digest.clone(),
+                    platform: platform.clone(),
+                    state,
+                    held: descriptor.is_some()
+                        && self.local.view()?.manifest_head(repository, &digest)?.is_some(),
+                    requested: !scans.requests.is_empty(),
+                    result,
+                    error: latest.filter(|_| state == ScanState::Error).cloned(),
+                    name,
+                });
+            }
+        }
+        Ok(summary)
+    }
+
+    /// Asks for new scans of an image, or of all platforms of an index; returns the number of images.
+    pub async fn rescan(&self, context: &RequestContext, digest: &Digest) -> Result<usize, Error> {
+        let mut requested = 0;
+        for Runnable { digest, descriptor, .. } in self.runnables(context, digest).await? {
+            let descriptor = match descriptor {
+                Some(descriptor) => descriptor,
+                None => match self.look_up(context, &Reference::Digest(digest)).await {
+                    Err(Error::ManifestUnknown) => continue,
+                    found => describe(&found?.0),
+                },
+            };
+            self.request_scan(&context.repository, &descriptor).await?;
+            requested += 1;
+        }
+        Ok(requested)
+    }
+
+    /// The images in a manifest. Sources are not asked for the entries of an index.
+    async fn runnables(&self, context: &RequestContext, digest: &Digest) -> Result<Vec<Runnable>, Error> {
+        let (mut found, mut seen) = (Vec::new(), HashSet::from([digest.clone()]));
+        let (mut open, mut read) = (VecDeque::from([(digest.clone(), None::<String>)]), 0);
+        while let Some((digest, platform)) = open.pop_front() {
+            let reference = Reference::Digest(digest.clone());
+            read += 1;
+            let manifest = match read {
+                1 => Ok(self.look_up(context, &reference).await?.0),
+                ..=MANIFESTS_MAX => {
+                    self.local.manifest(&context.repository, &reference).await.map(|found| found.0)
+                }
+                _ => Err(Error::ManifestUnknown),
+            };
+            match manifest {
+                Ok(index) if media_type::is_index(&index.media_type) => {
+                    let listed = serde_json::from_slice::<Index>(&index.bytes).map(|index| index.manifests);
+                    let listed = listed.unwrap_or_default();
+                    for entry in entries_of(&index).into_iter().filter(|entry| seen.insert(entry.clone())) {
+                        let stated = listed.iter().take(MANIFESTS_MAX).find(|one| one.digest == entry);
+                        open.push_back((
+                            entry,
+                            stated.and_then(|one| Some(one.platform.as_ref()?.to_string())),
+                        ));
+                    }
+                }
+                Ok(image) if self.is_runnable(context, &image).await => {
+                    found.push(Runnable { digest, platform, descriptor: Some(describe(&image)) });
+                }
+                Ok(_) => {}
+                Err(Error::ManifestUnknown) if platform.as_deref() == Some(NO_PLATFORM) => {}
+                Err(Error::ManifestUnknown) => found.push(Runnable { digest, platform, descriptor: None }),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(found)
+    }
+}
+
+fn describe(manifest: &Manifest) -> Descriptor {
+    Descriptor::new(manifest.media_type.clone(), manifest.digest.clone(), manifest.bytes.len() as u64)
+}

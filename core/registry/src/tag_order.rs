@@ -1,0 +1,113 @@
+//! Lists tags by the time of their push. The ledger orders them by name, so large repositories are sorted once and kept in
+//! memory; what has changed since is read from the ledger's events.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use dockless_meta::View;
+use dockless_oci::{Reference, RepositoryName, Tag};
+use dockless_runtime::Lru;
+
+use crate::error::Error;
+use crate::page::Page;
+use crate::registry::Registry;
+use crate::source::RequestContext;
+
+/// Fewer tags are sorted for each request, within a millisecond.
+const KEPT_FROM: usize = 1_000;
+
+/// The most tags in memory, some 60 MB.
+const KEPT_MAX: u64 = 1_000_000;
+
+/// After more events, the tags are sorted again.
+pub(crate) const EVENTS_MAX: usize = 2_000;
+
+/// The time of a push, 0 if it is unknown, and the tag.
+type Dated = (u64, Tag);
+
+/// The tags of repositories, newest first, with the number of the newest command that they reflect.
+pub(crate) struct TagOrders(Lru<RepositoryName, (u64, Arc<[Dated]>)>);
+
+impl Default for TagOrders {
+    fn default() -> Self {
+        Self(Lru::with_cost(KEPT_FROM, KEPT_MAX))
+    }
+}
+
+impl TagOrders {
+    /// The sorted tags, and the names that have changed since. Blocks.
+    fn get(&self, view: &View, repository: &RepositoryName) -> Result<(Arc<[Dated]>, BTreeSet<Tag>), Error> {
+        if let Some((index, sorted)) = self.0.get(repository)
+            && let Some(names) = view.names_since(repository, index, EVENTS_MAX)?
+        {
+            let tag = |name| if let Reference::Tag(tag) = name { Some(tag) } else { None };
+            return Ok((sorted, names.into_iter().filter_map(tag).collect()));
+        }
+        let mut tags = view.tag_times(repository)?;
+        tags.sort_unstable_by(|one, other| other.cmp(one));
+        let sorted: Arc<[Dated]> = tags.into();
+        if sorted.len() >= KEPT_FROM {
+            self.0.insert_with_cost(repository.clone(), (view.index(), sorted.clone()), sorted.len() as u64);
+        }
+        Ok((sorted, BTreeSet::new()))
+    }
+}
+
+impl Registry {
+    /// One page of at most `limit` tags that contain `filter` in any case, newest first, after `last`: the `next` of the
+    /// page before. Tags of unknown age and those that only sources have come last.
+    pub async fn newest_tags(
+        &self,
+        context: &RequestContext,
+        filter: &str,
+        limit: usize,
+        last: Option<&str>,
+    ) -> Result<Page<Tag>, Error> {
+        let repository = context.repository.clone();
+        self.mirror.names.refresh(&repository, None).await;
+        let elsewhere = if self.mirror.is_empty() {
+            Err(Error::NameUnknown)
+        } else {
+            self.mirror.available_tags(context).await
+        };
+        let view = self.local.view()?;
+        let elsewhere = if view.repository_exists(&repository)? {
+            elsewhere.unwrap_or_default()
+        } else {
+            self.mirror.unless_unreachable(&repository, None, elsewhere).await?
+        };
+        let last = last.and_then(|last| last.split_once(':'));
+        let last: Option<Dated> = last.and_then(|(ms, tag)| Some((ms.parse().ok()?, Tag::parse(tag).ok()?)));
+        let (orders, filter) = (self.tag_orders.clone(), filter.trim().to_ascii_lowercase());
+        let read = move || {
+            let (sorted, changed) = orders.get(&view, &repository)?;
+            let mut lower = String::new();
+            let mut matches = |tag: &Tag| {
+                tag.as_str().clone_into(&mut lower);
+                lower.make_ascii_lowercase();
+                lower.contains(&filter)
+            };
+            let is_later = |dated: &Dated| last.as_ref().is_none_or(|last| dated < last);
+            let rest = sorted[sorted.partition_point(|dated| !is_later(dated))..].iter();
+            let unchanged = rest.filter(|(_, tag)| matches(tag) && !changed.contains(tag));
+            let mut found: BTreeSet<Dated> = unchanged.take(limit + 1).cloned().collect();
+            for tag in changed.iter().filter(|tag| matches(tag)) {
+                if let Some(digest) = view.tag(&repository, tag)? {
+                    found.insert((view.tagged_since(&repository, tag, &digest)?.unwrap_or(0), tag.clone()));
+                }
+            }
+            found.retain(is_later);
+            if found.iter().filter(|(ms, _)| *ms > 0).count() <= limit {
+                for dated in elsewhere.into_iter().filter(|tag| matches(tag)).map(|tag| (0, tag)) {
+                    if is_later(&dated) && view.tag(&repository, &dated.1)?.is_none() {
+                        found.insert(dated);
+                    }
+                }
+            }
+            let page: Vec<_> = found.iter().rev().take(limit).collect();
+            let next = page.last().filter(|_| found.len() > limit).map(|(ms, tag)| format!("{ms}:{tag}"));
+            Ok(Page { items: page.into_iter().map(|(_, tag)| tag.clone()).collect(), next })
+        };
+        self.local.runtime.blocking("newest tags", read).await?
+    }
+}

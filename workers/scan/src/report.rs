@@ -1,0 +1,173 @@
+//! Reads the vulnerabilities from the JSON reports of Trivy (schema 2) and Grype.
+
+use dockless_registry::scans::{Severity, Vulnerability};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+/// How much of a description is kept.
+const TITLE_CHARS_MAX: usize = 200;
+
+/// The members by which the formats are recognised.
+#[derive(Deserialize)]
+struct Shape {
+    #[serde(rename = "SchemaVersion")]
+    schema: Option<u64>,
+    #[serde(rename = "ArtifactName")]
+    artifact: Option<IgnoredAny>,
+    matches: Option<IgnoredAny>,
+    descriptor: Option<IgnoredAny>,
+}
+
+/// Go leaves out an empty list, or writes `null`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Trivy {
+    results: Option<Vec<TrivyTarget>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct TrivyTarget {
+    vulnerabilities: Option<Vec<TrivyEntry>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct TrivyEntry {
+    #[serde(rename = "VulnerabilityID")]
+    id: String,
+    #[serde(rename = "VendorIDs")]
+    aliases: Option<Vec<String>>,
+    pkg_name: Option<String>,
+    installed_version: Option<String>,
+    fixed_version: Option<String>,
+    severity: Option<String>,
+    title: Option<String>,
+    description: Option<String>,
+    #[serde(rename = "PrimaryURL")]
+    url: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Grype {
+    matches: Vec<GrypeMatch>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct GrypeMatch {
+    vulnerability: GrypeEntry,
+    related_vulnerabilities: Option<Vec<GrypeEntry>>,
+    artifact: GrypePackage,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct GrypeEntry {
+    id: String,
+    severity: Option<String>,
+    description: Option<String>,
+    data_source: Option<String>,
+    fix: Option<GrypeFix>,
+}
+
+#[derive(Deserialize)]
+struct GrypeFix {
+    versions: Option<Vec<String>>,
+}
+
+#[derive(Deserialize)]
+struct GrypePackage {
+    name: String,
+    version: Option<String>,
+}
+
+/// The vulnerabilities in an output; `None` if it is no such report. One that cannot be read is an error, not an empty list.
+pub(crate) fn parse(output: &[u8]) -> Result<Option<Vec<Vulnerability>>, String> {
+    let shape =
+        serde_json::from_slice::<Shape>(output).ok().filter(|_| output.trim_ascii_start().starts_with(b"{"));
+    let unreadable = |error: serde_json::Error| format!("printed a report that cannot be read ({error})");
+    match shape {
+        Some(Shape { schema: Some(2), artifact: Some(_), .. }) => {
+            let targets =
+                serde_json::from_slice::<Trivy>(output).map_err(unreadable)?.results.into_iter().flatten();
+            Ok(Some(targets.flat_map(|target| target.vulnerabilities).flatten().map(of_trivy).collect()))
+        }
+        Some(Shape { schema: Some(other), artifact: Some(_), .. }) => {
+            Err(format!("printed a report of schema {other}, which this release does not know"))
+        }
+        Some(Shape { matches: Some(_), descriptor: Some(_), .. }) => {
+            let matches = serde_json::from_slice::<Grype>(output).map_err(unreadable)?.matches;
+            Ok(Some(matches.into_iter().map(of_grype).collect()))
+        }
+        _ => Ok(None),
+    }
+}
+
+fn of_trivy(entry: TrivyEntry) -> Vulnerability {
+    Vulnerability {
+        id: entry.id,
+        severity: severity(entry.severity),
+        package: entry.pkg_name.unwrap_or_default(),
+        installed: entry.installed_version.unwrap_or_default(),
+        fixed: entry.fixed_version.filter(|version| !version.is_empty()),
+        title: title(entry.title.or(entry.description)),
+        url: entry.url,
+        aliases: entry.aliases.unwrap_or_default(),
+    }
+}
+
+fn of_grype(GrypeMatch { vulnerability, related_vulnerabilities, artifact }: GrypeMatch) -> Vulnerability {
+    let related = related_vulnerabilities.unwrap_or_default();
+    let versions = vulnerability.fix.and_then(|fix| fix.versions).filter(|versions| !versions.is_empty());
+    Vulnerability {
+        severity: severity(vulnerability.severity),
+        package: artifact.name,
+        installed: artifact.version.unwrap_or_default(),
+        fixed: versions.map(|versions| versions.join(", ")),
+        title: title(
+            vulnerability.description.or_else(|| related.iter().find_map(|one| one.description.clone())),
+        ),
+        url: vulnerability.data_source,
+        aliases: related.into_iter().map(|one| one.id).filter(|id| *id != vulnerability.id).collect(),
+        id: vulnerability.id,
+    }
+}
+
+fn severity(name: Option<String>) -> Severity {
+    name.as_deref().and_then(Severity::parse).unwrap_or(Severity::Unknown)
+}
+
+fn title(text: Option<String>) -> Option<String> {
+    text.filter(|text| !text.is_empty()).map(|text| text.chars().take(TITLE_CHARS_MAX).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_without_findings_is_an_empty_list() {
+        for output in [
+            r#"{"SchemaVersion":2,"ArtifactName":"a"}"#,
+            r#"{"SchemaVersion":2,"ArtifactName":"a","Results":[{"Target":"t","Vulnerabilities":null}]}"#,
+            r#"{"matches":[],"descriptor":{"name":"grype"}}"#,
+        ] {
+            assert_eq!(parse(output.as_bytes()), Ok(Some(Vec::new())), "{output}");
+        }
+    }
+
+    #[test]
+    fn other_output_is_never_an_empty_list() {
+        for output in ["", "{}", "[2,1,1,1]", "ok", r#"{"SchemaVersion":2,"ArtifactName":"a","Results":["#] {
+            assert_eq!(parse(output.as_bytes()), Ok(None), "{output}");
+        }
+        for output in [
+            r#"{"SchemaVersion":3,"ArtifactName":"a"}"#,
+            r#"{"SchemaVersion":2,"ArtifactName":"a","Results":[{"Vulnerabilities":[{}]}]}"#,
+            r#"{"matches":[{"id":"x"}],"descriptor":{}}"#,
+        ] {
+            assert!(parse(output.as_bytes()).is_err(), "{output}");
+        }
+    }
+}
