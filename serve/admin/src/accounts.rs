@@ -1,5 +1,7 @@
 //! Accounts: users, organisations with members and teams, tokens, and public repositories.
 
+use std::collections::BTreeSet;
+
 use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
@@ -7,7 +9,7 @@ use dockless_common::telemetry::details::Details;
 use dockless_oci::ErrorCode;
 use dockless_registry::access::{
     Accounts, Caller, Grant, Identity, Organisation, Pattern, Principal, Role, Team, Token, TokenRequest,
-    User,
+    User, Workload,
 };
 use http::{Method, Response};
 use serde::de::DeserializeOwned;
@@ -35,6 +37,7 @@ pub enum AccountPlace {
     Team(String, String),
     Tokens,
     Token(String),
+    Issuers,
     Public,
 }
 
@@ -60,6 +63,7 @@ impl AccountPlace {
             },
             ("tokens", "") => Self::Tokens,
             ("tokens", id) => Self::Token(id.to_owned()),
+            ("issuers", "") => Self::Issuers,
             ("public", "") => Self::Public,
             _ => return None,
         })
@@ -78,6 +82,7 @@ impl AccountPlace {
             Self::Team(..) => "/organisations/{organisation}/teams/{team}",
             Self::Tokens => "/tokens",
             Self::Token(_) => "/tokens/{token}",
+            Self::Issuers => "/issuers",
             Self::Public => "/public",
         }
     }
@@ -94,12 +99,28 @@ struct UserRow {
     password: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     identity: Option<Identity>,
+    /// The groups at the provider that count now.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    groups: BTreeSet<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    administrator_by_group: bool,
 }
 
 impl UserRow {
-    fn new((name, user): (String, User)) -> Self {
+    fn new(accounts: &Accounts, (name, user): (String, User)) -> Self {
+        let groups = accounts.groups_of(&user).clone();
+        let administrator_by_group = accounts.is_administrator_by_group(&user);
         let User { password, administrator, disabled, created_ms, identity, .. } = user;
-        Self { name, administrator, disabled, created_ms, password: password.is_some(), identity }
+        Self {
+            name,
+            administrator,
+            disabled,
+            created_ms,
+            password: password.is_some(),
+            identity,
+            groups,
+            administrator_by_group,
+        }
     }
 }
 
@@ -122,13 +143,15 @@ struct TokenRow {
     created_ms: u64,
     expires_ms: Option<u64>,
     parent: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    workload: Option<Workload>,
 }
 
 impl TokenRow {
     fn new((id, token): (String, Token)) -> Self {
         let user = token.user();
-        let Token { owner, name, robot, hash: _, grants, created_ms, expires_ms, parent } = token;
-        Self { id, user, owner, name, robot, grants, created_ms, expires_ms, parent }
+        let Token { owner, name, robot, hash: _, grants, created_ms, expires_ms, parent, workload } = token;
+        Self { id, user, owner, name, robot, grants, created_ms, expires_ms, parent, workload }
     }
 }
 
@@ -179,6 +202,15 @@ struct NewToken {
     #[serde(default)]
     grants: Vec<Grant>,
     expires_ms: Option<u64>,
+    workload: Option<Workload>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct NewTeam {
+    members: BTreeSet<String>,
+    groups: BTreeSet<String>,
+    grants: Vec<Grant>,
 }
 
 #[derive(Deserialize)]
@@ -206,6 +238,14 @@ pub(super) async fn answer(
     let accounts = call.access.accounts().ok_or_else(ApiError::no_accounts)?;
     let caller = call.caller.clone();
     match *call.method {
+        Method::GET | Method::HEAD if place == AccountPlace::Issuers => {
+            let issuers = call
+                .access
+                .issuers()
+                .map(|one| json!({ "name": one.name, "url": one.url, "audience": one.audience }));
+            json(&json!({ "issuers": issuers.collect::<Vec<_>>() }))
+        }
+        _ if place == AccountPlace::Issuers => Err(ApiError::wrong_method("GET, HEAD")),
         Method::GET | Method::HEAD => list(accounts, &caller, &place).await,
         Method::DELETE => remove(accounts, &caller, call, place).await,
         _ => change(accounts, &caller, call, place).await,
@@ -219,7 +259,7 @@ async fn list(
 ) -> Result<Response<ResponseBody>, ApiError> {
     match place {
         AccountPlace::Users => {
-            let users = accounts.users(caller).await?.into_iter().map(UserRow::new);
+            let users = accounts.users(caller).await?.into_iter().map(|user| UserRow::new(accounts, user));
             json(&json!({ "users": users.collect::<Vec<_>>() }))
         }
         AccountPlace::Organisations => {
@@ -298,11 +338,11 @@ async fn change(
             accounts.set_member(caller, &name, &member, Some(role)).await?;
         }
         AccountPlace::Team(name, team) => {
-            let changed: Team = read(call).await?;
-            accounts.set_team(caller, &name, &team, Some(changed)).await?;
+            let NewTeam { members, groups, grants } = read(call).await?;
+            accounts.set_team(caller, &name, &team, Some((Team { members, grants }, groups))).await?;
         }
         AccountPlace::Tokens => {
-            let NewToken { owner, name, robot, grants, expires_ms } = read(call).await?;
+            let NewToken { owner, name, robot, grants, expires_ms, workload } = read(call).await?;
             // The operator, who uses the admin socket, is no user.
             let own = caller.user().filter(|_| caller.principal() != Principal::Owner).map(str::to_owned);
             let Some(owner) = owner.or(own) else {
@@ -311,13 +351,13 @@ async fn change(
                     "say to which user or organisation it belongs",
                 ));
             };
-            let request = TokenRequest { owner, name, robot, grants, expires_ms };
+            let request = TokenRequest { owner, name, robot, grants, expires_ms, workload };
             let made = accounts.add_token(caller, &request).await?;
             let signing_secret = call.access.signing_secret(&made.id).await;
             let response = json(&json!({
                 "id": made.id,
                 "user": made.user,
-                "token": made.secret,
+                "token": Some(&made.secret).filter(|secret| !secret.is_empty()),
                 "signing_secret": signing_secret,
                 "expires_ms": made.expires_ms,
                 "parent": made.parent,

@@ -8,10 +8,13 @@ use dockless_common::error::ApiError;
 use dockless_meta::View;
 use dockless_oci::manifest::{ManifestFacts, ParsedManifest, ReferenceFact, ReferenceKind};
 use dockless_oci::{Descriptor, Digest, Index, Reference, RepositoryName, Tag};
-use dockless_registry::{Error, Manifest, Registry, RequestContext, TrustReport};
+use dockless_registry::access::Audience;
+use dockless_registry::scans::{ImageScans, ScanSummary};
+use dockless_registry::{Error, Manifest, PullCount, Registry, RequestContext, TrustReport};
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::about::{About, about};
 use crate::image::{self, ImageConfiguration};
 use crate::image_size::image_size;
 
@@ -56,6 +59,14 @@ pub struct Details {
     pub referrers: Vec<ReferrerRow>,
     /// Its signers, its encryption, and the verdict of the trust policy.
     pub trust: TrustReport,
+    /// Its kind, and what its labels say.
+    pub about: About,
+    /// What the scans of this node say about it.
+    pub scans: ScanSummary,
+    /// Its pulls from this node.
+    pub pulls: PullCount,
+    /// Who can pull it.
+    pub audience: Audience,
     /// Absent for an index and for other artifacts than images.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<ImageConfiguration>,
@@ -97,13 +108,10 @@ pub struct ReferrerRow {
     pub media_type: String,
     /// The kind of artifact, if it is no image.
     pub artifact_type: Option<String>,
-    /// The result of a scan, such as `packages: passed`.
+    /// The result of a scan of this node, such as `packages: passed`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scan: Option<String>,
 }
-
-/// The annotations of the result of a scan: the name of the scan, and how it ended.
-const SCAN: [&str; 2] = ["vnd.dockless.scan.name", "vnd.dockless.scan.outcome"];
 
 /// `GET repositories/<name>/inspect/<reference>`
 pub async fn details(
@@ -122,14 +130,19 @@ pub async fn details(
     let platforms = platforms(&shown.bytes);
     let rows = shown.facts.references.iter().take(ROWS_MAX);
     let references = rows.map(|fact| reference_row(&view, repository, fact, &platforms));
-    let references = references.collect::<Result<_, _>>()?;
+    let references = references.collect::<Result<Vec<_>, _>>()?;
     let image_size = image_size(&view, repository, &shown.digest)?;
     // Open views keep disk space from being used again, and a configuration may come from afar.
     drop(view);
     let image = image::configuration(call.registry, &context, &shown.bytes).await;
     let trust = call.registry.trust_report(&context, &shown.digest).await?;
     let manifest: Value = serde_json::from_slice(&shown.bytes).unwrap_or_default();
+    let own = call.registry.image_scans(repository, &shown.digest).unwrap_or_default();
     Ok(Details {
+        about: Box::pin(about(call.registry, &context, (&manifest, image.as_ref()), &references)).await,
+        scans: Box::pin(call.registry.scan_summary(&context, &shown.digest)).await?,
+        pulls: call.registry.pull_count(repository, Some(&shown.digest)),
+        audience: call.access.audience(&call.caller, repository).await,
         repository: repository.clone(),
         digest: shown.digest,
         source: shown.source.map(str::to_owned),
@@ -141,7 +154,7 @@ pub async fn details(
         tags,
         references,
         references_total: shown.facts.references.len(),
-        referrers: referrers.into_iter().map(referrer_row).collect(),
+        referrers: referrers.into_iter().map(|referrer| referrer_row(referrer, &own)).collect(),
         trust,
         image,
         annotations: manifest.get("annotations").cloned().unwrap_or(Value::Null),
@@ -183,12 +196,10 @@ async fn from_source<'a>(
     Ok(Shown { digest, media_type, bytes, facts: parsed.facts, source: Some(source) })
 }
 
-fn referrer_row(descriptor: Descriptor) -> ReferrerRow {
-    let Descriptor { digest, size, media_type, artifact_type, annotations } = descriptor;
-    let scan = annotations.as_ref().and_then(|annotations| {
-        let [name, outcome] = SCAN.map(|name| annotations.get(name));
-        Some(format!("{}: {}", name?, outcome?))
-    });
+fn referrer_row(descriptor: Descriptor, own: &ImageScans) -> ReferrerRow {
+    let Descriptor { digest, size, media_type, artifact_type, .. } = descriptor;
+    let result = own.results.iter().find(|(manifest, _)| *manifest == digest);
+    let scan = result.map(|(_, result)| format!("{}: {}", result.name, result.outcome.as_str()));
     ReferrerRow { digest, size, media_type, artifact_type, scan }
 }
 

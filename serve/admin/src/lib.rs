@@ -1,6 +1,7 @@
 //! The REST API: `/api/v1` for everybody, with the rights of the registry, and `/admin/v1` on a unix socket that only the
 //! operator can open.
 
+pub mod about;
 mod accounts;
 pub mod changes;
 mod digest;
@@ -14,9 +15,11 @@ pub mod inspect;
 mod nodes;
 mod openapi;
 mod operation;
+pub mod overview;
 mod prefetch;
 mod pulls;
 pub mod repositories;
+pub mod scans;
 mod sources;
 mod status;
 pub mod volumes;
@@ -92,6 +95,8 @@ pub enum Place {
     Inspect(RepositoryName, Reference),
     Files(RepositoryName, Reference),
     Content(RepositoryName, Reference),
+    Scans(RepositoryName, Reference),
+    Overview,
     Item(RepositoryName, Item),
     Digest(Digest),
     Usage,
@@ -143,11 +148,11 @@ pub async fn answer(
     match (place, method) {
         (Place::Repositories, &Method::DELETE) => gc::remove_repository(registry, &call.query).await,
         (Place::Repositories, _) if reading => repositories::list(call).await,
-        (Place::Tags(repository), _) if reading => repositories::tags(call, &repository).await,
+        (Place::Tags(repository), _) if reading => Box::pin(repositories::tags(call, &repository)).await,
         (Place::Tags(repository), &Method::POST) => repositories::set_tag(call, &repository).await,
         (Place::Tags(_), _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
         (Place::Inspect(repository, reference), _) if reading => {
-            json(&inspect::details(call, &repository, &reference).await?)
+            json(&Box::pin(inspect::details(call, &repository, &reference)).await?)
         }
         (Place::Files(repository, reference), _) if reading => {
             let ((n, after), is_recursive) =
@@ -156,6 +161,18 @@ pub async fn answer(
         }
         (Place::Content(repository, reference), _) if reading => {
             Box::pin(files::find(call, &repository, &reference)).await?.download(call)
+        }
+        (Place::Scans(repository, reference), _) if reading => {
+            json(&Box::pin(scans::scans(call, &repository, &reference, page(&call.query)?.0)).await?)
+        }
+        (Place::Scans(repository, reference), &Method::POST) => {
+            let (digest, images) = Box::pin(scans::request(call, &repository, &reference)).await?;
+            json(&serde_json::json!({ "repository": repository, "digest": digest, "images": images }))
+        }
+        (Place::Scans(..), _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
+        (Place::Overview, _) if reading => {
+            let name = repository(call.query.get("repository").unwrap_or_default())?;
+            json(&Box::pin(overview::overview(call, &name)).await?)
         }
         (Place::Item(repository, item), &Method::DELETE) => {
             repositories::remove(call, &repository, item).await
@@ -203,6 +220,7 @@ fn place(path: &str) -> Result<Place, ApiError> {
     match path {
         "repositories" => return Ok(Place::Repositories),
         "usage" => return Ok(Place::Usage),
+        "overview" => return Ok(Place::Overview),
         "status" => return Ok(Place::Status),
         "trust" => return Ok(Place::Trust),
         "engines" => return Ok(Place::Engines),
@@ -242,12 +260,13 @@ fn place(path: &str) -> Result<Place, ApiError> {
         return Ok(Place::Tags(repository(name)?));
     }
     let (before, last) = rest.rsplit_once('/').ok_or_else(ApiError::no_such_endpoint)?;
-    if let Some((name, view @ ("inspect" | "files" | "content"))) = before.rsplit_once('/') {
+    if let Some((name, view @ ("inspect" | "files" | "content" | "scans"))) = before.rsplit_once('/') {
         let reference = Reference::parse(last)
             .map_err(|error| ApiError::bad(ErrorCode::ManifestInvalid, error.to_string()))?;
         return Ok(match view {
             "files" => Place::Files(repository(name)?, reference),
             "content" => Place::Content(repository(name)?, reference),
+            "scans" => Place::Scans(repository(name)?, reference),
             _ => Place::Inspect(repository(name)?, reference),
         });
     }

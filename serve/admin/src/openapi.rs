@@ -172,7 +172,11 @@ fn schemas() -> Value {
         ("blobs", integer.clone()),
         ("bytes", integer.clone()),
     ]);
+    let pulls = object(&[("count", integer.clone()), ("last_ms", maybe("integer"))]);
     let tag = object(&[
+        ("pulls", pulls.clone()),
+        ("scan?", text.clone()),
+        ("vulnerabilities?", json!({ "type": "object", "additionalProperties": integer })),
         ("tag", text.clone()),
         ("digest", maybe("string")),
         ("pushed_ms", maybe("integer")),
@@ -235,7 +239,22 @@ fn schemas() -> Value {
         ("signatures", list(&signature)),
         ("encryption", object(&encryption)),
     ]);
+    let mut about = vec![("kind", text.clone())];
+    about.extend(
+        ["title", "description", "version", "source", "revision", "licenses", "url"]
+            .map(|name| (name, maybe("string"))),
+    );
+    let audience = object(&[
+        ("visibility", json!({ "enum": ["public", "internal", "private"] })),
+        ("by_configuration", flag.clone()),
+        ("readers?", list(&object(&[("name", text.clone()), ("by", text.clone())]))),
+    ]);
+    let (scan_summary, scans) = scan_schemas();
     let manifest = object(&[
+        ("about", object(&about)),
+        ("scans", scan_summary),
+        ("pulls", pulls.clone()),
+        ("audience", audience.clone()),
         ("repository", text.clone()),
         ("digest", text.clone()),
         ("source", maybe("string")),
@@ -282,6 +301,8 @@ fn schemas() -> Value {
         ("disabled", flag.clone()),
         ("created_ms", integer.clone()),
         ("password", flag.clone()),
+        ("groups?", list(&text)),
+        ("administrator_by_group?", flag.clone()),
         ("identity?", object(&[("issuer", text.clone()), ("subject", text.clone())])),
     ]);
     let organisation = object(&[
@@ -289,7 +310,10 @@ fn schemas() -> Value {
         ("created_ms", integer.clone()),
         ("members", json!({ "type": "object", "additionalProperties": role })),
         ("teams", json!({ "type": "object", "additionalProperties": team })),
+        ("groups?", json!({ "type": "object", "additionalProperties": list(&text) })),
     ]);
+    let claims = json!({ "type": "object", "additionalProperties": text });
+    let workload = object(&[("issuer", text.clone()), ("claims", claims)]);
     let token = object(&[
         ("id", text.clone()),
         ("user", text.clone()),
@@ -300,7 +324,30 @@ fn schemas() -> Value {
         ("created_ms", integer.clone()),
         ("expires_ms", maybe("integer")),
         ("parent", maybe("string")),
+        ("workload?", workload.clone()),
     ]);
+    let issuer = object(&[("name", text.clone()), ("url", text.clone()), ("audience", text.clone())]);
+    let of_overviews = [
+        ("Issuers", object(&[("issuers", list(&issuer))])),
+        ("Scans", scans),
+        (
+            "RequestedScans",
+            object(&[("repository", text.clone()), ("digest", text.clone()), ("images", integer.clone())]),
+        ),
+        (
+            "Overview",
+            object(&[
+                ("repository", text.clone()),
+                ("tags", integer.clone()),
+                ("manifests", integer.clone()),
+                ("bytes", integer.clone()),
+                ("pulls", pulls),
+                ("audience", audience),
+                ("tag", maybe("string")),
+                ("current?", json!({ "$ref": "#/components/schemas/Manifest" })),
+            ]),
+        ),
+    ];
     let mut schemas = json!({
         "Any": { "type": "object" },
         "Caller": object(&[("user", maybe("string")), ("administrator", flag.clone())]),
@@ -319,7 +366,7 @@ fn schemas() -> Value {
         "Organisations": object(&[("organisations", list(&organisation))]),
         "NewOrganisation": object(&[("name", text.clone()), ("owner?", text.clone())]),
         "NewMember": object(&[("role", role)]),
-        "Team": team,
+        "Team": object(&[("members", list(&text)), ("groups?", list(&text)), ("grants", list(&grant))]),
         "Tokens": object(&[("tokens", list(&token))]),
         "NewToken": object(&[
             ("owner?", text.clone()),
@@ -327,12 +374,13 @@ fn schemas() -> Value {
             ("robot?", flag.clone()),
             ("grants?", list(&grant)),
             ("expires_ms?", integer.clone()),
+            ("workload?", workload),
         ]),
         "MadeToken": object(&[
             ("id", text.clone()),
             ("user", text.clone()),
-            ("token", text.clone()),
-            ("signing_secret", text.clone()),
+            ("token", maybe("string")),
+            ("signing_secret", maybe("string")),
             ("expires_ms", maybe("integer")),
             ("parent", maybe("string")),
         ]),
@@ -387,10 +435,65 @@ fn schemas() -> Value {
         "Collect": object(&[("now?", flag)]),
         "Errors": object(&[("errors", list(&error))]),
     });
-    for (name, schema) in volume_schemas() {
+    for (name, schema) in volume_schemas().into_iter().chain(of_overviews) {
         schemas[name] = schema;
     }
     schemas
+}
+
+/// The summary of scans, and the same with a report.
+fn scan_schemas() -> (Value, Value) {
+    let of = |kind: &str| json!({ "type": kind });
+    let (text, maybe_text) = (|| of("string"), || json!({ "type": ["string", "null"] }));
+    let list = |items: Value| json!({ "type": "array", "items": items });
+    let or_null = |mut schema: Value| {
+        schema["type"] = json!(["object", "null"]);
+        schema
+    };
+    let state = || json!({ "enum": ["passed", "unscanned", "error", "failed"] });
+    let counts = || or_null(json!({ "additionalProperties": of("integer") }));
+    let result = or_null(object(&[
+        ("name", text()),
+        ("outcome", state()),
+        ("at_ms", of("integer")),
+        ("problem", maybe_text()),
+        ("vulnerabilities", counts()),
+        ("output", text()),
+        ("log", maybe_text()),
+        ("table", maybe_text()),
+    ]));
+    let scan = object(&[
+        ("name", text()),
+        ("digest", text()),
+        ("platform", maybe_text()),
+        ("state", state()),
+        ("held", of("boolean")),
+        ("requested", of("boolean")),
+        ("result", result.clone()),
+        ("error", result),
+    ]);
+    let vulnerability = object(&[
+        ("id", text()),
+        ("severity", json!({ "enum": ["critical", "high", "medium", "low", "negligible", "unknown"] })),
+        ("package", text()),
+        ("installed", text()),
+        ("fixed", maybe_text()),
+        ("title", maybe_text()),
+        ("url", maybe_text()),
+        ("aliases?", list(text())),
+        ("refused", of("boolean")),
+    ]);
+    let report = or_null(object(&[
+        ("scan", scan.clone()),
+        ("vulnerabilities", list(vulnerability)),
+        ("next?", text()),
+        ("output", text()),
+        ("truncated", of("boolean")),
+        ("log", text()),
+    ]));
+    let summary = [("state", maybe_text()), ("vulnerabilities", counts()), ("scans", list(scan))];
+    let more = [("repository", text()), ("digest", text()), ("report", report)];
+    (object(&summary), object(&[summary, more].concat()))
 }
 
 fn volume_schemas() -> [(&'static str, Value); 9] {

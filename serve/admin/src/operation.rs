@@ -115,7 +115,12 @@ pub(super) static OPERATIONS: &[Operation] = &[
         path: "/repositories/{repository}/tags",
         summary: "List the tags of a repository",
         right: Right::Repository(Action::Pull),
-        query: &[N, AFTER],
+        query: &[
+            parameter("sort", "`name`, or `pushed` for the newest first"),
+            parameter("q", "Text that the tags must have; needs `sort=pushed`"),
+            N,
+            AFTER,
+        ],
         body: None,
         answer: "Tags",
     },
@@ -163,6 +168,40 @@ pub(super) static OPERATIONS: &[Operation] = &[
         query: &[],
         body: None,
         answer: "Manifest",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/repositories/{repository}/scans/{reference}",
+        summary: "Show the scans of an image or of all platforms, and the vulnerabilities or output of one scan",
+        right: Right::Repository(Action::Pull),
+        query: &[
+            parameter("scan", "The name of the scan to report on; the worst if it is missing"),
+            parameter("image", "The platform or digest to report on; the worst if it is missing"),
+            parameter("severity", "The lowest severity that is listed"),
+            parameter("q", "Text that the id or package of a vulnerability must have"),
+            N,
+            AFTER,
+        ],
+        body: None,
+        answer: "Scans",
+    },
+    Operation {
+        method: Method::POST,
+        path: "/repositories/{repository}/scans/{reference}",
+        summary: "Scan an image, or all platforms, again. `requested` is true in its scans until that is done",
+        right: Right::Repository(Action::Push),
+        query: &[],
+        body: None,
+        answer: "RequestedScans",
+    },
+    Operation {
+        method: Method::GET,
+        path: "/overview",
+        summary: "Show a repository: its pulls, who can pull from it, and the manifest of `latest` or the newest tag",
+        right: Right::Repository(Action::Pull),
+        query: &[REPOSITORY],
+        body: None,
+        answer: "Overview",
     },
     Operation {
         method: Method::GET,
@@ -544,6 +583,15 @@ pub(super) static OPERATIONS: &[Operation] = &[
     },
     Operation {
         method: Method::GET,
+        path: "/issuers",
+        summary: "List the issuers whose OIDC tokens a robot can accept as its password",
+        right: Right::Login,
+        query: &[],
+        body: None,
+        answer: "Issuers",
+    },
+    Operation {
+        method: Method::GET,
         path: "/public",
         summary: "List the patterns of public repositories that the caller may change",
         right: Right::Login,
@@ -581,6 +629,8 @@ impl Place {
             }
             Self::Item(_, Item::Blob(_)) => "/repositories/{repository}/blobs/{digest}",
             Self::Digest(_) => "/digests/{digest}",
+            Self::Scans(..) => "/repositories/{repository}/scans/{reference}",
+            Self::Overview => "/overview",
             Self::Usage => "/usage",
             Self::Plan => "/gc/plan",
             Self::Prune => "/prune",
@@ -604,6 +654,7 @@ impl Place {
         match self {
             Self::Tags(name)
             | Self::Inspect(name, _)
+            | Self::Scans(name, _)
             | Self::Files(name, _)
             | Self::Content(name, _)
             | Self::Item(name, _) => Some(name.clone()),

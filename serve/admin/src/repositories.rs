@@ -9,7 +9,8 @@ use dockless_common::query::Query;
 use dockless_meta::{Usage, View};
 use dockless_oci::{Digest, ErrorCode, RepositoryName, Tag};
 use dockless_registry::access::Action;
-use dockless_registry::{Error, Registry, SearchTerms};
+use dockless_registry::scans::{Counts, ScanState};
+use dockless_registry::{Error, PullCount, Registry, SearchTerms};
 use http::Response;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -76,6 +77,14 @@ pub struct TagRow {
     pub pushed_ms: Option<u64>,
     /// The size of the image in bytes.
     pub size: Option<u64>,
+    /// The pulls of its manifest from this node.
+    pub pulls: PullCount,
+    /// The worst state of its scans.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scan: Option<ScanState>,
+    /// The numbers of its vulnerabilities.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vulnerabilities: Option<Counts>,
     /// Whether a source has an image of the same name, which this tag hides.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     hides: bool,
@@ -83,12 +92,12 @@ pub struct TagRow {
 
 impl TagRow {
     fn new(view: &View, repository: &RepositoryName, tag: Tag, hides: bool) -> Result<Self, Error> {
-        let Some(digest) = view.tag(repository, &tag)? else {
-            return Ok(Self { tag, digest: None, pushed_ms: None, size: None, hides: false });
-        };
-        let pushed_ms = view.tagged_since(repository, &tag, &digest)?;
+        let (digest, pushed_ms, size, pulls, scan, vulnerabilities) = Default::default();
+        let row = Self { tag, digest, pushed_ms, size, pulls, scan, vulnerabilities, hides: false };
+        let Some(digest) = view.tag(repository, &row.tag)? else { return Ok(row) };
+        let pushed_ms = view.tagged_since(repository, &row.tag, &digest)?;
         let size = image_size(view, repository, &digest)?;
-        Ok(Self { tag, digest: Some(digest), pushed_ms, size, hides })
+        Ok(Self { digest: Some(digest), pushed_ms, size, hides, ..row })
     }
 }
 
@@ -118,25 +127,52 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response<ResponseBody>, ApiE
     json(&List { repositories: rows, next: found.next })
 }
 
-/// `GET repositories/<name>/tags?n=&after=`
+/// `GET repositories/<name>/tags?sort=&q=&n=&after=`
 pub(super) async fn tags(
     call: &Call<'_>,
     repository: &RepositoryName,
 ) -> Result<Response<ResponseBody>, ApiError> {
     let (n, after) = page(&call.query)?;
-    let (tags, next) = tag_rows(call, repository, n, after).await?;
+    let filter = call.query.get("q").unwrap_or_default();
+    let order = match call.query.get("sort") {
+        Some("pushed") => TagOrder::Newest { filter },
+        None | Some("" | "name") if filter.is_empty() => TagOrder::Name,
+        _ => {
+            return Err(ApiError::bad(
+                ErrorCode::Unsupported,
+                "`sort` is `name` or `pushed`, and `q` needs `pushed`",
+            ));
+        }
+    };
+    let (tags, next) = tag_rows(call, repository, order, n, after).await?;
     json(&TagList { repository, tags, next })
+}
+
+/// How tags are listed.
+#[derive(Clone, Copy)]
+pub enum TagOrder<'a> {
+    /// In byte order.
+    Name,
+    /// The newest first.
+    Newest {
+        /// Text that they must have.
+        filter: &'a str,
+    },
 }
 
 /// One page of the tags of a repository, and where the next one begins.
 pub async fn tag_rows(
     call: &Call<'_>,
     repository: &RepositoryName,
+    order: TagOrder<'_>,
     n: usize,
     after: Option<&str>,
 ) -> Result<(Vec<TagRow>, Option<String>), ApiError> {
     let context = call.context(repository);
-    let page = call.registry.tags(&context, Some(n), after).await?;
+    let page = match order {
+        TagOrder::Name => call.registry.tags(&context, Some(n), after).await?,
+        TagOrder::Newest { filter } => call.registry.newest_tags(&context, filter, n, after).await?,
+    };
     let elsewhere: BTreeSet<_> = call.registry.tags_of_engines(&context).await.into_iter().collect();
     let (view, name) = (call.registry.snapshot()?, repository.clone());
     let rows = move || {
@@ -146,7 +182,19 @@ pub async fn tag_rows(
         };
         page.items.into_iter().map(row).collect::<Result<Vec<_>, _>>()
     };
-    let rows = call.runtime.blocking("list of tags", rows).await.map_err(Error::from)??;
+    let mut rows = call.runtime.blocking("list of tags", rows).await.map_err(Error::from)??;
+    for row in &mut rows {
+        let Some(digest) = &row.digest else { continue };
+        row.pulls = call.registry.pull_count(repository, Some(digest));
+        // Other members are not asked for the manifest.
+        if call.registry.snapshot()?.manifest_head(repository, digest).map_err(Error::from)?.is_some() {
+            match Box::pin(call.registry.scan_summary(&context, digest)).await {
+                Ok(summary) => (row.scan, row.vulnerabilities) = (summary.state, summary.vulnerabilities),
+                Err(Error::ManifestUnknown) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
     Ok((rows, page.next))
 }
 

@@ -6,7 +6,9 @@ use dockless_common::query::Query;
 use dockless_common::readable::date;
 use dockless_common::telemetry::details::Details;
 use dockless_oci::ErrorCode;
-use dockless_registry::access::{Accounts, Credentials, Grant, Pattern, Permission, Token, TokenRequest};
+use dockless_registry::access::{
+    Accounts, Credentials, Grant, Pattern, Permission, Token, TokenRequest, Workload,
+};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
@@ -28,10 +30,12 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     let content = html! {
         h1 { (user) }
         @if let Some(account) = account {
+            @let groups = Vec::from_iter(accounts.groups_of(account).iter().map(String::as_str));
+            @if !groups.is_empty() { p class="facts name" { "Groups at your last login: " (groups.join(", ")) } }
             (tokens_of(&own, "/account"))
             h2 { "New token" }
             p { "A token is used as a password, for example by " code { "docker login" } ". It can be limited and ends by itself." }
-            (new_token("/account", false))
+            (new_token("/account", false, &[]))
             // Others log in at their provider.
             @if account.password.is_some() { (password_form(user)) }
         } @else {
@@ -110,7 +114,10 @@ pub(super) fn tokens_of(tokens: &[(String, Token)], path: &str) -> Markup {
                     @for (id, token) in tokens {
                         tr {
                             th scope="row" { @if token.robot { (token.user()) } @else { (token.name) } }
-                            td { (grants(&token.grants)) }
+                            td {
+                                (grants(&token.grants))
+                                @if let Some(workload) = &token.workload { div class="faint name" { "for " (workload) } }
+                            }
                             td { @match token.expires_ms { Some(end) => (date(end)), None => "never" } }
                             td {
                                 form method="post" action=(path) {
@@ -142,8 +149,8 @@ fn word(permission: Permission) -> &'static str {
     }
 }
 
-/// The form for a new token, or for a robot.
-pub(super) fn new_token(path: &str, robot: bool) -> Markup {
+/// The form for a new token, or for a robot that may trust one of `issuers`.
+pub(super) fn new_token(path: &str, robot: bool, issuers: &[&str]) -> Markup {
     html! {
         form method="post" action=(path) class="stack" {
             input type="hidden" name="do" value="token";
@@ -152,6 +159,17 @@ pub(super) fn new_token(path: &str, robot: bool) -> Markup {
                 input name="repositories" placeholder="team/**" required[robot] autocomplete="off";
             }
             (permission_choice(!robot))
+            @if !issuers.is_empty() {
+                label { "Its password"
+                    select name="issuer" {
+                        option value="" { "a secret, shown once" }
+                        @for issuer in issuers { option value=(issuer) { "an OIDC token of " (issuer) } }
+                    }
+                }
+                label { "Claims that an OIDC token must have, one a line"
+                    textarea name="claims" rows="2" placeholder="repository=acme/app" {}
+                }
+            }
             label { "Valid for"
                 select name="days" {
                     @for (days, text) in LIFETIMES { option value=(days) selected[days == 90] { (text) } }
@@ -207,7 +225,12 @@ pub(super) async fn make_token(
 ) -> Result<Response<ResponseBody>, ApiError> {
     let days: u64 = form.get("days").and_then(|days| days.parse().ok()).unwrap_or(90);
     let now_ms = visit.call.runtime.clock.unix_ms();
+    let issuer = form.get("issuer").unwrap_or_default();
+    let claims = form.get("claims").unwrap_or_default().lines().filter(|line| !line.trim().is_empty());
+    let workload =
+        Some(Workload::parse(issuer, claims)?).filter(|one| !issuer.is_empty() || !one.claims.is_empty());
     let request = TokenRequest {
+        workload,
         owner: owner.to_owned(),
         name: form.get("name").unwrap_or_default().trim().to_owned(),
         robot,
@@ -219,8 +242,12 @@ pub(super) async fn make_token(
     let back = if robot { format!("/organisations/{owner}") } else { "/account".to_owned() };
     let content = html! {
         h1 { "New token" }
-        p class="note" { "Copy it now: it is not shown again." }
-        pre { code { (made.secret) } }
+        @if let Some(workload) = &request.workload {
+            p class="note name" { "The robot has no secret. It accepts " (workload) "." }
+        } @else {
+            p class="note" { "Copy it now: it is not shown again." }
+            pre { code { (made.secret) } }
+        }
         @if made.parent.is_some() { p { "It ends with the token with which you logged in." } }
         p { "Log in with it as a password:" }
         pre { code { "docker login -u " (made.user) " " (visit.host) } }

@@ -2,11 +2,12 @@
 
 use std::sync::LazyLock;
 
+use dockless_admin::about::{FLUX_ARTIFACT, HELM_CHART, IMAGE};
 use dockless_common::body::response::ResponseBody;
 use dockless_common::connection::Scheme;
 use dockless_common::error::ApiError;
 use dockless_common::query::encode_into;
-use dockless_oci::{Digest, RepositoryName};
+use dockless_oci::{Digest, Reference, RepositoryName};
 use http::{Response, StatusCode};
 use maud::{DOCTYPE, Markup, html};
 
@@ -25,7 +26,7 @@ static ADDRESSES: LazyLock<[String; 3]> = LazyLock::new(|| {
 /// A whole page.
 pub(super) fn page(visit: &Visit<'_>, title: &str, content: &Markup) -> Markup {
     let [style, icon, _] = &*ADDRESSES;
-    let query = visit.call.query.get("q").unwrap_or_default();
+    let query = visit.call.query.get("q").filter(|_| visit.path == "/").unwrap_or_default();
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -101,7 +102,7 @@ fn account(visit: &Visit<'_>) -> Markup {
                     }
                     form method="post" action="/logout" { button class="plain" { "Log out" } }
                 } @else {
-                    a href="/login" { "Log in" }
+                    a href=(super::login::path(visit)) { "Log in" }
                 }
             }
         }
@@ -123,7 +124,7 @@ pub(super) fn error(visit: &Visit<'_>, error: ApiError) -> Response<ResponseBody
         h1 { (title) }
         p { (message) }
         @if visit.access().required() && visit.call.caller.user().is_none() {
-            p { a href="/login" { "Log in" } " to see more." }
+            p { a href=(super::login::path(visit)) { "Log in" } " to see more." }
         }
         p { a href="/" { "All repositories" } }
     };
@@ -134,22 +135,42 @@ pub(super) fn error(visit: &Visit<'_>, error: ApiError) -> Response<ResponseBody
     response
 }
 
-/// The commands that pull an image.
-pub(super) fn pull_commands(visit: &Visit<'_>, name: &ImageName) -> Markup {
+/// The commands that pull an artifact of this kind.
+pub(super) fn pull_commands(visit: &Visit<'_>, name: &ImageName, kind: &str) -> Markup {
     // Clients need to be told that a registry has no certificate that they trust. docker is told in its configuration.
-    let plain = visit.scheme == Scheme::Http;
-    let (podman, containerd) = if plain { (" --tls-verify=false", " --plain-http") } else { ("", "") };
-    let host = &visit.host;
+    let flag = |flag| if visit.scheme == Scheme::Http { flag } else { "" };
+    let (host, plain) = (&visit.host, flag(" --plain-http"));
+    let commands = match (kind, &name.reference) {
+        (IMAGE, _) => vec![
+            ("docker", format!("docker pull {host}/{name}")),
+            ("podman", format!("podman pull{} {host}/{name}", flag(" --tls-verify=false"))),
+            ("containerd", format!("ctr images pull{plain} {host}/{name}")),
+        ],
+        // Helm writes the `+` of a version as `_` in its tag.
+        (HELM_CHART, Reference::Tag(tag)) => {
+            let (chart, version) = (&name.repository, tag.as_str().replace('_', "+"));
+            vec![("Helm", format!("helm pull{plain} oci://{host}/{chart} --version {version}"))]
+        }
+        (HELM_CHART, _) => vec![("Helm", format!("helm pull{plain} oci://{host}/{name}"))],
+        (FLUX_ARTIFACT, _) => {
+            vec![(
+                "Flux",
+                format!("flux pull artifact{} oci://{host}/{name} --output .", flag(" --insecure-registry")),
+            )]
+        }
+        _ => vec![("ORAS", format!("oras pull{plain} {host}/{name}"))],
+    };
     html! {
         dl class="commands" {
-            dt { "docker" }
-            dd { pre { code { "docker pull " (host) "/" (name) } } }
-            dt { "podman" }
-            dd { pre { code { "podman pull" (podman) " " (host) "/" (name) } } }
-            dt { "containerd" }
-            dd { pre { code { "ctr images pull" (containerd) " " (host) "/" (name) } } }
+            @for (tool, command) in commands { dt { (tool) } dd { pre { code { (command) } } } }
         }
     }
+}
+
+/// A link to an address that a pusher or a scanner chose; only text unless it is one of the web.
+pub(super) fn external(address: &str, text: &str) -> Markup {
+    let is_web = address.starts_with("https://") || address.starts_with("http://");
+    html! { @if is_web { a href=(address) rel="nofollow noreferrer" { (text) } } @else { (text) } }
 }
 
 /// The page of a repository.

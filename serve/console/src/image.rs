@@ -1,31 +1,20 @@
 //! An image: platforms or layers, how it runs, and what refers to it.
 
+use dockless_admin::about::kind_of;
 use dockless_admin::image::ImageConfiguration;
-use dockless_admin::inspect::{Details, ReferenceRow, details};
+use dockless_admin::inspect::{Details, ReferenceRow, ReferrerRow, details};
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::size;
 use dockless_oci::Reference;
 use dockless_registry::access::Action;
+use dockless_registry::scans::{REQUEST_TYPE, RESULT_TYPE};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
 use super::frame::{bar, page, pull_commands, repository_path, short, with_query};
 use super::repository::may_delete;
-use super::{ImageName, Visit, html as respond, trust};
-
-/// Artifact types that are not readable by themselves, by a part of their names.
-const KINDS: [(&str, &str); 9] = [
-    ("cosign.artifact.sig", "signature (cosign)"),
-    ("sigstore.bundle", "signature (sigstore)"),
-    ("notary.signature", "signature (notation)"),
-    ("simple-signing", "signature (GPG)"),
-    ("spdx", "SBOM (SPDX)"),
-    ("cyclonedx", "SBOM (CycloneDX)"),
-    ("syft", "SBOM (Syft)"),
-    ("in-toto", "attestation (in-toto)"),
-    ("helm", "Helm chart"),
-];
+use super::{ImageName, Visit, html as respond, overview, scans, trust};
 
 /// The platform under which BuildKit stores attestations in an index.
 pub(super) const UNKNOWN_PLATFORM: &str = "unknown/unknown";
@@ -34,12 +23,15 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
     let call = &visit.call;
     call.require(&name.repository, Action::Pull)?;
     let shown = details(call, &name.repository, &name.reference).await?;
-    let kind = shown.artifact_type.as_deref().filter(|_| shown.image.is_none()).map(kind);
+    // The node's own results and the requests for them are in the table of scans.
+    let is_listed =
+        |row: &&ReferrerRow| row.scan.is_none() && row.artifact_type.as_deref() != Some(REQUEST_TYPE);
+    let referrers: Vec<_> = shown.referrers.iter().filter(is_listed).collect();
     let is_index = shown.references.iter().any(|row| row.kind == "manifest");
     let content = html! {
         h1 { a href=(repository_path(&name.repository)) { (name.repository) } (rest(name)) }
         p class="facts" {
-            @if let Some(kind) = &kind { span { (kind) } }
+            span class="name" { (shown.about.kind) }
             @if let Some(bytes) = shown.image_size { span { (size(bytes)) } }
             @if let Some(platform) = shown.image.as_ref().and_then(|image| image.platform.as_ref()) {
                 span { (platform) }
@@ -50,23 +42,27 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
             @if let Some(source) = &shown.source { span { "from " (source) } }
             (trust::facts(&shown.trust))
         }
+        (overview::about(&shown.about))
         (trust::warning(&shown.trust))
-        (pull_commands(visit, name))
+        (overview::answers(Some((name, &shown)), shown.pulls, &shown.audience, &html! {}))
+        (pull_commands(visit, name, &shown.about.kind))
+        @if !shown.scans.scans.is_empty() { h2 { "Scans" } (scans::table(name, &shown.scans.scans)) }
         (trust::signatures(&shown.trust, &shown.digest))
         @if is_index { (platforms(name, &shown)) }
         @if let Some(image) = &shown.image { p { a href=(super::files::path(name, "/")) { "Browse the files" } } (steps(image)) (configuration(image)) }
         @else if !is_index { (files(&shown)) }
         (facts(name, &shown))
-        @if !shown.referrers.is_empty() {
+        @if !referrers.is_empty() {
             h2 { "Signatures, SBOMs and other referrers" }
             ul class="list" {
-                @for row in &shown.referrers {
+                @for row in referrers {
+                    @let kind = row.artifact_type.as_deref().unwrap_or(&row.media_type);
                     li {
                         a href=(ImageName::by_digest(&name.repository, &row.digest).path()) {
-                            (self::kind(row.artifact_type.as_deref().unwrap_or(&row.media_type)))
+                            (kind_of(kind).unwrap_or(kind))
+                            @if kind == RESULT_TYPE { " from elsewhere, which does not count" }
                         }
                         code class="faint" { (short(&row.digest)) }
-                        @if let Some(scan) = &row.scan { " " (scan) }
                     }
                 }
             }
@@ -83,17 +79,11 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
 }
 
 /// What follows the repository in the name; a digest is cut.
-fn rest(name: &ImageName) -> String {
+pub(super) fn rest(name: &ImageName) -> String {
     match &name.reference {
         Reference::Tag(tag) => format!(":{tag}"),
         Reference::Digest(digest) => format!("@{}", short(digest)),
     }
-}
-
-/// A readable name for an artifact type.
-fn kind(artifact_type: &str) -> String {
-    let known = KINDS.iter().find(|(part, _)| artifact_type.contains(part));
-    known.map_or_else(|| artifact_type.to_owned(), |(_, name)| (*name).to_owned())
 }
 
 /// The day of a time in RFC 3339.

@@ -12,9 +12,11 @@ mod login;
 mod nodes;
 mod openid;
 mod organisations;
+mod overview;
 mod repositories;
 mod repository;
 mod retention;
+mod scans;
 mod session;
 mod trust;
 mod users;
@@ -56,6 +58,7 @@ pub enum Page {
     Repository(RepositoryName),
     Image(ImageName),
     Files(ImageName),
+    Scans(ImageName),
     Compare,
     Delete,
     Retention,
@@ -145,6 +148,7 @@ pub fn page(path: &str, parts: &Parts) -> Option<Page> {
             match kind {
                 "images" => Page::Image(name.parse().ok()?),
                 "files" => Page::Files(name.parse().ok()?),
+                "scans" => Page::Scans(name.parse().ok()?),
                 "repositories" => Page::Repository(RepositoryName::parse(name).ok()?),
                 "organisations" => Page::Organisation(name.to_owned()),
                 _ => return None,
@@ -229,6 +233,7 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::Organisations if sent => organisations::add(visit).await,
         Page::Organisation(name) if sent => organisations::send(visit, &name).await,
         Page::Repository(name) if sent => repository::send(visit, &name).await,
+        Page::Scans(name) if sent => Box::pin(scans::send(visit, &name)).await,
         Page::Logout => Err(ApiError::wrong_method("POST")),
         _ if !reading => Err(ApiError::wrong_method("GET, HEAD")),
         Page::Style => Ok(asset("text/css; charset=utf-8", frame::STYLE)),
@@ -240,10 +245,11 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::Volumes => volumes::show(visit).await,
         Page::Nodes => nodes::show(visit).await,
         Page::Repositories => repositories::show(visit).await,
-        Page::Repository(name) => repository::show(visit, &name).await,
-        Page::Image(name) => image::show(visit, &name).await,
+        Page::Repository(name) => Box::pin(repository::show(visit, &name)).await,
+        Page::Image(name) => Box::pin(image::show(visit, &name)).await,
+        Page::Scans(name) => Box::pin(scans::show(visit, &name)).await,
         Page::Files(name) => Box::pin(files::show(visit, &name)).await,
-        Page::Compare => compare::show(visit).await,
+        Page::Compare => Box::pin(compare::show(visit)).await,
         Page::Delete => delete::ask(visit),
         Page::Login => Ok(login::show(visit)),
         Page::BeginOpenId => openid::begin(visit).await,

@@ -9,25 +9,55 @@ use dockless_registry::access::{Caller, Refusal};
 use http::{Response, StatusCode, header};
 use maud::html;
 
-use super::frame::{self, page};
+use super::frame::{self, page, with_query};
 use super::{Visit, html as respond, see_other, session};
 
-pub(super) fn show(visit: &Visit<'_>) -> Response<ResponseBody> {
-    form(visit, StatusCode::OK, None)
+/// The longest address to which a login returns. It has to fit into a cookie.
+const NEXT_BYTES_MAX: usize = 1024;
+
+/// The login page, which returns to the page of this visit.
+pub(super) fn path(visit: &Visit<'_>) -> String {
+    let query = visit.call.query.with(&[]);
+    let here = match visit.path {
+        "/login" => visit.call.query.get("next").unwrap_or_default().to_owned(),
+        path if query.is_empty() => path.to_owned(),
+        path => format!("{path}?{query}"),
+    };
+    returning("/login", next(Some(&here)))
 }
 
-fn form(visit: &Visit<'_>, status: StatusCode, problem: Option<&str>) -> Response<ResponseBody> {
+fn returning(path: &str, next: &str) -> String {
+    if next == "/" { path.to_owned() } else { with_query(path, &[("next", next)]) }
+}
+
+/// Where a login returns to: the given page of this node, or the start page. Browsers read `//` and `/\` as another site.
+pub(super) fn next(given: Option<&str>) -> &str {
+    let is_own = |path: &&str| {
+        path.starts_with('/')
+            && !["//", "/login", "/logout"].iter().any(|start| path.starts_with(start))
+            && path.len() <= NEXT_BYTES_MAX
+            && path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\')
+    };
+    given.filter(is_own).unwrap_or("/")
+}
+
+pub(super) fn show(visit: &Visit<'_>) -> Response<ResponseBody> {
+    form(visit, next(visit.call.query.get("next")), StatusCode::OK, None)
+}
+
+fn form(visit: &Visit<'_>, next: &str, status: StatusCode, problem: Option<&str>) -> Response<ResponseBody> {
     let content = html! {
         h1 { "Log in" }
         @if visit.access().required() {
             @if let Some(problem) = problem { p class="note bad" role="alert" { (problem) } }
             form method="post" action="/login" class="stack" {
+                input type="hidden" name="next" value=(next);
                 label { "User" input name="user" autocomplete="username" required autofocus; }
                 label { "Password" input name="password" type="password" autocomplete="current-password" required; }
                 button class="main" { "Log in" }
             }
             @if let Some(provider) = visit.access().provider() {
-                p { a class="button" href="/login/openid" { "Log in with " (provider.label()) } }
+                p { a class="button" href=(returning("/login/openid", next)) { "Log in with " (provider.label()) } }
             }
         } @else {
             p { "This registry needs no login: everybody who reaches it may do everything." }
@@ -41,20 +71,21 @@ pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>
     let user = form.get("user").unwrap_or_default().trim().to_owned();
     let password = form.get("password").unwrap_or_default().to_owned();
     let credentials = Credentials::Basic { user: user.clone(), password };
+    let next = next(form.get("next"));
     let refuse = |status, problem| {
-        let mut response = self::form(visit, status, Some(problem));
+        let mut response = self::form(visit, next, status, Some(problem));
         response.extensions_mut().insert(SessionEvent::Refused(Some(user)));
         Ok(response)
     };
     let begun = match visit.access().authenticate_from(credentials, visit.call.address).await {
-        Ok(caller) => begin(visit, caller),
+        Ok(caller) => begin(visit, caller, next),
         Err(Refusal::TooMany) => {
             return refuse(
                 StatusCode::TOO_MANY_REQUESTS,
                 "Too many logins or wrong passwords. Try again in a moment.",
             );
         }
-        Err(Refusal::Invalid | Refusal::Expired) => None,
+        Err(Refusal::Invalid | Refusal::Expired | Refusal::Workload(_)) => None,
     };
     begun.map_or_else(
         || refuse(StatusCode::UNPROCESSABLE_ENTITY, "The user name or the password is wrong."),
@@ -63,9 +94,9 @@ pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>
 }
 
 /// The response that begins a session; `None` if the caller is no user.
-pub(super) fn begin(visit: &Visit<'_>, caller: Caller) -> Option<Response<ResponseBody>> {
+pub(super) fn begin(visit: &Visit<'_>, caller: Caller, next: &str) -> Option<Response<ResponseBody>> {
     let session = visit.access().begin_session(&caller)?;
-    let mut response = see_other("/");
+    let mut response = see_other(next);
     let cookie = session::cookie(visit.call.host.unwrap_or_default(), visit.scheme, &session);
     reply::set(response.headers_mut(), header::SET_COOKIE, &cookie);
     response.extensions_mut().insert(SessionEvent::Began(caller));

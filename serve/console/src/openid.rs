@@ -2,6 +2,7 @@
 
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
+use dockless_common::query::{encode_into, percent_decode};
 use dockless_common::reply;
 use dockless_common::telemetry::audit::SessionEvent;
 use dockless_common::telemetry::details::Details;
@@ -16,6 +17,16 @@ use super::{Visit, html as respond, login, see_other, session};
 /// The path to which the provider sends the browser back. Providers have to know it.
 pub(super) const CALLBACK: &str = "/login/openid/callback";
 
+/// In the cookie of a login, between its proof and the page to which it returns.
+const SEPARATOR: char = '|';
+
+/// The two parts of that cookie.
+fn kept<'a>(visit: &'a Visit<'_>) -> (&'a str, &'a str) {
+    let cookie =
+        session::login_proof(visit.call.headers, visit.call.host.unwrap_or_default()).unwrap_or_default();
+    cookie.split_once(SEPARATOR).unwrap_or((cookie, ""))
+}
+
 fn failed(why: String) -> ApiError {
     ApiError::new(StatusCode::BAD_GATEWAY, ErrorCode::Unavailable, why)
 }
@@ -26,7 +37,9 @@ pub(super) async fn begin(visit: &Visit<'_>) -> Result<Response<ResponseBody>, A
     let begun = provider.begin(&callback(visit)).await.map_err(failed)?;
     let mut response = see_other(&begun.url);
     let host = visit.call.host.unwrap_or_default();
-    let cookie = session::login_cookie(host, visit.scheme, &begun.proof);
+    let mut kept = format!("{}{SEPARATOR}", begun.proof);
+    encode_into(&mut kept, login::next(visit.call.query.get("next")));
+    let cookie = session::login_cookie(host, visit.scheme, &kept);
     reply::set(response.headers_mut(), header::SET_COOKIE, &cookie);
     Ok(response)
 }
@@ -67,14 +80,14 @@ async fn proven_user(visit: &Visit<'_>) -> Result<ProvenUser, ApiError> {
         return Err(failed(format!("the provider refuses the login: {why}")));
     }
     let field = |name: &str| query.get(name).unwrap_or_default();
-    let host = visit.call.host.unwrap_or_default();
-    let proof = session::login_proof(visit.call.headers, host).unwrap_or_default();
+    let (proof, _) = kept(visit);
     provider.finish(&callback(visit), proof, field("state"), field("code")).await.map_err(failed)
 }
 
 async fn log_in(visit: &Visit<'_>, user: &ProvenUser) -> Result<Response<ResponseBody>, ApiError> {
     let caller = visit.access().log_in_proven(user, has_repositories(visit, &user.account_name())).await?;
-    login::begin(visit, caller).ok_or_else(ApiError::no_accounts)
+    let next = percent_decode(kept(visit).1, false);
+    login::begin(visit, caller, login::next(next.as_deref())).ok_or_else(ApiError::no_accounts)
 }
 
 /// Whether clients get repositories below `name` here: the node's own, those of engines and members, or mirrored ones.

@@ -3,7 +3,7 @@
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::query::Query;
-use dockless_registry::access::{Organisation, Role, Team};
+use dockless_registry::access::{Organisation, Role, Team, Token};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
@@ -64,17 +64,24 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Response<Respo
     let role = caller.user().and_then(|user| organisation.members.get(user));
     let manages = caller.is_administrator() || role == Some(&Role::Owner);
     let robots = if manages { accounts.tokens(caller).await? } else { Vec::new() };
-    let robots: Vec<_> = robots.into_iter().filter(|(_, token)| token.owner == name).collect();
+    let namespace = format!("{name}/");
+    let reaches = |token: &Token| {
+        token.robot && token.grants.iter().any(|one| one.repositories.as_str().starts_with(&namespace))
+    };
+    let robots: Vec<_> =
+        robots.into_iter().filter(|(_, token)| token.owner == name || reaches(token)).collect();
+    let issuers: Vec<_> = visit.access().issuers().map(|issuer| issuer.name.as_str()).collect();
+    let has_provider = visit.access().provider().is_some();
     let content = html! {
         h1 { (name) }
         p { a href=(with_query("/", &[("q", &format!("{name}/"))])) { "Repositories" } }
         (members(name, &organisation, manages))
-        (teams(name, &organisation, manages))
+        (teams(name, &organisation, manages, has_provider))
         @if manages {
             (tokens_of(&robots, &path(name)))
             h2 { "New robot" }
-            p { "A robot is a user for programs, with the rights of its token only." }
-            (new_token(&path(name), true))
+            p { "A robot is a user for programs, with the rights of its token only. It can also reach other organisations that you own." }
+            (new_token(&path(name), true, &issuers))
         }
     };
     Ok(respond(StatusCode::OK, page(visit, name, &content)))
@@ -118,7 +125,7 @@ fn members(name: &str, organisation: &Organisation, manages: bool) -> Markup {
     }
 }
 
-fn teams(name: &str, organisation: &Organisation, manages: bool) -> Markup {
+fn teams(name: &str, organisation: &Organisation, manages: bool, has_provider: bool) -> Markup {
     html! {
         h2 { "Teams" }
         @if organisation.teams.is_empty() { p { "There is none." } } @else {
@@ -129,7 +136,12 @@ fn teams(name: &str, organisation: &Organisation, manages: bool) -> Markup {
                     @for (team, of_team) in &organisation.teams {
                         tr {
                             th scope="row" { (team) }
-                            td { @for member in &of_team.members { div { (member) } } }
+                            td class="name" {
+                                @for member in &of_team.members { div { (member) } }
+                                @for group in organisation.groups.get(team).into_iter().flatten() {
+                                    div { (group) " " span class="badge" { "group" } }
+                                }
+                            }
                             td { @if of_team.grants.is_empty() { "pull" } @else { (grants(&of_team.grants)) } }
                             @if manages {
                                 td { (button(name, "Remove", &format!("Remove {team}"), &[("do", "remove-team"), ("team", team)])) }
@@ -145,6 +157,9 @@ fn teams(name: &str, organisation: &Organisation, manages: bool) -> Markup {
                 input type="hidden" name="do" value="team";
                 label { "Team" input name="team" required maxlength="64" autocomplete="off"; }
                 label { "Members" input name="members" placeholder="alice, bob" autocomplete="off"; }
+                @if has_provider {
+                    label { "Groups of the company login, one a line" textarea name="groups" rows="2" {} }
+                }
                 label { "Repositories" input name="repositories" value={ (name) "/**" } required autocomplete="off"; }
                 (permission_choice(false))
                 button { "Save" }
@@ -177,7 +192,10 @@ async fn change(visit: &Visit<'_>, name: &str, form: &Query) -> Result<(), ApiEr
         Some("team") => {
             let members = field("members").split([',', ' ']).filter(|member| !member.is_empty());
             let team = Team { members: members.map(str::to_owned).collect(), grants: read_grants(form, "")? };
-            accounts.set_team(caller, name, field("team"), Some(team)).await?;
+            let groups = field("groups").lines().map(str::trim).filter(|group| !group.is_empty());
+            accounts
+                .set_team(caller, name, field("team"), Some((team, groups.map(str::to_owned).collect())))
+                .await?;
         }
         Some("remove-team") => accounts.set_team(caller, name, field("team"), None).await?,
         _ => return Err(unknown_form()),

@@ -1,20 +1,23 @@
-//! A repository: its tags, and how to pull.
+//! A repository: its overview, how to pull, and its tags.
 
-use dockless_admin::repositories::{TagRow, tag_rows};
+use dockless_admin::about::IMAGE;
+use dockless_admin::overview::overview;
+use dockless_admin::repositories::{TagOrder, TagRow, tag_rows};
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::{count, date, size};
-use dockless_oci::{ErrorCode, RepositoryName, Tag};
-use dockless_registry::Error;
-use dockless_registry::access::{Action, Pattern};
+use dockless_oci::{ErrorCode, RepositoryName};
+use dockless_registry::access::{Action, Audience, Pattern};
+use dockless_registry::scans::ScanState;
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
 use super::frame::{page, pull_commands, repository_path, short, with_query};
-use super::{ImageName, Visit, html as respond, see_other};
+use super::overview::{about, answers};
+use super::{ImageName, Visit, html as respond, scans, see_other, trust};
 
 /// Tags on one page.
-const ROWS_MAX: usize = 100;
+const ROWS_MAX: usize = 50;
 
 pub(super) async fn show(
     visit: &Visit<'_>,
@@ -23,78 +26,108 @@ pub(super) async fn show(
     let call = &visit.call;
     call.require(name, Action::Pull)?;
     let after = call.query.get("after").filter(|after| !after.is_empty());
-    let (mut rows, next) = tag_rows(call, name, ROWS_MAX, after).await?;
-    let usage = call.registry.snapshot()?.usage(name).map_err(Error::from)?;
-    let whole = next.is_none() && after.is_none();
-    if whole {
-        rows.sort_by_key(|row| std::cmp::Reverse(row.pushed_ms));
-    }
-    let may_delete = may_delete(visit, name);
-    let visibility = visibility(visit, name).await?;
+    let filter = call.query.get("q").unwrap_or_default().trim();
+    let (rows, next) = tag_rows(call, name, TagOrder::Newest { filter }, ROWS_MAX, after).await?;
+    let shown = overview(call, name).await?;
+    let current = shown.tag.as_ref().map(|tag| ImageName::tagged(name, tag));
+    let kind = shown.current.as_ref().map_or(IMAGE, |details| &details.about.kind);
+    let actions = visibility(visit, name, &shown.audience).await?;
     let path = repository_path(name);
     let content = html! {
         h1 { (name) }
         p class="facts" {
-            span { (count(usage.tags, "tag")) }
-            span { (count(usage.manifests, "manifest")) }
-            span { (size(usage.bytes)) }
-        }
-        (visibility)
-        @if let Some(tag) = usual(&rows) { (pull_commands(visit, &ImageName::tagged(name, tag))) }
-        h2 { "Tags" }
-        @if rows.is_empty() {
-            p { "There are no " @if !whole { "more " } "tags." }
-        } @else {
-            table {
-                caption { @if whole { "The latest first" } @else { "By name" } }
-                thead { tr {
-                    th scope="col" { "Tag" }
-                    th scope="col" class="number" { "Size" }
-                    th scope="col" { "Pushed (UTC)" }
-                    th scope="col" class="wide" { "Digest" }
-                } }
-                tbody {
-                    @for row in &rows {
-                        tr {
-                            th scope="row" { a href=(ImageName::tagged(name, &row.tag).path()) { (row.tag) } }
-                            td class="number" { @if let Some(bytes) = row.size { (size(bytes)) } }
-                            td class="short" { @if let Some(at) = row.pushed_ms { (date(at)) } }
-                            td class="wide" {
-                                @match &row.digest {
-                                    Some(digest) => code { (short(digest)) },
-                                    None => "elsewhere",
-                                }
-                            }
-                        }
-                    }
-                }
+            @if shown.current.is_some() { span class="name" { (kind) } }
+            span { (count(shown.tags, "tag")) }
+            span { (count(shown.manifests, "manifest")) }
+            span { (size(shown.bytes)) }
+            @if let Some(current) = &current {
+                span class="name" { "current tag " a href=(current.path()) { (current.reference.as_str()) } }
             }
         }
+        @if let Some(details) = &shown.current { (about(&details.about)) (trust::warning(&details.trust)) }
+        (answers(current.as_ref().zip(shown.current.as_ref()), shown.pulls, &shown.audience, &actions))
+        @if let Some(current) = &current { (pull_commands(visit, current, kind)) }
+        div class="row apart" id="tags" {
+            h2 { "Tags" }
+            form class="search" action={ (path) "#tags" } {
+                input name="q" value=(filter) placeholder="Filter tags" aria-label="Filter tags" autocomplete="off";
+                button { "Filter" }
+            }
+        }
+        @if !rows.is_empty() { (tags(name, &rows)) }
+        @else if !filter.is_empty() { p { "No tag has “" (filter) "” in its name." } }
+        @else { p { "There are no " @if after.is_some() { "more " } "tags." } }
         @if let Some(next) = &next {
-            p class="more" { a class="button" rel="next" href=(with_query(&path, &[("after", next)])) { "More" } }
+            p class="more" {
+                a class="button" rel="next" href={ (with_query(&path, &[("q", filter), ("after", next)])) "#tags" } { "Older" }
+            }
         }
         p { a href=(with_query("/retention", &[("repository", name.as_str())])) { "What goes when, and deleting old tags" } }
-        @if may_delete {
+        @if may_delete(visit, name) {
             p { a class="danger" href=(with_query("/delete", &[("repository", name.as_str())])) { "Delete this repository" } }
         }
     };
     Ok(respond(StatusCode::OK, page(visit, name.as_str(), &content)))
 }
 
-/// Whether everybody may pull, and the button that changes it for those who may.
-async fn visibility(visit: &Visit<'_>, name: &RepositoryName) -> Result<Markup, ApiError> {
-    let Some(accounts) = visit.access().accounts() else { return Ok(html! {}) };
+fn tags(name: &RepositoryName, rows: &[TagRow]) -> Markup {
+    let has_scans = rows.iter().any(|row| row.scan.is_some());
+    html! {
+        table {
+            caption { "The newest first" }
+            thead { tr {
+                th scope="col" { "Tag" }
+                @if has_scans { th scope="col" { "Scans" } }
+                th scope="col" class="number wide" { "Pulls" }
+                th scope="col" class="number" { "Size" }
+                th scope="col" { "Pushed (UTC)" }
+                th scope="col" class="wide" { "Digest" }
+            } }
+            tbody {
+                @for row in rows {
+                    tr {
+                        th scope="row" { a href=(ImageName::tagged(name, &row.tag).path()) { (row.tag) } }
+                        @if has_scans {
+                            td {
+                                @let found = row.vulnerabilities.as_ref().filter(|found| !found.is_empty());
+                                @if let Some(found) = found { (scans::counts(found, 2)) }
+                                @if let Some(state) = row.scan.filter(|state| found.is_none() || *state != ScanState::Passed) {
+                                    (scans::state(state))
+                                }
+                            }
+                        }
+                        td class="number wide" { (row.pulls.count) }
+                        td class="number" { @if let Some(bytes) = row.size { (size(bytes)) } }
+                        td class="short" { @if let Some(at) = row.pushed_ms { (date(at)) } }
+                        td class="wide" {
+                            @match &row.digest {
+                                Some(digest) => code { (short(digest)) },
+                                None => "elsewhere",
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// The button that makes the repository public or private, if the caller may and it would have that effect.
+async fn visibility(
+    visit: &Visit<'_>,
+    name: &RepositoryName,
+    audience: &Audience,
+) -> Result<Markup, ApiError> {
+    let Some(accounts) = visit.access().accounts().filter(|_| !audience.by_configuration) else {
+        return Ok(html! {});
+    };
     let (public, manages) =
         (accounts.is_public(name).await, accounts.manages(&visit.call.caller, name).await?);
-    let (state, other, value) =
-        if public { ("public", "Make it private", "false") } else { ("private", "Make it public", "true") };
+    let (other, value) = if public { ("Make it private", "false") } else { ("Make it public", "true") };
     Ok(html! {
-        div class="row center" {
-            span class="badge" { (state) }
-            @if manages {
-                form method="post" action=(repository_path(name)) {
-                    button class="plain" name="public" value=(value) { (other) }
-                }
+        @if manages {
+            form method="post" action=(repository_path(name)) {
+                button class="plain" name="public" value=(value) { (other) }
             }
         }
     })
@@ -119,10 +152,4 @@ pub(super) fn may_delete(visit: &Visit<'_>, name: &RepositoryName) -> bool {
     visit.call.caller.may(name, Action::Delete)
         && !registry.settings().read_only
         && !registry.is_mirrored(name)
-}
-
-/// The tag that a pull without one means, or else the latest.
-fn usual(rows: &[TagRow]) -> Option<&Tag> {
-    let latest = rows.iter().find(|row| row.tag.as_str() == "latest");
-    latest.or(rows.first()).map(|row| &row.tag)
 }

@@ -3,7 +3,7 @@
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::date;
-use dockless_registry::access::User;
+use dockless_registry::access::{Accounts, User};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
@@ -15,7 +15,8 @@ const PATH: &str = "/users";
 
 pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     visit.call.require_administrator()?;
-    let users = visit.accounts()?.users(&visit.call.caller).await?;
+    let accounts = visit.accounts()?;
+    let users = accounts.users(&visit.call.caller).await?;
     let content = html! {
         h1 { "Users" }
         @if users.is_empty() { p { "There is none yet." } } @else {
@@ -24,7 +25,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
                     th scope="col" { "User" } th scope="col" class="wide" { "Since (UTC)" } th scope="col" { "Rights" }
                     th scope="col" { "Change" }
                 } }
-                tbody { @for (name, user) in &users { (row(name, user)) } }
+                tbody { @for (name, user) in &users { (row(accounts, name, user)) } }
             }
         }
         h2 { "New user" }
@@ -39,7 +40,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     Ok(respond(StatusCode::OK, page(visit, "Users", &content)))
 }
 
-fn row(name: &str, user: &User) -> Markup {
+fn row(accounts: &Accounts, name: &str, user: &User) -> Markup {
     let button = |action: &str, text: &str| {
         html! {
             form method="post" action=(PATH) {
@@ -55,6 +56,7 @@ fn row(name: &str, user: &User) -> Markup {
             td {
                 @if user.disabled { span class="badge" { "disabled" } }
                 @else if user.administrator { span class="badge" { "administrator" } }
+                @else if accounts.is_administrator_by_group(user) { span class="badge" { "administrator by group" } }
             }
             td {
                 @if user.disabled { (button("enable", "Enable")) } @else { (button("disable", "Disable")) }

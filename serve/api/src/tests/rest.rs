@@ -296,6 +296,10 @@ fn every_described_operation_answers_as_described() {
             if path.starts_with("/volumes") {
                 node.send(&line, &headers[..1], "{}").expect_error(404, "UNSUPPORTED");
                 continue;
+            } else if path.contains("/scans/") && method == "post" {
+                // No scan is configured.
+                node.send(&line, &headers[..1], "").expect_error(400, "UNSUPPORTED");
+                continue;
             } else if path.contains("/content/") {
                 node.send(&format!("{line}&path=/none"), &headers[..1], "").expect(404);
                 continue;
@@ -313,7 +317,7 @@ fn every_described_operation_answers_as_described() {
             answered += 1;
         }
     }
-    assert_eq!(answered, 39);
+    assert_eq!(answered, 42);
 }
 
 #[test]

@@ -1,0 +1,65 @@
+//! The overview of a repository: its size, its use, who can pull from it, and its current image.
+
+use dockless_common::call::Call;
+use dockless_common::error::ApiError;
+use dockless_oci::{Reference, RepositoryName, Tag};
+use dockless_registry::access::Audience;
+use dockless_registry::{Error, PullCount, signature_subject};
+use serde::Serialize;
+
+use crate::inspect::{Details, details};
+
+/// The newest tags among which one of an image is sought. The others are signatures.
+const TAGS_MAX: usize = 50;
+
+/// What is known of a repository.
+#[derive(Serialize)]
+pub struct Overview {
+    /// Its name.
+    pub repository: RepositoryName,
+    /// The number of tags on this node.
+    pub tags: u64,
+    /// The number of manifests on this node.
+    pub manifests: u64,
+    /// The size of its content.
+    pub bytes: u64,
+    /// The pulls of its images from this node.
+    pub pulls: PullCount,
+    /// Who can pull from it.
+    pub audience: Audience,
+    /// `latest`, or else the newest tag.
+    pub tag: Option<Tag>,
+    /// The manifest of that tag, if this node has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub current: Option<Details>,
+}
+
+/// `GET overview?repository=`
+pub async fn overview(call: &Call<'_>, repository: &RepositoryName) -> Result<Overview, ApiError> {
+    let newest = call.registry.newest_tags(&call.context(repository), "", TAGS_MAX, None).await?.items;
+    let view = call.registry.snapshot()?;
+    let usage = view.usage(repository).map_err(Error::from)?;
+    let digest_of = |tag: &Tag| view.tag(repository, tag).ok().flatten();
+    let latest = Tag::parse("latest").ok().filter(|tag| digest_of(tag).is_some() || newest.contains(tag));
+    let tag = latest.or_else(|| newest.into_iter().find(|tag| signature_subject(tag).is_none()));
+    // Looking at an image of a source may cost an export or a download.
+    let held = tag
+        .as_ref()
+        .and_then(digest_of)
+        .filter(|one| view.manifest_head(repository, one).is_ok_and(|head| head.is_some()));
+    drop(view);
+    let current = match held {
+        Some(digest) => Some(Box::pin(details(call, repository, &Reference::Digest(digest))).await?),
+        None => None,
+    };
+    Ok(Overview {
+        repository: repository.clone(),
+        tags: usage.tags,
+        manifests: usage.manifests,
+        bytes: usage.bytes,
+        pulls: call.registry.pull_count(repository, None),
+        audience: call.access.audience(&call.caller, repository).await,
+        tag,
+        current,
+    })
+}

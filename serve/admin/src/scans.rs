@@ -1,0 +1,157 @@
+//! The scans of an image: their states, the report of one, and requests for new ones.
+
+use dockless_common::call::Call;
+use dockless_common::error::ApiError;
+use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
+use dockless_registry::scans::{ScanRow, ScanSummary, Severity, Vulnerability};
+use dockless_registry::{Error, RequestContext};
+use serde::Serialize;
+
+/// How much of an output is returned. The blob has all of it.
+const TEXT_BYTES_MAX: usize = 1 << 20;
+
+/// The scans of a manifest, with the report of one.
+#[derive(Serialize)]
+pub struct Scans {
+    /// The repository.
+    pub repository: RepositoryName,
+    /// The manifest.
+    pub digest: Digest,
+    /// All scans of all its platforms.
+    #[serde(flatten)]
+    pub summary: ScanSummary,
+    /// That of the chosen scan and platform, or else of the worst; `None` if there are no scans.
+    pub report: Option<Report>,
+}
+
+/// What one scan says about one image.
+#[derive(Serialize)]
+pub struct Report {
+    /// The scan and the image.
+    pub scan: ScanRow,
+    /// One page of those that match, the worst first.
+    pub vulnerabilities: Vec<VulnerabilityRow>,
+    /// If the list continues, the `after` of the next page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+    /// The start of the standard output of the newest run, unless it became the list.
+    pub output: String,
+    /// Whether the output is longer.
+    pub truncated: bool,
+    /// The end of its standard error.
+    pub log: String,
+}
+
+/// A vulnerability in a report.
+#[derive(Serialize)]
+pub struct VulnerabilityRow {
+    /// What the scanner found.
+    #[serde(flatten)]
+    pub vulnerability: Vulnerability,
+    /// Whether it violates the trust policy.
+    pub refused: bool,
+}
+
+/// `GET repositories/<name>/scans/<reference>?scan=&image=&severity=&q=&after=`, with pages of `n`.
+pub async fn scans(
+    call: &Call<'_>,
+    repository: &RepositoryName,
+    reference: &Reference,
+    n: usize,
+) -> Result<Scans, ApiError> {
+    let context = call.context(repository);
+    let digest = call.registry.look_up(&context, reference).await?.0.digest;
+    let summary = call.registry.scan_summary(&context, &digest).await?;
+    let given = |name: &str| call.query.get(name).map(str::trim).filter(|value| !value.is_empty());
+    let (name, image) = (given("scan"), given("image"));
+    let is_chosen = |row: &&ScanRow| {
+        name.is_none_or(|name| name == row.name)
+            && image
+                .is_none_or(|image| image == row.digest.as_str() || Some(image) == row.platform.as_deref())
+    };
+    let badness = |row: &&ScanRow| {
+        let counts = row.result.as_ref().and_then(|result| result.vulnerabilities.as_ref());
+        let worst = counts.map(|counts| counts.last_key_value().map(|(level, count)| (*level, *count)));
+        (row.result.is_some() || row.error.is_some(), row.state, worst)
+    };
+    let report = match summary.scans.iter().rev().filter(is_chosen).max_by_key(badness).cloned() {
+        Some(row) => Some(report(call, &context, row, n).await?),
+        None if name.or(image).is_none() => None,
+        None => {
+            return Err(ApiError::bad(ErrorCode::Unsupported, "the manifest has no such scan or platform"));
+        }
+    };
+    Ok(Scans { repository: repository.clone(), digest, summary, report })
+}
+
+async fn report(
+    call: &Call<'_>,
+    context: &RequestContext,
+    scan: ScanRow,
+    n: usize,
+) -> Result<Report, ApiError> {
+    let wrong = |message: &str| ApiError::bad(ErrorCode::Unsupported, message.to_owned());
+    let given = |name: &str| call.query.get(name).map(str::trim).filter(|value| !value.is_empty());
+    let levels = "`severity` is `critical`, `high`, `medium`, `low`, `negligible` or `unknown`";
+    let lowest =
+        given("severity").map_or(Some(Severity::Unknown), Severity::parse).ok_or_else(|| wrong(levels))?;
+    let skipped: usize =
+        given("after").map_or(Ok(0), str::parse).map_err(|_| wrong("`after` is not the `next` of a page"))?;
+    let sought = given("q").unwrap_or_default().to_lowercase();
+    let mut found = match &scan.result {
+        Some(result) => call.registry.vulnerabilities(&context.repository, result).await?,
+        None => Vec::new(),
+    };
+    found.retain(|one| {
+        let mut names = one.aliases.iter().chain([&one.id, &one.package]);
+        one.severity >= lowest && names.any(|name| name.to_lowercase().contains(&sought))
+    });
+    let end = skipped.saturating_add(n.max(1));
+    let next = (found.len() > end).then(|| end.to_string());
+    let policy = call.registry.policy_rule(&context.repository).and_then(|rule| rule.scans.as_ref());
+    let now_ms = call.runtime.clock.unix_ms();
+    let row = |vulnerability| VulnerabilityRow {
+        refused: policy.is_some_and(|policy| policy.refuses(&vulnerability, now_ms)),
+        vulnerability,
+    };
+    let vulnerabilities = found.into_iter().take(end).skip(skipped).map(row).collect();
+    let newest = scan.error.as_ref().or(scan.result.as_ref());
+    let (output, truncated) =
+        text(call, context, newest.filter(|one| one.table.is_none()).map(|one| &one.output)).await?;
+    let (log, _) = text(call, context, newest.and_then(|one| one.log.as_ref())).await?;
+    Ok(Report { scan, vulnerabilities, next, output, truncated, log })
+}
+
+/// The start of a blob as text, and whether it is longer.
+async fn text(
+    call: &Call<'_>,
+    context: &RequestContext,
+    blob: Option<&Digest>,
+) -> Result<(String, bool), Error> {
+    let Some(blob) = blob else { return Ok((String::new(), false)) };
+    let (content, mut bytes) = (call.registry.open_blob(context, blob).await?, Vec::new());
+    while (bytes.len() as u64) < content.size && bytes.len() < TEXT_BYTES_MAX {
+        let part = content.read(bytes.len() as u64).await?;
+        bytes.extend_from_slice(&part);
+    }
+    bytes.truncate(TEXT_BYTES_MAX);
+    Ok((String::from_utf8_lossy(&bytes).into_owned(), content.size > TEXT_BYTES_MAX as u64))
+}
+
+/// `POST repositories/<name>/scans/<reference>`: returns the manifest, and the number of images that will be scanned.
+pub async fn request(
+    call: &Call<'_>,
+    repository: &RepositoryName,
+    reference: &Reference,
+) -> Result<(Digest, usize), ApiError> {
+    let refused = |message: String| Err(ApiError::bad(ErrorCode::Unsupported, message));
+    if call.registry.settings().scans_of(repository).next().is_none() {
+        return refused(format!("no `scan` in the configuration of this node covers {repository}"));
+    }
+    let context = call.context(repository);
+    let digest = call.registry.look_up(&context, reference).await?.0.digest;
+    match Box::pin(call.registry.rescan(&context, &digest)).await? {
+        0 => refused("only images are scanned, and this is none".to_owned()),
+        images => Ok((digest, images)),
+    }
+}

@@ -1,0 +1,200 @@
+//! The scans of an image: their states, and the vulnerabilities or the output of one.
+
+use dockless_admin::about::IMAGE;
+use dockless_admin::inspect::Details;
+use dockless_admin::scans::{Report, request, scans};
+use dockless_common::body::response::ResponseBody;
+use dockless_common::error::ApiError;
+use dockless_common::readable::date;
+use dockless_registry::access::Action;
+use dockless_registry::scans::{Counts, ScanRow, ScanState, Severity};
+use http::{Response, StatusCode};
+use maud::{Markup, html};
+
+use super::frame::{external, page, short, with_query};
+use super::{ImageName, Visit, html as respond, image, see_other};
+
+/// Vulnerabilities on one page.
+const ROWS_MAX: usize = 200;
+
+pub(super) fn path(name: &ImageName) -> String {
+    format!("/scans/{name}")
+}
+
+pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response<ResponseBody>, ApiError> {
+    let call = &visit.call;
+    call.require(&name.repository, Action::Pull)?;
+    let shown = scans(call, &name.repository, &name.reference, ROWS_MAX).await?;
+    let (rows, settings) = (&shown.summary.scans, call.registry.settings());
+    let may_request = call.caller.may(&name.repository, Action::Push)
+        && !settings.read_only
+        && settings.scans_of(&name.repository).next().is_some();
+    let content = html! {
+        div class="row apart" {
+            h1 { "Scans of " a href=(name.path()) { (name.repository) (image::rest(name)) } }
+            @if may_request && !rows.is_empty() { form method="post" action=(path(name)) { button { "Scan again" } } }
+        }
+        @if rows.iter().any(|row| row.requested) {
+            p class="note" role="status" { "A new scan is waiting or running. " a href=(path(name)) { "Reload" } }
+        }
+        @if rows.is_empty() { p { "There are none. Only images are scanned, and only if the operator has set up a scan." } }
+        @else { (table(name, rows)) }
+        @if let Some(one) = &shown.report { (report(visit, name, one)) }
+    };
+    Ok(respond(StatusCode::OK, page(visit, &format!("Scans of {name}"), &content)))
+}
+
+/// Requests new scans.
+pub(super) async fn send(visit: &Visit<'_>, name: &ImageName) -> Result<Response<ResponseBody>, ApiError> {
+    visit.call.require(&name.repository, Action::Push)?;
+    request(&visit.call, &name.repository, &name.reference).await?;
+    Ok(see_other(&path(name)))
+}
+
+/// The state of a scan as a word.
+pub(super) fn state(state: ScanState) -> Markup {
+    let (class, text) = match state {
+        ScanState::Passed => ("plus", "passed"),
+        ScanState::Unscanned => ("faint", "not scanned"),
+        ScanState::Error => ("caution", "scanner error"),
+        ScanState::Failed => ("minus", "failed"),
+    };
+    html! { span class=(class) { (text) } }
+}
+
+/// The numbers of the `levels_max` worst severities.
+pub(super) fn counts(counts: &Counts, levels_max: usize) -> Markup {
+    html! {
+        @for (severity, count) in counts.iter().rev().take(levels_max) {
+            span class={ "badge " (severity.as_str()) } { (count) " " (severity.as_str()) } " "
+        }
+    }
+}
+
+/// Whether an image is vulnerable, for the top of a page.
+pub(super) fn answer(name: &ImageName, shown: &Details) -> Markup {
+    let summary = &shown.scans;
+    html! {
+        @match (summary.state, &summary.vulnerabilities) {
+            (None, _) if shown.about.kind == IMAGE => { strong { "Not scanned" } div class="faint" { "no scan is set up for it" } },
+            (None, _) => { strong { "Not scanned" } div class="faint" { "only images are" } },
+            (Some(worst), found) => {
+                @match found {
+                    Some(found) if !found.is_empty() => div { (counts(found, Severity::ALL.len())) },
+                    Some(_) if worst == ScanState::Passed => div { strong class="plus" { "None found" } },
+                    _ => {},
+                }
+                @if worst == ScanState::Unscanned && summary.scans.iter().any(|row| row.result.is_some()) { strong { "partly scanned" } }
+                @else { strong { (state(worst)) } }
+                " · " a href=(path(name)) { "Report" }
+            },
+        }
+    }
+}
+
+/// All scans of all platforms, with links to their reports.
+pub(super) fn table(name: &ImageName, rows: &[ScanRow]) -> Markup {
+    let has_platforms = rows.iter().any(|row| row.platform.is_some() || row.digest != rows[0].digest);
+    html! {
+        table {
+            thead { tr {
+                th scope="col" { "Scan" }
+                @if has_platforms { th scope="col" { "Platform" } }
+                th scope="col" { "Result" }
+                th scope="col" class="wide" { "When (UTC)" }
+            } }
+            tbody {
+                @for row in rows {
+                    tr {
+                        th scope="row" {
+                            a href=(with_query(&path(name), &[("scan", &row.name), ("image", row.digest.as_str())])) { (row.name) }
+                        }
+                        @if has_platforms { td { (row.platform.as_deref().unwrap_or(short(&row.digest))) } }
+                        td {
+                            (state(row.state)) " "
+                            @if let Some(result) = &row.result {
+                                @if row.error.is_some() { "after it " (state(result.outcome)) " " }
+                                @if let Some(found) = &result.vulnerabilities { (counts(found, Severity::ALL.len())) }
+                            }
+                            @if !row.held { span class="badge" { "not here" } }
+                        }
+                        td class="short wide" { @if let Some(run) = row.error.as_ref().or(row.result.as_ref()) { (date(run.at_ms)) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn report(visit: &Visit<'_>, name: &ImageName, report: &Report) -> Markup {
+    let Report { scan, output, truncated, log, .. } = report;
+    let listed = scan.result.as_ref().and_then(|result| result.vulnerabilities.as_ref());
+    html! {
+        h2 { "Report of " (scan.name) @if let Some(platform) = &scan.platform { " for " (platform) } }
+        @if let Some(problem) = scan.error.as_ref().and_then(|error| error.problem.as_ref()) {
+            p class="note bad name" { "The scanner could not examine the image: " (problem) }
+            @if let Some(result) = &scan.result { p { "The result of " (date(result.at_ms)) " UTC stays in force." } }
+        }
+        @if scan.state == ScanState::Unscanned { p { "There is no result yet." } }
+        @match listed {
+            Some(found) if found.is_empty() => p { "No vulnerability was found." },
+            Some(_) => (vulnerabilities(visit, name, report)),
+            None if output.is_empty() && log.is_empty() && scan.result.is_some() => p { "The program printed nothing." },
+            None => {},
+        }
+        @if !output.is_empty() {
+            h3 { "Output" }
+            pre { (output) }
+            @if *truncated { p class="faint" { "This is the first MiB. The result has all of it as its first layer." } }
+        }
+        @if !log.is_empty() {
+            details open[scan.error.is_some()] { summary { "Messages of the scanner" } pre { (log) } }
+        }
+    }
+}
+
+fn vulnerabilities(visit: &Visit<'_>, name: &ImageName, report: &Report) -> Markup {
+    let (query, scan) = (&visit.call.query, &report.scan);
+    let chosen = [("scan", scan.name.as_str()), ("image", scan.digest.as_str())];
+    html! {
+        form class="row" action=(path(name)) {
+            @for (field, value) in chosen { input type="hidden" name=(field) value=(value); }
+            label { "Id or package" input name="q" value=[query.get("q")] autocomplete="off"; }
+            label { "At least"
+                select name="severity" {
+                    option value="" { "any severity" }
+                    @for level in Severity::ALL[..4].iter().map(|level| level.as_str()) {
+                        option selected[query.get("severity") == Some(level)] { (level) }
+                    }
+                }
+            }
+            button { "Filter" }
+        }
+        @if report.vulnerabilities.is_empty() { p { "None matches." } } @else {
+            table class="findings" {
+                thead { tr { th scope="col" { "Vulnerability" } th scope="col" { "Severity" } th scope="col" { "Package" } th scope="col" { "Fixed in" } } }
+                tbody {
+                    @for row in &report.vulnerabilities {
+                        @let one = &row.vulnerability;
+                        tr {
+                            th scope="row" {
+                                (external(one.url.as_deref().unwrap_or_default(), &one.id))
+                                @if let Some(title) = &one.title { div class="faint wide summary" { (title) } }
+                            }
+                            td {
+                                span class={ "badge " (one.severity.as_str()) } { (one.severity.as_str()) }
+                                @if row.refused { div class="minus summary" { "against the policy" } }
+                            }
+                            td class="name" { (one.package) div { code class="faint" { (one.installed) } } }
+                            td { @match &one.fixed { Some(version) => code { (version) }, None => span class="faint" { "no fix" } } }
+                        }
+                    }
+                }
+            }
+        }
+        @if let Some(next) = &report.next {
+            @let query = query.with(&[chosen[0], chosen[1], ("after", next)]);
+            p class="more" { a class="button" rel="next" href={ (path(name)) "?" (query) } { "More" } }
+        }
+    }
+}
