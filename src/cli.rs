@@ -1,5 +1,6 @@
 //! The command line: the commands, what they share, and how they end.
 
+mod about;
 pub(crate) mod admin_client;
 mod backup;
 mod changes;
@@ -34,6 +35,7 @@ mod public;
 mod pulls;
 mod reference;
 mod rm;
+mod scan;
 mod serve;
 mod sign;
 mod snapshotter;
@@ -110,6 +112,8 @@ enum Commands {
     CheckConfig(check_config::CheckConfig),
     /// List the repositories
     Ls(ls::Ls),
+    /// Show a repository: what it is, its signature, scans and pulls, and who can see it
+    About(about::About),
     /// List the tags of a repository
     Tags(tags::Tags),
     /// Show a manifest: its type, its size, what it refers to and what refers to it
@@ -134,6 +138,8 @@ enum Commands {
     Sign(sign::Sign),
     /// Check the signatures of an image, and show who signed
     Verify(verify::Verify),
+    /// Show the scans and vulnerabilities of an image, or scan it again
+    Scan(scan::Scan),
     /// Show the disk usage of repositories
     Du(du::Du),
     /// Write images to a directory or an archive, for machines without a network
@@ -321,6 +327,8 @@ pub(crate) fn run() -> ExitCode {
         Commands::Stop(stop) => block_on(stop.run()),
         Commands::CheckConfig(check) => check.run(),
         Commands::Ls(ls) => block_on(ls.run()),
+        Commands::About(about) => block_on(about.run()),
+        Commands::Scan(scan) => block_on(scan.run()),
         Commands::Tags(tags) => block_on(tags.run()),
         Commands::Inspect(inspect) => block_on(inspect.run()),
         Commands::Files(files) => block_on(files.run()),

@@ -8,6 +8,7 @@ pub(crate) mod engine;
 mod environment;
 mod file;
 mod index;
+mod issuer;
 mod keys;
 mod ndn;
 mod openid;
@@ -211,6 +212,9 @@ impl Settings {
         self.volumes.check()?;
         bucket::check(&self.storage)?;
         openid::OpenId::check(self)?;
+        issuer::Issuer::check(self)?;
+        scan::Scan::check(&self.scan)?;
+        self.trust.check_scans(!self.scan.is_empty())?;
         sync::Sync::check(self)?;
         self.access.token.check()?;
         self.ndn.check()?;

@@ -197,6 +197,14 @@ impl AdminClient {
     }
 }
 
+/// Text as the value of a query parameter.
+pub(crate) fn escaped(text: &str) -> String {
+    let byte = |byte: u8| {
+        if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("%{byte:02X}") }
+    };
+    text.bytes().map(byte).collect()
+}
+
 /// Reads a complete response.
 async fn read(response: Response<Incoming>) -> Result<(StatusCode, Bytes), String> {
     let status = response.status();

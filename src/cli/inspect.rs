@@ -7,7 +7,7 @@ use dockless_oci::{Digest, Reference};
 use serde_json::Value;
 
 use super::target::Target;
-use super::{NodeArgs, missing};
+use super::{NodeArgs, about, missing};
 use crate::failure::Failure;
 use crate::output::{self, Table};
 
@@ -108,6 +108,9 @@ fn shown(answer: &Value) -> String {
         trust["policy"].as_str().and(trust["verdict"].as_str()).map(|verdict| format!("{verdict}{reason}")),
     );
     field("encrypted", list(&trust["encryption"]["schemes"]));
+    for (name, value) in about::of_image(answer).into_iter().chain(about::of_use(answer)) {
+        field(name, value);
+    }
     for annotation in answer["annotations"].as_object().into_iter().flatten() {
         field("annotation", Some(format!("{}={}", annotation.0, annotation.1.as_str().unwrap_or_default())));
     }

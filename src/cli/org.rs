@@ -16,7 +16,8 @@ everything there, its members may pull, and teams may do more:
 
   dockless org add acme --owner alice
   dockless org member acme bob
-  dockless org team acme web --member bob --grant 'acme/web/**=push'")]
+  dockless org team acme web --member bob --grant 'acme/web/**=push'
+  dockless org team acme ops --group platform --grant 'acme/**=delete'")]
 pub(crate) struct Org {
     #[command(subcommand)]
     action: Action,
@@ -86,11 +87,14 @@ struct Team {
     /// A member of the team; may be given several times
     #[arg(long, value_name = "USER")]
     member: Vec<String>,
+    /// A group of the OpenID provider, whose users are in the team; may be given several times
+    #[arg(long)]
+    group: Vec<String>,
     /// A permission of the team: `pull`, `push` (includes pull) or `delete` (includes both); may be given several times
     #[arg(long, value_name = "REPOSITORIES=PERMISSION")]
     grant: Vec<GrantArg>,
     /// Remove the team
-    #[arg(long, conflicts_with_all = ["member", "grant"])]
+    #[arg(long, conflicts_with_all = ["member", "group", "grant"])]
     rm: bool,
     #[command(flatten)]
     node: NodeArgs,
@@ -121,9 +125,14 @@ impl Org {
                 let done = if *rm { format!("removed {user}") } else { format!("{user} is {role}") };
                 (node, format!("organisations/{organisation}/members/{user}"), body, done)
             }
-            Action::Team(Team { organisation, team, member, grant, rm, node }) => {
+            Action::Team(Team { organisation, team, member, group, grant, rm, node }) => {
                 let grants: Vec<_> = grant.iter().map(GrantArg::json).collect();
-                let body = (!rm).then(|| json!({ "members": member, "grants": grants }));
+                let mut body = json!({ "members": member, "grants": grants });
+                // Older nodes refuse the field.
+                if !group.is_empty() {
+                    body["groups"] = json!(group);
+                }
+                let body = (!rm).then_some(body);
                 let done = if *rm { format!("removed {team}") } else { format!("set {team}") };
                 (node, format!("organisations/{organisation}/teams/{team}"), body, done)
             }
@@ -149,6 +158,9 @@ fn table(answer: &Value) -> Table {
         table.row(vec![name.to_owned(), "-".into(), members.collect::<Vec<_>>().join(", "), "pull".into()]);
         for (team, of_team) in organisation["teams"].as_object().into_iter().flatten() {
             let members = of_team["members"].as_array().into_iter().flatten().filter_map(Value::as_str);
+            let groups =
+                organisation["groups"][team].as_array().into_iter().flatten().filter_map(Value::as_str);
+            let members = members.map(str::to_owned).chain(groups.map(|group| format!("{group} (group)")));
             table.row(vec![
                 name.to_owned(),
                 team.clone(),

@@ -4,9 +4,9 @@ use clap::Args;
 use dockless_oci::RepositoryName;
 use serde::Serialize;
 
-use super::admin_client::TagRow;
+use super::admin_client::{TagRow, escaped};
 use super::target::Target;
-use super::{NodeArgs, missing};
+use super::{NodeArgs, missing, scan};
 use crate::failure::Failure;
 use crate::output::{self, Table};
 
@@ -18,6 +18,12 @@ image; of an index, that of all its platforms.")]
 pub(crate) struct Tags {
     /// The repository
     repository: Target,
+    /// List the newest first, with their pulls from this node and their scans
+    #[arg(long)]
+    newest: bool,
+    /// List only tags with this text, as `--newest` does
+    #[arg(long, value_name = "TEXT")]
+    filter: Option<String>,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -34,12 +40,18 @@ impl Tags {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let repository = self.repository.whole()?;
         let mut client = self.node.connect().await?;
-        let tags = match client.tags(repository).await {
+        let is_by_time = self.newest || self.filter.is_some();
+        let filter = escaped(self.filter.as_deref().unwrap_or_default());
+        let query = if is_by_time { format!("sort=pushed&q={filter}") } else { "sort=name".to_owned() };
+        let tags = match client.tags_by(repository, &query).await {
             Ok(tags) => tags,
             Err(failure) => return Err(missing::explain(&mut client, &self.repository, failure).await),
         };
         if self.node.json {
             return output::json(&Output { repository, tags: &tags });
+        }
+        if is_by_time {
+            return output::text(&with_use(&tags).render());
         }
         let mut table = Table::new(&["TAG", "PUSHED", ">SIZE", "DIGEST"]);
         for row in &tags {
@@ -57,4 +69,22 @@ impl Tags {
         }
         output::text(&table.render())
     }
+}
+
+fn with_use(tags: &[TagRow]) -> Table {
+    let mut table =
+        Table::new(&["TAG", "PUSHED", ">SIZE", ">PULLS", "LAST PULL", "SCANS", "VULNERABILITIES"]);
+    for row in tags {
+        let cells = [
+            Some(row.tag.to_string()),
+            row.pushed_ms.map(output::date),
+            row.size.map(output::size),
+            row.pulls["count"].as_u64().map(|count| count.to_string()),
+            row.pulls["last_ms"].as_u64().map(output::date),
+            row.scan.clone(),
+            scan::counts(&row.vulnerabilities),
+        ];
+        table.row(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())).into());
+    }
+    table
 }

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use dockless_registry::access::Pattern;
+use dockless_registry::access::{Pattern, Workload};
 use dockless_runtime::Runtime;
 use serde_json::{Value, json};
 
@@ -21,7 +21,10 @@ it grants, or by a robot, which has no other rights.
   dockless --host registry.lan token add laptop
       for yourself, as `docker login` has you
   dockless token add ci --for acme --robot --grant 'acme/**=push' --expires 90d
-      the user acme+ci, for a build server")]
+      the user acme+ci, for a build server
+  dockless token add build --for acme --robot --grant 'acme/app=push' \\
+      --issuer github --claim repository=acme/app
+      the user acme+build, whose password is the OIDC token of a job")]
 pub(crate) struct Token {
     #[command(subcommand)]
     action: Action,
@@ -35,6 +38,8 @@ enum Action {
     Add(Add),
     /// Delete a token; it ends at once
     Rm(Named),
+    /// List the issuers whose OIDC tokens a robot can accept
+    Issuers(Plain),
 }
 
 #[derive(Args)]
@@ -64,6 +69,12 @@ struct Add {
     /// A permission of the token: `pull`, `push` (includes pull) or `delete` (includes both); may be given several times
     #[arg(long, value_name = "REPOSITORIES=PERMISSION")]
     grant: Vec<GrantArg>,
+    /// The robot has no secret: its password is an OIDC token of this issuer of `access.issuers`
+    #[arg(long, requires_all = ["robot", "claim"])]
+    issuer: Option<String>,
+    /// A claim that this token must have; `*` matches any text; may be given several times
+    #[arg(long, value_name = "NAME=VALUE", requires = "issuer")]
+    claim: Vec<String>,
     /// How long it is valid, such as `90d`
     #[arg(long, value_name = "TIME")]
     expires: Option<Period>,
@@ -115,6 +126,18 @@ impl Token {
                 let answer: Value = node.connect().await?.get("tokens").await?;
                 if node.json { output::json(&answer) } else { output::text(&table(&answer).render()) }
             }
+            Action::Issuers(Plain { node }) => {
+                let answer: Value = node.connect().await?.get("issuers").await?;
+                let mut table = Table::new(&["ISSUER", "URL", "AUDIENCE"]);
+                for issuer in answer["issuers"].as_array().into_iter().flatten() {
+                    table.row(
+                        ["name", "url", "audience"]
+                            .map(|name| issuer[name].as_str().unwrap_or_default().to_owned())
+                            .into(),
+                    );
+                }
+                if node.json { output::json(&answer) } else { output::text(&table.render()) }
+            }
             Action::Add(add) => add.run().await,
             Action::Rm(Named { id, node }) => {
                 let answer: Value = node.connect().await?.delete(&format!("tokens/{id}")).await?;
@@ -130,13 +153,17 @@ impl Add {
         let expires_ms = self
             .expires
             .map(|period| now_ms.saturating_add(u64::try_from(period.0.as_millis()).unwrap_or(u64::MAX)));
-        let body = json!({
+        let mut body = json!({
             "owner": self.owner,
             "name": self.name,
             "robot": self.robot,
             "grants": self.grant.iter().map(GrantArg::json).collect::<Vec<_>>(),
             "expires_ms": expires_ms,
         });
+        if let Some(issuer) = &self.issuer {
+            let workload = Workload::parse(issuer, self.claim.iter().map(String::as_str));
+            body["workload"] = json!(workload.map_err(|error| Failure::usage(error.to_string()))?);
+        }
         let answer: Value = self.node.connect().await?.post("tokens", &body).await?;
         if self.node.json {
             return output::json(&answer);
@@ -153,6 +180,12 @@ impl Add {
                 word("id")
             ));
         }
+        if let Some(issuer) = &self.issuer {
+            return output::line(&format!(
+                "log in as {} with an OIDC token of {issuer} as the password",
+                word("user")
+            ));
+        }
         output::note(&format!("log in as {} with this password, shown only now:", word("user")));
         output::line(word("token"))
     }
@@ -162,7 +195,10 @@ fn table(answer: &Value) -> Table {
     let mut table = Table::new(&["ID", "USER", "NAME", "EXPIRES", "MAY"]);
     for token in answer["tokens"].as_array().into_iter().flatten() {
         let word = |name: &str| token[name].as_str().unwrap_or_default().to_owned();
-        let grants = GrantArg::list(&token["grants"]);
+        let mut grants = GrantArg::list(&token["grants"]);
+        if let Ok(workload) = serde_json::from_value::<Workload>(token["workload"].clone()) {
+            grants.push_str(&format!(", for {workload}"));
+        }
         table.row(vec![
             word("id"),
             word("user"),

@@ -206,6 +206,7 @@ fn table(answer: &Value) -> Table {
         let rights = match (holds("disabled"), holds("administrator")) {
             (true, _) => "disabled",
             (false, true) => "administrator",
+            (false, false) if holds("administrator_by_group") => "administrator by group",
             (false, false) => "",
         };
         table.row(vec![

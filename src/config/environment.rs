@@ -21,6 +21,7 @@ const RESTRICTIONS: [&str; 9] = [
     "agent.local_only",
     "engine.share",
     "manifests.require_blobs",
+    "openid.allowed_groups",
     "read_only",
     "tags.immutable",
     "trust.policy",

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::ConfigError;
 use super::secret::{Secret, read_text, renewable};
 use super::settings::Settings;
+use super::units::PeriodOrNever;
 
 /// A provider of OpenID Connect, such as Keycloak, Dex or Entra ID.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
@@ -32,6 +33,16 @@ pub(crate) struct OpenId {
     /// The domains of your users' addresses, such as `example.org`. If set, a first login needs a verified address or a user
     /// name in one of them. Set it if the provider also knows people outside your team.
     pub(crate) domains: Vec<String>,
+    /// The claim with the user's groups. Dots lead into nested claims, as in `realm_access.roles`.
+    pub(crate) groups_claim: String,
+    /// Scopes to request besides `openid profile email`. Dex and Okta tell the groups only for the scope `groups`.
+    pub(crate) scopes: Vec<String>,
+    /// If set, only members of these groups and of `openid.administrator_groups` can log in at the provider.
+    pub(crate) allowed_groups: Vec<String>,
+    /// The members of these groups are administrators.
+    pub(crate) administrator_groups: Vec<String>,
+    /// How long the groups of a user's last login count, also for the user's tokens; `never` means no limit.
+    pub(crate) groups_valid_for: PeriodOrNever,
     /// What the button for the login calls the provider.
     pub(crate) label: String,
     /// Whether everybody whom the provider knows gets an account at the first login. If off, an administrator adds users
@@ -47,6 +58,11 @@ impl Default for OpenId {
             issuer: None,
             former_issuers: Vec::new(),
             domains: Vec::new(),
+            groups_claim: "groups".to_owned(),
+            scopes: Vec::new(),
+            allowed_groups: Vec::new(),
+            administrator_groups: Vec::new(),
+            groups_valid_for: PeriodOrNever(dockless_registry::access::GroupRules::default().valid_for),
             client_id: "dockless".to_owned(),
             client_secret: None,
             client_secret_file: None,
@@ -70,6 +86,15 @@ impl OpenId {
         if settings.openid.client_secret.is_some() && settings.openid.client_secret_file.is_some() {
             return contradiction(
                 "`openid.client_secret` and `openid.client_secret_file` are both set; one is enough",
+            );
+        }
+        let OpenId { issuer, allowed_groups, administrator_groups, groups_valid_for, .. } = &settings.openid;
+        if issuer.is_none() && !(allowed_groups.is_empty() && administrator_groups.is_empty()) {
+            return contradiction("`openid` names groups but no `openid.issuer`, so nobody would be in them");
+        }
+        if groups_valid_for.0.is_some_and(|period| period.is_zero()) {
+            return contradiction(
+                "`openid.groups_valid_for` is 0; write a length of time such as `30d`, or `never`",
             );
         }
         let is_domain = |text: &str| {
@@ -111,6 +136,8 @@ impl Settings {
             client_secret,
             name_claim: name_claim.clone(),
             domains: self.openid.domains.clone(),
+            groups_claim: self.openid.groups_claim.clone(),
+            scopes: self.openid.scopes.clone(),
             label: label.clone(),
             ca: ca.as_deref().map(read).transpose()?,
         }))

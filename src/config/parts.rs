@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use dockless_engines::{EngineSettings, Share};
 use dockless_oci::hex;
-use dockless_registry::Action;
-use dockless_registry::access::KEY_BYTES;
+use dockless_registry::access::{GroupRules, KEY_BYTES};
 use dockless_registry::gc::retention::{Keep, Retention};
+use dockless_registry::{Action, ScanScope};
 use dockless_runtime::disk::Disk;
 
 use super::ConfigError;
@@ -64,6 +64,11 @@ impl Settings {
             retention: self.gc.retention.iter().map(retention_of).collect(),
             signature_api: self.trust.signature_api,
             policy: Vec::new(),
+            scans: self
+                .scan
+                .iter()
+                .map(|scan| ScanScope { name: scan.name.clone(), repositories: scan.repositories.clone() })
+                .collect(),
             cache_bytes_max: in_memory(self.limits.cache_bytes_max),
             data_directory: Some(data.to_owned()),
             disk_free_min: self.reserve().0,
@@ -97,6 +102,11 @@ impl Settings {
             create_users: self.openid.create_users,
             issuer: self.openid.issuer.clone(),
             former_issuers: self.openid.former_issuers.clone(),
+            groups: GroupRules {
+                allowed: self.openid.allowed_groups.clone(),
+                administrators: self.openid.administrator_groups.clone(),
+                valid_for: self.openid.groups_valid_for.0,
+            },
             upstreams: self.upstream.iter().map(|upstream| upstream.address.0.name().to_owned()).collect(),
             service: self.access.token.audience.clone().unwrap_or(defaults.service),
             ..dockless_registry::access::Settings::default()

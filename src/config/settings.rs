@@ -13,6 +13,7 @@ use super::cluster::Cluster;
 use super::decryption::Decryption;
 use super::engine::Engine;
 use super::index::Index;
+use super::issuer::Issuer;
 use super::ndn::Ndn;
 use super::openid::OpenId;
 use super::s3::S3;
@@ -101,7 +102,7 @@ pub(crate) struct Settings {
     pub(crate) sync: Vec<Sync>,
     /// Webhooks that are notified of pushes and deletions.
     pub(crate) webhook: Vec<Webhook>,
-    /// Programs that run after each push. Their results are stored as referrers of the images.
+    /// Programs that examine images, such as scanners for vulnerabilities; see `docs/scans.md`.
     pub(crate) scan: Vec<Scan>,
     /// Keys for encrypted images, which the node then serves decrypted as `decrypted/REPOSITORY`, for docker. The first
     /// rule that matches a repository counts.
@@ -228,6 +229,9 @@ pub(crate) struct Access {
     /// Which users may do what in which repositories. Without rules, every user in `access.htpasswd` may do everything.
     /// With rules, only what one of them grants is allowed.
     pub(crate) rules: Vec<Rule>,
+    /// Platforms such as GitHub Actions, GitLab and Kubernetes, whose OpenID Connect tokens a robot can accept as its
+    /// password; see `docs/accounts.md`.
+    pub(crate) issuers: Vec<Issuer>,
     /// The key that signs tokens: 64 hexadecimal digits. Nodes behind the same address need the same key. If not set: a
     /// key that the node creates at its first start.
     pub(crate) token_key: Option<Secret>,
@@ -475,6 +479,7 @@ impl Default for Access {
             accounts: access.accounts,
             administrators: access.administrators,
             rules: Vec::new(),
+            issuers: Vec::new(),
             token_key: None,
             token_key_file: None,
             token_lifetime: Period(access.token_lifetime),

@@ -85,6 +85,7 @@ fn a_list_replaces_a_list() {
 #[test]
 fn variables_are_read_by_the_type_of_their_key() {
     let environment = [
+        ("DOCKLESS_OPENID_ALLOWED_GROUPS", "openid.allowed_groups = []"),
         ("DOCKLESS_READ_ONLY", "true"),
         ("DOCKLESS_UPLOADS_OPEN_MAX", "7"),
         ("DOCKLESS_UPLOADS_BYTES_MAX", "3GiB"),

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use dockless_registry::access::Pattern;
-use dockless_registry::{PolicyMode, PolicyRule};
+use dockless_registry::scans::Severity;
+use dockless_registry::{PolicyMode, PolicyRule, ScanException, ScanPolicy};
 use dockless_runtime::disk::{Disk, read_file};
 use dockless_trust::keys::MAX_FILE_BYTES;
 use dockless_trust::signatures::{self, TrustedRoot};
@@ -54,6 +55,50 @@ pub(crate) struct Rule {
     /// Accept and serve only images whose layers are all encrypted.
     #[serde(default)]
     require_encryption: bool,
+    /// Serve only images that have passed all their scans.
+    #[serde(default)]
+    require_scans: bool,
+    /// Refuse images with a vulnerability of this severity or a worse one: `critical`, `high`, `medium`, `low`,
+    /// `negligible`, or `unknown` for all. One scan must print the JSON of Trivy or Grype.
+    #[schemars(with = "Option<String>")]
+    refuse_severity: Option<Severity>,
+    /// Accept vulnerabilities for which the scanner knows no fixed version.
+    #[serde(default)]
+    ignore_unfixed: bool,
+    /// Vulnerabilities that `refuse_severity` accepts.
+    #[serde(default)]
+    exceptions: Vec<Exception>,
+    /// Serve an image while no scan of it has completed. A pusher who makes the scanner fail then avoids the rule.
+    #[serde(default)]
+    serve_unscanned: bool,
+}
+
+/// A vulnerability that is accepted.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Exception {
+    /// Its id, such as `CVE-2024-3094`.
+    id: String,
+    /// Only in the package of this name.
+    package: Option<String>,
+    /// The last day of the exception in UTC, in quotes, such as `"2027-03-31"`.
+    until: Option<String>,
+}
+
+impl Exception {
+    fn load(&self) -> Result<ScanException, String> {
+        let end_of = |day: &String| {
+            let end = day
+                .parse::<jiff::civil::Date>()
+                .and_then(|day| day.tomorrow()?.to_zoned(jiff::tz::TimeZone::UTC));
+            let end = end.map_err(|_| {
+                format!("the exception for {} ends at `{day}`; write a day such as 2027-03-31", self.id)
+            });
+            end.map(|end| u64::try_from(end.timestamp().as_millisecond()).unwrap_or(0))
+        };
+        let until_ms = self.until.as_ref().map(end_of).transpose()?;
+        Ok(ScanException { id: self.id.clone(), package: self.package.clone(), until_ms })
+    }
 }
 
 /// What happens to an image that does not meet a rule.
@@ -126,6 +171,18 @@ pub(crate) fn read_key_file(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, Str
 }
 
 impl Trust {
+    /// Refuses rules about scans on a node that runs none.
+    pub(super) fn check_scans(&self, has_scans: bool) -> Result<(), ConfigError> {
+        let needs_scans =
+            |rule: &&Rule| rule.mode != Mode::Off && (rule.require_scans || rule.refuse_severity.is_some());
+        match self.policy.iter().find(needs_scans).filter(|_| !has_scans) {
+            None => Ok(()),
+            Some(Rule { repositories, .. }) => Err(ConfigError::Contradiction(format!(
+                "the rule of `trust.policy` for `{repositories}` needs results of scans; add a `[[scan]]`"
+            ))),
+        }
+    }
+
     /// The rules with their keys.
     pub(crate) fn rules(&self, disk: &dyn Disk) -> Result<Vec<PolicyRule>, ConfigError> {
         let load = |(position, rule): (usize, &Rule)| {
@@ -141,6 +198,23 @@ impl Trust {
 }
 
 impl Rule {
+    fn scan_policy(&self) -> Result<Option<ScanPolicy>, String> {
+        if self.refuse_severity.is_none() && (self.ignore_unfixed || !self.exceptions.is_empty()) {
+            return Err("`ignore_unfixed` and `exceptions` need `refuse_severity`".to_owned());
+        }
+        if self.refuse_severity.is_none() && !self.require_scans {
+            let mistake = "`serve_unscanned` needs `refuse_severity` or `require_scans`";
+            return if self.serve_unscanned { Err(mistake.to_owned()) } else { Ok(None) };
+        }
+        Ok(Some(ScanPolicy {
+            require_passed: self.require_scans,
+            refuse_severity: self.refuse_severity,
+            ignore_unfixed: self.ignore_unfixed,
+            exceptions: self.exceptions.iter().map(Exception::load).collect::<Result<_, _>>()?,
+            serve_unscanned: self.serve_unscanned,
+        }))
+    }
+
     fn load(&self, disk: &dyn Disk, earlier: &[Self]) -> Result<PolicyRule, String> {
         let own = self.repositories.as_str();
         let covers = |other: &&Self| {
@@ -165,8 +239,10 @@ impl Rule {
             identities: &self.identities,
         };
         let trust = signers.load(disk)?;
-        if trust.is_empty() && !self.require_encryption && self.mode != Mode::Off {
-            return Err("it requires nothing; set `keys`, `trusted_root` or `require_encryption`".to_owned());
+        let scans = self.scan_policy()?;
+        if trust.is_empty() && !self.require_encryption && scans.is_none() && self.mode != Mode::Off {
+            let keys = "`keys`, `trusted_root`, `require_encryption`, `require_scans` or `refuse_severity`";
+            return Err(format!("it requires nothing; set {keys}"));
         }
         let mode = match self.mode {
             Mode::Enforce => PolicyMode::Enforce,
@@ -178,6 +254,7 @@ impl Rule {
             mode,
             trust,
             require_encryption: self.require_encryption,
+            scans,
         })
     }
 }

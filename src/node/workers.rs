@@ -42,15 +42,10 @@ pub(super) fn start(
         let syncing = dockless_sync::run(registry.clone(), runtime.clone(), images, selection, sync.every.0);
         runtime.spawn("sync images", syncing);
     }
-    if !settings.scan.is_empty() {
+    if !settings.scan.is_empty() && !settings.read_only {
         let scans = settings.scan.iter().cloned().map(Into::into).collect();
-        let scanner = Scanner {
-            runtime: runtime.clone(),
-            // A scan may decide whether an image gets signed.
-            registry: registry.unverified(),
-            scans,
-            directory: data.join("scan"),
-        };
+        // The trust policy depends on the scans.
+        let scanner = Scanner::new(runtime.clone(), registry.unverified(), scans, data.join("scan"));
         runtime.spawn("scan pushed images", async move {
             scanner.run(|| cluster.delivers(), || cluster.is_joined()).await
         });

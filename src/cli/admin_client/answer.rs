@@ -2,6 +2,7 @@
 
 use dockless_oci::{Digest, RepositoryName, Tag};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::AdminClient;
 use crate::failure::Failure;
@@ -47,6 +48,15 @@ pub(crate) struct TagRow {
     /// The size of the whole image in bytes.
     #[serde(default)]
     pub(crate) size: Option<u64>,
+    /// Its pulls from the node.
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    pub(crate) pulls: Value,
+    /// The worst state of its scans.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) scan: Option<String>,
+    /// The numbers of its vulnerabilities by severity.
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    pub(crate) vulnerabilities: Value,
     /// Whether an engine has an image with this name too, which is not served.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) hides: bool,
@@ -99,9 +109,18 @@ impl AdminClient {
 
     /// All tags of a repository, sorted by name.
     pub(crate) async fn tags(&mut self, repository: &RepositoryName) -> Result<Vec<TagRow>, Failure> {
+        self.tags_by(repository, "sort=name").await
+    }
+
+    /// The tags of a repository that a query selects and sorts.
+    pub(crate) async fn tags_by(
+        &mut self,
+        repository: &RepositoryName,
+        query: &str,
+    ) -> Result<Vec<TagRow>, Failure> {
         let (mut all, mut after) = (Vec::new(), String::new());
         loop {
-            let path = format!("repositories/{repository}/tags?n={PAGE_ITEMS}&after={after}");
+            let path = format!("repositories/{repository}/tags?{query}&n={PAGE_ITEMS}&after={after}");
             let page: TagPage = self.get(&path).await?;
             all.extend(page.tags);
             match page.next {
