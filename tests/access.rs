@@ -2,11 +2,13 @@
 
 mod credentials;
 mod decryption;
+mod groups;
 mod matrix;
 mod routes;
 mod signature;
 mod site;
 mod volumes;
+mod workloads;
 
 use std::process::Command;
 use std::time::Duration;

@@ -29,6 +29,8 @@ mod ndn;
 #[cfg(test)]
 mod objects;
 #[cfg(test)]
+mod overview;
+#[cfg(test)]
 mod pieces;
 #[cfg(test)]
 mod retention;

@@ -1,17 +1,22 @@
-//! Programs that run after each push, and what becomes of their results.
+//! Programs that examine images, and what becomes of their results.
 #![expect(clippy::disallowed_methods, reason = "writes the configuration of a node")]
 
+mod policy;
+mod results;
+
 use std::fs;
+use std::sync::Arc;
 use std::time::Duration;
 
+use dockless_oci::{Algorithm, media_type};
 use dockless_runtime::clock::real::RealClock;
 use dockless_runtime::{Clock as _, timeout};
 use dockless_testkit::process::{Options, free_port};
-use dockless_testkit::{Image, ImageBuilder, Process};
-use serde_json::Value;
+use dockless_testkit::{Content, Image, ImageBuilder, Process};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::cli::on;
+use crate::cli::{CommandResult, on};
 
 /// Much more than a scan takes on an idle machine.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -62,6 +67,52 @@ fn image(seed: u64) -> Image {
     ImageBuilder::new(seed).build()
 }
 
+/// A scan whose program is the script in the image's only layer, so that each image chooses its result.
+const SCRIPTED: &str = r#"
+[[scan]]
+name = "packages"
+repositories = "**"
+command = ["sh", "-c", "exec sh $(grep -l '^#script' blobs/sha256/*)"]
+"#;
+
+/// An image for [`SCRIPTED`].
+fn scripted(script: &str) -> ImageBuilder {
+    let layer = Content::new(Algorithm::Sha256, media_type::OCI_LAYER, format!("#script\n{script}\n"));
+    ImageBuilder::new(1).with_layers(vec![layer])
+}
+
+/// A script that prints a report of Trivy. Each finding is an id, a severity and the fixed version.
+fn trivy(findings: &[(&str, &str, &str)]) -> String {
+    let entry = |(id, severity, fixed): &(&str, &str, &str)| json!({ "VulnerabilityID": id, "Severity": severity, "PkgName": "zlib", "InstalledVersion": "1.0", "FixedVersion": fixed });
+    let results =
+        json!([{ "Target": "debian", "Vulnerabilities": findings.iter().map(entry).collect::<Vec<_>>() }]);
+    format!("echo '{}'", json!({ "SchemaVersion": 2, "ArtifactName": "image", "Results": results }))
+}
+
+fn start(configuration: &str) -> Process {
+    start_in(Arc::new(tempfile::tempdir().unwrap()), configuration)
+}
+
+fn start_in(directory: Arc<TempDir>, configuration: &str) -> Process {
+    fs::write(directory.path().join("node.toml"), configuration).unwrap();
+    let arguments = vec!["--config".to_owned(), "node.toml".to_owned()];
+    Process::start_in(directory, &Options { arguments, ..Options::default() })
+}
+
+async fn push(node: &Process, name: &str, image: ImageBuilder) -> Image {
+    let ((repository, tag), image) = (name.split_once(':').unwrap(), image.build());
+    node.client().push_image(repository, Some(tag), &image).await;
+    image
+}
+
+/// Runs `dockless scan`, and waits for the scans.
+fn scan(node: &Process, words: &str) -> CommandResult {
+    on(
+        &node.data(),
+        &["scan", "--wait", "--timeout=60s"].into_iter().chain(words.split(' ')).collect::<Vec<_>>(),
+    )
+}
+
 #[tokio::test]
 async fn each_pushed_image_gets_the_result_of_the_program() {
     let directory = tempfile::tempdir().unwrap();
@@ -90,4 +141,9 @@ async fn the_leader_of_a_cluster_scans_for_all() {
         let found = results(node, "team/good:1").await;
         assert_eq!((&found[0]["scan"], found.len()), (&"names: passed".into(), 1));
     }
+    let before = scan(&nodes[1], "team/good:1 --json").expect(0).json()["scans"][0].take();
+    on(&nodes[0].data(), &["cluster", "rotate"]).expect(0);
+    assert_eq!(scan(&nodes[1], "team/good:1 --json").expect(0).json()["scans"][0], before);
+    let after = scan(&nodes[1], "team/good:1 --again --json").expect(0).json()["scans"][0].take();
+    assert!(after["result"]["at_ms"].as_u64() > before["result"]["at_ms"].as_u64(), "a follower's request");
 }

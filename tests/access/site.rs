@@ -46,7 +46,9 @@ impl Site {
              log.access = false
              http.trusted_proxies = ['127.0.0.1']
              storage.quotas = [{{ repositories = 'acme/app', bytes = '1GB' }}, {{ repositories = 'alice/app', bytes = '1GB' }}]
-             openid = {{ issuer = '{issuer}', client_secret_file = 'secret', create_users = true }}
+             openid.issuer = '{issuer}'
+             openid.client_secret_file = 'secret'
+             openid.create_users = true
              webhook = [{{ url = '{issuer}/hook', authorization_file = 'secret', repositories = ['hooked'] }}]
              ndn = {{ name = '/test', listen = ['tcp://127.0.0.1:{ndn_port}'], serve = ['**'] }}
              s3.listen = ['127.0.0.1:{s3_port}']
@@ -136,8 +138,12 @@ impl Site {
 
     /// Logs in as the provider's user `name`.
     pub(super) async fn openid(&self, name: &str) -> Response {
+        self.openid_from("/login/openid", name).await
+    }
+
+    pub(super) async fn openid_from(&self, link: &str, name: &str) -> Response {
         let client = self.node.client();
-        let begun = client.get("/login/openid").send().await.expect(303);
+        let begun = client.get(link).send().await.expect(303);
         let [state, nonce] =
             ["state=", "nonce="].map(|key| between(begun.header("location").unwrap(), key, "&"));
         let callback = format!("/login/openid/callback?state={state}&code={nonce}-{name}");
@@ -168,7 +174,7 @@ pub(super) fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
     rest.split(end).next().unwrap()
 }
 
-/// Starts a provider whose codes are `NONCE-NAME`, and returns its address.
+/// Starts a provider whose codes are `NONCE-NAME`, followed by `~GROUP` for each group, and returns its address.
 async fn provider(received: Arc<Mutex<String>>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
@@ -181,7 +187,9 @@ async fn provider(received: Arc<Mutex<String>>) -> String {
                 let length = between(&request, "content-length: ", "\r").parse().unwrap();
                 (&mut socket).take(length).read_to_string(&mut request).await.unwrap();
                 let (nonce, name) = between(&request, "&code=", "&").split_once('-').unwrap();
+                let (name, groups) = name.split_once('~').unwrap_or((name, ""));
                 let claims = json!({
+                    "groups": groups.split_terminator('~').collect::<Vec<_>>(),
                     "iss": issuer, "aud": "dockless", "exp": u64::MAX, "nonce": nonce,
                     "sub": format!("id-{name}"), "preferred_username": name,
                 });

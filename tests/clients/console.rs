@@ -13,6 +13,23 @@ use crate::inside::{Daemon, Dockerd, Flavour, Layout, Node, Sandbox, Stored};
 
 const PASSWORD: &str = "correct horse";
 
+/// A scan that finds a vulnerability, and one whose program is out of order.
+const SCANS: &str = r#"
+[[scan]]
+name = "packages"
+repositories = "**"
+command = ["echo", """{"SchemaVersion": 2, "ArtifactName": "image", "Results": [{"Vulnerabilities": [
+    {"VulnerabilityID": "CVE-2024-3094", "Severity": "CRITICAL", "PkgName": "liblzma5", "InstalledVersion": "5.6.0-0.2",
+     "FixedVersion": "5.6.1+really5.4.5-1", "Title": "xz: malicious code", "PrimaryURL": "https://advisories.test/1"},
+    {"VulnerabilityID": "CVE-2023-2", "Severity": "HIGH", "PkgName": "zlib1g"},
+    {"VulnerabilityID": "CVE-2023-3", "Severity": "MEDIUM", "PkgName": "tar"}]}]}"""]
+
+[[scan]]
+name = "licences"
+repositories = "**"
+command = ["sh", "-c", "echo the database is missing >&2; exit 1"]
+"#;
+
 /// A node with accounts: `root` manages it, `alice` has the private image `alice/notes` and the public one `alice/site`,
 /// and `bob` has nothing.
 struct Registry {
@@ -53,8 +70,9 @@ impl Registry {
 
 #[test]
 fn every_page_is_accessible_in_every_form() {
-    let registry = Registry::start(free_port(), "");
+    let registry = Registry::start(free_port(), SCANS);
     let node = &registry.node;
+    node.command("scan alice/site:v1 --wait --timeout 60s").fails();
     node.command("org add acme --owner alice").ok();
     node.command("swarm create").ok();
     let screenshots = registry.sandbox.path("screenshots");
@@ -64,6 +82,8 @@ fn every_page_is_accessible_in_every_form() {
         "/?q=none",
         "/repositories/alice/site",
         "/images/alice/site:v1",
+        "/scans/alice/site:v1?scan=packages",
+        "/scans/alice/site:v1?scan=licences",
         "/files/alice/site:v1",
         "/files/alice/site:v1?path=/etc/passwd",
         "/compare?from=alice/site:v1&to=v2",
@@ -86,6 +106,13 @@ fn the_console_needs_no_mouse_and_hides_private_repositories() {
     let registry = Registry::start(free_port(), "");
     registry.browser("keyboard", "alice").arg(PASSWORD).arg("alice/notes").ok();
     registry.browser("hidden", "bob").arg(PASSWORD).arg("alice/notes").ok();
+}
+
+#[test]
+fn a_link_leads_through_the_login_to_the_vulnerabilities() {
+    let registry = Registry::start(free_port(), SCANS);
+    registry.node.command("scan alice/notes:v1 --wait --timeout 60s").fails();
+    registry.browser("scans", "alice").arg(PASSWORD).arg("alice/notes").ok();
 }
 
 #[test]

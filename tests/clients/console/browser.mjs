@@ -2,6 +2,7 @@
 //   node browser.mjs pages ADDRESS USER PASSWORD FOLDER PATH...   opens pages in several forms, with screenshots in FOLDER
 //   node browser.mjs keyboard ADDRESS USER PASSWORD REPOSITORY    logs in, searches and opens an image without a mouse
 //   node browser.mjs hidden ADDRESS USER PASSWORD REPOSITORY      looks for a repository that the user may not see
+//   node browser.mjs scans ADDRESS USER PASSWORD REPOSITORY       logs in from a link, filters tags and findings, scans again
 //   node browser.mjs openid ADDRESS USER                          logs in at the provider, and prints a new token
 //   node browser.mjs content ADDRESS USER PASSWORD PATH...        opens uploaded pages, whose script sets the title to "ran"
 //   node browser.mjs sites ADDRESS - PORT                         uses `app:v1` from pages of other sites at this port
@@ -118,11 +119,43 @@ async function hidden(password, repository) {
     equal(status, 200, path);
     ok(!content.includes(repository), `${path} names ${repository}`);
   }
-  for (const path of ["/?q=NAME", "/repositories/NAME", "/images/NAME:v1", "/retention?repository=NAME", "/delete?repository=NAME",
+  for (const path of ["/?q=NAME", "/repositories/NAME", "/images/NAME:v1", "/scans/NAME:v1", "/retention?repository=NAME", "/delete?repository=NAME",
     "/compare?from=NAME:v1&to=v1"]) {
     deepEqual(await text(path.replace("NAME", repository)), await text(path.replace("NAME", absent)), path);
   }
   for (const path of ["/users", "/nodes"]) equal((await text(path))[0], 404, path);
+}
+
+async function scans(password, repository) {
+  const page = await browser.newPage(DESKTOP);
+  await page.goto(`${address}/repositories/${repository}`);
+  await page.getByRole("link", { name: "Log in" }).last().click();
+  await page.getByLabel("User", { exact: true }).fill(user);
+  await page.getByLabel("Password").fill(password);
+  await page.keyboard.press("Enter");
+  await page.waitForURL(`${address}/repositories/${repository}`);
+  for (const answer of ["Not signed", "1 critical", "Pulls from this node", "private"]) {
+    const { y, height } = await page.getByText(answer).first().boundingBox();
+    ok(y + height < DESKTOP.viewport.height, `${answer} is on the first screen`);
+  }
+  await page.getByLabel("Filter tags").fill("V1");
+  await page.keyboard.press("Enter");
+  await page.waitForURL(/q=V1/);
+  deepEqual(await page.getByRole("rowheader").allTextContents(), ["v1"]);
+  await page.getByRole("rowheader").getByRole("link").click();
+  await page.getByRole("link", { name: "Report" }).click();
+  await page.getByText("could not examine the image").waitFor();
+  await page.getByRole("link", { name: "packages" }).click();
+  await page.getByLabel("At least").selectOption("critical");
+  await page.getByRole("button", { name: "Filter" }).click();
+  await page.waitForURL(/severity=critical/);
+  equal(await page.locator(".findings tbody tr").count(), 1);
+  await page.getByRole("row", { name: /CVE-2024-3094.*liblzma5.*really5.4.5/ }).waitFor();
+  const [answer] = await Promise.all([
+    page.waitForResponse((response) => response.request().method() === "POST"),
+    page.getByRole("button", { name: "Scan again" }).click(),
+  ]);
+  equal(answer.status(), 303);
 }
 
 async function openid() {
@@ -179,7 +212,7 @@ async function sites(port) {
 }
 
 try {
-  await { pages, keyboard, hidden, openid, content, sites }[command](...rest);
+  await { pages, keyboard, hidden, scans, openid, content, sites }[command](...rest);
 } finally {
   await browser.close();
 }
