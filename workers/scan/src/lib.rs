@@ -62,7 +62,7 @@ pub struct Scanner {
     registry: Registry,
     scans: Vec<Scan>,
     directory: PathBuf,
-    /// The results that this scanner stored. Another one with its seal is an old one that somebody pushed again.
+    /// The results that this scanner stored, until their events arrive. Another one with its seal is an old one that somebody pushed again.
     stored: Lru<Digest, ()>,
 }
 
@@ -149,7 +149,9 @@ impl Scanner {
                     if self.covers(&repository) =>
                 {
                     self.visit(&repository, &digest, Cause::Routine).await;
-                    if let Some(subject) = subject.filter(|_| created && self.stored.get(&digest).is_none()) {
+                    let is_own = self.stored.get(&digest).is_some();
+                    self.stored.remove(&digest);
+                    if let Some(subject) = subject.filter(|_| created && !is_own) {
                         self.on_referrer(&repository, &subject, &digest).await?;
                     }
                 }

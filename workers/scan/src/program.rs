@@ -70,8 +70,9 @@ pub(crate) async fn run(
     let (status, _) = join(ending, timeout(&*runtime.clock, limit, reading)).await;
     let (output, log) = (output.take(), log.take());
     let (failure_code, time_max) = (scan.failure_code, scan.time_max);
+    let has_looked = report::looks_for_vulnerabilities(&scan.command);
     let judge = move || {
-        let vulnerabilities = report::parse(&output);
+        let vulnerabilities = if has_looked { report::parse(&output) } else { Ok(None) };
         let ending = status.ok_or_else(|| format!("did not end within {time_max:?}"));
         let outcome = ending.and_then(|status| outcome(status, failure_code, &output, &log));
         match outcome.and_then(|outcome| Ok((outcome, vulnerabilities?))) {

@@ -104,6 +104,13 @@ pub(crate) fn parse(output: &[u8]) -> Result<Option<Vec<Vulnerability>>, String>
     }
 }
 
+/// False for Trivy with `--scanners secret`, whose report looks like one without vulnerabilities.
+pub(crate) fn looks_for_vulnerabilities(command: &[String]) -> bool {
+    let words: Vec<_> = command.iter().flat_map(|word| word.split([' ', '='])).collect();
+    let mut chosen = words.windows(2).filter(|pair| pair[0] == "--scanners").peekable();
+    chosen.peek().is_none() || chosen.any(|pair| pair[1].contains("vuln"))
+}
+
 fn of_trivy(entry: TrivyEntry) -> Vulnerability {
     Vulnerability {
         id: entry.id,
@@ -154,6 +161,15 @@ mod tests {
             r#"{"matches":[],"descriptor":{"name":"grype"}}"#,
         ] {
             assert_eq!(parse(output.as_bytes()), Ok(Some(Vec::new())), "{output}");
+        }
+    }
+
+    #[test]
+    fn trivy_can_be_told_to_look_for_other_things() {
+        for (option, expected) in
+            [("--quiet", true), ("--scanners vuln,secret", true), ("--scanners=secret", false)]
+        {
+            assert_eq!(looks_for_vulnerabilities(&["trivy".to_owned(), option.to_owned()]), expected);
         }
     }
 
