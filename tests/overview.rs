@@ -128,8 +128,8 @@ async fn tags_are_listed_newest_first_while_they_change() {
     let (client, image) = (node.client(), ImageBuilder::new(1).build());
     client.push_image("app", None, &image).await;
     let mut expected = Vec::new();
-    for hundred in 0..11 {
-        let tags: Vec<_> = (0..100).map(|one| format!("Build-{:04}", hundred * 100 + one)).collect();
+    for fifty in 0..22 {
+        let tags: Vec<_> = (0..50).map(|one| format!("Build-{:04}", fifty * 50 + one)).collect();
         client
             .push_manifest(
                 "app",

@@ -21,7 +21,8 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 #[derive(Args)]
 #[command(after_help = "\
 Lists the scans of all platforms, then the vulnerabilities or the output of the
-worst one. Exits with 0 only if all scans have passed.
+worst one. Exits with 0 only if all scans have passed, and the trust policy
+accepts the listed vulnerabilities.
 
   dockless scan team/app:1 --wait                in CI, after the push
   dockless scan team/app:1 --again --severity high")]
@@ -64,6 +65,11 @@ impl Scan {
             output::text(&shown(&answer))?;
         }
         match answer["state"].as_str() {
+            Some("passed")
+                if rows(&answer["report"]["vulnerabilities"]).any(|row| row["refused"] == true) =>
+            {
+                Err(Failure::failed("the image has vulnerabilities that the trust policy does not accept"))
+            }
             Some("passed") => Ok(()),
             Some("failed") => Err(Failure::failed("the image failed a scan")),
             Some("error") => Err(Failure::failed("a scanner could not examine the image")

@@ -95,7 +95,7 @@ async fn a_login_returns_only_to_pages_of_this_node() {
     let form = text(&site.node.client().get(&link).send().await.expect(200));
     let by_provider = format!("/login/openid{}", between(&form, "href=\"/login/openid", "\""));
     assert_eq!(
-        site.openid_from(&by_provider, "olga").await.expect(303).location(),
+        site.openid_from(&by_provider, "olga").await.expect(303).header("location").unwrap(),
         "/repositories/acme/app?q=v1"
     );
     for (next, expected) in [
@@ -106,6 +106,6 @@ async fn a_login_returns_only_to_pages_of_this_node() {
         ("/%09/other.test", "/"),
     ] {
         let done = site.form("", "/login", &format!("user=alice&password={PASSWORD}&next={next}")).await;
-        assert_eq!(done.expect(303).location(), expected);
+        assert_eq!(done.expect(303).header("location").unwrap(), expected);
     }
 }

@@ -84,7 +84,7 @@ async fn a_result_stays_in_force_while_the_scanner_is_broken() {
     for (text, reason) in [(&trivy(&[]), ""), (&broken, ""), (&found, "CVE-1"), (&broken, "CVE-1")] {
         fs::write(script.with_extension("new"), text).unwrap();
         fs::rename(script.with_extension("new"), &script).unwrap();
-        scan(&node, "app:1 --again").expect(i32::from(*text == broken));
+        scan(&node, "app:1 --again").expect(i32::from(*text == broken || *text == found));
         check(&node, "app/manifests/1", reason).await;
     }
 }
@@ -105,7 +105,7 @@ async fn a_mirror_scans_for_itself() {
     for (tag, reason) in [("bad", "CVE-1"), ("good", "")] {
         let first = node.client().get(&format!("/v2/library/app/manifests/{tag}")).send().await;
         assert!(first.status == 403 || reason.is_empty(), "the first pull is checked too");
-        scan(&node, &format!("docker.io/library/app:{tag}")).expect(0);
+        scan(&node, &format!("docker.io/library/app:{tag}")).expect(i32::from(!reason.is_empty()));
         check(&node, &format!("library/app/manifests/{tag}"), reason).await;
     }
 }
@@ -122,7 +122,7 @@ async fn each_member_of_a_swarm_scans_what_it_serves() {
     for (tag, findings, reason) in [("bad", &[("CVE-1", "HIGH", "2")][..], "CVE-1"), ("good", &[], "")] {
         push(&first.process, &format!("app:{tag}"), scripted(&trivy(findings))).await;
         for node in [&first.process, &second.process] {
-            scan(node, &format!("app:{tag}")).expect(0);
+            scan(node, &format!("app:{tag}")).expect(i32::from(!reason.is_empty()));
             check(node, &format!("app/manifests/{tag}"), reason).await;
         }
     }

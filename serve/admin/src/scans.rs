@@ -3,7 +3,7 @@
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
-use dockless_registry::scans::{ScanRow, ScanSummary, Severity, Vulnerability};
+use dockless_registry::scans::{ScanResult, ScanRow, ScanState, ScanSummary, Severity, Vulnerability};
 use dockless_registry::{Error, RequestContext};
 use serde::Serialize;
 
@@ -115,9 +115,12 @@ async fn report(
         vulnerability,
     };
     let vulnerabilities = found.into_iter().take(end).skip(skipped).map(row).collect();
+    // Trivy also rejects images for secrets and misconfigurations, which only its output names.
+    let is_needed = |one: &&ScanResult| {
+        one.vulnerabilities.as_ref().is_none_or(|found| found.is_empty() && one.outcome == ScanState::Failed)
+    };
     let newest = scan.error.as_ref().or(scan.result.as_ref());
-    let (output, truncated) =
-        text(call, context, newest.filter(|one| one.table.is_none()).map(|one| &one.output)).await?;
+    let (output, truncated) = text(call, context, newest.filter(is_needed).map(|one| &one.output)).await?;
     let (log, _) = text(call, context, newest.and_then(|one| one.log.as_ref())).await?;
     Ok(Report { scan, vulnerabilities, next, output, truncated, log })
 }

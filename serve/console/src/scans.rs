@@ -62,6 +62,16 @@ pub(super) fn state(state: ScanState) -> Markup {
     html! { span class=(class) { (text) } }
 }
 
+/// As [`state`], beside numbers of vulnerabilities. Scanners end with 0 whatever they find, which must not look like praise.
+fn state_beside(worst: ScanState, found: Option<&Counts>) -> Markup {
+    let has_findings = worst == ScanState::Passed && found.is_some_and(|found| !found.is_empty());
+    if has_findings {
+        html! { "scanned" }
+    } else {
+        state(worst)
+    }
+}
+
 /// The numbers of the `levels_max` worst severities.
 pub(super) fn counts(counts: &Counts, levels_max: usize) -> Markup {
     html! {
@@ -85,7 +95,7 @@ pub(super) fn answer(name: &ImageName, shown: &Details) -> Markup {
                     _ => {},
                 }
                 @if worst == ScanState::Unscanned && summary.scans.iter().any(|row| row.result.is_some()) { strong { "partly scanned" } }
-                @else { strong { (state(worst)) } }
+                @else { strong { (state_beside(worst, found.as_ref())) } }
                 " · " a href=(path(name)) { "Report" }
             },
         }
@@ -96,7 +106,7 @@ pub(super) fn answer(name: &ImageName, shown: &Details) -> Markup {
 pub(super) fn table(name: &ImageName, rows: &[ScanRow]) -> Markup {
     let has_platforms = rows.iter().any(|row| row.platform.is_some() || row.digest != rows[0].digest);
     html! {
-        table {
+        table class="scans" {
             thead { tr {
                 th scope="col" { "Scan" }
                 @if has_platforms { th scope="col" { "Platform" } }
@@ -111,10 +121,11 @@ pub(super) fn table(name: &ImageName, rows: &[ScanRow]) -> Markup {
                         }
                         @if has_platforms { td { (row.platform.as_deref().unwrap_or(short(&row.digest))) } }
                         td {
-                            (state(row.state)) " "
+                            @let found = row.result.as_ref().and_then(|result| result.vulnerabilities.as_ref());
+                            (state_beside(row.state, found)) " "
                             @if let Some(result) = &row.result {
-                                @if row.error.is_some() { "after it " (state(result.outcome)) " " }
-                                @if let Some(found) = &result.vulnerabilities { (counts(found, Severity::ALL.len())) }
+                                @if row.error.is_some() { "earlier: " (state_beside(result.outcome, found)) " " }
+                                @if let Some(found) = found { (counts(found, Severity::ALL.len())) }
                             }
                             @if !row.held { span class="badge" { "not here" } }
                         }
@@ -172,19 +183,21 @@ fn vulnerabilities(visit: &Visit<'_>, name: &ImageName, report: &Report) -> Mark
         }
         @if report.vulnerabilities.is_empty() { p { "None matches." } } @else {
             table class="findings" {
-                thead { tr { th scope="col" { "Vulnerability" } th scope="col" { "Severity" } th scope="col" { "Package" } th scope="col" { "Fixed in" } } }
+                thead { tr { th scope="col" { "Vulnerability" } th scope="col" class="wide" { "Severity" } th scope="col" { "Package" } th scope="col" { "Fixed in" } } }
                 tbody {
                     @for row in &report.vulnerabilities {
                         @let one = &row.vulnerability;
+                        @let severity = html! {
+                            span class={ "badge " (one.severity.as_str()) } { (one.severity.as_str()) }
+                            @if row.refused { div class="minus summary" { "against the policy" } }
+                        };
                         tr {
                             th scope="row" {
                                 (external(one.url.as_deref().unwrap_or_default(), &one.id))
                                 @if let Some(title) = &one.title { div class="faint wide summary" { (title) } }
+                                div class="narrow" { (severity) }
                             }
-                            td {
-                                span class={ "badge " (one.severity.as_str()) } { (one.severity.as_str()) }
-                                @if row.refused { div class="minus summary" { "against the policy" } }
-                            }
+                            td class="wide" { (severity) }
                             td class="name" { (one.package) div { code class="faint" { (one.installed) } } }
                             td { @match &one.fixed { Some(version) => code { (version) }, None => span class="faint" { "no fix" } } }
                         }
