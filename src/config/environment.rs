@@ -14,7 +14,7 @@ pub(crate) const CONFIG_VARIABLE: &str = "DOCKLESS_CONFIG";
 
 /// Keys that restrict access. An empty variable for one of them is probably a mistake, and ignoring it would allow
 /// everything.
-const RESTRICTIONS: [&str; 9] = [
+const RESTRICTIONS: [&str; 10] = [
     "access.accounts",
     "access.htpasswd",
     "access.rules",
