@@ -85,7 +85,6 @@ fn a_list_replaces_a_list() {
 #[test]
 fn variables_are_read_by_the_type_of_their_key() {
     let environment = [
-        ("DOCKLESS_OPENID_ALLOWED_GROUPS", "openid.allowed_groups = []"),
         ("DOCKLESS_READ_ONLY", "true"),
         ("DOCKLESS_UPLOADS_OPEN_MAX", "7"),
         ("DOCKLESS_UPLOADS_BYTES_MAX", "3GiB"),
@@ -165,7 +164,9 @@ fn an_empty_variable_lifts_no_restriction() {
         ("DOCKLESS_ACCESS_ACCOUNTS", "access.accounts = true"),
         ("DOCKLESS_ACCESS_HTPASSWD", "access.htpasswd = 'users'"),
         ("DOCKLESS_ACCESS_RULES", "access = { htpasswd = 'users', rules = [] }"),
+        ("DOCKLESS_AGENT_LOCAL_ONLY", "agent.local_only = false"),
         ("DOCKLESS_ENGINE_SHARE", "engine.share = []"),
+        ("DOCKLESS_OPENID_ALLOWED_GROUPS", "openid.allowed_groups = []"),
         ("DOCKLESS_MANIFESTS_REQUIRE_BLOBS", "manifests.require_blobs = true"),
         ("DOCKLESS_READ_ONLY", "read_only = true"),
         ("DOCKLESS_TAGS_IMMUTABLE", "tags.immutable = []"),

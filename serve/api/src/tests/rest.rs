@@ -192,7 +192,8 @@ fn check(document: &Value, schema: &Value, value: &Value, place: &str) {
         let name = name.rsplit('/').next().unwrap();
         return check(document, &document["components"]["schemas"][name], value, name);
     }
-    if let Some(properties) = schema["properties"].as_object() {
+    // Whether it may be null is checked with its type.
+    if let Some(properties) = schema["properties"].as_object().filter(|_| !value.is_null()) {
         let object = value.as_object().unwrap_or_else(|| panic!("{place}: {value}"));
         for required in schema["required"].as_array().unwrap() {
             assert!(object.contains_key(required.as_str().unwrap()), "{place} lacks {required}: {value}");
