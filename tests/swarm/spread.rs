@@ -9,7 +9,7 @@ const SPREAD: [(&str, &str); 5] = [
     ("DOCKLESS_SWARM_ACKNOWLEDGE", "2"),
     ("DOCKLESS_SWARM_SPREAD_ABOVE", "10KiB"),
     ("DOCKLESS_SWARM_SURPLUS_AFTER", "1s"),
-    ("DOCKLESS_GC_GRACE", "3s"),
+    ("DOCKLESS_GC_GRACE", "10s"),
 ];
 
 fn images(count: u64) -> Vec<(String, Image)> {
