@@ -116,7 +116,7 @@ enum Commands {
     About(about::About),
     /// List the tags of a repository
     Tags(tags::Tags),
-    /// Show a manifest: its type, its size, what it refers to and what refers to it
+    /// Show a manifest: its type, size, references and referrers
     Inspect(inspect::Inspect),
     /// List the files of an image, without pulling it
     Files(files::Files),
@@ -150,7 +150,7 @@ enum Commands {
     Encrypt(encryption::Encrypt),
     /// Decrypt the layers of an image
     Decrypt(encryption::Decrypt),
-    /// List for whom the layers of an image are encrypted
+    /// List the recipients of an encrypted image
     Recipients(encryption::Recipients),
     /// Back up a running node to a directory
     Backup(backup::Backup),
@@ -158,7 +158,7 @@ enum Commands {
     Restore(backup::Restore),
     /// Check the data of a stopped node, and repair it
     Fsck(fsck::Fsck),
-    /// Remove content that nothing uses any more
+    /// Run garbage collection: delete unreferenced content
     Gc(gc::Gc),
     /// Remove old tags of a repository
     Prune(prune::Prune),
@@ -198,7 +198,7 @@ enum Commands {
     Ndn(Box<ndn::Ndn>),
     /// Exit with 0 when the node on this machine works
     Healthcheck(healthcheck::Healthcheck),
-    /// What the Helm chart runs in its pods
+    /// Commands that the Helm chart runs in its pods
     #[command(hide = true)]
     Kubernetes(kubernetes::Kubernetes),
     /// Keep the mounts of a node open while it restarts
@@ -248,7 +248,8 @@ pub(crate) struct NodeArgs {
     remote: Option<Remote>,
     /// The data directory of the node
     ///
-    /// Its socket there is how this command reaches it. Also DOCKLESS_DATA, or `data` in the configuration file.
+    /// The command connects to the node's admin socket in it. Also DOCKLESS_DATA, or `data` in the configuration
+    /// file.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// The configuration file of the node (also DOCKLESS_CONFIG)

@@ -21,13 +21,13 @@ use crate::output;
 /// `dockless backup DIR`.
 #[derive(Args)]
 #[command(after_help = "\
-The node keeps working; the backup has its state when the command began.
-It has every image and volume, the node's keys and its place in a swarm, but no
+The node keeps serving; the backup is a snapshot from the start of the command.
+It has every image and volume, the node's keys and its swarm membership, but no
 htpasswd or configuration file. DIR must be empty or hold a backup of the same
 node. A second backup verifies the blobs in DIR, copies what is new or damaged,
 and then removes what was deleted.
 
-A blob that is damaged on the node is named and left out. The command then
+A blob that is damaged on the node is reported and skipped. The command then
 exits with 1, and DIR keeps its previous state beside the new one.")]
 pub(crate) struct Backup {
     /// The directory for the backup
@@ -43,8 +43,8 @@ pub(crate) struct Backup {
 /// `dockless restore DIR`.
 #[derive(Args)]
 #[command(after_help = "\
-The node must not hold anything yet: name a new data directory with --data, and
-start a node there afterwards. A damaged blob is named and left out, the rest is
+The target must hold no data yet: give a new data directory with --data, and
+start a node there afterwards. A damaged blob is reported and skipped, the rest is
 restored, and the command exits with 1.")]
 pub(crate) struct Restore {
     /// The directory that `dockless backup` wrote

@@ -13,9 +13,9 @@ const DIGITS_SHOWN: usize = 12;
 /// `dockless changes [-n N]`.
 #[derive(Args)]
 #[command(after_help = "\
-The node forgets changes after some hours. Who made them is in the audit log.")]
+The node keeps changes for some hours. The audit log records who made them.")]
 pub(crate) struct Changes {
-    /// How many, the newest first
+    /// The number of changes to show, newest first
     #[arg(short, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
     n: u16,
     #[command(flatten)]

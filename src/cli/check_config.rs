@@ -13,7 +13,8 @@ use crate::output;
 #[derive(Args)]
 #[command(after_help = "\
 Reads the configuration as `dockless serve` would, from the file and the environment.
-A mistake is named, with exit code 2. A running node has read it at its start.")]
+Errors are reported with exit code 2. A running node is not queried: it read its
+configuration when it started.")]
 pub(crate) struct CheckConfig {
     /// The configuration file (also DOCKLESS_CONFIG)
     #[arg(long, value_name = "FILE")]

@@ -14,7 +14,7 @@ Three machines that are one registry, each with a running node:
   b$ dockless cluster join dlc1-...@a:5001
   c$ dockless cluster join dlc1-...@a:5001
 
-Any of the three may fail, and pushes and pulls go on. Whoever has the token is a member.")]
+Any of the three may fail, and pushes and pulls continue. Anyone with the token can join.")]
 pub(crate) struct Cluster {
     #[command(subcommand)]
     command: Commands,
@@ -24,7 +24,7 @@ pub(crate) struct Cluster {
 enum Commands {
     /// Create a cluster from this node and its images, and print the join command
     Create(Plain),
-    /// Join the cluster of a token; only a node without images can
+    /// Join the cluster of a token; the node must have no images
     Join(Join),
     /// Show the members, the leader, and the blobs that each still has to replicate
     Status(Plain),
@@ -47,10 +47,10 @@ enum Commands {
 
 #[derive(Args)]
 struct Remove {
-    /// The node, by its name or the beginning of its id
+    /// The node, by its name or a prefix of its id
     #[arg(value_name = "NODE")]
     name: String,
-    /// Remove it also while the others lack images
+    /// Remove the node even if some images are not replicated to the other members
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -59,7 +59,7 @@ struct Remove {
 
 #[derive(Args)]
 struct Token {
-    /// Print the token for agents instead, which allows reading all images and no change
+    /// Print the token for agents instead, which gives read-only access to all images
     #[arg(long)]
     agent: bool,
     #[command(flatten)]

@@ -13,9 +13,9 @@ use crate::output::{self, Table};
 /// `dockless du [REPOSITORY]`.
 #[derive(Args)]
 #[command(after_help = "\
-A blob that several repositories hold counts in each of them, and once in the
-total. Manifests count as well. Content that nothing uses any more counts until
-its files are removed; when that will be stands below the table.")]
+Sizes include manifests and blobs. A shared blob counts in each repository that
+references it, and once in the total. Unreferenced content counts until garbage
+collection deletes it; a note below the table says when that is due.")]
 pub(crate) struct Du {
     /// Only this repository
     repository: Option<Target>,

@@ -78,7 +78,7 @@ struct CopyArgs {
     /// A file with the password of the private keys
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// The file that says where key providers are (also OCICRYPT_KEYPROVIDER_CONFIG)
+    /// The configuration file of the key providers (also OCICRYPT_KEYPROVIDER_CONFIG)
     #[arg(long, value_name = "FILE")]
     providers: Option<PathBuf>,
     #[command(flatten)]

@@ -28,12 +28,12 @@ use crate::output;
 #[derive(Args)]
 #[command(after_help = "\
 Writes an OCI image layout: a directory, or one file when PATH ends in .tar.
-Signatures and whatever else refers to an image go with it. Into a directory
-that holds images already, only what is missing is copied. FAT file systems
-take no file over 4 GiB: use a directory there.
+Signatures and other referrers are exported with their image. If the directory
+already holds images, only missing content is copied. FAT file systems limit
+files to 4 GiB: use a directory there.
 
   dockless export you/app:1 --to /media/stick/images
-  dockless import /media/stick/images            on the other side
+  dockless import /media/stick/images            on the target machine
 
 docker, podman, skopeo and containerd read the same files.")]
 pub(crate) struct Export {

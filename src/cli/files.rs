@@ -36,7 +36,8 @@ pub(crate) struct Files {
 /// `dockless cat IMAGE PATH`.
 #[derive(Args)]
 #[command(after_help = "\
-Only the spans with the file are downloaded. Links are followed within the image.")]
+Only the spans of the layer that contain the file are downloaded. Links are
+followed within the image.")]
 pub(crate) struct Cat {
     /// The image
     image: Target,

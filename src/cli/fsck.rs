@@ -34,7 +34,7 @@ const HOLDERS: usize = 3;
 #[command(after_help = "\
 Reads every blob and compares it with its digest. Nothing is changed without
 --repair, which moves damaged and unused files to store/quarantine.
-A blob that is damaged or missing comes back with the next push of its image,
+A damaged or missing blob is restored by the next push of its image,
 or from another node of the swarm or cluster. The chunks and logs of volumes
 are checked, too.
 

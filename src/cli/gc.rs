@@ -19,11 +19,11 @@ const DATES_MAX: usize = 3;
 /// `dockless gc`.
 #[derive(Args)]
 #[command(after_help = "\
-A node does this by itself, without a pause, for what nothing has used for a day
-(`gc.grace`), or for 30 days in the case of manifests without a tag
-(`gc.untagged_after`).")]
+A node also collects garbage automatically, without blocking pushes or pulls. It
+deletes unreferenced content after a day (`gc.grace`), and unused untagged
+manifests after 30 days (`gc.untagged_after`).")]
 pub(crate) struct Gc {
-    /// Do not wait for `gc.grace`; what an upload or a push is using stays
+    /// Do not wait for `gc.grace`; content of running uploads and pushes is kept
     #[arg(long, conflicts_with = "dry_run")]
     now: bool,
     /// Only show whether each manifest will be kept, and why

@@ -27,12 +27,12 @@ use crate::output;
 PATH is an OCI image layout (a directory or a .tar, as `dockless export`,
 skopeo and buildah write it), an archive of `docker save` or `podman save`, or
 the storage directory of a CNCF distribution registry (registry:2) or of
-distribd. Only blobs that the node does not have are copied. Those of a registry
-on the same file system are not copied either: both share the files, and the old
-directory can be used or deleted afterwards.
+distribd. Only blobs that the node does not have are copied. The blobs of a
+registry on the same file system are hard-linked instead, and the old directory
+can be used or deleted afterwards.
 
 Tags keep their push times where PATH has them. A damaged or unsupported image
-is named and left out, and the command then exits with 1.
+is reported and skipped, and the command then exits with 1.
 
   dockless import /media/stick/images
   dockless import app.tar --as you/app:1

@@ -14,8 +14,8 @@ use crate::output::{self, Table};
 /// `dockless inspect REPOSITORY[:TAG|@DIGEST]` or `dockless inspect DIGEST`.
 #[derive(Args)]
 pub(crate) struct Inspect {
-    /// The manifest: REPOSITORY:TAG or REPOSITORY@DIGEST; REPOSITORY alone stands for its tag `latest`. For the DIGEST
-    /// of a blob or manifest alone: its size, and the repositories and nodes that have it
+    /// The manifest: REPOSITORY:TAG or REPOSITORY@DIGEST; REPOSITORY alone stands for its tag `latest`. A bare
+    /// DIGEST shows the size of that blob or manifest, and the repositories and nodes that have it
     target: Subject,
     #[command(flatten)]
     node: NodeArgs,

@@ -36,7 +36,7 @@ pub(crate) struct Kubernetes {
 enum Action {
     /// Wait until all pods of some workloads are ready
     Wait(Wait),
-    /// Put back containerd's configuration, and delete the cache of an agent once it has stopped
+    /// Restore containerd's configuration, and delete the cache of an agent once it has stopped
     Clean {
         /// The directory that `dockless mirror setup --root` got
         #[arg(long, value_name = "DIR")]

@@ -42,7 +42,7 @@ difference is shown first, and --undo puts back what was there:
   podman      /etc/containers/registries.conf.d/dockless-mirror.conf, which
               skopeo, buildah and CRI-O read too
   buildkit    mirrors in /etc/buildkit/buildkitd.toml
-Without root the same files below $XDG_CONFIG_HOME or ~/.config are meant.
+Without root the same files are written below $XDG_CONFIG_HOME or ~/.config.
 
 Example:
   dockless serve --upstream docker.io

@@ -21,7 +21,7 @@ use crate::output::{self, Table};
 Returns when the image is mounted. Files are downloaded when they are read, and
 the rest in the background. Without arguments, lists the mounted images.
 
-Writes go to memory and end with the mount; `dockless commit` keeps them. For
+Writes are kept in memory and lost on unmount; `dockless commit` saves them. For
 users other than root the mount is read-only, and needs fusermount3.
 
 Example:

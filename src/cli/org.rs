@@ -53,7 +53,7 @@ struct Named {
 
 #[derive(Args)]
 struct Add {
-    /// The name, with which its repositories begin
+    /// The name, which is also the namespace of its repositories
     name: String,
     /// The first owner
     #[arg(long, value_name = "USER")]

@@ -25,20 +25,20 @@ Examples:
   dockless prefetch docker.io/library/alpine:3.20 quay.io/org/app
   dockless prefetch --dry-run 'docker.io/library/debian:bookworm*'
 
-`sync` in the configuration file does the same again and again.")]
+`sync` in the configuration file prefetches images periodically.")]
 pub(crate) struct Prefetch {
     #[command(flatten)]
     node: NodeArgs,
-    /// The images, by their full names on the node; `*` stands for anything in a tag or within one component
+    /// The images, by their full names on the node; `*` matches any text in a tag or within one component
     #[arg(value_name = "IMAGE", required = true)]
     images: Vec<String>,
-    /// Only for this platform, such as linux/arm64; may be given several times [default: that of this machine]
+    /// Only for this platform, such as linux/arm64; may be given several times [default: this machine's]
     #[arg(long, value_name = "OS/ARCH")]
     platform: Vec<String>,
     /// For all platforms
     #[arg(long, conflicts_with = "platform")]
     all_platforms: bool,
-    /// Also signatures, SBOMs and whatever else refers to the images
+    /// Also fetch the referrers of the images, such as signatures and SBOMs
     #[arg(long)]
     referrers: bool,
     /// Fetch manifests only, and say what would be fetched

@@ -15,7 +15,7 @@ use crate::output;
 #[command(after_help = "\
 For example: dockless prune you/app --keep 10 --older-than 30d
 keeps the ten tags that were pushed last and all of the last 30 days. Immutable
-tags stay. To do the same all the time, see `gc.retention` in the configuration.")]
+tags stay. To prune automatically, see `gc.retention` in the configuration.")]
 pub(crate) struct Prune {
     /// The repository
     repository: Target,

@@ -13,12 +13,12 @@ const DIGITS_SHOWN: usize = 12;
 /// `dockless pulls [-n N]`.
 #[derive(Args)]
 #[command(after_help = "\
-A line is an image, or the part of it that the client did not have. FROM is
-`memory` or `store` for what the node holds itself, or the engine that had it.
+Each line is one image pull, without the layers that the client already had.
+FROM is the source: the node's own `memory` or `store`, or a container engine.
 The node remembers the latest 1000 requests until it stops; --json prints each
 of them, too.")]
 pub(crate) struct Pulls {
-    /// How many, the newest first
+    /// The number of pulls to show, newest first
     #[arg(short, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
     n: u16,
     #[command(flatten)]

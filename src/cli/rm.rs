@@ -15,14 +15,16 @@ use crate::output;
 #[command(after_help = "\
 REPOSITORY:TAG removes the tag and keeps the manifest. REPOSITORY@DIGEST
 removes the manifest and every tag that points to it; with --blob it removes
-the blob from the repository. REPOSITORY alone removes all of it. What is removed is out of reach at once. Its files
-go a day later (`gc.grace`), unless something else uses them; `dockless gc --now`
-removes them at once.")]
+the blob from the repository. REPOSITORY alone removes the whole repository.
+
+Removed content can no longer be pulled. Garbage collection deletes its files
+after a day (`gc.grace`), unless they are still referenced; `dockless gc --now`
+deletes them immediately.")]
 pub(crate) struct Rm {
     /// What to remove: REPOSITORY:TAG, REPOSITORY@DIGEST or REPOSITORY
     #[arg(required = true, value_name = "TARGET")]
     targets: Vec<Target>,
-    /// The digests are those of blobs
+    /// Treat the digests as blob digests
     #[arg(long)]
     blob: bool,
     /// Ignore targets that do not exist

@@ -80,13 +80,13 @@ pub(crate) struct Serve {
     /// Join the swarm of this token, as `dockless swarm create` prints it (also DOCKLESS_SWARM_TOKEN)
     #[arg(long, value_name = "TOKEN")]
     swarm_token: Option<String>,
-    /// Be an agent of the cluster at this address, such as `https://a.lan:5000`; may be given several times
+    /// Run as an agent of the cluster at this address, such as `https://a.lan:5000`; may be given several times
     #[arg(long, value_name = "URL")]
     agent_of: Vec<String>,
     /// The token of agents, as `dockless cluster token --agent` prints it (also DOCKLESS_AGENT_TOKEN)
     #[arg(long, value_name = "TOKEN")]
     agent_token: Option<String>,
-    /// Be the volume plugin `dockless` of docker and podman; needs root
+    /// Run as the volume plugin `dockless` of docker and podman; needs root
     ///
     /// This is the default for a node that runs as root with the default data directory.
     #[arg(long)]

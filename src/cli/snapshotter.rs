@@ -20,8 +20,8 @@ const SOCKET: &str = "/run/dockless-snapshotter/snapshotter.sock";
     args_conflicts_with_subcommands = true,
     after_help = "\
 Runs as root beside a node, until it is stopped. Layers that the node can read
-lazily are not pulled; all others are pulled and unpacked as usual. Containers go
-on when the snapshotter or the node restarts.
+lazily are not pulled; all others are pulled and unpacked as usual. Containers keep
+running when the snapshotter or the node restarts.
 
 Example:
   sudo dockless snapshotter setup --for kubernetes

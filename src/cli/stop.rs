@@ -24,10 +24,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// `dockless stop`.
 #[derive(Args)]
 #[command(after_help = "\
-Running pushes and pulls may end first (`http.drain_timeout`). A service manager such as
-systemd may start the node again: stop it there.")]
+Running pushes and pulls get `http.drain_timeout` to finish. If a service manager
+such as systemd runs the node, stop the service instead: it may restart the node.")]
 pub(crate) struct Stop {
-    /// How many seconds to wait until the node has ended
+    /// How many seconds to wait for the node to exit
     #[arg(long, value_name = "SECONDS", default_value_t = WAIT_SECONDS)]
     wait: u64,
     #[command(flatten)]

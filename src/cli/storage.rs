@@ -17,10 +17,10 @@ pub(crate) struct Storage {
 
 #[derive(Subcommand)]
 enum Commands {
-    /// Move all blobs to where `storage.driver` keeps new ones
+    /// Move all blobs to the backend that `storage.driver` selects
     #[command(after_help = "\
-The node goes on working, and finds each blob in either place. After a break,
-the next run moves what is left.")]
+The node keeps serving, and reads each blob from either backend. If the move is
+interrupted, the next run moves the remaining blobs.")]
     Move(Move),
 }
 

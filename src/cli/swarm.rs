@@ -18,7 +18,7 @@ Two machines that serve each other's images:
   b$ docker pull 127.0.0.1:5000/you/app:1
 
 A node that is started with --swarm-token, DOCKLESS_SWARM_TOKEN or
-`swarm.token_file` joins by itself. Whoever has the token is a member.")]
+`swarm.token_file` joins automatically. Anyone with the token can join.")]
 pub(crate) struct Swarm {
     #[command(subcommand)]
     action: Action,
@@ -72,7 +72,7 @@ struct Rotate {
 
 #[derive(Args)]
 struct Leave {
-    /// Leave also when other members lack something that this node has
+    /// Leave even if some content of this node is not replicated to other members
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -81,7 +81,7 @@ struct Leave {
 
 #[derive(Args)]
 struct Forget {
-    /// The member, by its name or the beginning of its id
+    /// The member, by its name or a prefix of its id
     #[arg(value_name = "NODE")]
     member: String,
     #[command(flatten)]

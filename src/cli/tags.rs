@@ -13,15 +13,15 @@ use crate::output::{self, Table};
 /// `dockless tags REPOSITORY`.
 #[derive(Args)]
 #[command(after_help = "\
-PUSHED is when the tag was set to its digest, in UTC. SIZE is that of the whole
-image; of an index, that of all its platforms.")]
+PUSHED is when the tag was set to its digest, in UTC. SIZE is the size of the whole
+image; for an index, the total of all its platforms.")]
 pub(crate) struct Tags {
     /// The repository
     repository: Target,
     /// List the newest first, with their pulls from this node and their scans
     #[arg(long)]
     newest: bool,
-    /// List only tags with this text, as `--newest` does
+    /// List only tags that contain this text, in the format of `--newest`
     #[arg(long, value_name = "TEXT")]
     filter: Option<String>,
     #[command(flatten)]

@@ -15,11 +15,11 @@ use crate::output::{self, Table};
 /// `dockless token`.
 #[derive(Args)]
 #[command(after_help = "\
-A token is used as a password: by a user, who may do no more with it than what
-it grants, or by a robot, which has no other rights.
+A token is used as a password. A user's token is limited to the permissions that
+it grants. A robot has only the permissions of its token.
 
   dockless --host registry.lan token add laptop
-      for yourself, as `docker login` has you
+      for the user of your `docker login`
   dockless token add ci --for acme --robot --grant 'acme/**=push' --expires 90d
       the user acme+ci, for a build server
   dockless token add build --for acme --robot --grant 'acme/app=push' \\
@@ -36,7 +36,7 @@ enum Action {
     Ls(Plain),
     /// Make a token and print it
     Add(Add),
-    /// Delete a token; it ends at once
+    /// Delete a token; it is revoked immediately
     Rm(Named),
     /// List the issuers whose OIDC tokens a robot can accept
     Issuers(Plain),
@@ -58,7 +58,7 @@ struct Named {
 
 #[derive(Args)]
 struct Add {
-    /// What to call it
+    /// The name of the token
     name: String,
     /// The user or organisation to which it belongs; yourself if you log in as a user
     #[arg(long = "for", value_name = "USER|ORGANISATION")]

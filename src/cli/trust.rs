@@ -40,7 +40,7 @@ Then these files are written, and recorded in /etc/dockless/trust, so that
 Without root the same files go below $XDG_CONFIG_HOME or ~/.config, where a
 rootless docker, podman and nerdctl look.")]
 pub(crate) struct Trust {
-    /// The node, as image names begin with it; without a port 5000 is meant
+    /// The node's address, as used in image names; the default port is 5000
     #[arg(value_name = "HOST[:PORT]")]
     host: Host,
     /// Remove what an earlier `dockless trust` wrote for this host

@@ -22,7 +22,7 @@ const LINE_BYTES_MAX: u64 = 1024;
 #[derive(Args)]
 #[command(after_help = "\
 For a node that was started with --accounts. A user may do everything in the
-repositories below the own name, such as alice/app, and what organisations and
+repositories below their name, such as alice/app, and what organisations and
 rules allow. See also `dockless org`, `dockless token` and `dockless public`.
 
   dockless user add alice                prints a password for her
@@ -67,7 +67,7 @@ struct Named {
 
 #[derive(Args)]
 struct Add {
-    /// The name, with which the repositories of the user begin
+    /// The user name, which is also the namespace of the user's repositories
     name: String,
     /// The user may do everything, and manage the node and its accounts
     #[arg(long)]

@@ -67,7 +67,7 @@ enum Action {
         /// Only from this directory
         #[arg(value_name = "DIR")]
         directory: Option<PathBuf>,
-        /// Even if it is in use, and forget its containers. Processes keep the files that they have open
+        /// Unmount even if it is in use, and drop the records of its containers. Processes keep their open files
         #[arg(long)]
         force: bool,
     },
@@ -78,7 +78,7 @@ enum Action {
         /// The new size, such as `20GiB`
         #[arg(value_parser = parse_size, required_unless_present = "size_flag")]
         size: Option<u64>,
-        /// The same, as with `create`
+        /// The new size, instead of the SIZE argument
         #[arg(long = "size", value_name = "SIZE", value_parser = parse_size, conflicts_with = "size")]
         size_flag: Option<u64>,
     },
@@ -86,7 +86,7 @@ enum Action {
     Rm {
         #[command(flatten)]
         volume: Named,
-        /// Even if it is in use, here or on another host. Its users get I/O errors
+        /// Remove it even if it is in use, here or on another host. Its users get I/O errors
         #[arg(long)]
         force: bool,
     },
@@ -94,7 +94,7 @@ enum Action {
     Snapshot {
         #[command(flatten)]
         volume: Named,
-        /// The name of the snapshot; the time if it is missing
+        /// The name of the snapshot; by default the current time
         #[arg(value_parser = Tag::parse)]
         tag: Option<Tag>,
     },
@@ -135,7 +135,7 @@ struct Named {
 
 #[derive(Args)]
 struct New {
-    /// Its size, such as `1GiB`; if it is missing, `volumes.default_size` or that of the original
+    /// Its size, such as `1GiB`; by default `volumes.default_size`, or the size of the source
     #[arg(long, value_parser = parse_size)]
     size: Option<u64>,
     /// Whether one host at a time mounts it, or several

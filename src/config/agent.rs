@@ -22,19 +22,19 @@ const PREFIX: &str = "dla1-";
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Agent {
     /// The token that `dockless cluster token --agent` prints; without a cluster, 64 hexadecimal digits. Agents with the
-    /// same token share layers. It allows reading all images, and no change.
+    /// same token share layers. It gives read-only access to all images.
     pub(crate) token: Option<Secret>,
     /// A file with the value of `agent.token`.
     pub(crate) token_file: Option<PathBuf>,
-    /// Where the cluster answers its clients, such as `https://a.lan:5000`: a load balancer, or each server.
+    /// The client addresses of the cluster, such as `https://a.lan:5000`: a load balancer, or each server.
     pub(crate) servers: Vec<String>,
-    /// A PEM file with the certificates of the servers, or of the authorities that signed them. Those that the system
-    /// trusts are trusted as well.
+    /// A PEM file with the certificates of the servers, or of the authorities that signed them. The system's root
+    /// certificates are trusted as well.
     pub(crate) ca: Option<PathBuf>,
     /// The names of the cluster in images, such as `registry.lan:5000`, for which containerd uses the agent as a mirror.
     /// The hosts in `agent.servers` count as well.
     pub(crate) names: Vec<String>,
-    /// Answer other machines only at `/healthz`, `/readyz` and `/metrics`.
+    /// Accept requests from other machines only for `/healthz`, `/readyz` and `/metrics`.
     pub(crate) local_only: bool,
 }
 

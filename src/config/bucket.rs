@@ -35,7 +35,7 @@ pub(crate) enum Driver {
     Google,
 }
 
-/// What the names of all objects begin with.
+/// The prefix of all object names.
 const PREFIX: &str = "dockless";
 
 /// Refuses sections that are not complete, and a driver without its section.

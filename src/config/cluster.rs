@@ -24,13 +24,14 @@ const PORT: u16 = 5001;
 pub(crate) struct Cluster {
     /// The token of the cluster that an empty node joins when it starts, as `dockless cluster token` prints it. Everybody
     /// who has it can join. Changing it does not replace the secret of a cluster: `dockless cluster rotate` does. A node with
-    /// this setting takes no pushes after it was removed.
+    /// this setting refuses pushes after it was removed from the cluster.
     pub(crate) token: Option<Secret>,
     /// A file with the value of `cluster.token`.
     pub(crate) token_file: Option<PathBuf>,
-    /// The first nodes of a cluster that begins by itself, this one included: host names or addresses, with ports unless
-    /// they are 5001. All of them have the same list, and the same token: 64 hexadecimal digits, as `openssl rand -hex 32`
-    /// prints them. The cluster begins when all of them answer; at most one may have images.
+    /// The initial members of a cluster that bootstraps automatically, this node included: host names or addresses,
+    /// with ports unless they are 5001. All of them have the same list, and the same token: 64 hexadecimal digits,
+    /// as `openssl rand -hex 32` prints them. The cluster is created when all of them are reachable; at most one
+    /// may have images.
     pub(crate) founders: Vec<String>,
     /// The address to listen on for the other nodes: `ADDR:PORT`. Only they can complete the TLS handshake. If empty: port
     /// 5001 on all addresses.
@@ -38,8 +39,8 @@ pub(crate) struct Cluster {
     /// How the other nodes reach this one: host names or addresses, with ports unless they are 5001. If empty: the
     /// addresses of this machine.
     pub(crate) advertise: Vec<String>,
-    /// When a push is acknowledged: when its layers are on a `majority` of the nodes, or already when they are on the
-    /// `local` one, which is faster but loses them with its disk.
+    /// When a push is acknowledged: `majority` waits until a quorum of the nodes has its layers; `local` waits only
+    /// for this node, which is faster but loses the layers if its disk fails before they are replicated.
     pub(crate) acknowledge: Acknowledge,
     /// The token of the agents of this node: 64 hexadecimal digits, the same on all members. If not set, it is derived from
     /// the secret of the cluster, and `dockless cluster rotate` replaces it.

@@ -16,15 +16,15 @@ use crate::failure::Failure;
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Decryption {
-    /// A pattern of the encrypted repositories. Who may push to one of them and pull from it can decrypt any image that
-    /// is encrypted for these keys, so give each team a key and a pattern of its own.
+    /// A pattern of the encrypted repositories. Anyone with push and pull permission on one of them can decrypt any
+    /// image that is encrypted for these keys, so give each team a key and a pattern of its own.
     #[schemars(with = "String")]
     pub(crate) repositories: Pattern,
     /// Files with private keys (PEM, DER, JWK or OpenPGP), or `provider:NAME[:PARAMETERS]`. They are read at the start.
     pub(crate) keys: Vec<String>,
     /// A file with the password of the private keys.
     pub(crate) password_file: Option<PathBuf>,
-    /// The file that says where key providers are. By default, the one that `OCICRYPT_KEYPROVIDER_CONFIG` names.
+    /// The configuration file of the key providers. By default, the one that `OCICRYPT_KEYPROVIDER_CONFIG` names.
     pub(crate) providers: Option<PathBuf>,
 }
 

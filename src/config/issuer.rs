@@ -15,7 +15,7 @@ use super::settings::Settings;
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Issuer {
-    /// What `dockless token add --issuer` calls it.
+    /// The name of the issuer in `dockless token add --issuer`.
     name: String,
     /// The claim `iss` of its tokens, such as `https://token.actions.githubusercontent.com`.
     url: String,
@@ -23,11 +23,13 @@ pub(crate) struct Issuer {
     audience: String,
     /// The address of its JSON Web Key Set. If not set: the one that `/.well-known/openid-configuration` below `url` names.
     keys_url: Option<String>,
-    /// A file with its JSON Web Key Set, for an issuer that the node cannot reach. Changes count within five minutes.
+    /// A file with its JSON Web Key Set, for an issuer that the node cannot reach. Changes take effect within five
+    /// minutes.
     keys_file: Option<PathBuf>,
-    /// A file with a token with which the node asks for the keys, as Kubernetes requires.
+    /// A file with a bearer token for requests for the keys, as Kubernetes requires.
     bearer_file: Option<PathBuf>,
-    /// A PEM file with the certificate of the issuer or of its authority, beside those that the system trusts.
+    /// A PEM file with the certificate of the issuer or of its authority, in addition to the system's root
+    /// certificates.
     ca: Option<PathBuf>,
 }
 

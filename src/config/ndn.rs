@@ -12,7 +12,7 @@ use super::ConfigError;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Ndn {
-    /// What the names of the blobs begin with, such as `/example`. The other keys need it.
+    /// The NDN name prefix of the blobs, such as `/example`. The other keys need it.
     pub(crate) name: Option<String>,
     /// NDN forwarders, such as `udp://router.lan`. Blobs that the node lacks are fetched over the first one, and those in
     /// `ndn.serve` are served over all of them.

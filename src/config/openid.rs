@@ -15,40 +15,41 @@ use super::units::PeriodOrNever;
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct OpenId {
-    /// The address of the provider, such as `https://login.example.org/realms/team`. It must let browsers come back to
-    /// `/login/openid/callback` on this node.
+    /// The address of the provider, such as `https://login.example.org/realms/team`. It must allow
+    /// `/login/openid/callback` on this node as a redirect URI.
     pub(crate) issuer: Option<String>,
     /// Earlier values of `openid.issuer`, after the provider has moved. Its users keep their accounts. Never list another
     /// provider: its subjects are other people.
     pub(crate) former_issuers: Vec<String>,
-    /// The id under which the provider knows this registry.
+    /// The client id of this registry at the provider.
     pub(crate) client_id: String,
     /// The secret that the provider gave for `openid.client_id`.
     pub(crate) client_secret: Option<Secret>,
     /// A file with the value of `openid.client_secret`.
     pub(crate) client_secret_file: Option<PathBuf>,
-    /// The claim with the user name. Of an e-mail address, the part before the `@` counts. Without this claim, a new
-    /// account is named after `email` or `name`.
+    /// The claim with the user name. For an e-mail address, the part before the `@` is used. Without this claim, a
+    /// new account is named after `email` or `name`.
     pub(crate) name_claim: String,
     /// The domains of your users' addresses, such as `example.org`. If set, a first login needs a verified address or a user
     /// name in one of them. Set it if the provider also knows people outside your team.
     pub(crate) domains: Vec<String>,
-    /// The claim with the user's groups. Dots lead into nested claims, as in `realm_access.roles`.
+    /// The claim with the user's groups. Dots select nested claims, as in `realm_access.roles`.
     pub(crate) groups_claim: String,
-    /// Scopes to request besides `openid profile email`. Dex and Okta tell the groups only for the scope `groups`.
+    /// Scopes to request besides `openid profile email`. Dex and Okta send the groups only with the scope `groups`.
     pub(crate) scopes: Vec<String>,
     /// If set, only members of these groups and of `openid.administrator_groups` can log in at the provider.
     pub(crate) allowed_groups: Vec<String>,
     /// The members of these groups are administrators.
     pub(crate) administrator_groups: Vec<String>,
-    /// How long the groups of a user's last login count, also for the user's tokens; `never` means no limit.
+    /// How long the groups from a user's last login stay valid, also for the user's tokens; `never` means no limit.
     pub(crate) groups_valid_for: PeriodOrNever,
-    /// What the button for the login calls the provider.
+    /// The name of the provider on the login button.
     pub(crate) label: String,
-    /// Whether everybody whom the provider knows gets an account at the first login. If off, an administrator adds users
+    /// Whether every user of the provider gets an account at the first login. If off, an administrator adds users
     /// with `dockless user add NAME --openid`.
     pub(crate) create_users: bool,
-    /// A PEM file with the certificate of the provider or of its authority, beside those that the system trusts.
+    /// A PEM file with the certificate of the provider or of its authority, in addition to the system's root
+    /// certificates.
     pub(crate) ca: Option<PathBuf>,
 }
 

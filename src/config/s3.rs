@@ -19,8 +19,8 @@ pub(crate) struct S3 {
     /// The host names of the service, such as `s3.example.org`. `BUCKET.NAME` then addresses a bucket, as `BUCKET.localhost`
     /// always does.
     pub(crate) domains: Vec<String>,
-    /// Access keys of users, beside those of `dockless token add`. A node without access control cannot have any: it accepts
-    /// every access key whose secret is the same text.
+    /// Access keys of users, beside those of `dockless token add`. A node without access control cannot have any:
+    /// it accepts every access key whose secret equals its id.
     pub(crate) keys: Vec<S3Key>,
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct S3Key {
     /// A file with the secret access key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) secret_file: Option<PathBuf>,
-    /// The user whose rights it has.
+    /// The user whose permissions the key has.
     pub(crate) user: String,
 }
 

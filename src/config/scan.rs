@@ -13,7 +13,7 @@ use super::units::{Period, PeriodOrNever};
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Scan {
-    /// The name of the scan, by which its results are known.
+    /// The name of the scan, which identifies its results.
     pub(crate) name: String,
     /// A pattern of the repositories.
     #[schemars(with = "String")]
@@ -22,8 +22,8 @@ pub(crate) struct Scan {
     /// `{directory}`. Its output is stored, and the JSON of Trivy or Grype becomes a list of vulnerabilities. Exit code
     /// 0 means that the image passed.
     pub(crate) command: Vec<String>,
-    /// The exit code with which the program rejects an image; all others but 0 then mean that the program went wrong.
-    /// If not set: any code below 125, unless the program wrote only to standard error.
+    /// The exit code with which the program rejects an image; any other non-zero code is then a scanner error. If
+    /// not set: any code below 125, unless the program wrote only to standard error.
     failure_code: Option<u8>,
     /// How long the program may take.
     #[serde(default = "time_max")]

@@ -104,8 +104,8 @@ pub(crate) struct Settings {
     pub(crate) webhook: Vec<Webhook>,
     /// Programs that examine images, such as scanners for vulnerabilities; see `docs/scans.md`.
     pub(crate) scan: Vec<Scan>,
-    /// Keys for encrypted images, which the node then serves decrypted as `decrypted/REPOSITORY`, for docker. The first
-    /// rule that matches a repository counts.
+    /// Keys for encrypted images, which the node then serves decrypted as `decrypted/REPOSITORY`, for docker. The
+    /// first rule that matches a repository applies.
     pub(crate) decryption: Vec<Decryption>,
 }
 
@@ -180,8 +180,9 @@ pub(crate) struct Http {
     pub(crate) idle_timeout: Period,
     /// How long running requests may continue after the node was told to stop.
     pub(crate) drain_timeout: Period,
-    /// How long the node still accepts requests after it was told to stop, so that a load balancer can turn away first.
-    /// Meanwhile `/readyz` fails. If set, a member of a cluster also waits for uploads that continue through others.
+    /// How long the node still accepts requests after it was told to stop, so that a load balancer can stop routing
+    /// to it first. Meanwhile `/readyz` fails. If set, a member of a cluster also waits for uploads that continue
+    /// through other members.
     pub(crate) stop_delay: Period,
 }
 

@@ -47,18 +47,19 @@ pub(crate) struct Swarm {
     pub(crate) bootstrap: Vec<String>,
     /// Find members in the same LAN with multicast DNS.
     pub(crate) mdns: bool,
-    /// What this node does for the swarm: `storage` keeps replicas; `cache` only pulls and passes on, and may come and go
-    /// without moving data. A push to a cache returns when a storage member has it.
+    /// What this node does for the swarm: `storage` keeps replicas; `cache` only caches what it pulls and serves it
+    /// to other members, and can join or leave without rebalancing. A push to a cache returns when a storage member
+    /// has it.
     pub(crate) role: Role,
-    /// How many nodes store each pushed repository; 1 stores it only where it was pushed.
+    /// The number of replicas of each pushed repository; 1 stores it only where it was pushed.
     pub(crate) copies: usize,
     /// How many nodes must have a push before it is acknowledged. Without them, the push fails with 503 after 50
     /// seconds, or after ten minutes while a member is still copying.
     pub(crate) acknowledge: usize,
-    /// How long a node may be unreachable before other nodes replace its copies.
+    /// How long a node may be unreachable before its replicas are recreated on other nodes.
     pub(crate) absent_after: Period,
-    /// How long a node that should not keep a repository keeps what it has of it, since somebody last pulled or pushed it
-    /// there. Before it removes anything, all nodes that should keep the repository say that they have it.
+    /// How long a node caches a repository for which it is not a replica, after the last pull or push on this node.
+    /// It is evicted only after all replicas confirm that they have it.
     pub(crate) surplus_after: Period,
     /// The size above which the layers of a repository, or the objects of a bucket, are spread over up to 16 members.
     /// Each still has `copies` replicas.
@@ -66,18 +67,19 @@ pub(crate) struct Swarm {
     /// Patterns of the repositories that other members may read.
     #[schemars(with = "Vec<String>")]
     pub(crate) share: Vec<Pattern>,
-    /// Which members may pull repositories that require a login on this node: `nobody`, or `members`, which are those
-    /// that require logins too.
+    /// Which members may pull repositories that require a login on this node: `nobody`, or `members` for those
+    /// members that also require logins.
     pub(crate) private: Private,
     /// Patterns of the images of container engines that other members may pull; `**` matches all. None by default,
     /// because a developer's docker may have images that are not meant for others.
     #[schemars(with = "Vec<String>")]
     pub(crate) engines: Vec<Pattern>,
-    /// Where this node is, such as a site or a rack. Members with the same text are preferred, and one of them fetches what
-    /// only other zones have for all of them. Copies go to different zones. Letters, digits, `-`, `.` and `_`.
+    /// Where this node is, such as a site or a rack. Members in the same zone are preferred as sources. One member
+    /// fetches content from other zones on behalf of its whole zone. Replicas are placed in different zones.
+    /// Letters, digits, `-`, `.` and `_`.
     pub(crate) zone: String,
-    /// How much this node sends to other members per second at most, for example `20MiB`; at least 1 MiB. Its own clients
-    /// are not limited.
+    /// The limit on bytes per second that this node sends to other members, for example `20MiB`; at least 1 MiB.
+    /// Its own clients are not limited.
     pub(crate) upload_limit: Option<Size>,
     /// A registry of another kind next to this node, on this machine or in a private network, such as
     /// `http://127.0.0.1:8000`. Its images are served to other members and to this node's clients, unless the same tag

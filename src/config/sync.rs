@@ -14,16 +14,16 @@ use super::units::Period;
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Sync {
-    /// The images, by their full names on the node, such as `docker.io/library/alpine:3.*`: `*` stands for anything in a tag or
-    /// within one component of a repository. `dockless prefetch --dry-run IMAGE` shows what matches.
+    /// The images, by their full names on the node, such as `docker.io/library/alpine:3.*`: `*` matches any text in
+    /// a tag or within one component of a repository. `dockless prefetch --dry-run IMAGE` shows what matches.
     pub(crate) images: Vec<String>,
-    /// How often. At the start of the node they are fetched as well.
+    /// The interval between prefetches. The images are also fetched when the node starts.
     #[serde(default = "every")]
     pub(crate) every: Period,
     /// Platforms such as `linux/amd64`; without any, all of them.
     #[serde(default)]
     pub(crate) platforms: Vec<String>,
-    /// Fetch signatures, SBOMs and whatever else refers to the images too.
+    /// Also fetch the referrers of the images, such as signatures and SBOMs.
     #[serde(default)]
     pub(crate) referrers: bool,
 }

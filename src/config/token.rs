@@ -31,8 +31,8 @@ pub(crate) struct Token {
     pub(crate) issuer: Option<String>,
     /// The name of this registry in tokens, which distribution calls `service`. If not set: `dockless`.
     pub(crate) audience: Option<String>,
-    /// A PEM file with the server's public key or its certificate (`token.pub` or `token.crt`), for ES256 or RS256; with several
-    /// while a key is replaced.
+    /// A PEM file with the server's public key or its certificate (`token.pub` or `token.crt`), for ES256 or RS256;
+    /// it may hold several during a key rotation.
     pub(crate) public_key: Option<PathBuf>,
     /// A PEM file with the private key for tokens of other registries, on the curve P-256.
     pub(crate) private_key: Option<PathBuf>,

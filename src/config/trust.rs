@@ -17,7 +17,7 @@ use super::ConfigError;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Trust {
-    /// What the images of repositories must meet to be served. The first rule that matches a repository applies.
+    /// The conditions that images must meet to be served. The first rule that matches a repository applies.
     pub(crate) policy: Vec<Rule>,
     /// Tell podman and skopeo to store and look up GPG signatures on the node; they then ignore their lookaside
     /// storage. Also on if a rule trusts a GPG key.
@@ -49,7 +49,7 @@ pub(crate) struct Rule {
     trusted_root: Option<PathBuf>,
     /// The URL of the OpenID provider of `identities`.
     issuer: Option<String>,
-    /// The email addresses or URLs of keyless signers: exact, or a beginning followed by `*`.
+    /// The email addresses or URLs of keyless signers: exact, or a prefix followed by `*`.
     #[serde(default)]
     identities: Vec<String>,
     /// Accept and serve only images whose layers are all encrypted.

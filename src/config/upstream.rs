@@ -20,41 +20,42 @@ use super::units::Period;
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Upstream {
-    /// Where it is: `docker.io`, `registry.lan:5000`, or `http://127.0.0.1:5001` for one without TLS. Its images are pulled
-    /// from this node with that host in front, a `_` for the colon: `docker.io/library/alpine`. Another name can stand before
-    /// the address: `docker.io=https://proxy.lan/hub`.
+    /// The address of the registry: `docker.io`, `registry.lan:5000`, or `http://127.0.0.1:5001` for one without
+    /// TLS. Its images are pulled from this node with that host as a prefix, and `_` instead of a colon:
+    /// `docker.io/library/alpine`. To use another prefix, write it before the address:
+    /// `docker.io=https://proxy.lan/hub`.
     #[schemars(with = "String")]
     pub(crate) address: Address,
-    /// How long a tag is answered without asking there whether it has moved.
+    /// How long a cached tag is served without revalidating it at the registry.
     #[serde(default = "fresh_for")]
     pub(crate) fresh_for: Period,
-    /// The user as whom the node logs in there.
+    /// The user name for the login at the registry.
     pub(crate) username: Option<String>,
     /// The password or access token of `username`.
     pub(crate) password: Option<Secret>,
     /// A file that holds the password. Like `auth_file`, it is read again at each login.
     pub(crate) password_file: Option<PathBuf>,
-    /// A `config.json` of docker or an `auth.json` of podman with logins. Of those for this registry the one with the longest
-    /// path in front of a repository counts; `username` is for the rest. Programs that the file names (`credHelpers`,
-    /// `credsStore`) are asked as docker asks them.
+    /// A `config.json` of docker or an `auth.json` of podman with logins. The login with the longest path prefix of
+    /// a repository applies; `username` is the fallback. Credential helpers (`credHelpers`, `credsStore`) are run
+    /// as docker runs them.
     pub(crate) auth_file: Option<PathBuf>,
-    /// Whether all members of a swarm may read the copies of repositories that the registry hides from anonymous callers.
-    /// Otherwise these count as private, see `swarm.private`. An agent then serves them to all its clients, without asking
-    /// the registry about each.
+    /// Whether all members of a swarm may read cached repositories that the registry denies to anonymous clients.
+    /// Otherwise these count as private, see `swarm.private`. An agent then serves them to all its clients, without
+    /// checking each client's permission at the registry.
     #[serde(default)]
     pub(crate) share_private: bool,
-    /// The host that gives out tokens for it and so gets the password, if that is another host than the registry's own.
-    /// The one of docker.io is known.
+    /// The host of the registry's token server, which receives the password, if it differs from the registry's
+    /// host. Not needed for docker.io.
     pub(crate) token_server: Option<String>,
-    /// A PEM file with the registry's certificate, or with that of the authority that signed it. Those that the system trusts
-    /// are trusted as well.
+    /// A PEM file with the registry's certificate, or with that of the authority that signed it. The system's root
+    /// certificates are trusted as well.
     pub(crate) ca: Option<PathBuf>,
-    /// A PEM file with the certificate that the node shows to the registry. Needs `key`.
+    /// A PEM file with the client certificate that the node presents to the registry. Needs `key`.
     pub(crate) certificate: Option<PathBuf>,
     /// A PEM file with the private key of `certificate`.
     pub(crate) key: Option<PathBuf>,
-    /// The HTTP proxy through which the registry is reached, such as `http://proxy.lan:3128`; user and password may stand in
-    /// front of the host. Without it, `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` apply.
+    /// The HTTP proxy through which the registry is reached, such as `http://proxy.lan:3128`; the URL may contain a
+    /// user and password. Without it, `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` apply.
     pub(crate) proxy: Option<Secret>,
 }
 

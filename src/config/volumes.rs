@@ -16,8 +16,8 @@ use super::units::Size;
 pub(crate) struct Volumes {
     /// The size of a volume for which none is given. Only what is written takes space.
     pub(crate) default_size: Size,
-    /// Whether the node is the volume plugin of docker and podman. If missing, it is when its data directory is
-    /// `/var/lib/dockless` and it runs as root.
+    /// Whether the node is the volume plugin of docker and podman. If not set: on if the node runs as root with the
+    /// data directory `/var/lib/dockless`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) plugin: Option<bool>,
     /// The socket of the plugin. docker names the driver after it.
@@ -28,11 +28,12 @@ pub(crate) struct Volumes {
     /// The socket of the CSI driver. With `kubelet`, the default is `plugins/dockless/csi.sock` there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) csi_socket: Option<PathBuf>,
-    /// Answers the volume API of Dockyard below `/volume`, and is the directory in which that mounts volumes.
+    /// The directory in which Dockyard's volume API mounts volumes. If set, the node serves that API below
+    /// `/volume`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) dockyard: Option<PathBuf>,
-    /// Nodes outside this one's swarm or cluster whose snapshots may be restored and cloned. The refusal of a snapshot
-    /// names its key. Whoever has root on such a node can attack the kernel of this one.
+    /// The keys of nodes outside this swarm or cluster whose snapshots may be restored and cloned. The error for a
+    /// refused snapshot shows its key. Anyone with root on such a node can attack the kernel of this one.
     pub(crate) trusted_keys: Vec<String>,
 }
 

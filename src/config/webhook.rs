@@ -32,7 +32,8 @@ pub(crate) struct Webhook {
     #[schemars(with = "Vec<String>")]
     #[serde(default, deserialize_with = "tag_patterns")]
     pub(crate) tags: Vec<Pattern>,
-    /// A PEM file with the certificate of the program or of its authority, beside those that the system trusts.
+    /// A PEM file with the certificate of the receiver or of its authority, in addition to the system's root
+    /// certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ca: Option<PathBuf>,
 }

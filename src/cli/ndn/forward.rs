@@ -23,7 +23,7 @@ serve. Programs on other machines may do so only with --neighbours-register.
 
 Examples:
   dockless ndn forward --listen udp://0.0.0.0:6363 --route /example=udp://server.lan
-      keeps copies of what machines nearby fetch from server.lan
+      caches what nearby machines fetch from server.lan
   dockless ndn forward --cache 8GiB")]
 pub(super) struct Forward {
     /// An address for NDN programs; may be given several times [default: unix:///run/nfd/nfd.sock, and port 6363 over TCP

@@ -31,8 +31,7 @@ const STORE_BYTES: usize = 64 << 20;
 /// `dockless ndn serve`.
 #[derive(Args)]
 #[command(after_help = "\
-Only blobs that the registry gives to everybody are served: nothing that needs
-a login.
+Only blobs that the registry allows anonymous clients to pull are served.
 
 Also read from the environment or a file `.env`: DOCKER_NDN_REGISTRY,
 DOCKER_NDN_NAME, DOCKER_NDN_CHUNK_SIZE, DOCKER_NDN_CONCURRENCY,

@@ -22,7 +22,7 @@ const DIGITS_SHOWN: usize = 12;
 
 #[derive(Args)]
 pub(super) struct Top {
-    /// Print the transfers of one second, and end
+    /// Print the transfers of one second, and exit
     #[arg(long)]
     once: bool,
     #[command(flatten)]

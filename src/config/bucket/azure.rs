@@ -20,7 +20,7 @@ pub(crate) struct Azure {
     account_name: String,
     /// The container, which must exist.
     container: String,
-    /// What the names of all blobs begin with. Nodes that share a container need different ones.
+    /// The prefix of all blob names. Nodes that share a container need different ones.
     prefix: String,
     /// A file with certificates in PEM format that are trusted in addition to the public authorities.
     ca: Option<PathBuf>,

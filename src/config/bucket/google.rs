@@ -17,7 +17,7 @@ pub(crate) struct Google {
     endpoint: String,
     /// The bucket, which must exist.
     bucket: String,
-    /// What the names of all objects begin with. Nodes that share a bucket need different ones.
+    /// The prefix of all object names. Nodes that share a bucket need different ones.
     prefix: String,
     /// A file with certificates in PEM format that are trusted in addition to the public authorities.
     ca: Option<PathBuf>,
