@@ -68,6 +68,8 @@ async fn backup_and_restore_find_damage() {
     fs::write(file(&node.data()), vec![7; 100_000]).unwrap();
     let other = directory.path().join("other");
     on(&node.data(), &["backup", text(&other)]).expect(1).assert_stderr("is damaged");
+    let _cut_short = node.client().get(&format!("/v2/you/app/blobs/sha256:{hex}")).try_send().await;
+    on(&node.data(), &["backup", text(&other)]).expect(1).assert_stderr("is damaged, and in quarantine");
     run(&["restore", text(&node.data()), "--data", text(&data)]).expect(1).assert_stderr("not a backup");
     run(&["restore", text(directory.path()), "--data", text(&data)]).expect(1).assert_stderr("no backup");
 }

@@ -18,7 +18,7 @@ use dockless_runtime::disk::{
     create_dir_durable, read_file, remove_durable, rename_durable, write_all_at, write_file_durable,
 };
 use dockless_runtime::{Disk, DiskFile, OpenMode};
-use dockless_store::{DataDirectory, blob_path};
+use dockless_store::{DataDirectory, blob_path, quarantine_path};
 use dockless_volume::backup as volumes;
 use serde::Serialize;
 
@@ -226,12 +226,20 @@ impl Origin {
         to: &Path,
         progress: impl Fn(u64),
     ) -> Result<(), CopyError> {
-        write_atomically(disk, to, OpenMode::CreateNew, |file| {
-            read_blob(disk, &blob_path(&self.data.join("store"), digest), digest, |piece, at| {
+        let store = self.data.join("store");
+        let (path, quarantined) = (blob_path(&store, digest), quarantine_path(&store, digest));
+        let copied = write_atomically(disk, to, OpenMode::CreateNew, |file| {
+            read_blob(disk, &path, digest, |piece, at| {
                 progress(piece.len() as u64);
                 write_all_at(file, piece, at)
             })
-        })
+        });
+        match copied {
+            Err(CopyError::Origin(_)) if disk.stat(&path).is_err() && disk.stat(&quarantined).is_ok() => {
+                Err(CopyError::Origin(format!("`{}` is damaged, and in quarantine", quarantined.display())))
+            }
+            copied => copied,
+        }
     }
 
     /// Copies a small file or a tree of them, if it exists. `name` is relative to both data directories.
