@@ -385,6 +385,7 @@ async fn simulate(network: u8, count: usize, keys: usize, lookups_of_each: usize
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: runs on the real clock, so that responses are late in an unoptimised build beside other tests"]
 async fn lookups_succeed_if_a_fifth_of_the_nodes_is_malicious() {
     let Outcome { lookups, failed, .. } = simulate(100, 40, 20, 5).await;
     assert!(failed.len() * 100 <= lookups, "of {lookups}, these failed: {failed:?}");

@@ -12,8 +12,8 @@ use crate::{image, package};
 /// The oldest commit whose nodes work in one swarm or cluster with today's.
 const OLDEST_PEER: &str = "c11e55f";
 
-/// The test that needs an optimised build.
-const LARGE_SWARM: &str = "lookups_succeed_in_a_large_swarm";
+/// The tests that need an optimised build.
+const LOOKUPS: &str = "simulation::lookups_succeed_";
 
 /// The test that `cargo xtask verify` runs, because it needs cargo-deny.
 const DENY: &str = "deny_rejects";
@@ -56,10 +56,7 @@ fn faults(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), St
     if std::env::var_os("DOCKLESS_OLD_BIN").is_none() {
         runner.set("DOCKLESS_OLD_BIN", build_oldest_peer(root)?);
     }
-    runner.run(
-        Suite::Workspace,
-        &[&["--include-ignored", "--skip", LARGE_SWARM, "--skip", DENY], tests].concat(),
-    )
+    runner.run(Suite::Workspace, &[&["--include-ignored", "--skip", LOOKUPS, "--skip", DENY], tests].concat())
 }
 
 fn discovery(_: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
