@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use dockless_pieces::{BLOCK_BYTES_MAX, HEADER_BYTES, Message, PieceSet, Status, message_length};
 use dockless_runtime::Runtime;
@@ -23,12 +24,14 @@ pub(super) struct Reply {
     /// The value of `Content-Length`. May differ from the length of the body.
     pub(super) length: usize,
     pub(super) body: Vec<u8>,
+    /// The time before it is sent.
+    pub(super) delay: Duration,
 }
 
 impl Reply {
     pub(super) fn of(body: impl Into<Vec<u8>>) -> Self {
         let body = body.into();
-        Self { status: "200 OK", headers: String::new(), length: body.len(), body }
+        Self { status: "200 OK", headers: String::new(), length: body.len(), body, delay: Duration::ZERO }
     }
 
     pub(super) fn missing() -> Self {
@@ -142,7 +145,8 @@ async fn answer(
             // Keeps the connection open without responding.
             return std::future::pending().await;
         };
-        let Reply { status, headers, length, body } = reply;
+        let Reply { status, headers, length, body, delay } = reply;
+        Runtime::real().clock.sleep(delay).await;
         let head = format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n{headers}\r\n");
         connection.stream.write_all(head.as_bytes()).await?;
         if method != "HEAD" {

@@ -95,6 +95,22 @@ async fn a_pull_waits_for_a_holder_that_is_too_busy_to_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pull_succeeds_although_the_holder_always_misses_the_first_time_limit() {
+    let puller = member(184, None, &ONE_COPY, &[]);
+    let image = ImageBuilder::new(4).layers(1, 10_000).build();
+    let layer = image.layers[0].clone();
+    let answers = move |method: &str, path: &str| {
+        let delay = Duration::from_secs(if method == "GET" { 6 } else { 0 });
+        let has_it = path.contains(layer.digest.as_str());
+        Some(if has_it { Reply { delay, ..Reply::of(layer.bytes.clone()) } } else { Reply::missing() })
+    };
+    let _holder = MaliciousMember::start(184, puller.port, Arc::new(answers)).await;
+    puller.knows(1).await;
+    let answer = puller.client().get(&format!("/v2/app/blobs/{}", image.layers[0].digest)).send().await;
+    assert!(answer.status == 200 && answer.body == image.layers[0].bytes, "{}", puller.process.stderr());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: needs the binary of c11e55f"]
 async fn an_older_member_sends_and_receives_layers_of_all_sizes() {
     let [first, second] = swarm_of(94, &ONE_COPY).await;

@@ -18,23 +18,14 @@ use hyper::body::Incoming;
 
 use crate::client::{PeerError, request};
 use crate::holders::ASKED_ALONE_FOR;
+use crate::patience::{ANSWER_MAX, Patience};
 use crate::pieces::{EXCHANGED_BYTES_MIN, PieceDownload};
 use crate::swarm::Running;
-
-/// The time limit for a member to respond, both when it is asked for a blob and when it should send it.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// How long only the member that offers a repository is asked for its blobs. It may be busy with many offers.
 const SENDER_ALONE_FOR: Duration = Duration::from_secs(2);
 
-/// The maximum pause before another member continues the download.
-const STALL_MAX: Duration = Duration::from_secs(5);
-
-/// How long to ask all members again after the last bytes, if none sends the rest: a short fault of the network should
-/// not break a download. The registry waits as long for more bytes.
-const RETRIED_WITHIN: Duration = Duration::from_secs(20);
-
-/// The pause before.
+/// The pause before all members are asked again, if none sends the rest.
 const RETRIED_AFTER: Duration = Duration::from_millis(500);
 
 /// The maximum number of remembered suspicions.
@@ -76,8 +67,7 @@ pub(crate) struct Download {
     body: Option<ResumedBody<Incoming>>,
     /// Members that failed during this download, until all of them have.
     failed: Vec<NodeId>,
-    /// When the last bytes arrived.
-    received_at: Duration,
+    patience: Patience,
     /// Members that sent bytes of it.
     senders: Arc<Mutex<Vec<NodeId>>>,
     /// Whether only one member may send the blob, to find out who sends wrong bytes.
@@ -91,7 +81,8 @@ impl Download {
         repository: RepositoryName,
         digest: Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
-        let held = find_patiently(&running, &repository, &digest).await?;
+        let mut patience = Patience::new(running.runtime.clock.monotonic());
+        let held = find_patiently(&running, &repository, &digest, &mut patience).await?;
         let holder = held.as_ref().map(|(member, _)| member);
         let fetched = running.fetcher_for_all(&repository, &digest, holder).await;
         let Some((sender, size)) = fetched.or(held) else { return Ok(None) };
@@ -127,7 +118,7 @@ impl Download {
         let ahead = pieces.as_ref().map(|pieces| pieces.ahead());
         let arrived = pieces.as_ref().map(|pieces| pieces.arrived());
         let file = pieces.clone().map(|pieces| pieces as Arc<dyn ArrivingFile>);
-        let received_at = running.runtime.clock.monotonic();
+        patience.progressed(running.runtime.clock.monotonic());
         let download = Self {
             running,
             repository,
@@ -138,7 +129,7 @@ impl Download {
             pieces,
             body: None,
             failed: Vec::new(),
-            received_at,
+            patience,
             senders,
             alone,
         };
@@ -167,8 +158,10 @@ impl Download {
                 tracing::info!(digest = %self.digest, offset = self.offset, "one member sends the rest of a blob");
                 pieces.discard();
                 self.pieces = None;
-                self.received_at = self.running.runtime.clock.monotonic();
+                self.patience.progressed(self.running.runtime.clock.monotonic());
             }
+            let clock = self.running.runtime.clock.clone();
+            let begun = clock.monotonic();
             let why = match self.receive().await {
                 Ok(bytes) => {
                     self.took(&bytes);
@@ -181,23 +174,22 @@ impl Download {
             tracing::info!(digest = %self.digest, %from, offset = self.offset, %why, "a member stopped sending a blob");
             self.body = None;
             self.failed.push(self.sender.node);
+            self.patience.failed(self.sender.node, clock.monotonic().saturating_sub(begun));
             if self.alone {
                 return Err(SourceError::Unavailable(format!("{from}: {why}")));
             }
+            if !retries(&self.running, &self.repository, &mut self.patience) {
+                let why = format!("{from}: {why}, and no other member sends the rest");
+                return Err(SourceError::Unavailable(why));
+            }
+            let next = find(&self.running, &self.repository, &self.digest, &self.failed, &self.patience);
             // Members that do not answer are asked again, like those that lack it.
-            let next =
-                find(&self.running, &self.repository, &self.digest, &self.failed).await.unwrap_or(None);
-            match next {
+            match next.await.unwrap_or(None) {
                 Some((sender, size)) if size == self.size => self.sender = sender,
                 Some((sender, _)) => self.failed.push(sender.node),
-                None if self.running.runtime.clock.monotonic() < self.received_at + RETRIED_WITHIN => {
-                    self.running.runtime.clock.sleep(RETRIED_AFTER).await;
-                    self.failed.clear();
-                }
                 None => {
-                    return Err(SourceError::Unavailable(format!(
-                        "{from}: {why}, and no other member sends the rest"
-                    )));
+                    clock.sleep(RETRIED_AFTER).await;
+                    self.failed.clear();
                 }
             }
         }
@@ -206,18 +198,18 @@ impl Download {
 
     fn took(&mut self, bytes: &Bytes) {
         self.offset += bytes.len() as u64;
-        self.received_at = self.running.runtime.clock.monotonic();
+        self.patience.progressed(self.running.runtime.clock.monotonic());
     }
 
     /// The next bytes from the current member.
     async fn receive(&mut self) -> Result<Bytes, String> {
-        let clock = self.running.runtime.clock.clone();
+        let (clock, limit) = (self.running.runtime.clock.clone(), self.patience.limit());
         let body = match &mut self.body {
             Some(body) => body,
             None => {
                 let mut request = request(Method::GET, &path(&self.repository, &self.digest), Bytes::new());
                 request.headers_mut().extend(dockless_http::range_from(self.offset));
-                let sent = self.running.client.send(&self.sender.node, request, ANSWER_MAX).await;
+                let sent = self.running.client.send(&self.sender.node, request, limit).await;
                 let response = sent.map_err(|error| error.to_string())?;
                 let expected = if self.offset > 0 { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
                 if response.status() != expected {
@@ -228,9 +220,17 @@ impl Download {
                 self.body.insert(body.map_err(|error| error.to_string())?)
             }
         };
-        let next = body.next(&*clock, STALL_MAX).await;
+        let next = body.next(&*clock, limit).await;
         next.and_then(|bytes| bytes.ok_or(DownloadError::Incomplete)).map_err(|error| format!("it {error}"))
     }
+}
+
+/// Whether another attempt may follow one that failed. A mirror does not wait for busy members, because its upstream
+/// registry has the blob as well.
+fn retries(running: &Running, repository: &RepositoryName, patience: &mut Patience) -> bool {
+    let is_connected = |node: &NodeId| running.discovery.member(node).is_some_and(|member| member.connected);
+    let waits = !running.registry.is_mirrored(repository);
+    patience.retries(running.runtime.clock.monotonic(), |node| waits && is_connected(node))
 }
 
 /// Like [`find`], but asks again for a blob of a known manifest while members are too slow to answer. During a rollout the only
@@ -239,17 +239,21 @@ async fn find_patiently(
     running: &Arc<Running>,
     repository: &RepositoryName,
     digest: &Digest,
+    patience: &mut Patience,
 ) -> Result<Option<(Member, u64)>, SourceError> {
     let clock = &running.runtime.clock;
-    let until = clock.monotonic() + RETRIED_WITHIN;
     loop {
         let begun = clock.monotonic();
-        let found = find(running, repository, digest, &[]).await;
-        let was_late = (begun + ANSWER_MAX..until).contains(&clock.monotonic());
+        let found = find(running, repository, digest, &[], patience).await;
+        let was_late = clock.monotonic() >= begun + ANSWER_MAX;
         // The upstream registry of a mirror has the blob as well.
         let is_needed =
             || !running.registry.is_mirrored(repository) && running.stated(repository, digest).is_some();
-        if matches!(found, Ok(Some(_))) || !was_late || !is_needed() {
+        if matches!(found, Ok(Some(_)))
+            || !was_late
+            || !is_needed()
+            || !retries(running, repository, patience)
+        {
             return found;
         }
     }
@@ -266,12 +270,13 @@ async fn find(
     repository: &RepositoryName,
     digest: &Digest,
     without: &[NodeId],
+    patience: &Patience,
 ) -> Result<Option<(Member, u64)>, SourceError> {
     let mut search = running.search(repository, running.stated(repository, digest).is_some());
     let (mut absent, mut failed) = (false, None);
     while let Some(mut members) = search.next().await {
         members.retain(|member| !without.contains(&member.node));
-        match find_among(running, repository, digest, members).await {
+        match find_among(running, repository, digest, members, patience).await {
             Ok(None) => absent = true,
             Err(error) => failed = Some(error),
             found => return found,
@@ -286,20 +291,19 @@ async fn size_on(
     member: &Member,
     repository: &RepositoryName,
     digest: &Digest,
+    limit: Duration,
 ) -> Result<Option<u64>, PeerError> {
     let request = request(Method::HEAD, &path(repository, digest), Bytes::new());
     // In a rollout, each member asks all others about many layers at once, and cancels most requests. A connection
     // for each would fill the links with handshakes.
     let in_passing = if member.connected && member.protocol >= DIRECTORIES {
-        Some(running.client.ask_in_passing(&member.node, request.clone(), ANSWER_MAX).await)
+        Some(running.client.ask_in_passing(&member.node, request.clone(), limit).await)
     } else {
         None
     };
     let answer = match in_passing {
         // A member drops the streams for which its queue has no room.
-        None | Some(Err(PeerError::Unreachable(_))) => {
-            running.client.ask(&member.node, request, ANSWER_MAX).await
-        }
+        None | Some(Err(PeerError::Unreachable(_))) => running.client.ask(&member.node, request, limit).await,
         Some(answer) => answer,
     };
     match answer {
@@ -317,12 +321,18 @@ async fn find_among(
     repository: &RepositoryName,
     digest: &Digest,
     mut members: Vec<Member>,
+    patience: &Patience,
 ) -> Result<Option<(Member, u64)>, SourceError> {
     let weight = |member: &Member| (running.suspects.weight(digest, &member.node), !running.is_near(member));
     members.sort_by_key(weight);
-    let ask = async |member: &Member| match size_on(running, member, repository, digest).await {
-        Ok(size) => Ok(size.map(|size| (member.clone(), size))),
-        Err(error) => Err(format!("{}: {error}", Running::label(member))),
+    let clock = &running.runtime.clock;
+    let ask = async |member: &Member| {
+        let begun = clock.monotonic();
+        let size = size_on(running, member, repository, digest, patience.limit()).await.map_err(|error| {
+            patience.failed(member.node, clock.monotonic().saturating_sub(begun));
+            format!("{}: {error}", Running::label(member))
+        })?;
+        Ok::<_, String>(size.map(|size| (member.clone(), size)))
     };
     // Smaller blobs are not exchanged, and come from the member that answers first.
     let is_exchanged =

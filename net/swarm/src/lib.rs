@@ -23,6 +23,7 @@ mod membership;
 mod names;
 mod node_keys;
 mod ownership;
+mod patience;
 mod pieces;
 mod positions;
 mod ranges;

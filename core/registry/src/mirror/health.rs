@@ -43,7 +43,8 @@ const PROBLEM_CHARS_MAX: usize = 300;
 /// The health of a source. Times are those of the runtime's monotonic clock.
 #[derive(Debug)]
 pub(super) struct Health {
-    pause_max: Duration,
+    /// `None` if the source is never paused.
+    pause_max: Option<Duration>,
     /// The latest response times.
     samples: VecDeque<Duration>,
     failures: u32,
@@ -70,12 +71,12 @@ impl Health {
     /// The initial state.
     pub(super) fn of(kind: SourceKind) -> Self {
         let pause_max = match kind {
-            SourceKind::Engine => PAUSE_OF_ENGINE_MAX,
-            SourceKind::Beside
-            | SourceKind::Cluster
-            | SourceKind::Member
-            | SourceKind::Ndn
-            | SourceKind::Upstream => PAUSE_MAX,
+            SourceKind::Engine => Some(PAUSE_OF_ENGINE_MAX),
+            // A failure is that of some members. The others have other content.
+            SourceKind::Member => None,
+            SourceKind::Beside | SourceKind::Cluster | SourceKind::Ndn | SourceKind::Upstream => {
+                Some(PAUSE_MAX)
+            }
         };
         let samples = VecDeque::new();
         Self { pause_max, samples, failures: 0, paused_until: None, problem: None, probed: false }
@@ -133,8 +134,9 @@ impl Health {
         };
         self.failures = self.failures.saturating_add(1);
         self.problem = Some(shortened(&error.to_string()));
-        let pause = took.saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN, self.pause_max);
-        self.paused_until = Some(now + pause).filter(|_| unreachable && self.failures >= FAILURES_MAX);
+        let pause_max = self.pause_max.filter(|_| unreachable && self.failures >= FAILURES_MAX);
+        self.paused_until =
+            pause_max.map(|max| now + took.saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN, max));
     }
 
     /// Records that a request begins or ends that checks whether the source is back.

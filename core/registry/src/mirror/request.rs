@@ -12,7 +12,9 @@ use super::download::{Download, Downloads, HELD_BACK_BYTES};
 use super::in_place::InPlace;
 use super::lookup::{LookupKey, Response, TransferError};
 use super::tracked_source::TrackedSource;
-use super::transfer::{IN_PLACE_WITHIN, Incoming, PROGRESS_WITHIN, Transfer, UPSTREAM_WITHIN, bytes_of};
+use super::transfer::{
+    IN_PLACE_WITHIN, Incoming, MEMBERS_WITHIN, PROGRESS_WITHIN, Transfer, UPSTREAM_WITHIN, bytes_of,
+};
 use super::verify;
 use crate::cache::ITEM_BYTES_MAX;
 use crate::content::{BlobBody, BlobContent, Manifest};
@@ -242,8 +244,11 @@ impl SourceRequest {
     fn transfer(self, digest: Digest, link: bool, size: Option<u64>, bytes: Incoming) -> Transfer {
         let repository = self.context.repository;
         let (local, tracked) = (self.local, self.tracked);
-        let progress_within =
-            if tracked.source.upstream().is_some() { UPSTREAM_WITHIN } else { PROGRESS_WITHIN };
+        let progress_within = match tracked.traits.kind {
+            _ if tracked.source.upstream().is_some() => UPSTREAM_WITHIN,
+            SourceKind::Member => MEMBERS_WITHIN,
+            _ => PROGRESS_WITHIN,
+        };
         let link = link && tracked.traits.kind != SourceKind::Cluster;
         Transfer {
             local,

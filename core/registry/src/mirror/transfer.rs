@@ -23,6 +23,9 @@ use crate::source::{ArrivingFile, SourceError, SourceKind};
 /// A transfer fails if it receives less than [`PROGRESS_BYTES`] within this time.
 pub(super) const PROGRESS_WITHIN: Duration = Duration::from_secs(20);
 
+/// The same for the swarm, which waits two minutes for busy members, and gives up on others earlier by itself.
+pub(super) const MEMBERS_WITHIN: Duration = Duration::from_secs(3 * 60);
+
 /// The same for an upstream registry, which may spool a blob for ten minutes. Its source resumes stalled downloads.
 pub(super) const UPSTREAM_WITHIN: Duration = Duration::from_secs(11 * 60);
 

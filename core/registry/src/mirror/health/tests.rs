@@ -116,3 +116,10 @@ fn long_error_messages_are_truncated() {
     health.failed(ms(0), ms(0), &SourceError::Unavailable("é".repeat(1_000)));
     assert_eq!(health.problem().unwrap().chars().count(), PROBLEM_CHARS_MAX);
 }
+
+#[test]
+fn failures_of_some_members_do_not_pause_the_swarm() {
+    let mut health = Health::of(SourceKind::Member);
+    (0..10).for_each(|_| health.failed(ms(0), ms(5_000), &unreachable()));
+    assert_eq!(health.availability(ms(0)), Availability::Doubtful);
+}
