@@ -444,7 +444,7 @@ impl Member {
         }
         let why = match self.sees_leader.load(Ordering::Relaxed) {
             true => "this node is behind its cluster: try another node, or again later",
-            false => "the cluster takes no changes, because most of its nodes do not answer: try again later",
+            false => "the cluster takes no changes, because it has no quorum: try again later",
         };
         Err(LedgerError::Unavailable(why.to_owned()))
     }
