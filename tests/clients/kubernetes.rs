@@ -182,3 +182,62 @@ fn agents_serve_restricted_servers_and_keep_upstream_images_private() {
         assert_eq!(files, format!("{hosts}\n{known}"));
     }
 }
+
+/// A claim of the volume `data`. The lab has no provisioner, so it is bound by hand.
+const CLAIM: &str = "kubectl apply -f - <<END
+apiVersion: v1
+kind: PersistentVolume
+metadata: { name: data }
+spec:
+  storageClassName: dockless
+  capacity: { storage: 64Mi }
+  accessModes: [ReadWriteOnce]
+  csi: { driver: dockless, volumeHandle: data }
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: { name: data }
+spec: { storageClassName: dockless, volumeName: data, accessModes: [ReadWriteOnce], resources: { requests: { storage: 64Mi } } }
+END";
+
+/// Starts the pod `user` on a machine, with the claim at `/data`.
+fn use_claim(lab: &Lab, machine: u8) {
+    let spec = serde_json::json!({ "spec": {
+        "nodeSelector": { "kubernetes.io/hostname": format!("node{machine}") },
+        "containers": [{ "name": "user", "image": "lab/busybox:1", "volumeMounts": [{ "name": "data", "mountPath": "/data" }] }],
+        "volumes": [{ "name": "data", "persistentVolumeClaim": { "claimName": "data" } }],
+    } });
+    lab.enter(&format!(
+        "kubectl run user --image=lab/busybox:1 --overrides='{spec}'
+        kubectl wait pod/user --for=condition=Ready --timeout=3m"
+    ));
+}
+
+#[test]
+#[ignore = "long: needs Kubernetes"]
+fn a_claim_survives_a_crash_of_the_driver_and_follows_its_pod() {
+    let lab = Lab::up();
+    lab.documented("Install", 1);
+    lab.documented("Volumes", 1);
+    lab.until(0, "test $(kubectl get nodes -l dockless/volumes=cluster -o name | wc -l) = 3");
+    contains_all(&lab.documented("Volumes", 2), &["node1", "node2", "node3"]);
+    let driver = "kubectl -n registry exec daemonset/registry-dockless-volumes-node1 -c dockless -- dockless";
+    lab.run(0, &format!("{driver} volume create data --size 64MiB\n{CLAIM}"));
+    use_claim(&lab, 1);
+    lab.run(0, "kubectl exec user -- sh -c 'echo before >/data/file && sync /data/file'");
+
+    let status = |field: &str| {
+        let path = format!("{{..containerStatuses[?(@.name==\"dockless\")].{field}}}");
+        format!("kubectl -n registry get pods -l dockless/machine=node1 -o jsonpath='{path}'")
+    };
+    let container = lab.run(0, &status("containerID")).replace("containerd://", "");
+    lab.run(1, &format!("ctr -n k8s.io tasks kill --signal KILL {container}"));
+    lab.enter("kubectl exec user -- sh -c 'echo after >>/data/file && sync /data/file'");
+    lab.until(0, &format!("test $({}) -gt 0", status("restartCount")));
+
+    lab.enter("kubectl delete pod user");
+    use_claim(&lab, 3);
+    assert_eq!(lab.run(0, "kubectl exec user -- cat /data/file"), "before\nafter\n");
+    lab.enter("kubectl delete pod user");
+    lab.until(0, &format!("{driver} volume rm data"));
+}

@@ -120,9 +120,17 @@ snapshotter:
   runtimeHandler: dockless   # the runtime of containerd that uses it, for the RuntimeClass; none if empty
   resources: {}
 
-# Volumes: the driver object, the storage class and the controller. The driver is a node on each host.
+# Volumes: the CSI driver and the storage class `dockless`. The driver is privileged, and uses the machines' e2fsprogs.
 csi:
   enabled: false
+  machines: []            # the Kubernetes nodes that store and mount volumes. They are a cluster: name three or more
+  token:
+    existingSecret: ""    # with the key `token`. If empty, it is generated once and kept
+  dataDir: /var/lib/dockless-volumes
+  env: []
+  resources:
+    requests: { cpu: 100m, memory: 256Mi }
+  priorityClassName: system-node-critical
   kubelet: /var/lib/kubelet
   provisionerImage: registry.k8s.io/sig-storage/csi-provisioner:v5.3.0
   resizerImage: registry.k8s.io/sig-storage/csi-resizer:v1.14.0

@@ -43,7 +43,7 @@ fn the_chart_is_valid_and_its_pods_form_a_cluster() {
     let more = [
         "tls.secretName=a,ingress.enabled=true,ingress.tlsSecretName=b,config=read_only=true,networkPolicy.enabled=true",
         "accounts.enabled=true,accounts.anonymous={pull},agents.upstreams[0].address=docker.io,agents.config=#",
-        "agents.containerd.share=true,snapshotter.enabled=true,csi.enabled=true",
+        "agents.containerd.share=true,snapshotter.enabled=true,csi.enabled=true,csi.machines={a,b.lan,c}",
     ];
     // Values with a token mean servers alone.
     let servers = template(&sandbox, &[&token]).ok();
@@ -55,6 +55,7 @@ fn the_chart_is_valid_and_its_pods_form_a_cluster() {
         ("token.value=short", "64 hexadecimal digits"),
         ("agents.enable=true", "enable"),
         ("servers.enabled=false", "agents.servers"),
+        ("csi.enabled=true", "csi.machines"),
         ("podSecurity=restricted,agents.enabled=true", "privileged namespace"),
     ] {
         contains_all(&template(&sandbox, &[wrong]).fails(), &[cause]);

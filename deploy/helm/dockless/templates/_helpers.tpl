@@ -36,6 +36,11 @@ imagePullPolicy: {{ $image.pullPolicy }}
 {{- range $i := until (int .Values.replicas) }}{{ if $i }},{{ end }}{{ $name }}-{{ $i }}.{{ $name }}-nodes{{ end }}
 {{- end }}
 
+{{/* The host name of a pod for the name of its machine, which may have dots and be longer. */}}
+{{- define "dockless.hostname" -}}
+{{ if le (len .) 63 }}{{ replace "." "-" . }}{{ else }}{{ trunc 54 . | replace "." "-" }}-{{ sha256sum . | trunc 8 }}{{ end }}
+{{- end }}
+
 {{- define "dockless.tokenSecret" -}}
 {{ .Values.token.existingSecret | default (printf "%s-token" (include "dockless.name" .)) }}
 {{- end }}

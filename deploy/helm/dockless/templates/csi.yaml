@@ -2,7 +2,7 @@
 {{- $name := printf "%s-csi" (include "dockless.name" .) }}
 {{- $metadata := include "dockless.metadata" (list . "-csi" "-csi" nil) }}
 {{- $ofDriver := set (fromYaml $metadata) "name" "dockless" | toYaml }}
-# The same as deploy/kubernetes. The driver is the node on each host, with `volumes.kubelet`.
+# The same as deploy/kubernetes. csi-nodes.yaml has the driver.
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata: {{- $ofDriver | nindent 2 }}

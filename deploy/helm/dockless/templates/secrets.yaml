@@ -2,6 +2,7 @@
 {{- $secrets := dict }}
 {{- if .Values.servers.enabled }}{{ $_ := set $secrets "-token" .Values.token }}{{ end }}
 {{- if or .Values.servers.enabled (include "dockless.hasAgents" .) }}{{ $_ := set $secrets "-agent-token" .Values.agents.token }}{{ end }}
+{{- if .Values.csi.enabled }}{{ $_ := set $secrets "-volumes-token" .Values.csi.token }}{{ end }}
 {{- range $suffix, $token := $secrets }}
 {{- if not $token.existingSecret }}
 {{- $stored := lookup "v1" "Secret" $root.Release.Namespace (print (include "dockless.name" $root) $suffix) | dig "data" "token" "" | b64dec }}

@@ -19,3 +19,9 @@
 {{- if and .Values.snapshotter.enabled (not $hasAgents) }}
 {{- fail "the snapshotter reads images from the agent of its machine: set agents.enabled" }}
 {{- end }}
+{{- if and .Values.csi.enabled (not .Values.csi.machines) }}
+{{- fail "csi.enabled needs csi.machines: the names of the three or more Kubernetes nodes that store and mount volumes" }}
+{{- end }}
+{{- if and .Values.csi.enabled (ne (include "dockless.podSecurity" .) "privileged") }}
+{{- fail "the CSI driver is privileged, which Pod Security forbids here: install it as a second release in a privileged namespace" }}
+{{- end }}
