@@ -115,7 +115,7 @@ impl MaliciousMember {
     }
 }
 
-/// Responds to requests without a body until the connection is closed.
+/// Responds to requests, whose bodies it ignores, until the connection is closed.
 async fn answer(
     mut connection: IncomingStream,
     answers: Arc<Answers>,
@@ -138,6 +138,8 @@ async fn answer(
             }
         }
         let head = String::from_utf8_lossy(&head).into_owned();
+        let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        connection.stream.read_exact(&mut vec![0; length.unwrap_or(0)]).await?;
         let mut words = head.split(' ');
         let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
         asked.lock().unwrap().push(format!("{method} {path}"));
