@@ -9,6 +9,7 @@ const SPREAD: [(&str, &str); 5] = [
     ("DOCKLESS_SWARM_ACKNOWLEDGE", "2"),
     ("DOCKLESS_SWARM_SPREAD_ABOVE", "10KiB"),
     ("DOCKLESS_SWARM_SURPLUS_AFTER", "1s"),
+    // Otherwise `gc --now` spares the blobs of a push for ten minutes.
     ("DOCKLESS_GC_GRACE", "10s"),
 ];
 
@@ -31,10 +32,14 @@ fn copies(members: &[Member], blob: &Digest) -> usize {
 
 /// Waits until each blob has exactly `wanted` copies.
 async fn settle(members: &[Member], images: &[(String, Image)], wanted: usize) {
+    settle_blobs(members, &blobs(images).cloned().collect::<Vec<_>>(), wanted).await;
+}
+
+async fn settle_blobs(members: &[Member], blobs: &[Digest], wanted: usize) {
     members[0]
         .wait_for("each blob has the wanted copies", |_| {
             members.iter().for_each(|member| drop(member.run(&["gc", "--now"]).expect(0)));
-            blobs(images).all(|blob| copies(members, blob) == wanted)
+            blobs.iter().all(|blob| copies(members, blob) == wanted)
         })
         .await;
 }
@@ -89,6 +94,38 @@ async fn a_blob_whose_keepers_are_away_is_unavailable_and_is_reported() {
         asked.client().get(&format!("/v2/big/blobs/{blob}")).send().await.expect(503);
     }
     assert_eq!(members[0].status()["copies_away"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits twice for the grace period"]
+async fn a_spread_bucket_survives_deletions_and_the_loss_of_its_writer() {
+    let ports: [u16; 5] = std::array::from_fn(|_| free_port());
+    let mut members: Vec<Member> = Vec::new();
+    for port in ports {
+        let listen = format!("127.0.0.1:{port}");
+        let settings = [&SPREAD[..], &[("DOCKLESS_S3_LISTEN", &listen)]].concat();
+        members.push(member(185, members.first().map(|first| first.port), &settings, &[]));
+    }
+    members[0].knows(4).await;
+    let clients = ports.map(|port| Client::new(([127, 0, 0, 1], port).into()));
+    let objects: Vec<_> =
+        (10..40).map(|key| (format!("/big/{key}"), key.to_string().repeat(40_000))).collect();
+    let blobs: Vec<_> = objects.iter().map(|(_, body)| Digest::sha256(body.as_bytes())).collect();
+    clients[0].put("/big").send().await.expect(200);
+    for (path, body) in &objects {
+        clients[0].put(path).body(body.clone()).send().await.expect(200);
+    }
+    settle_blobs(&members, &blobs, 2).await;
+    assert!(members.iter().all(|member| !blobs.iter().all(|blob| has_file(member, blob))));
+
+    clients[3].delete(&objects[0].0).send().await.expect(204);
+    settle_blobs(&members, &blobs[..1], 0).await;
+    drop(members.remove(0));
+    for (client, (path, body)) in clients[1..].iter().cycle().zip(&objects[1..]) {
+        assert!(client.get(path).send().await.expect(200).body == *body, "{path}");
+    }
+    let list = clients[4].get("/big?list-type=2").send().await.expect(200);
+    assert_eq!(String::from_utf8_lossy(&list.body).matches("<Key>").count(), objects.len() - 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
