@@ -29,6 +29,28 @@ mod table;
 
 use std::path::{Path, PathBuf};
 
+use table::Table;
+
+type Measure = fn(&Path, &Plan, &mut Table) -> Result<(), String>;
+
+/// The groups of rows. Their titles are also the headings of `docs/benchmarks/methods.md`.
+const GROUPS: [(&str, Measure); 14] = [
+    ("Pulls", rows::request_rows),
+    ("Pushes", rows::push_rows),
+    ("Container engines", engines::rows),
+    ("Connections", connections::rows),
+    ("Size and start", starts::rows),
+    ("Console and REST API", console::rows),
+    ("Garbage collection", collecting::rows),
+    ("Swarm", swarm::rows),
+    ("One layer for many hosts", pieces::rows),
+    ("One image for many hosts", images::rows),
+    ("Mirror", mirror::rows),
+    ("Cluster", cluster::rows),
+    ("Object storage", objects::rows),
+    ("Named Data Networking", ndn::rows),
+];
+
 /// The media type of the manifests. Some registries have them only for clients that accept it.
 const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
@@ -52,7 +74,9 @@ pub(crate) struct Plan {
     pub(crate) only: String,
 }
 
-/// `cargo xtask bench [rounds=3] [seconds=2] [large_mib=1024] [mbit=50] [build=yes] [only=WORD] [output=docs/benchmarks]`.
+/// `cargo xtask bench [rounds=3] [seconds=2] [large_mib=1024] [mbit=50] [build=yes] [only=WORD] [output=DIR]`.
+///
+/// The output goes to `docs/benchmarks`, or with `only` to `target/bench`: the manual has the figures of one whole run.
 pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
     let plan = parse(root, words)?;
     if plan.builds {
@@ -63,27 +87,22 @@ pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
     let removed = std::fs::remove_dir_all(&plan.scratch);
     let table = outcome?;
     removed.map_err(|error| format!("{}: {error}", plan.scratch.display()))?;
-    report::write(&plan, &table)
+    report::write(&plan, &table)?;
+    let failed = table.groups.iter().filter(|group| group.problem.is_some());
+    let failed: Vec<_> = failed.map(|group| group.title).collect();
+    if failed.is_empty() { Ok(()) } else { Err(format!("these groups failed: {}", failed.join(", "))) }
 }
 
-fn measure_all(root: &Path, plan: &Plan) -> Result<table::Table, String> {
+fn measure_all(root: &Path, plan: &Plan) -> Result<Table, String> {
     engines::wanted(plan)?;
     objects::wanted(plan)?;
-    let mut table = table::Table::about_this_machine(plan);
-    rows::request_rows(root, plan, &mut table)?;
-    rows::push_rows(root, plan, &mut table)?;
-    engines::rows(root, plan, &mut table)?;
-    connections::rows(root, plan, &mut table)?;
-    starts::rows(root, plan, &mut table)?;
-    console::rows(root, plan, &mut table)?;
-    collecting::rows(root, plan, &mut table)?;
-    swarm::rows(root, plan, &mut table)?;
-    pieces::rows(root, plan, &mut table)?;
-    images::rows(root, plan, &mut table)?;
-    mirror::rows(root, plan, &mut table)?;
-    cluster::rows(root, plan, &mut table)?;
-    objects::rows(root, plan, &mut table)?;
-    ndn::rows(root, plan, &mut table)?;
+    let mut table = Table::about_this_machine(plan);
+    for (title, measure) in GROUPS {
+        // A run takes most of an hour, so a group that fails does not end it.
+        let problem = measure(root, plan, &mut table).err();
+        problem.iter().for_each(|problem| eprintln!("{title}: {problem}"));
+        table.end_group(title, problem);
+    }
     Ok(table)
 }
 
@@ -91,7 +110,7 @@ fn parse(root: &Path, words: &[&str]) -> Result<Plan, String> {
     let scratch = std::env::temp_dir().join(format!("dockless-bench-{}", std::process::id()));
     let mut plan = Plan {
         scratch,
-        output: root.join("docs/benchmarks"),
+        output: PathBuf::new(),
         rounds: 3,
         seconds: 2,
         large_mib: 1024,
@@ -117,6 +136,9 @@ fn parse(root: &Path, words: &[&str]) -> Result<Plan, String> {
                 ));
             }
         }
+    }
+    if plan.output.as_os_str().is_empty() {
+        plan.output = root.join(if plan.only.is_empty() { "docs/benchmarks" } else { "target/bench" });
     }
     Ok(plan)
 }

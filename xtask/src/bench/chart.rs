@@ -2,18 +2,18 @@
 
 use std::fmt::Write as _;
 
-use super::table::{Row, Table, number};
+use super::table::{Row, number};
 
-const WIDTH: usize = 900;
+const WIDTH: usize = 700;
 const BAR_HEIGHT: usize = 14;
-const LABEL_WIDTH: usize = 330;
+const LABEL_WIDTH: usize = 160;
 const BARS_WIDTH: usize = 460;
 
-/// An SVG of all rows with figures of more than one server.
-pub(crate) fn svg(table: &Table) -> String {
+/// An SVG of those rows that have figures of more than one server.
+pub(crate) fn svg(rows: &[&Row]) -> String {
     let mut body = String::new();
     let mut y = 24;
-    for row in table.rows.iter().filter(|row| row.figures.len() > 1) {
+    for row in rows.iter().filter(|row| row.figures.len() > 1) {
         y = group(&mut body, row, y);
     }
     format!(

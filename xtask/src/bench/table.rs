@@ -80,10 +80,20 @@ impl Row {
     }
 }
 
+/// The rows of one subject.
+pub(crate) struct Group {
+    pub(crate) title: &'static str,
+    pub(crate) rows: Vec<Row>,
+    /// Why its remaining rows were not measured.
+    pub(crate) problem: Option<String>,
+}
+
 /// All rows of a run, and where it ran.
 pub(crate) struct Table {
     pub(crate) about: BTreeMap<&'static str, String>,
-    pub(crate) rows: Vec<Row>,
+    pub(crate) groups: Vec<Group>,
+    /// The rows of the group that is being measured.
+    rows: Vec<Row>,
 }
 
 impl Table {
@@ -101,12 +111,23 @@ impl Table {
             (
                 "command",
                 format!(
-                    "cargo xtask bench rounds={} seconds={} large_mib={}",
-                    plan.rounds, plan.seconds, plan.large_mib
+                    "cargo xtask bench rounds={} seconds={} large_mib={} mbit={}",
+                    plan.rounds, plan.seconds, plan.large_mib, plan.mbit
                 ),
             ),
         ]);
-        Self { about, rows: Vec::new() }
+        Self { about, groups: Vec::new(), rows: Vec::new() }
+    }
+
+    /// Makes a group of the rows since the last one.
+    pub(crate) fn end_group(&mut self, title: &'static str, problem: Option<String>) {
+        if !self.rows.is_empty() || problem.is_some() {
+            self.groups.push(Group { title, rows: std::mem::take(&mut self.rows), problem });
+        }
+    }
+
+    pub(crate) fn rows(&self) -> impl Iterator<Item = &Row> {
+        self.groups.iter().flat_map(|group| &group.rows)
     }
 
     /// Keeps the row and shows it at once, since a run takes minutes.
