@@ -132,8 +132,10 @@ fn cargo_installs_a_working_node() {
     let installed = sandbox.path("installed");
     let target = binary().canonicalize().unwrap().ancestors().nth(2).unwrap().to_owned();
     let mut install = Command::new("cargo");
-    // As in the README, but with what the tests have compiled already.
-    install.args(["install", "--locked", "--debug", "--path", concat!(env!("CARGO_MANIFEST_DIR"), "/..")]);
+    let repository = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    // From the last commit, without the files of the checkout. The dependencies are those that are compiled already.
+    install.args(["install", "--locked", "--debug", "--git", &format!("file://{}", repository.display())]);
+    install.current_dir(sandbox.path(""));
     install.arg("--root").arg(&installed).arg("--target-dir").arg(target);
     let output = install.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
