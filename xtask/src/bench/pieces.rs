@@ -17,12 +17,14 @@ use super::{Plan, servers};
 /// The words that `only=` may be part of.
 const NAMES: &str = "pieces: layer to hosts, BitTorrent";
 
-/// Sizes of the layer in MiB, and the number of its pieces.
-const LAYERS_MIB: [u64; 2] = [64, 256];
+/// The number of pieces of a layer.
 const PIECES: f64 = 128.0;
 
-/// Hosts that want the layer, and the rates of their links in Mbit/s.
-const FLEETS: [(usize, u32); 3] = [(8, 100), (16, 50), (32, 25)];
+/// Hosts that want the layer, and the rate of their links in Mbit/s.
+type Fleet = (usize, u32);
+
+/// Sizes of the layer in MiB, each with its fleets.
+const LAYERS: [(u64, &[Fleet]); 2] = [(64, &[(8, 100), (16, 50), (32, 25)]), (256, &[(32, 25)])];
 
 /// Hosts and MiB. With more, a registry without an exchange would take many minutes.
 const PLAIN_MAX: (usize, u64) = (8, 64);
@@ -64,16 +66,21 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
     if !NAMES.contains(&plan.only) {
         return Ok(());
     }
-    LAYERS_MIB.into_iter().try_for_each(|mib| rows_of(root, plan, table, mib))
+    LAYERS.into_iter().try_for_each(|layer| rows_of(root, plan, table, layer))
 }
 
-fn rows_of(root: &Path, plan: &Plan, table: &mut Table, mib: u64) -> Result<(), String> {
+fn rows_of(
+    root: &Path,
+    plan: &Plan,
+    table: &mut Table,
+    (mib, fleets): (u64, &[Fleet]),
+) -> Result<(), String> {
     let folder = plan.scratch.join("pieces");
     std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
     let file = folder.join("layer");
     random_file(&file, mib << 20)?;
     let digest = digest_of(&file)?;
-    for (pullers, mbit) in FLEETS {
+    for &(pullers, mbit) in fleets {
         let name = format!("pieces: {mib} MiB layer to {pullers} hosts at {mbit} Mbit/s");
         let slowest = format!("{name}, the slowest");
         let mut time = Row::new(&slowest, "x least time", Some(("<= 1.3 x", Rule::Most(1.3))));

@@ -1,6 +1,6 @@
 //! Rows of swarms: what another node has, brought to a client.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -11,8 +11,7 @@ use super::table::{Row, Table};
 use super::{OCI_MANIFEST, Plan, driver, measure, servers};
 
 /// The words that `only=` may be part of.
-const NAMES: &str =
-    "swarm: layer of another node, simultaneous pullers, parallel GETs, idle with other nodes";
+const NAMES: &str = "swarm: layer of another node, parallel GETs, idle with other nodes";
 
 /// MB of the one layer of the image.
 const LAYER_MIB: u64 = 477;
@@ -22,9 +21,6 @@ const SMALL_MIB: u64 = 16;
 
 /// The rate of each host's link, both ways.
 const LINK_MBIT: u32 = 100;
-
-/// Hosts that pull at the same time.
-const PULLERS: [usize; 3] = [1, 4, 8];
 
 /// Clients that want the same blob of another node at once.
 const AT_ONCE: u64 = 1_000;
@@ -46,7 +42,6 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
     random_file(&file, LAYER_MIB << 20)?;
     let digest = digest_of(&file)?;
     one_pair(root, plan, &folder, (&file, &digest), table)?;
-    over_links(root, &folder, (&file, &digest), table)?;
     idle(root, &folder, table)
 }
 
@@ -249,33 +244,4 @@ pub(super) fn pull_at_once(pullers: usize, base: &str, digest: &str) -> Result<f
         }
     }
     Ok(begun.elapsed().as_secs_f64())
-}
-
-/// Hosts that pull one image at once; the clock stops at the last byte of the slowest.
-fn over_links(
-    root: &Path,
-    folder: &Path,
-    (file, digest): (&Path, &str),
-    table: &mut Table,
-) -> Result<(), String> {
-    let most = PULLERS.into_iter().max().unwrap_or(1);
-    let _hosts = Hosts::make(most + 1, LINK_MBIT)?;
-    let source = folder.join("source");
-    let _source = Node::start(root, 0, 5000, &source)?;
-    push_to_host(root, (file, digest))?;
-    for pullers in PULLERS {
-        let data: Vec<PathBuf> = (1..=pullers).map(|host| folder.join(format!("host{host}"))).collect();
-        let nodes = (1..=pullers).zip(&data).map(|(host, data)| Node::start(root, host, 5000, data));
-        let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
-        std::thread::sleep(Duration::from_secs(3));
-        let slowest = pull_at_once(pullers, "http://127.0.0.1:5000", digest)?;
-        let name =
-            format!("swarm: 500 MB layer, {pullers} simultaneous pullers at {LINK_MBIT} Mbit/s, the slowest");
-        table.push(Row::of(&name, "s", None, slowest));
-        drop(nodes);
-        for data in data {
-            std::fs::remove_dir_all(data).map_err(|error| error.to_string())?;
-        }
-    }
-    Ok(())
 }
