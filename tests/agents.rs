@@ -227,6 +227,54 @@ async fn without_its_cluster_an_agent_serves_valid_tokens_and_what_was_public() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refusals_of_the_cluster_hold_for_cached_layers_and_during_an_outage() {
+    let mut server = server();
+    let (alice, bob) = (user(&server, "alice"), user(&server, "bob"));
+    let (secret, servers) = (server.run(&["cluster", "token", "--agent"]).expect(0).stdout, url(&server));
+    let settings = [("AGENT_TOKEN", &*secret), ("AGENT_SERVERS", &*servers)];
+    let [agent] = agents(&settings).await;
+    let client = agent.process.client();
+    let [public, deleted, of_bob] = [1, 2, 3].map(|seed| ImageBuilder::new(seed).build());
+    client.with_login("alice", &alice).push_image("alice/open", Some("1"), &public).await;
+    client.with_login("alice", &alice).push_image("alice/app", Some("1"), &deleted).await;
+    client.with_login("bob", &bob).push_image("bob/app", Some("1"), &of_bob).await;
+    server.run(&["public", "add", "alice/open"]).expect(0);
+    // docker and skopeo get a token also without a login.
+    let issued = client.get("/v2/token?scope=repository:alice/open:pull").send().await.expect(200).json();
+    let pulls = [
+        (paths("alice/open", &public), format!("Bearer {}", issued["token"].as_str().unwrap())),
+        (paths("alice/app", &deleted), bearer(&client, ("alice", &alice), "alice/app").await),
+        (paths("bob/app", &of_bob), bearer(&client, ("bob", &bob), "bob/app").await),
+    ];
+    for (paths, token) in &pulls {
+        for path in paths {
+            client.get(path).header("authorization", token).send().await.expect(200);
+        }
+    }
+    until("the tag is not copied", async || agent.run(&["inspect", "cluster/alice/open:1"]).code == Some(0))
+        .await;
+    let [(public, _), (deleted, of_alice), (of_bob, bobs_token)] = &pulls;
+
+    server.run(&["rm", "alice/app"]).expect(0);
+    server.run(&["user", "set", "bob", "--disabled", "true"]).expect(0);
+    let new = bearer(&client, ("alice", &alice), "alice/app").await;
+    client.get(&deleted[2]).header("authorization", &new).send().await.expect(404);
+    client.get(&deleted[1]).header("authorization", &new).send().await.expect(404);
+    client.get(&of_bob[1]).header("authorization", bobs_token).send().await.expect(401);
+
+    server.kill();
+    let agent = Process::start_in(agent.process.kill(), &options(agent.port, None, &settings));
+    for path in public {
+        agent.client().get(path).send().await.expect(200);
+    }
+    for (paths, token) in [(deleted, of_alice), (of_bob, bobs_token)] {
+        for path in paths {
+            agent.client().get(path).header("authorization", token).send().await.expect(503);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_private_upstream_image_goes_only_to_callers_whom_the_upstream_accepts() {
     let mut registry = server();
     let (alice, bob) = (user(&registry, "alice"), user(&registry, "bob"));

@@ -1,12 +1,13 @@
 //! Reads of the cluster's manifests and layers.
 //!
 //! The cluster is asked about each manifest with the client's own credentials, so that moved tags, deletions, revocations
-//! and its trust policy count at once. For layers, and while the cluster is down, a token is enough that the agent can
-//! verify.
+//! and its trust policy count at once. Its permission also covers the layers of that manifest for a minute. While the
+//! cluster is down, a token is enough that the agent can verify, except for what the cluster has refused.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use dockless_common::auth::credentials::credentials;
 use dockless_common::call::Call;
@@ -23,6 +24,19 @@ use crate::{Agent, Answer, CONSENT_HOLDS, Chunks, PATIENCE, copies};
 /// How long after a failure the cluster is not asked if the agent can do without it, so that a pull waits only once.
 const FAILURE_HOLDS_MS: u64 = 1_000;
 
+/// The manifests of a layer that are looked at. With more, the cluster is asked, or the layer refused during an outage.
+const PARENTS_MAX: usize = 64;
+
+/// From a layer to its manifest, and from there to an index.
+const DEPTH_MAX: usize = 2;
+
+/// What the agent knows of a client without asking the cluster.
+struct Caller {
+    /// The digest of its token, if that is valid for pulls from the repository.
+    token: Option<Digest>,
+    is_anonymous: bool,
+}
+
 impl Agent {
     pub(crate) async fn read_cluster(
         &self,
@@ -31,21 +45,14 @@ impl Agent {
         endpoint: &Endpoint,
         copy: &RepositoryName,
     ) -> Answer {
-        let shown = credentials(call.headers);
-        let is_anonymous = matches!(shown, Ok(Credentials::None));
-        let token_age = match (&shown, endpoint.repository()) {
-            (Ok(Credentials::Bearer(token)), Some(repository)) => self.age_of_token(token, repository),
-            _ => None,
-        };
+        let caller = self.caller(call, endpoint);
         let known = copies::digest(call, endpoint, copy);
         if let (Endpoint::Blob { .. }, Some(digest)) = (endpoint, &known)
-            && (token_age.is_some_and(|age| age < CONSENT_HOLDS)
-                || (is_anonymous && self.has_consent(copy, None, CONSENT_HOLDS)))
+            && parents(call, copy, digest).iter().any(|manifest| self.was_just_allowed(call, copy, manifest))
         {
-            return self.serve_or_forward(call, uri, (endpoint, copy, digest), is_anonymous).await;
+            return self.serve_or_forward(call, uri, (endpoint, copy, digest), caller.is_anonymous).await;
         }
-        let is_permitted =
-            token_age.is_some() || known.as_ref().is_some_and(|digest| self.memory.was_public(copy, digest));
+        let is_permitted = self.is_permitted_in_outage(call, &caller, copy, known.as_ref());
         let answer = match self.ask_cluster(call, uri, is_permitted).await {
             Ok(answer) if !answer.status().is_server_error() => answer,
             failed => {
@@ -55,7 +62,10 @@ impl Agent {
                     // Another agent may know the tag.
                     None => copies::serve(call, endpoint, copy).await.ok(),
                 };
-                return match served {
+                let is_refused = |digest| self.is_refused(call, copy, &digest, DEPTH_MAX);
+                return match served
+                    .filter(|served| !copies::digest_in(served.headers()).is_some_and(is_refused))
+                {
                     Some(response) => Ok(response),
                     None => forward::relay(call, failed.map_err(|why| unreachable(&why))?).await,
                 };
@@ -72,33 +82,103 @@ impl Agent {
                 let _ = registry.refresh(&copy, &Reference::Tag(tag)).await;
             });
         }
-        if is_anonymous && matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-            self.note_refusal(copy, None);
-            if let Some(digest) = &known {
-                self.memory.forget_public(copy, digest);
+        match (&current, &known) {
+            (Some(digest), _) if status.is_success() || status == StatusCode::NOT_MODIFIED => {
+                self.memory.forget_refused(copy, digest);
+                self.consents.insert(self.key_of_caller(call, copy, digest), self.runtime.clock.monotonic());
             }
+            (_, Some(digest)) => self.note_refusal_of(call, &caller, (copy, digest), status).await,
+            _ => {}
         }
         let Some(digest) =
             current.filter(|_| status == StatusCode::NOT_MODIFIED && *call.method == Method::GET)
         else {
             return forward::relay(call, answer).await;
         };
-        if is_anonymous {
-            self.note_consent(copy, None);
-        }
-        let mut response = self.serve_or_forward(call, uri, (endpoint, copy, &digest), is_anonymous).await?;
+        let mut response =
+            self.serve_or_forward(call, uri, (endpoint, copy, &digest), caller.is_anonymous).await?;
         if let Some(warning) = answer.headers().get(header::WARNING) {
             response.headers_mut().entry(header::WARNING).or_insert(warning.clone());
         }
         Ok(response)
     }
 
-    /// The age of a token of the cluster that allows pulls from a repository.
-    fn age_of_token(&self, token: &str, repository: &RepositoryName) -> Option<Duration> {
+    fn caller(&self, call: &Call<'_>, endpoint: &Endpoint) -> Caller {
         let now_s = self.runtime.clock.unix_ms() / 1000;
-        let issued_s = self.memory.keys().iter().find_map(|key| key.allows_pull(token, repository, now_s))?;
-        // A clock that is behind must not make a token young for longer.
-        Some(Duration::from_secs(now_s.abs_diff(issued_s)))
+        match (credentials(call.headers), endpoint.repository()) {
+            (Ok(Credentials::None), _) => Caller { token: None, is_anonymous: true },
+            (Ok(Credentials::Bearer(token)), Some(repository))
+                if self
+                    .memory
+                    .keys()
+                    .iter()
+                    .any(|key| key.allows_pull(&token, repository, now_s).is_some()) =>
+            {
+                Caller { token: Some(Digest::sha256(token.as_bytes())), is_anonymous: lacks_subject(&token) }
+            }
+            _ => Caller { token: None, is_anonymous: false },
+        }
+    }
+
+    fn key_of_caller(&self, call: &Call<'_>, copy: &RepositoryName, digest: &Digest) -> Digest {
+        let authorization = call.headers.get(header::AUTHORIZATION).map_or(&[][..], HeaderValue::as_bytes);
+        Digest::sha256(&[format!("{} {copy}@{digest} ", self.salt).as_bytes(), authorization].concat())
+    }
+
+    /// Whether the cluster has let this caller read a manifest within [`CONSENT_HOLDS`].
+    fn was_just_allowed(&self, call: &Call<'_>, copy: &RepositoryName, manifest: &Digest) -> bool {
+        let allowed = self.consents.get(&self.key_of_caller(call, copy, manifest));
+        allowed.is_some_and(|at| self.runtime.clock.monotonic() < at + CONSENT_HOLDS)
+    }
+
+    fn is_permitted_in_outage(
+        &self,
+        call: &Call<'_>,
+        caller: &Caller,
+        copy: &RepositoryName,
+        digest: Option<&Digest>,
+    ) -> bool {
+        let has_token = caller.token.as_ref().is_some_and(|token| !self.memory.was_refused(copy, token));
+        digest.map_or(has_token, |digest| {
+            (has_token || self.memory.was_public(copy, digest))
+                && !self.is_refused(call, copy, digest, DEPTH_MAX)
+        })
+    }
+
+    /// Whether the cluster has refused content, or all manifests here that lead to it.
+    fn is_refused(&self, call: &Call<'_>, copy: &RepositoryName, digest: &Digest, depth: usize) -> bool {
+        if self.memory.was_refused(copy, digest) {
+            return true;
+        }
+        let parents = if depth == 0 { Vec::new() } else { parents(call, copy, digest) };
+        !parents.is_empty() && parents.iter().all(|parent| self.is_refused(call, copy, parent, depth - 1))
+    }
+
+    /// Remembers a refusal, so that an outage does not undo it. One of a caller without permission says nothing about the
+    /// content.
+    async fn note_refusal_of(
+        &self,
+        call: &mut Call<'_>,
+        caller: &Caller,
+        (copy, digest): (&RepositoryName, &Digest),
+        status: StatusCode,
+    ) {
+        if ![StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::NOT_FOUND].contains(&status) {
+            return;
+        }
+        self.consents.remove(&self.key_of_caller(call, copy, digest));
+        if caller.is_anonymous && status != StatusCode::NOT_FOUND {
+            self.memory.forget_public(copy, digest);
+        }
+        let refused = match status {
+            StatusCode::UNAUTHORIZED => caller.token.as_ref(),
+            // Unknown digests must not displace the other entries.
+            StatusCode::NOT_FOUND => Some(digest).filter(|_| has_copy(call, copy, digest)),
+            _ => Some(digest).filter(|_| caller.token.is_some() || caller.is_anonymous),
+        };
+        if let Some(refused) = refused {
+            self.memory.note_refused(copy, refused).await;
+        }
     }
 
     /// Sends the client's request, but so that a GET is answered 304 instead of the content.
@@ -145,6 +225,7 @@ impl Agent {
     ) -> Answer {
         match copies::serve_digest(call, endpoint, copy, digest).await {
             Ok(response) => {
+                self.memory.forget_refused(copy, digest);
                 if is_anonymous {
                     self.memory.note_public(copy, digest);
                 }
@@ -156,4 +237,23 @@ impl Agent {
             }
         }
     }
+}
+
+/// The cached manifests that reference a blob or manifest.
+fn parents(call: &Call<'_>, copy: &RepositoryName, digest: &Digest) -> Vec<Digest> {
+    let view = call.registry.snapshot().ok();
+    view.and_then(|view| view.referencing(copy, digest, PARENTS_MAX).ok()).unwrap_or_default()
+}
+
+fn has_copy(call: &Call<'_>, copy: &RepositoryName, digest: &Digest) -> bool {
+    call.registry.snapshot().is_ok_and(|view| {
+        matches!(view.facts(copy, digest), Ok(Some(_))) || matches!(view.blob(copy, digest), Ok(Some(_)))
+    })
+}
+
+/// Whether a verified token was issued without a login. Most clients get such a token for public images.
+fn lacks_subject(token: &str) -> bool {
+    let claims = token.split('.').nth(1).and_then(|claims| URL_SAFE_NO_PAD.decode(claims).ok());
+    let claims = claims.and_then(|claims| serde_json::from_slice::<serde_json::Value>(&claims).ok());
+    claims.is_some_and(|claims| claims["sub"].is_null())
 }

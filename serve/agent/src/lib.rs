@@ -97,7 +97,7 @@ pub struct Agent {
     runtime: Runtime,
     registries: Arc<dyn Registries>,
     memory: Arc<Memory>,
-    /// When a registry last let a caller pull from a repository, by [`Agent::consent_key`].
+    /// When a registry last let a caller pull from a repository, by [`Agent::consent_key`], or the cluster a manifest.
     consents: Lru<Digest, Duration>,
     /// Keeps the keys of `consents` from revealing passwords.
     salt: String,

@@ -1,5 +1,5 @@
-//! What an agent must know while its registries are down, also after a restart: the keys of the cluster's tokens, and
-//! which content was public.
+//! What an agent must know while its registries are down, also after a restart: the keys of the cluster's tokens, which
+//! content was public, and what the cluster has refused since.
 //!
 //! Content is remembered by digest, because a repository may have become private since, and have new images.
 
@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 /// The number of keys: servers with a key of their own have one each, and a rotation adds one.
 const KEYS_MAX: usize = 8;
 
-/// The number of public manifests and layers: those of some thousand images.
-const PUBLIC_MAX: usize = 20_000;
+/// The number of public manifests and layers, and that of refused ones: those of some thousand images.
+const ENTRIES_MAX: usize = 20_000;
 
 /// The length of an entry in hexadecimal digits: 128 bits of a hash.
 const ENTRY_DIGITS: usize = 32;
@@ -36,12 +36,14 @@ const SAVE_EVERY: Duration = Duration::from_secs(5);
 struct Stored {
     keys: Vec<String>,
     public: Vec<String>,
+    refused: Vec<String>,
 }
 
 #[derive(Default)]
 struct State {
     keys: Vec<TokenKey>,
     public: LinkedHashSet<String>,
+    refused: LinkedHashSet<String>,
     is_changed: bool,
 }
 
@@ -67,8 +69,9 @@ impl Memory {
             Stored::default()
         });
         let keys = stored.keys.iter().filter_map(|key| TokenKey::parse(key)).collect();
+        let (public, refused) = (stored.public.into_iter().collect(), stored.refused.into_iter().collect());
         // The file also marks the data directory as that of an agent.
-        let state = Mutex::new(State { keys, public: stored.public.into_iter().collect(), is_changed: true });
+        let state = Mutex::new(State { keys, public, refused, is_changed: true });
         let memory = Arc::new(Self { runtime: runtime.clone(), file, state, saving: Default::default() });
         let (clock, weak) = (runtime.clock.clone(), Arc::downgrade(&memory));
         runtime.spawn("the agent's file", async move {
@@ -107,17 +110,34 @@ impl Memory {
 
     pub(crate) fn note_public(&self, copy: &RepositoryName, digest: &Digest) {
         let mut state = self.state();
-        // An entry that is there already moves to the end.
-        let is_new = state.public.insert(entry(copy, digest));
+        let is_new = insert(&mut state.public, entry(copy, digest));
         state.is_changed |= is_new;
-        if state.public.len() > PUBLIC_MAX {
-            state.public.pop_front();
-        }
     }
 
     pub(crate) fn forget_public(&self, copy: &RepositoryName, digest: &Digest) {
         let mut state = self.state();
         let was_there = state.public.remove(&entry(copy, digest));
+        state.is_changed |= was_there;
+    }
+
+    /// Whether the cluster's last word on content, or on the token with this digest, was a refusal.
+    pub(crate) fn was_refused(&self, copy: &RepositoryName, digest: &Digest) -> bool {
+        self.state().refused.contains(&entry(copy, digest))
+    }
+
+    /// Records a refusal on the disk, because a crash must not undo it.
+    pub(crate) async fn note_refused(&self, copy: &RepositoryName, digest: &Digest) {
+        {
+            let mut state = self.state();
+            let is_new = insert(&mut state.refused, entry(copy, digest));
+            state.is_changed |= is_new;
+        }
+        self.save().await;
+    }
+
+    pub(crate) fn forget_refused(&self, copy: &RepositoryName, digest: &Digest) {
+        let mut state = self.state();
+        let was_there = state.refused.remove(&entry(copy, digest));
         state.is_changed |= was_there;
     }
 
@@ -130,7 +150,8 @@ impl Memory {
                 return;
             }
             let keys = state.keys.iter().map(ToString::to_string).collect();
-            Stored { keys, public: state.public.iter().cloned().collect() }
+            let [public, refused] = [&state.public, &state.refused].map(|set| set.iter().cloned().collect());
+            Stored { keys, public, refused }
         };
         let (disk, path) = (self.runtime.disk.clone(), self.file.clone());
         let write = move || -> io::Result<()> {
@@ -142,6 +163,15 @@ impl Memory {
             self.state().is_changed = true;
         }
     }
+}
+
+/// Returns whether the entry is new. One that is there already moves to the end.
+fn insert(entries: &mut LinkedHashSet<String>, entry: String) -> bool {
+    let is_new = entries.insert(entry);
+    if entries.len() > ENTRIES_MAX {
+        entries.pop_front();
+    }
+    is_new
 }
 
 fn entry(copy: &RepositoryName, digest: &Digest) -> String {

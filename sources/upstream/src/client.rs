@@ -157,7 +157,8 @@ impl UpstreamClient {
             }
             status @ StatusCode::TOO_MANY_REQUESTS => Err(self.refused(&format!("answers {status}"))),
             StatusCode::UNAUTHORIZED if self.cluster.is_some() => Err(self.refused(
-                "does not accept `agent.token`, so layers are not shared: `dockless cluster token --agent` prints it",
+                "does not accept `agent.token`, so layers are not shared: upgrade it if it is older than this agent, \
+                 and get the token with `dockless cluster token --agent`",
             )),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 let repository = request.repository;
