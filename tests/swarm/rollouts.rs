@@ -111,6 +111,33 @@ async fn a_pull_succeeds_although_the_holder_always_misses_the_first_time_limit(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_upstream_sends_the_rest_of_a_layer_whose_only_holder_dies() {
+    let registry = Process::start(&Options::default());
+    let image = ImageBuilder::new(5).layers(1, 16 << 20).build();
+    registry.client().push_image("app", Some("v1"), &image).await;
+    let arguments = ["--upstream", &format!("hub.example=http://{}", registry.address())];
+    let holder = member(186, None, &[("DOCKLESS_SWARM_UPLOAD_LIMIT", "1MiB"), ONE_COPY[0]], &arguments);
+    pull(&holder.client(), "hub.example/app", "v1", &image).await;
+    let puller = member(186, Some(holder.port), &ONE_COPY, &arguments);
+    puller.knows(1).await;
+    let client = puller.client();
+    client.get("/v2/hub.example/app/manifests/v1").send().await.expect(200);
+    // Otherwise the upstream might win the hedged request.
+    registry.signal(Signal::STOP);
+    let pulling = client.get(&format!("/v2/hub.example/app/blobs/{}", image.layers[0].digest)).send();
+    let killing = async {
+        let has_begun = async || counter(&client, "dockless_swarm_received_bytes_total").await > 1 << 20;
+        crate::cluster::until("no bytes come from the holder", has_begun).await;
+        registry.signal(Signal::CONT);
+        drop(holder);
+    };
+    let (answer, ()) = futures_util::future::join(pulling, killing).await;
+    let log = puller.process.stderr();
+    assert!(answer.status == 200 && answer.body == image.layers[0].bytes, "{log}");
+    assert!(log.contains("the upstream is asked for the rest"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: needs the binary of c11e55f"]
 async fn an_older_member_sends_and_receives_layers_of_all_sizes() {
     let [first, second] = swarm_of(94, &ONE_COPY).await;

@@ -17,6 +17,7 @@ use http::{Method, StatusCode, header};
 use hyper::body::Incoming;
 
 use crate::client::{PeerError, request};
+use crate::fallback::{Fallback, Rest};
 use crate::holders::ASKED_ALONE_FOR;
 use crate::patience::{ANSWER_MAX, Patience};
 use crate::pieces::{EXCHANGED_BYTES_MIN, PieceDownload};
@@ -68,6 +69,9 @@ pub(crate) struct Download {
     /// Members that failed during this download, until all of them have.
     failed: Vec<NodeId>,
     patience: Patience,
+    /// Tried once, when no member sends the rest.
+    fallback: Option<Fallback>,
+    of_upstream: Option<Rest>,
     /// Members that sent bytes of it.
     senders: Arc<Mutex<Vec<NodeId>>>,
     /// Whether only one member may send the blob, to find out who sends wrong bytes.
@@ -80,6 +84,7 @@ impl Download {
         running: Arc<Running>,
         repository: RepositoryName,
         digest: Digest,
+        fallback: Option<Fallback>,
     ) -> Result<Option<SourceBlob>, SourceError> {
         let mut patience = Patience::new(running.runtime.clock.monotonic());
         let held = find_patiently(&running, &repository, &digest, &mut patience).await?;
@@ -130,6 +135,8 @@ impl Download {
             body: None,
             failed: Vec::new(),
             patience,
+            fallback,
+            of_upstream: None,
             senders,
             alone,
         };
@@ -150,6 +157,9 @@ impl Download {
 
     async fn next(&mut self) -> Result<Option<Bytes>, SourceError> {
         while self.offset < self.size {
+            if let Some(rest) = &mut self.of_upstream {
+                return Ok(rest.next().await.transpose()?.inspect(|bytes| self.took(bytes)));
+            }
             if let Some(pieces) = self.pieces.clone() {
                 if let Some(bytes) = pieces.next(self.offset).await {
                     self.took(&bytes);
@@ -179,14 +189,19 @@ impl Download {
                 return Err(SourceError::Unavailable(format!("{from}: {why}")));
             }
             if !retries(&self.running, &self.repository, &mut self.patience) {
+                if self.falls_back().await {
+                    continue;
+                }
                 let why = format!("{from}: {why}, and no other member sends the rest");
                 return Err(SourceError::Unavailable(why));
             }
             let next = find(&self.running, &self.repository, &self.digest, &self.failed, &self.patience);
             // Members that do not answer are asked again, like those that lack it.
-            match next.await.unwrap_or(None) {
+            let next = next.await.unwrap_or(None);
+            match next {
                 Some((sender, size)) if size == self.size => self.sender = sender,
                 Some((sender, _)) => self.failed.push(sender.node),
+                None if self.falls_back().await => {}
                 None => {
                     clock.sleep(RETRIED_AFTER).await;
                     self.failed.clear();
@@ -194,6 +209,14 @@ impl Download {
             }
         }
         Ok(None)
+    }
+
+    /// Whether the upstream registry sends the rest.
+    async fn falls_back(&mut self) -> bool {
+        let Some(fallback) = self.fallback.take() else { return false };
+        tracing::info!(digest = %self.digest, offset = self.offset, "the upstream is asked for the rest of a blob");
+        self.of_upstream = fallback.rest(&self.digest, self.offset).await;
+        self.of_upstream.is_some()
     }
 
     fn took(&mut self, bytes: &Bytes) {

@@ -15,6 +15,7 @@ mod clocks;
 mod copies;
 mod directory;
 mod download;
+mod fallback;
 pub mod fuzz;
 mod holders;
 mod leases;

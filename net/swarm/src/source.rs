@@ -18,6 +18,7 @@ use http::header;
 
 use crate::client::PeerError;
 use crate::download::Download;
+use crate::fallback::Fallback;
 use crate::holders::ASKED_ALONE_FOR;
 use crate::ranges::PartHolders;
 use crate::swarm::{Running, Swarm};
@@ -40,19 +41,20 @@ pub struct SwarmSource {
     swarm: Arc<Swarm>,
     traits: SourceTraits,
     parts: PartHolders,
+    upstreams: Vec<Arc<dyn Source>>,
 }
 
 impl SwarmSource {
-    /// The members that `swarm` knows.
+    /// The members that `swarm` knows. `upstreams` send the rest of a mirrored blob whose members are gone.
     #[must_use]
-    pub fn new(swarm: Arc<Swarm>) -> Arc<Self> {
+    pub fn new(swarm: Arc<Swarm>, upstreams: Vec<Arc<dyn Source>>) -> Arc<Self> {
         let traits = SourceTraits {
             label: "swarm".to_owned(),
             kind: SourceKind::Member,
             absence_holds: Duration::ZERO,
             private: false,
         };
-        Arc::new(Self { swarm, traits, parts: PartHolders::default() })
+        Arc::new(Self { swarm, traits, parts: PartHolders::default(), upstreams })
     }
 
     /// The swarm, if the repository is shared with other members.
@@ -152,7 +154,11 @@ impl Source for SwarmSource {
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
         let Some(running) = self.about(&context.repository) else { return Ok(None) };
-        Download::begin(running, context.repository.clone(), digest.clone()).await
+        let owns =
+            |source: &&Arc<dyn Source>| source.upstream().is_some_and(|one| one.owns(&context.repository));
+        let upstream = self.upstreams.iter().find(owns).cloned();
+        let fallback = upstream.map(|upstream| Fallback { upstream, context: context.clone() });
+        Download::begin(running, context.repository.clone(), digest.clone(), fallback).await
     }
 
     async fn layer_part(
