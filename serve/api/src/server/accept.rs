@@ -15,6 +15,9 @@ use super::{BoundListener, ListenerSocket, MemberStream};
 /// Pause after the system refused to accept a connection, for example because of too many open files.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// The connections that are still accepted at shutdown: a full queue of the kernel.
+const QUEUED_MAX: usize = 4096;
+
 /// Accepts connections until shutdown.
 pub(super) async fn run(
     server: Arc<Server>,
@@ -28,6 +31,13 @@ pub(super) async fn run(
         admin: listener.admin,
         objects: listener.objects.clone(),
     };
+    let serve = |socket, peer, permit: OwnedSemaphorePermit| {
+        let (serving, policy) = (server.clone(), policy.clone());
+        server.handler.runtime.spawn("connection", async move {
+            serving.connection(socket, peer, &policy).await;
+            drop(permit);
+        });
+    };
     loop {
         let next = async {
             let permit = permit(&server, &listener, &permits).await?;
@@ -35,21 +45,14 @@ pub(super) async fn run(
         };
         let (permit, accepted) = tokio::select! {
             biased;
-            () = shutdown.requested() => return,
+            () = shutdown.requested() => break,
             next = next => match next {
                 Some(next) => next,
                 None => return,
             },
         };
         match accepted {
-            Ok((socket, peer)) => {
-                let (server, policy) = (server.clone(), policy.clone());
-                let runtime = server.handler.runtime.clone();
-                runtime.spawn("connection", async move {
-                    server.connection(socket, peer, &policy).await;
-                    drop(permit);
-                });
-            }
+            Ok((socket, peer)) => serve(socket, peer, permit),
             // The client disconnected before it was accepted.
             Err(error) if is_of_client(&error) => {}
             Err(error) => {
@@ -57,6 +60,16 @@ pub(super) async fn run(
                 tracing::warn!(%error, listener = listener.address(), "accepting connections is paused");
                 server.handler.runtime.clock.sleep(PAUSE).await;
             }
+        }
+    }
+    // Closing the socket resets the connections in its queue, whose clients may have sent a request already.
+    let ListenerSocket::Tcp(socket) = listener.socket else { return };
+    let Ok(socket) = socket.into_std() else { return };
+    for _ in 0..QUEUED_MAX {
+        let Ok(permit) = permits.clone().try_acquire_owned() else { return };
+        let Ok((stream, address)) = socket.accept() else { return };
+        if let Ok(stream) = stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream)) {
+            serve(Socket::Tcp(stream), Peer::Tcp(address), permit);
         }
     }
 }

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dockless_common::body::sendfile::{Placeholder, SendfileSlot};
 use dockless_common::connection::activity::Activity;
@@ -26,6 +27,10 @@ use crate::handler::Handler;
 
 /// The first byte of every TLS connection: a handshake record (RFC 8446, section 5.1). No HTTP method has it.
 const TLS_HANDSHAKE: u8 = 0x16;
+
+/// How long a shutdown waits for the first request of a connection. Clients repeat a request on a reused connection
+/// that was closed, but not on a new one.
+const FIRST_REQUEST_WITHIN: Duration = Duration::from_secs(1);
 
 /// hyper's buffer for an HTTP/1.1 connection. Twice the accepted header size, so that larger headers still get a JSON
 /// error. Also the most that one read of an upload takes.
@@ -174,8 +179,7 @@ impl Server {
         let peeked = tokio::select! {
             biased;
             peeked = peek => peeked,
-            // A connection without a request has nothing to finish.
-            () = self.draining.requested() => return Ok(None),
+            () = self.closing(None) => return Ok(None),
         };
         match peeked {
             Ok(Ok(0)) | Err(_) => Ok(None),
@@ -224,12 +228,20 @@ impl Server {
         let mut serving = Box::pin(self.builder.serve_connection(TokioIo::new(stream), service));
         let ended = tokio::select! {
             ended = serving.as_mut() => ended,
-            () = self.draining.requested() => {
+            () = self.closing(Some(&activity)) => {
                 serving.as_mut().graceful_shutdown();
                 self.unless_forced(serving).await?
             }
         };
         ended.map_err(io::Error::other)
+    }
+
+    /// Ready when a connection is to finish its requests and close.
+    pub(super) async fn closing(&self, activity: Option<&Activity>) {
+        self.draining.requested().await;
+        if activity.is_none_or(|activity| activity.heads() == 0) {
+            self.handler.runtime.clock.sleep(FIRST_REQUEST_WITHIN).await;
+        }
     }
 
     /// Runs `work` until it is done or connections are cut.

@@ -42,7 +42,7 @@ impl Server {
             let is_idle = tokio::select! {
                 biased;
                 ended = &mut serving => return ended.map_err(io::Error::other),
-                () = self.draining.requested() => false,
+                () = self.closing(Some(activity)) => false,
                 // Polled after hyper, which has then just looked for bytes.
                 () = self.idle(activity, heads) => true,
             };

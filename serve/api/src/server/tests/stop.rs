@@ -38,6 +38,19 @@ async fn shutdown_finishes_downloads_and_closes_idle_connections() {
     assert!(TcpStream::connect(address).await.is_err());
 }
 
+#[tokio::test]
+async fn a_connection_from_just_before_the_shutdown_gets_its_response() {
+    let server = RunningServer::plain(Settings::default()).await;
+    let mut client = server.connect().await;
+    server.stop();
+    while TcpStream::connect(server.address).await.is_ok() {
+        tokio::task::yield_now().await;
+    }
+    client.send("GET /v2/ HTTP/1.1\r\nHost: x\r\n\r\n").await;
+    assert!(client.rest().await.starts_with("HTTP/1.1 200"));
+    assert_eq!(server.ended().await, Served { cut: 0 });
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_exceeds_the_drain_time_is_cut() {
     let settings = Settings { drain_timeout: Duration::from_secs(1), ..Settings::default() };
