@@ -25,8 +25,8 @@ const LINK_MBIT: u32 = 100;
 /// Clients that want the same blob of another node at once.
 const AT_ONCE: u64 = 1_000;
 
-/// Other nodes beside an idle one.
-const IDLE_WITH: [usize; 2] = [8, 100];
+/// Other nodes beside an idle one. `docs/swarm-scale.md` has the figures for 100.
+const IDLE_WITH: u16 = 8;
 
 /// How long the nodes get to know each other, and how long the idle one is watched.
 const SETTLE: Duration = Duration::from_secs(60);
@@ -47,37 +47,29 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
 
 /// What a node costs that does nothing but know others.
 fn idle(root: &Path, folder: &Path, table: &mut Table) -> Result<(), String> {
-    for others in IDLE_WITH {
-        let _hosts = Hosts::make(2, LINK_MBIT)?;
-        let data = folder.join(format!("idle{others}"));
-        let watched = Node::start(root, 0, 5000, &data.join("0"))?;
-        // All others share the second host, each with ports of its own.
-        let ports = (0..others).map(|other| 5000 + 2 * u16::try_from(other).unwrap_or(0));
-        let nodes: Result<Vec<_>, _> =
-            ports.map(|port| Node::start(root, 1, port, &data.join(port.to_string()))).collect();
-        let nodes = nodes?;
-        std::thread::sleep(SETTLE);
-        let pid = watched.0.id();
-        let traffic = || Hosts::traffic(0).map(|(received, sent)| received + sent);
-        let (bytes, cpu) = (traffic()?, measure::cpu_seconds(pid)?);
-        std::thread::sleep(WATCHED);
-        let seconds = WATCHED.as_secs_f64();
-        let bytes = (traffic()? - bytes) / seconds;
-        let cpu = (measure::cpu_seconds(pid)? - cpu) / seconds * 100.0;
-        let memory = measure::status_number(pid, "VmRSS")? / 1024.0;
-        for (what, unit, figure) in [
-            ("memory", "MB resident", memory),
-            ("traffic both ways", "bytes/s", bytes),
-            ("CPU", "% of a core", cpu),
-        ] {
-            table.push(Row::of(
-                &format!("swarm: idle node with {others} others, {what}"),
-                unit,
-                None,
-                figure,
-            ));
-        }
-        drop(nodes);
+    let _hosts = Hosts::make(2, LINK_MBIT)?;
+    let data = folder.join("idle");
+    let watched = Node::start(root, 0, 5000, &data.join("0"))?;
+    // All others share the second host, each with ports of its own.
+    let ports = (0..IDLE_WITH).map(|other| 5000 + 2 * other);
+    let nodes: Result<Vec<_>, _> =
+        ports.map(|port| Node::start(root, 1, port, &data.join(port.to_string()))).collect();
+    let _nodes = nodes?;
+    std::thread::sleep(SETTLE);
+    let pid = watched.0.id();
+    let traffic = || Hosts::traffic(0).map(|(received, sent)| received + sent);
+    let (bytes, cpu) = (traffic()?, measure::cpu_seconds(pid)?);
+    std::thread::sleep(WATCHED);
+    let seconds = WATCHED.as_secs_f64();
+    let bytes = (traffic()? - bytes) / seconds;
+    let cpu = (measure::cpu_seconds(pid)? - cpu) / seconds * 100.0;
+    let memory = measure::status_number(pid, "VmRSS")? / 1024.0;
+    for (what, unit, figure) in [
+        ("memory", "MB resident", memory),
+        ("traffic both ways", "bytes/s", bytes),
+        ("CPU", "% of a core", cpu),
+    ] {
+        table.push(Row::of(&format!("swarm: idle node with {IDLE_WITH} others, {what}"), unit, None, figure));
     }
     Ok(())
 }
