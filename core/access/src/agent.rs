@@ -34,15 +34,15 @@ impl TokenKey {
         jwt::decode(jwt.claims)
     }
 
-    /// When a token was issued that allows pulls from `repository` at `now_s`; both in seconds since 1970. `None` for
-    /// any other token.
-    pub fn allows_pull(&self, token: &str, repository: &RepositoryName, now_s: u64) -> Option<u64> {
-        let claims = self.verify(token)?;
+    /// Whether a token allows pulls from `repository` at `now_s`, in seconds since 1970.
+    #[must_use]
+    pub fn allows_pull(&self, token: &str, repository: &RepositoryName, now_s: u64) -> bool {
+        let Some(claims) = self.verify(token) else { return false };
         let is_granted = claims.access.iter().filter_map(ScopeClaim::scope).any(|scope| {
             scope.actions.contains(Action::Pull)
                 && matches!(&scope.resource, Resource::Repository(name) if name == repository)
         });
-        (is_granted && claims.purpose == Purpose::Access && now_s < claims.exp).then_some(claims.iat)
+        is_granted && claims.purpose == Purpose::Access && now_s < claims.exp
     }
 }
 
@@ -84,7 +84,7 @@ mod tests {
         };
         let (key, token) = (TokenKey::of_seed(&[1; 32]).unwrap(), sign(&[1; 32], &claims).unwrap());
         assert_eq!(TokenKey::parse(&key.to_string()), Some(key));
-        assert_eq!(key.allows_pull(&token, &name("a"), 199), Some(100));
+        assert!(key.allows_pull(&token, &name("a"), 199));
         let of_another = sign(&[2; 32], &claims).unwrap();
         let link = sign(&[1; 32], &Claims { purpose: Purpose::Link, ..claims }).unwrap();
         for (token, repository, now) in [
@@ -94,7 +94,7 @@ mod tests {
             (&of_another, "a", 150),
             (&link, "a", 150),
         ] {
-            assert_eq!(key.allows_pull(token, &name(repository), now), None, "{repository} {now}");
+            assert!(!key.allows_pull(token, &name(repository), now), "{repository} {now}");
         }
     }
 }

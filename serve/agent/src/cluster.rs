@@ -108,11 +108,7 @@ impl Agent {
         match (credentials(call.headers), endpoint.repository()) {
             (Ok(Credentials::None), _) => Caller { token: None, is_anonymous: true },
             (Ok(Credentials::Bearer(token)), Some(repository))
-                if self
-                    .memory
-                    .keys()
-                    .iter()
-                    .any(|key| key.allows_pull(&token, repository, now_s).is_some()) =>
+                if self.memory.keys().iter().any(|key| key.allows_pull(&token, repository, now_s)) =>
             {
                 Caller { token: Some(Digest::sha256(token.as_bytes())), is_anonymous: lacks_subject(&token) }
             }
