@@ -15,7 +15,8 @@ const RENEWED_AFTER: Duration = Duration::from_millis(250);
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Lease {
     until: Duration,
-    renewed_at: Option<Duration>,
+    /// The earliest time of the next renewal; the maximum while one is running.
+    next_renewal: Duration,
     /// The member that passed it on, which is asked first the next time.
     pub giver: Option<NodeId>,
 }
@@ -39,20 +40,53 @@ impl Lease {
         self.until.checked_sub(now).filter(|left| !left.is_zero())
     }
 
-    /// Whether a member with many readers should renew it now. If so, that counts as begun. A reader that `passes_on`
-    /// the lease needs a long one.
-    pub fn begin_renewal(&mut self, passes_on: bool, now: Duration) -> bool {
-        let needed = if passes_on { LEASE * 3 / 4 } else { LEASE / 4 };
-        let is_due = self.until < now + needed && self.renewed_at.is_none_or(|at| at + RENEWED_AFTER <= now);
+    /// Whether a member with many readers, at `distance` from the repository, should renew it now for one of them. If so,
+    /// the caller must do that and call [`Lease::end_renewal`].
+    pub fn begin_renewal(&mut self, reader: Leasing, distance: u64, now: Duration) -> bool {
+        let needed = match reader {
+            Leasing::Takes => LEASE / 4,
+            Leasing::Renews(of_reader) if distance < of_reader => LEASE * 3 / 4,
+            // The reader cannot use it. Renewals would otherwise cause each other forever, without any client.
+            Leasing::Renews(_) | Leasing::Never => return false,
+        };
+        let is_due = self.until < now + needed && self.next_renewal <= now;
         if is_due {
-            self.renewed_at = Some(now);
+            self.next_renewal = Duration::MAX;
         }
         is_due
+    }
+
+    /// A renewal has ended. If it brought no lease, the network is probably congested, and the next one waits longer.
+    pub fn end_renewal(&mut self, now: Duration) {
+        self.next_renewal = now + if self.left(now).is_some() { RENEWED_AFTER } else { LEASE };
     }
 
     /// Takes the result of a lookup that began at a time.
     pub fn extend(&mut self, begun: Duration, granted: Option<(Option<NodeId>, Duration)>) {
         self.giver = granted.and_then(|(giver, _)| giver);
         self.until = self.until.max(granted.map_or(Duration::ZERO, |(_, left)| begun + left.min(LEASE)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renewals_cause_others_only_closer_to_the_repository() {
+        let renews = |reader| Lease::default().begin_renewal(reader, 5, Duration::ZERO);
+        assert!(renews(Leasing::Takes) && renews(Leasing::Renews(6)));
+        assert!(!renews(Leasing::Renews(5)) && !renews(Leasing::Renews(4)) && !renews(Leasing::Never));
+    }
+
+    #[test]
+    fn a_slow_renewal_is_not_repeated_and_is_followed_by_a_pause() {
+        let (mut lease, late) = (Lease::default(), 3 * LEASE);
+        assert!(lease.begin_renewal(Leasing::Takes, 5, Duration::ZERO));
+        assert!(!lease.begin_renewal(Leasing::Takes, 5, late));
+        lease.extend(Duration::ZERO, Some((None, LEASE)));
+        lease.end_renewal(late);
+        assert!(!lease.begin_renewal(Leasing::Takes, 5, late + RENEWED_AFTER));
+        assert!(lease.begin_renewal(Leasing::Takes, 5, late + LEASE));
     }
 }

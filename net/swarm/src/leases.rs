@@ -74,25 +74,25 @@ impl Running {
         self: &Arc<Self>,
         repository: &RepositoryName,
         name: &Reference,
-        passes_on: bool,
+        reader: Leasing,
     ) -> Option<Duration> {
         // A mirror does not merge what other members know.
         if self.registry.is_mirrored(repository) {
             return None;
         }
         let (key, now) = (position(repository), self.runtime.clock.monotonic());
+        let distance = key.distance(self.position);
         let members = self.discovery.select(|_| Some(())).len();
         let has_many = lock(&self.directory).has_many_readers((key, repository), members, now);
-        if has_many && self.leases.change(repository, name, |lease| lease.begin_renewal(passes_on, now)) {
+        if has_many
+            && self.leases.change(repository, name, |lease| lease.begin_renewal(reader, distance, now))
+        {
             let (running, repository, names) = (self.clone(), repository.clone(), [name.clone()]);
             self.spawn("lease on a tag", async move {
-                let leasing = Leasing::Renews(key.distance(running.position));
-                running
-                    .ask_members(Subject {
-                        leasing,
-                        ..Subject::new(&repository, Some(&names), Purpose::Read)
-                    })
-                    .await;
+                let read = Subject::new(&repository, Some(&names), Purpose::Read);
+                running.ask_members(Subject { leasing: Leasing::Renews(distance), ..read }).await;
+                let now = running.runtime.clock.monotonic();
+                running.leases.change(&repository, &names[0], |lease| lease.end_renewal(now));
             });
         }
         self.leases.left(repository, name, now)

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dockless_meta::{NameChange, NodeId, View};
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_overlay::Query;
+use dockless_overlay::{Leasing, Query};
 use dockless_registry::{Error, Principal, RequestContext};
 use dockless_transport::Member;
 use http::{Method, StatusCode};
 use serde::Serialize;
 
 use crate::copies::summary::Differences;
+use crate::directory::position;
 use crate::rotation::ROTATION_DELAY;
 use crate::swarm::{Running, Swarm};
 use crate::wire::{Changes, FetchRequest, Names, OFFERS_AND_HEARTBEATS};
@@ -256,9 +257,11 @@ impl Running {
         }
         if let (Some(entry), [name]) = (&mut entry, &names[..]) {
             entry.announced_by = self.writer_of(repository, name).map(|writer| writer.to_string());
-            let lease = request
-                .get("leasing")
-                .and_then(|_| self.lease_for_reader(repository, name, request.get("renewing").is_some()));
+            let reader = match request.get("renewing") {
+                Some(_) => Leasing::Renews(position(repository).distance(asker.position)),
+                None => Leasing::Takes,
+            };
+            let lease = request.get("leasing").and_then(|_| self.lease_for_reader(repository, name, reader));
             entry.lease_ms =
                 lease.filter(|_| self.knows(repository, Some(&names))).map(|left| left.as_millis() as u64);
         }

@@ -124,10 +124,11 @@ impl Network {
                     is_reached.then(|| self.reply(member, node, repository, query, purpose)),
                 ));
                 let asked = &mut self.nodes[member];
+                let distance = at.distance(asked.position);
                 if is_reached
                     && leasing != Leasing::Never
                     && asked.directory.has_many_readers((at, &repository), asked.table.len(), now)
-                    && asked.leases.entry(repository).or_default().begin_renewal(query.wants_lease, now)
+                    && asked.leases.entry(repository).or_default().begin_renewal(leasing, distance, now)
                 {
                     renewing.push(member);
                 }
@@ -169,6 +170,7 @@ impl Network {
         for member in renewing {
             let leasing = Leasing::Renews(at.distance(self.nodes[member].position));
             self.look_up(member, repository, Purpose::Read, leasing);
+            self.nodes[member].leases.entry(repository).or_default().end_renewal(now);
         }
         found
     }
