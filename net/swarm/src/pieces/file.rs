@@ -93,11 +93,12 @@ impl PieceFile {
         Ok(())
     }
 
-    /// Ends the writes to a complete file. Returns its metadata, unless something else has changed it.
+    /// Ends the writes to a complete file. Returns its metadata, unless something else has changed it. It does so only
+    /// once: the downloads for several repositories share the file, and only one of them can move it.
     pub(super) fn seal(&self) -> Option<Stat> {
         let mut writes = lock(&self.writes);
         writes.is_sealed = true;
-        writes.identity
+        writes.identity.take()
     }
 
     /// Reads ranges that were written before, also after this is dropped.
@@ -148,6 +149,7 @@ mod tests {
             let sealed = file.seal();
             file.write(3, b"late").unwrap();
             assert_eq!(sealed, runtime.disk.stat(file.path()).ok().filter(|_| !is_changed));
+            assert_eq!(file.seal(), None, "a second download copies it");
         }
     }
 }
