@@ -78,6 +78,23 @@ async fn a_layer_whose_pieces_do_not_come_is_sent_whole_while_others_refuse() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn layers_stay_in_the_exchange_while_they_wait_for_a_slow_link() {
+    let source = member(188, None, &[("DOCKLESS_SWARM_UPLOAD_LIMIT", "1MiB"), ONE_COPY[0]], &[]);
+    let puller = member(188, Some(source.port), &ONE_COPY, &[]);
+    puller.knows(1).await;
+    // The last one begins after about 17 seconds.
+    let image = ImageBuilder::new(6).layers(72, 250_000).build();
+    source.client().push_image("app", Some("v1"), &image).await;
+    let client = puller.client();
+    pull_manifest(&client, &image).await;
+    let paths: Vec<_> = image.layers.iter().map(|layer| format!("/v2/app/blobs/{}", layer.digest)).collect();
+    let answers = join_all(paths.iter().map(|path| client.get(path).send())).await;
+    let log = puller.process.stderr();
+    assert!(answers.iter().zip(&image.layers).all(|(answer, layer)| answer.body == layer.bytes), "{log}");
+    assert!(!log.contains("sends the rest"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pull_waits_for_a_holder_that_is_too_busy_to_answer() {
     let [source, puller] = swarm_of(95, &ONE_COPY).await;
     let image = ImageBuilder::new(3).layers(1, 300_000).build();

@@ -126,6 +126,20 @@ impl<P: Copy + Ord> Exchange<P> {
         self.have.count() == self.have.length()
     }
 
+    /// The number of pieces on all neighbours that are no sources. While it grows, the blob is on its way to this node.
+    #[must_use]
+    pub fn spread(&self) -> usize {
+        let receivers = self.neighbours.values().filter(|neighbour| !neighbour.is_source);
+        receivers.map(|neighbour| self.have.length() - neighbour.status.lacks.count()).sum()
+    }
+
+    /// Whether a neighbour has a piece that this node lacks.
+    #[must_use]
+    pub fn is_offered(&self) -> bool {
+        let mut lacking = (0..self.have.length()).filter(|piece| !self.have.contains(*piece));
+        lacking.any(|piece| self.neighbours.values().any(|neighbour| neighbour.holds(piece)))
+    }
+
     /// The status of this node, which some neighbours must learn: see [`Exchange::due`].
     #[must_use]
     pub fn status(&self) -> Status {

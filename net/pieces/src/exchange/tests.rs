@@ -20,6 +20,17 @@ fn a_single_receiver_gets_the_pieces_in_order() {
 }
 
 #[test]
+fn only_pieces_of_other_receivers_show_that_a_blob_spreads() {
+    let (mut exchange, all) = (Exchange::new(PieceSet::empty(8), 1), [0, 1, 2, 3, 4, 5, 6, 7]);
+    exchange.on_status('a', status(&all, 0, 0));
+    assert_eq!((exchange.spread(), exchange.is_offered()), (0, false));
+    exchange.on_status('s', status(&[], 0, 0));
+    assert_eq!((exchange.spread(), exchange.is_offered()), (0, true));
+    exchange.on_status('a', status(&all[2..], 1, 0));
+    assert_eq!(exchange.spread(), 2);
+}
+
+#[test]
 fn every_piece_is_sent_once_before_any_is_repeated() {
     let mut exchange = Exchange::new(PieceSet::full(8), 1);
     let all: Vec<usize> = (0..8).collect();

@@ -26,6 +26,10 @@ const NEIGHBOURS: usize = 16;
 /// After this time without a new piece, one member sends the rest, unless bytes arrive steadily.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(10);
 
+/// That time counts from the last sign that members are busy, but a blob waits no longer than this for its turn. The member that
+/// would send the rest is the busiest one, and each such download would make the others wait longer, until all have given up.
+const TURN_WITHIN: Duration = Duration::from_secs(90);
+
 /// After this time without a new piece, all members may send the missing ones, unless bytes arrive steadily.
 const ASKED_WITHIN: Duration = Duration::from_secs(2);
 
@@ -221,8 +225,9 @@ impl PieceDownload {
         let has_news = || {
             self.blob.held_pieces() != pieces || self.blob.has(offset) || self.is_alone() || self.needs_http()
         };
-        while waited < PROGRESS_WITHIN {
-            let others_before = of_others();
+        let mut busy_at = Duration::ZERO;
+        while waited < (busy_at + PROGRESS_WITHIN).min(TURN_WITHIN) {
+            let (others_before, spread_before) = (of_others(), self.blob.spread());
             let news = async {
                 while !has_news() {
                     changes.changed().await.ok()?;
@@ -233,6 +238,10 @@ impl PieceDownload {
                 return news.is_some();
             }
             waited += ASKED_WITHIN;
+            let others_arrive = of_others() != others_before;
+            if others_arrive && self.blob.is_offered() || self.blob.spread() > spread_before {
+                busy_at = waited;
+            }
             if self.is_steady(before, waited) {
                 continue;
             }
@@ -241,7 +250,8 @@ impl PieceDownload {
             }
             // Before the first bytes, members are busy with others, or have no pieces yet. While other blobs arrive, this
             // one probably waits for its turn.
-            if before > self.began.1 && (of_others() == others_before || waited > PROGRESS_WITHIN / 2) {
+            let has_stopped = before > self.began.1 && (!others_arrive || waited > PROGRESS_WITHIN / 2);
+            if has_stopped || waited > TURN_WITHIN / 3 {
                 self.blob.ask_all();
             }
             // Members that had no pieces before may have some now.

@@ -199,6 +199,16 @@ impl SharedBlob {
         self.state().exchange.have().count()
     }
 
+    /// See [`Exchange::spread`].
+    pub(super) fn spread(&self) -> usize {
+        self.state().exchange.spread()
+    }
+
+    /// See [`Exchange::is_offered`].
+    pub(super) fn is_offered(&self) -> bool {
+        self.state().exchange.is_offered()
+    }
+
     /// Receives a value whenever a piece arrives or a connection ends.
     pub(super) fn changes(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
@@ -599,7 +609,8 @@ impl SharedBlob {
         (first as u64 * piece_bytes(self.size)).min(self.size)
     }
 
-    /// The complete file, if one list accepted all pieces and nothing else changed it. That proves its digest.
+    /// The complete file, if one list accepted all pieces and nothing else changed it. That proves its digest. Only the first
+    /// caller gets it.
     pub(super) fn whole(&self) -> Option<VerifiedFile> {
         let PieceStorage::Partial(file) = &self.content else { return None };
         // It is sealed first, so that no piece that a later list accepts is written.
