@@ -8,19 +8,10 @@ use serde_json::Value;
 
 /// Builds this registry, the load generator and the peers that come as pinned Go modules.
 pub(crate) fn build(root: &Path) -> Result<(), String> {
-    run(Command::new("cargo").current_dir(root).args([
-        "build",
-        "--release",
-        "--locked",
-        "-p",
-        "dockless",
-        "-p",
-        "dockless-load",
-        "-p",
-        "dockless-meta",
-        "--bins",
-        "--examples",
-    ]))?;
+    // Together they would select other features of their dependencies than the build that users make.
+    for packages in [&["-p", "dockless"][..], &["-p", "dockless-load", "-p", "dockless-meta", "--examples"]] {
+        run(Command::new("cargo").current_dir(root).args(["build", "--release", "--locked"]).args(packages))?;
+    }
     let tools = tools(root);
     std::fs::create_dir_all(&tools).map_err(|error| error.to_string())?;
     if tools.join("registry").exists() && tools.join("olareg").exists() {

@@ -42,24 +42,29 @@ const REPOSITORY: &str = "http://127.0.0.1:5000/v2/bench/app";
 
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
     let mbit = plan.mbit;
-    let mixes = [("typical", TYPICAL.to_vec()), ("small", SMALL.repeat(8)), ("large", LARGE.to_vec())];
-    for (mix, sizes) in mixes {
+    let mixes = [
+        ("typical", TYPICAL.to_vec(), mbit),
+        // At the full rate, the processors would be the limit. Layers also wait long for their turn here.
+        ("small", SMALL.repeat(8), mbit.div_ceil(4)),
+        ("large", LARGE.to_vec(), mbit),
+    ];
+    for (mix, sizes, mbit) in mixes {
         let name = format!("images: {mix} layers to {MANY} hosts at {mbit} Mbit/s");
         let hosts = || Hosts::make(MANY + 1, mbit);
-        over_links(root, plan, table, (&name, 1.25), &sizes, &hosts)?;
+        over_links(root, plan, table, (&name, 1.25, mbit), &sizes, &hosts)?;
     }
     let name = format!("images: 100 ms and 1 % loss, typical layers to {FEW} hosts at {mbit} Mbit/s");
     let hosts = || Hosts::distant(FEW + 1, mbit, &plan.scratch);
-    over_links(root, plan, table, (&name, 1.5), &TYPICAL, &hosts)?;
+    over_links(root, plan, table, (&name, 1.5, mbit), &TYPICAL, &hosts)?;
     unshaped(root, plan, table)
 }
 
-/// The rows of one image on one network. Times are multiples of one plain transfer of the image, `most` at best.
+/// The rows of one image on one network. Times are multiples of one plain transfer of the image at `mbit`, `most` at best.
 fn over_links(
     root: &Path,
     plan: &Plan,
     table: &mut Table,
-    (name, most): (&str, f64),
+    (name, most, mbit): (&str, f64, u32),
     sizes: &[f64],
     hosts: &dyn Fn() -> Result<Hosts, String>,
 ) -> Result<(), String> {
@@ -67,7 +72,7 @@ fn over_links(
         return Ok(());
     }
     let image = Image::make(&plan.scratch.join("images"), sizes)?;
-    let transfer = image.bytes() * 8.0 / (f64::from(plan.mbit) * 1e6 * GOODPUT);
+    let transfer = image.bytes() * 8.0 / (f64::from(mbit) * 1e6 * GOODPUT);
     let bar = format!("<= {most} x");
     let mut time =
         Row::new(&format!("{name}, the slowest"), "x one transfer", Some((&bar, Rule::Most(most))));

@@ -22,6 +22,9 @@ const SMALL_MIB: u64 = 16;
 /// The rate of each host's link, both ways.
 const LINK_MBIT: u32 = 100;
 
+/// A pull that takes longer fails, so that it does not stop the whole run. The slowest one needs 90 seconds at best.
+const PULL_SECONDS_MAX: u32 = 300;
+
 /// Clients that want the same blob of another node at once.
 const AT_ONCE: u64 = 1_000;
 
@@ -88,7 +91,7 @@ fn manifest(file: &Path, digest: &str) -> Result<String, String> {
 fn pull_words(base: &str, digest: &str) -> String {
     format!(
         "set -e; curl -ksfo /dev/null -H 'accept: {OCI_MANIFEST}' {base}/v2/bench/app/manifests/v1; \
-         test \"$(curl -ksf {base}/v2/bench/app/blobs/{digest} | openssl dgst -sha256 -r | cut -c1-64)\" = {}",
+         test \"$(curl -ksfm {PULL_SECONDS_MAX} {base}/v2/bench/app/blobs/{digest} | openssl dgst -sha256 -r | cut -c1-64)\" = {}",
         digest.trim_start_matches("sha256:")
     )
 }
