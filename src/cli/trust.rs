@@ -217,7 +217,8 @@ impl Trust {
     /// Asks for confirmation on the terminal, unless a flag already gives it.
     fn consent(&self, question: &str) -> Result<(), Failure> {
         let answered = self.yes || self.fingerprint.is_some();
-        client_files::consent(question, answered, "`--yes`, or better `--fingerprint SHA256`")
+        let flags = if self.undo { "`--yes`" } else { "`--yes`, or better `--fingerprint SHA256`" };
+        client_files::consent(question, answered, flags)
     }
 }
 
