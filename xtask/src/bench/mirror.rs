@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::seed::{digest_of, random_file};
 use super::servers::{self, Server};
@@ -21,6 +21,9 @@ const SMALL_MIB: u64 = 64;
 
 /// Clients that want the same blob at once.
 const AT_ONCE: u64 = 50;
+
+/// The pause before the second pull. Some mirrors store a layer with a download of their own, after they have served it.
+const STORED_WITHIN: Duration = Duration::from_secs(5);
 
 /// A pull-through registry in front of `upstream`, with nothing stored yet, and the repository that leads there.
 type Start = fn(&Path, &Path, &Server) -> Result<(Server, &'static str), String>;
@@ -107,6 +110,7 @@ impl Rows {
         let [first_byte, first] = pull(&base, digest)?;
         self.first_byte.add(mirror.name, first_byte * 1000.0);
         self.first.add(mirror.name, first);
+        std::thread::sleep(STORED_WITHIN);
         let before = measure::written_by_calls(upstream.pid())?;
         let [_, second] = pull(&base, digest)?;
         let sent = measure::written_by_calls(upstream.pid())? - before;

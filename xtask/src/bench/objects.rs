@@ -109,7 +109,7 @@ impl Rows {
         let get = words("get", &[format!("of={SMALL}"), format!("seconds={}", plan.seconds)]);
         for (row, words) in [(0, put), (2, get)] {
             let before = measure::cpu_seconds(pid)?;
-            let done = driver::load(root, &words)?;
+            let done = driver::load(root, &words).map_err(|error| format!("{name}: {error}"))?;
             let cpu = measure::cpu_seconds(pid)? - before;
             let count = done["operations"].as_f64().unwrap_or(0.0).max(1.0);
             self.add(row, name, done["per_second"].as_f64().unwrap_or(0.0), cpu * 1e6 / count);
@@ -201,12 +201,13 @@ fn remove_sockets(ports: &[u16]) {
 /// Creates a bucket, and waits until an object can be stored there.
 fn make_bucket(server: SocketAddr, bucket: &str) -> Result<(), String> {
     let begun = Instant::now();
-    let put = |path: &str| {
+    let put = |path: &str, body: &str| {
         let url = format!("http://{server}/{bucket}{path}");
-        let status = Command::new("curl").args(["-sfo", "/dev/null", "-X", "PUT", "-d", "", &url]).status();
+        let status = Command::new("curl").args(["-sfo", "/dev/null", "-X", "PUT", "-d", body, &url]).status();
         status.is_ok_and(|status| status.success())
     };
-    while !(put("") && put("/first")) {
+    // SeaweedFS stores an empty object before the bucket has a volume.
+    while !(put("", "") && put("/first", &"x".repeat(4096))) {
         if begun.elapsed() > START_MAX {
             return Err(format!("{server} stores no object in a new bucket"));
         }
