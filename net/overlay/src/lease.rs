@@ -46,7 +46,7 @@ impl Lease {
         let needed = match reader {
             Leasing::Takes => LEASE / 4,
             Leasing::Renews(of_reader) if distance < of_reader => LEASE * 3 / 4,
-            // The reader cannot use it. Renewals would otherwise cause each other forever, without any client.
+            // A renewing member accepts leases only from closer ones. Renewing for it would let renewals trigger each other.
             Leasing::Renews(_) | Leasing::Never => return false,
         };
         let is_due = self.until < now + needed && self.next_renewal <= now;

@@ -126,9 +126,9 @@ impl<P: Copy + Ord> Exchange<P> {
         self.have.count() == self.have.length()
     }
 
-    /// The number of pieces on all neighbours that are no sources. While it grows, the blob is on its way to this node.
+    /// The total number of pieces that the other receivers have or are receiving. It grows while the exchange makes progress.
     #[must_use]
-    pub fn spread(&self) -> usize {
+    pub fn pieces_of_receivers(&self) -> usize {
         let receivers = self.neighbours.values().filter(|neighbour| !neighbour.is_source);
         receivers.map(|neighbour| self.have.length() - neighbour.status.lacks.count()).sum()
     }

@@ -59,7 +59,7 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
     unshaped(root, plan, table)
 }
 
-/// The rows of one image on one network. Times are multiples of one plain transfer of the image at `mbit`, `most` at best.
+/// The rows of one image on one network. Times are multiples of one plain transfer at `mbit`; the target is `most`.
 fn over_links(
     root: &Path,
     plan: &Plan,

@@ -206,7 +206,7 @@ fn make_bucket(server: SocketAddr, bucket: &str) -> Result<(), String> {
         let status = Command::new("curl").args(["-sfo", "/dev/null", "-X", "PUT", "-d", body, &url]).status();
         status.is_ok_and(|status| status.success())
     };
-    // SeaweedFS stores an empty object before the bucket has a volume.
+    // An empty object would not show that the server can store data.
     while !(put("", "") && put("/first", &"x".repeat(4096))) {
         if begun.elapsed() > START_MAX {
             return Err(format!("{server} stores no object in a new bucket"));

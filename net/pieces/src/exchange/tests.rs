@@ -20,14 +20,14 @@ fn a_single_receiver_gets_the_pieces_in_order() {
 }
 
 #[test]
-fn only_pieces_of_other_receivers_show_that_a_blob_spreads() {
+fn the_pieces_of_a_source_do_not_count_as_progress() {
     let (mut exchange, all) = (Exchange::new(PieceSet::empty(8), 1), [0, 1, 2, 3, 4, 5, 6, 7]);
     exchange.on_status('a', status(&all, 0, 0));
-    assert_eq!((exchange.spread(), exchange.is_offered()), (0, false));
+    assert_eq!((exchange.pieces_of_receivers(), exchange.is_offered()), (0, false));
     exchange.on_status('s', status(&[], 0, 0));
-    assert_eq!((exchange.spread(), exchange.is_offered()), (0, true));
+    assert_eq!((exchange.pieces_of_receivers(), exchange.is_offered()), (0, true));
     exchange.on_status('a', status(&all[2..], 1, 0));
-    assert_eq!(exchange.spread(), 2);
+    assert_eq!(exchange.pieces_of_receivers(), 2);
 }
 
 #[test]

@@ -26,8 +26,8 @@ const NEIGHBOURS: usize = 16;
 /// After this time without a new piece, one member sends the rest, unless bytes arrive steadily.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(10);
 
-/// That time counts from the last sign that members are busy, but a blob waits no longer than this for its turn. The member that
-/// would send the rest is the busiest one, and each such download would make the others wait longer, until all have given up.
+/// The maximum wait for a piece while members are busy with other blobs or receivers. Falling back sooner would add load to the
+/// busiest member, and make further downloads fall back.
 const TURN_WITHIN: Duration = Duration::from_secs(90);
 
 /// After this time without a new piece, all members may send the missing ones, unless bytes arrive steadily.
@@ -227,7 +227,7 @@ impl PieceDownload {
         };
         let mut busy_at = Duration::ZERO;
         while waited < (busy_at + PROGRESS_WITHIN).min(TURN_WITHIN) {
-            let (others_before, spread_before) = (of_others(), self.blob.spread());
+            let (others_before, of_receivers_before) = (of_others(), self.blob.pieces_of_receivers());
             let news = async {
                 while !has_news() {
                     changes.changed().await.ok()?;
@@ -239,7 +239,9 @@ impl PieceDownload {
             }
             waited += ASKED_WITHIN;
             let others_arrive = of_others() != others_before;
-            if others_arrive && self.blob.is_offered() || self.blob.spread() > spread_before {
+            if others_arrive && self.blob.is_offered()
+                || self.blob.pieces_of_receivers() > of_receivers_before
+            {
                 busy_at = waited;
             }
             if self.is_steady(before, waited) {

@@ -199,9 +199,9 @@ impl SharedBlob {
         self.state().exchange.have().count()
     }
 
-    /// See [`Exchange::spread`].
-    pub(super) fn spread(&self) -> usize {
-        self.state().exchange.spread()
+    /// See [`Exchange::pieces_of_receivers`].
+    pub(super) fn pieces_of_receivers(&self) -> usize {
+        self.state().exchange.pieces_of_receivers()
     }
 
     /// See [`Exchange::is_offered`].
