@@ -295,14 +295,18 @@ type Environment = Vec<(String, String)>;
 /// Reads the settings from the named file (or the one that `DOCKLESS_CONFIG` names), the environment and `flags`.
 fn load(file: Option<PathBuf>, flags: toml::Table) -> Result<(Settings, Environment), Failure> {
     let environment = config::environment()?;
-    let named = || {
-        let (_, path) = environment.iter().find(|(name, _)| name == config::CONFIG_VARIABLE)?;
-        (!path.is_empty()).then(|| PathBuf::from(path))
-    };
-    let file = file.or_else(named);
+    let file = configuration_file(file, &environment);
     let sources = Sources { file: file.as_deref(), environment: &environment, flags };
     let settings = Settings::load(&RealDisk, sources)?;
     Ok((settings, environment))
+}
+
+/// The file of `--config`, or else that of `DOCKLESS_CONFIG`.
+fn configuration_file(flag: Option<PathBuf>, environment: &[(String, String)]) -> Option<PathBuf> {
+    flag.or_else(|| {
+        let (_, path) = environment.iter().find(|(name, _)| name == config::CONFIG_VARIABLE)?;
+        (!path.is_empty()).then(|| PathBuf::from(path))
+    })
 }
 
 /// The data directory that the settings name, or the default of this user.

@@ -112,7 +112,7 @@ impl Settings {
             None => Table::new(),
             Some(path) => {
                 let unreadable = |source| ConfigError::Unreadable { path: path.to_owned(), source };
-                let bytes = disk::read_file(disk, path, file::FILE_BYTES_MAX).map_err(unreadable)?;
+                let bytes = disk::read_file_or_pipe(disk, path, file::FILE_BYTES_MAX).map_err(unreadable)?;
                 let text = String::from_utf8(bytes).map_err(|_| ConfigError::File {
                     path: path.to_owned(),
                     message: "not UTF-8 text".to_owned(),

@@ -115,7 +115,7 @@ impl KeyLoader<'_> {
     }
 
     fn read(&self, path: &Path) -> Result<Vec<u8>, Failure> {
-        disk::read_file(&*self.runtime.disk, path, MAX_FILE_BYTES)
+        disk::read_file_or_pipe(&*self.runtime.disk, path, MAX_FILE_BYTES)
             .map_err(|error| Failure::usage(format!("cannot read `{}`: {error}", path.display())))
     }
 }

@@ -128,7 +128,7 @@ async fn accept(
 /// Reads a small file that a flag names.
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let unreadable = |error| Failure::usage(format!("cannot read `{}`: {error}", path.display()));
-    let bytes = disk::read_file(&RealDisk, path, KEY_BYTES_MAX).map_err(unreadable)?;
+    let bytes = disk::read_file_or_pipe(&RealDisk, path, KEY_BYTES_MAX).map_err(unreadable)?;
     // An NDN certificate may be binary.
     Ok(dockless_registry::access::decode_text(&bytes).map_or(bytes, String::into_bytes))
 }

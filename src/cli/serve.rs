@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use dockless_engines::EngineAddress;
+use dockless_runtime::disk::is_pipe;
 use dockless_telemetry::Tracer;
 use dockless_upstream::UpstreamAddress;
 use toml::{Table, Value};
@@ -126,8 +127,14 @@ impl Serve {
         }
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
-        let again =
-            || -> Result<Settings, Failure> { Ok(super::load(self.config.clone(), self.flags()?)?.0) };
+        let file = super::configuration_file(self.config.clone(), &environment);
+        let is_from_pipe = file.as_deref().is_some_and(is_pipe);
+        let again = || -> Result<Settings, Failure> {
+            if is_from_pipe {
+                return Err(Failure::usage("it came from a pipe, which can be read only once"));
+            }
+            Ok(super::load(self.config.clone(), self.flags()?)?.0)
+        };
         let start = Start {
             settings,
             data,

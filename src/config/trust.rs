@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use dockless_registry::access::Pattern;
 use dockless_registry::scans::Severity;
 use dockless_registry::{PolicyMode, PolicyRule, ScanException, ScanPolicy};
-use dockless_runtime::disk::{Disk, read_file};
+use dockless_runtime::disk::{Disk, read_file_or_pipe};
 use dockless_trust::keys::MAX_FILE_BYTES;
 use dockless_trust::signatures::{self, TrustedRoot};
 use schemars::JsonSchema;
@@ -166,7 +166,7 @@ impl Signers<'_> {
 
 /// The bytes of a file with keys or certificates.
 pub(crate) fn read_key_file(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, String> {
-    read_file(disk, path, MAX_FILE_BYTES)
+    read_file_or_pipe(disk, path, MAX_FILE_BYTES)
         .map_err(|error| format!("cannot read `{}`: {error}", path.display()))
 }
 

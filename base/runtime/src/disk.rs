@@ -27,7 +27,7 @@ pub use counted::CountedDisk;
 pub use durable::{create_dir_durable, read_file, remove_durable, rename_durable, write_file_durable};
 pub use exact::{read_exact_at, read_kernel_file, write_all_at, write_all_vectored_at};
 pub use foreign::{ForeignFile, ForeignRoot};
-pub use real::{RealDisk, link_file, restrict_to_owner};
+pub use real::{RealDisk, is_pipe, link_file, read_file_or_pipe, restrict_to_owner};
 pub use tree::remove_tree;
 
 /// Gives access to files. Paths are as in the operating system.

@@ -2,16 +2,16 @@
 #![expect(clippy::disallowed_methods, reason = "the banned functions point to this implementation")]
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
-use std::io::{self, IoSlice};
+use std::io::{self, ErrorKind, IoSlice, Read as _};
 #[cfg(target_os = "linux")]
 use std::os::fd::AsFd;
 use std::os::fd::BorrowedFd;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::disk::{Disk, DiskEntry, DiskFile, OpenMode, Stat};
+use crate::disk::{Disk, DiskEntry, DiskFile, OpenMode, Stat, read_file};
 
 /// The most buffers that the system accepts in one call (`IOV_MAX`).
 #[cfg(target_os = "linux")]
@@ -44,10 +44,43 @@ pub fn link_file(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::hard_link(std::fs::canonicalize(from)?, to)
 }
 
+/// Whether `path` is a pipe of this machine, such as `<(command)` or a redirected `/dev/stdin`.
+#[must_use]
+pub fn is_pipe(path: &Path) -> bool {
+    std::fs::metadata(path).is_ok_and(|metadata| is_stream(&metadata))
+}
+
+fn is_stream(metadata: &std::fs::Metadata) -> bool {
+    metadata.file_type().is_fifo() || metadata.file_type().is_socket()
+}
+
+/// Like [`read_file`], but `path` may be a pipe. For input that a user names, and that is read only once.
+///
+/// # Errors
+/// As [`read_file`]. An empty pipe is an error, because that is what a program leaves that has failed.
+pub fn read_file_or_pipe(disk: &dyn Disk, path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
+    if !is_pipe(path) {
+        return read_file(disk, path, bytes_max);
+    }
+    let mut bytes = Vec::new();
+    match File::open(path)?.take(bytes_max as u64 + 1).read_to_end(&mut bytes)? {
+        0 => Err(io::Error::new(
+            ErrorKind::UnexpectedEof,
+            "the pipe is empty; check the program that writes it",
+        )),
+        read if read > bytes_max => {
+            Err(io::Error::new(ErrorKind::FileTooLarge, format!("more than the {bytes_max} bytes allowed")))
+        }
+        _ => Ok(bytes),
+    }
+}
+
 impl Disk for RealDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mut options = OpenOptions::new();
         options.read(true).write(mode != OpenMode::Read);
+        // Opening a named pipe would wait for a writer. The flag has no effect on files.
+        options.custom_flags(rustix::fs::OFlags::NONBLOCK.bits().cast_signed());
         match mode {
             OpenMode::Read | OpenMode::ReadWrite => &mut options,
             OpenMode::CreateNew => options.create_new(true).mode(0o644),
@@ -156,7 +189,12 @@ impl DiskFile for RealFile {
     }
 
     fn stat(&self) -> io::Result<Stat> {
-        Ok(stat_of(&self.file.metadata()?))
+        let metadata = self.file.metadata()?;
+        // Its size is 0, so it would pass for an empty file.
+        if is_stream(&metadata) {
+            return Err(io::Error::new(ErrorKind::NotSeekable, "it is a pipe, and a regular file is needed"));
+        }
+        Ok(stat_of(&metadata))
     }
 
     fn try_lock(&self) -> io::Result<bool> {
