@@ -194,6 +194,11 @@ impl Settings {
             );
         }
         let has_users = self.access.htpasswd.is_some() || self.access.accounts;
+        if self.access.open && (has_users || self.access.token.realm.is_some() || self.agent.is_on()) {
+            return contradiction(
+                "`access.open` is set, but so are logins; remove `access.open` or `--open`",
+            );
+        }
         if !self.access.token.services.is_empty() && !has_users {
             return contradiction(
                 "`access.token.services` is set but neither `access.htpasswd` nor `access.accounts` is, so nobody could log \

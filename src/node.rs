@@ -18,6 +18,7 @@ mod ndn;
 mod objects;
 mod openid;
 pub(crate) mod port_holder;
+mod protection;
 pub(crate) mod signals;
 mod stateful_set;
 mod swarm;
@@ -314,6 +315,7 @@ async fn open_registry(
     let (cluster, blobs) = tokio::join!(cluster::open(runtime, settings, directory), blobs);
     let cluster = cluster?;
     let ledger = cluster.ledger();
+    protection::check(runtime, settings, directory, &*ledger).await?;
     let own_blobs = blobs?;
     let blobs = ClusterStore::new(own_blobs.clone(), cluster.clone());
     access.connect(Arc::new(LedgerAccounts(ledger.clone())));

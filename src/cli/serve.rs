@@ -57,6 +57,9 @@ pub(crate) struct Serve {
     /// Manage users, organisations and tokens in the node, see `dockless user`; everybody must log in
     #[arg(long)]
     accounts: bool,
+    /// Start without logins although the data directory had them, which makes its private images public
+    #[arg(long)]
+    open: bool,
     /// Another name or address for the node's own certificate; may be given several times
     ///
     /// The names and addresses of this machine are always included, and certificates for other host names are created
@@ -175,6 +178,9 @@ impl Serve {
         }
         if self.accounts {
             set("access.accounts", Value::Boolean(true));
+        }
+        if self.open {
+            set("access.open", Value::Boolean(true));
         }
         if let Some(htpasswd) = &self.htpasswd {
             set("access.htpasswd", path_value(htpasswd)?);

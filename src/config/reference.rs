@@ -8,9 +8,10 @@ use super::keys::{self, Key, Kind, Section};
 use super::settings::Settings;
 
 /// Which flag of `dockless serve` sets which key; a test holds it against the flags themselves.
-pub(crate) const FLAGS: [(&str, &str); 15] = [
+pub(crate) const FLAGS: [(&str, &str); 16] = [
     ("access.accounts", "--accounts"),
     ("access.htpasswd", "--htpasswd"),
+    ("access.open", "--open"),
     ("agent.servers", "--agent-of"),
     ("agent.token", "--agent-token"),
     ("data", "--data"),

@@ -224,6 +224,9 @@ pub(crate) struct Access {
     /// Whether users, organisations, tokens and public repositories are managed by the node itself, with `dockless user` and
     /// the like. If on, all users must log in, except for public repositories.
     pub(crate) accounts: bool,
+    /// Start without logins although this data directory had them. Everybody may then pull, push and delete everything
+    /// in it. Needed only once.
+    pub(crate) open: bool,
     /// Users who may manage the node and its accounts from other machines, beside those that `dockless user` made
     /// administrators.
     pub(crate) administrators: Vec<String>,
@@ -478,6 +481,7 @@ impl Default for Access {
         Self {
             htpasswd: None,
             accounts: access.accounts,
+            open: false,
             administrators: access.administrators,
             rules: Vec::new(),
             issuers: Vec::new(),

@@ -31,6 +31,9 @@ pub use record::{Grant, Identity, Organisation, Permission, Role, Team, Token, U
 pub(crate) use record::{decode, encode};
 pub use store::{AccountStore, RowChange, Rows};
 
+/// The prefix of the keys of users in an [`AccountStore`].
+pub const USER_ROWS: &str = USER;
+
 /// The most patterns with stars among the public repositories. Each request tries them all.
 pub const PUBLIC_PATTERNS_MAX: usize = 1_000;
 

@@ -9,7 +9,7 @@ use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
 use super::token::KEY_BYTES;
 
 /// The file name in the directory of keys.
-const FILE_NAME: &str = "token.key";
+pub const TOKEN_KEY_FILE: &str = "token.key";
 
 /// Why the key is not available.
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +37,7 @@ pub enum KeyError {
 
 /// Reads the key in `directory`, or creates it (0600, durable). Blocks; for the start of a node.
 pub fn open_or_create_key(runtime: &Runtime, directory: &Path) -> Result<[u8; KEY_BYTES], KeyError> {
-    let path = directory.join(FILE_NAME);
+    let path = directory.join(TOKEN_KEY_FILE);
     let disk = &*runtime.disk;
     let failed = |cause| KeyError::Io { path: path.clone(), cause };
     match read_file(disk, &path, 1024) {

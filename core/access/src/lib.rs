@@ -35,14 +35,14 @@ pub use access::{Access, Credentials, IssuedToken, LINK_LIFETIME};
 pub use accounts::{
     AccountError, AccountStore, Accounts, Audience, Grant, GroupRules, Identity, NewToken, Organisation,
     PASSWORD_CHARS_MIN, PUBLIC_PATTERNS_MAX, Permission, Reader, Role, RowChange, Rows, TOKENS_MAX, Team,
-    Token, TokenRequest, User, Visibility, Workload,
+    Token, TokenRequest, USER_ROWS, User, Visibility, Workload,
 };
 pub use agent::TokenKey;
 pub use caller::{Caller, Principal};
 pub use error::{OpenError, Refusal, ScopesTooLong};
 pub use htpasswd::{Htpasswd, HtpasswdError};
 pub use issuer::{NoSigningKey, TokenServer, TokenSigner, VerifyingKey};
-pub use key::{KeyError, open_or_create_key};
+pub use key::{KeyError, TOKEN_KEY_FILE, open_or_create_key};
 pub use logouts::SESSION_LIFETIME;
 pub use openid::{BegunLogin, IdentityProvider, NameProof, ProvenUser};
 pub use pattern::{PATTERN_BYTES_MAX, Pattern, PatternError};

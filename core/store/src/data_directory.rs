@@ -5,7 +5,7 @@
 //! format       "dockless data directory, format 1\n"
 //! store/       blobs and uploads (this crate)
 //! ledger/      repositories, tags and manifests
-//! keys/        the node's keys and certificates
+//! keys/        the node's keys and certificates, and which settings protect it
 //! swarm/       the node's key, the token of its swarm, and the other members
 //! raft/        the log of the node's cluster, and its key there
 //! bucket.id    the id by which the node owns its prefix in a bucket
