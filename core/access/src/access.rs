@@ -118,13 +118,14 @@ impl Access {
         let policy = if has_rules { account_policy.clone() } else { Arc::new(Policy::authenticated()) };
         let passwords = path
             .map(|path| Passwords::open(runtime.clone(), path, settings.password_file_checked))
-            .transpose()?;
+            .transpose()?
+            .map(Arc::new);
         let guard = Guard {
             policy,
             account_policy,
-            passwords: passwords.map(Arc::new),
+            passwords: passwords.clone(),
             no_file: Arc::new(Htpasswd::parse(b"").expect("an empty file is valid")),
-            accounts: Accounts::new(runtime.clone(), &settings),
+            accounts: Accounts::new(runtime.clone(), &settings, passwords),
             issuers: Vec::new(),
             administrators: settings.administrators.clone(),
             logins: Logins::new(runtime.clone(), &settings),

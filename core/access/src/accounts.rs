@@ -19,6 +19,7 @@ use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
 
 use crate::caller::Caller;
+use crate::passwords::Passwords;
 use crate::pattern::Pattern;
 use crate::secret;
 use crate::settings::Settings;
@@ -123,18 +124,21 @@ pub struct Accounts {
     /// The names of mirrored registries, which no user may have.
     upstreams: Vec<String>,
     groups: GroupRules,
+    /// The password file, which takes precedence over the passwords of accounts.
+    passwords: Option<Arc<Passwords>>,
     /// The names of the issuers of workloads' tokens.
     pub(crate) issuers: Vec<String>,
 }
 
 impl Accounts {
-    pub(crate) fn new(runtime: Runtime, settings: &Settings) -> Self {
+    pub(crate) fn new(runtime: Runtime, settings: &Settings, passwords: Option<Arc<Passwords>>) -> Self {
         Self {
             runtime,
             store: OnceLock::new(),
             loaded: RwLock::default(),
             upstreams: settings.upstreams.clone(),
             groups: settings.groups.clone(),
+            passwords,
             issuers: Vec::new(),
         }
     }
@@ -247,6 +251,8 @@ impl Accounts {
     /// Removes a user with all tokens and memberships. The repositories stay.
     pub async fn remove_user(&self, caller: &Caller, name: &str) -> Result<()> {
         require_administrator(caller)?;
+        self.check_not_in_file(name, "could still log in: disable the user, or remove that line first")
+            .await?;
         self.update(|directory| {
             known_user(directory, name)?;
             let mut rows = vec![(format!("{USER}{name}"), None)];
@@ -272,6 +278,7 @@ impl Accounts {
             ));
         }
         require_lasting(caller, name)?;
+        self.check_not_in_file(name, "the password there would stay valid: change it there").await?;
         let hash = self.hash(password).await?;
         self.change_user(name, |user| user.password = Some(hash.clone())).await
     }
@@ -289,6 +296,16 @@ impl Accounts {
     pub async fn set_disabled(&self, caller: &Caller, name: &str, disabled: bool) -> Result<()> {
         require_administrator(caller)?;
         self.change_user(name, |user| user.disabled = disabled).await
+    }
+
+    /// Refuses a change that would revoke nothing, because the user logs in by the password file.
+    async fn check_not_in_file(&self, name: &str, consequence: &str) -> Result<()> {
+        match &self.passwords {
+            Some(passwords) if passwords.has_now(name).await => Err(AccountError::Invalid(format!(
+                "{name} is in the password file (`access.htpasswd`), and {consequence}"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     async fn change_user(&self, name: &str, change: impl Fn(&mut User)) -> Result<()> {

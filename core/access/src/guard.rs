@@ -166,7 +166,9 @@ impl Guard {
     fn user(&self, file: &Htpasswd, directory: &Directory, user: &str) -> Option<Caller> {
         // An administrator may have declared the account and the user of the file to be the same person.
         let own = directory.account(user).filter(|account| account.file_user || file.hash(user).is_none());
-        if own.is_some_and(|account| account.disabled || self.accounts.is_excluded(account)) {
+        // Disabling keeps the name out, whoever has it.
+        let is_disabled = directory.account(user).is_some_and(|account| account.disabled);
+        if is_disabled || own.is_some_and(|account| self.accounts.is_excluded(account)) {
             return None;
         }
         let (policy, mut proof, administrator) = match (file.hash(user), directory.user(user)) {

@@ -49,11 +49,21 @@ impl Passwords {
     /// the last valid one stays in use and [`Passwords::problem`] has the reason.
     pub(super) async fn current(self: &Arc<Self>) -> Arc<Htpasswd> {
         if self.due() {
-            let this = Arc::clone(self);
-            // Fails only while the node is stopping; the loaded file stays valid.
-            let _ = self.runtime.blocking("password file", move || this.refresh()).await;
+            self.check().await;
         }
         Arc::clone(&self.read().file)
+    }
+
+    /// Whether the file has `user`, also if it was changed a moment ago.
+    pub(super) async fn has_now(self: &Arc<Self>, user: &str) -> bool {
+        self.check().await;
+        self.read().file.hash(user).is_some()
+    }
+
+    async fn check(self: &Arc<Self>) {
+        let this = Arc::clone(self);
+        // Fails only while the node is stopping; the loaded file stays valid.
+        let _ = self.runtime.blocking("password file", move || this.refresh()).await;
     }
 
     /// The users as of the last check.
