@@ -14,6 +14,7 @@ mod engines;
 mod listening;
 mod load;
 pub(crate) mod mounts;
+mod namespaces;
 mod ndn;
 mod objects;
 mod openid;
@@ -122,6 +123,7 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
     let joined = swarm::start(groups, &runtime, settings, &registry, engines, beside).await?;
     let listening = Listening::new(&bound, &for_objects, settings).await;
     listening.warn(settings, access.required(), tls.as_deref());
+    namespaces::warn(&access, &registry, &*cluster.ledger()).await;
     let objects = objects::open(&runtime, settings, &registry, &access, cluster.clone())?;
     let mut listeners = listeners(admin, bound, members, settings);
     listeners.extend(for_objects.into_iter().map(|bound| listener(bound, Some(&objects), settings)));

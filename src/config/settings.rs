@@ -259,6 +259,8 @@ pub(crate) struct Rule {
     /// User names; `*` matches all users who logged in, `anonymous` matches everybody.
     pub(crate) users: Vec<String>,
     /// Patterns of repository names: `*` matches any text within one component, `**` matches any components.
+    /// Volumes are reached only by a pattern that begins with `volumes/`, and buckets for `anonymous` only by one that
+    /// begins with `s3/`.
     #[schemars(with = "Vec<String>")]
     pub(crate) repositories: Vec<Pattern>,
     /// The granted actions: `pull`, `push`, `delete`, `catalog` (list the repositories).

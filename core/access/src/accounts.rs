@@ -6,6 +6,7 @@ mod groups;
 mod identity;
 mod name;
 mod record;
+mod reserved;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
 
 use crate::caller::Caller;
+use crate::namespace::RuleKind;
 use crate::passwords::Passwords;
 use crate::pattern::Pattern;
 use crate::secret;
@@ -564,7 +566,12 @@ impl Accounts {
             require_owner(directory, caller, namespace_of(text))?;
             let key = format!("{PUBLIC}{text}");
             if !public && !directory.rows.rows.contains_key(&key) {
-                let why = match directory.public.patterns().iter().find(|one| one.matches(text)) {
+                let why = match directory
+                    .public
+                    .patterns()
+                    .iter()
+                    .find(|one| one.applies_to(text, RuleKind::PublicAccess))
+                {
                     Some(wider) => format!("{text} is public by the pattern {wider}: make that private"),
                     None => format!("{text} is not public"),
                 };

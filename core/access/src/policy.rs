@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::namespace::{Namespace, RuleKind};
 use super::pattern::Pattern;
 
 /// The most rules. Each request checks them, and a thousand take about ten microseconds.
@@ -48,7 +49,7 @@ impl Action {
 pub struct Rule {
     /// User names. `*` means all authenticated users, `anonymous` everybody.
     pub users: Vec<String>,
-    /// The repositories; `**` means all.
+    /// The repositories; `**` means all that need not be named ([`Pattern::applies_to`]).
     pub repositories: Vec<Pattern>,
     /// The allowed actions.
     pub actions: Vec<Action>,
@@ -63,6 +64,23 @@ impl Rule {
             (name, Some(user)) => name == user,
             (_, None) => false,
         })
+    }
+
+    /// Whether the rule names `user` or all who have logged in, and not only everybody.
+    fn names_login(&self, user: &str) -> bool {
+        self.users.iter().any(|name| name == user || name == AUTHENTICATED)
+    }
+
+    /// Whether the rule applies to a repository for a user whom it names.
+    fn covers(&self, user: Option<&str>, repository: &str) -> bool {
+        let is_by_login = user.is_some_and(|user| self.names_login(user));
+        let kind = if is_by_login { RuleKind::UserAccess } else { RuleKind::PublicAccess };
+        self.repositories.iter().any(|pattern| pattern.applies_to(repository, kind))
+    }
+
+    /// The widest audience that the rule has.
+    pub(super) fn kind(&self) -> RuleKind {
+        if self.names(None) { RuleKind::PublicAccess } else { RuleKind::UserAccess }
     }
 }
 
@@ -106,8 +124,9 @@ impl Policy {
 
     fn of_all(user: &str, actions: &[Action]) -> Self {
         let everything = Pattern::parse("**").expect("two stars are a pattern");
-        let rule =
-            Rule { users: vec![user.to_owned()], repositories: vec![everything], actions: actions.to_vec() };
+        let repositories =
+            std::iter::once(everything).chain(Namespace::ALL.map(Namespace::pattern)).collect();
+        let rule = Rule { users: vec![user.to_owned()], repositories, actions: actions.to_vec() };
         Self { rules: vec![rule] }
     }
 
@@ -136,15 +155,12 @@ impl Policy {
 
     /// Whether `user` (`None`: no credentials) may do `action` in `repository`.
     pub fn allows(&self, user: Option<&str>, repository: &str, action: Action) -> bool {
-        self.of(user, action).any(|rule| rule.repositories.iter().any(|pattern| pattern.matches(repository)))
+        self.of(user, action).any(|rule| rule.covers(user, repository))
     }
 
     /// As [`Policy::allows`], by a rule that names `user` or all who have logged in.
     pub(super) fn allows_login(&self, user: &str, repository: &str, action: Action) -> bool {
-        self.of(Some(user), action).any(|rule| {
-            rule.users.iter().any(|name| name == user || name == AUTHENTICATED)
-                && rule.repositories.iter().any(|pattern| pattern.matches(repository))
-        })
+        self.of(Some(user), action).any(|rule| rule.names_login(user) && rule.covers(Some(user), repository))
     }
 
     /// Whether `user` may do `action` in any repository.
@@ -155,9 +171,14 @@ impl Policy {
     /// The names in the rules that allow `action` in `repository`.
     pub(super) fn users<'a>(&'a self, repository: &'a str, action: Action) -> impl Iterator<Item = &'a str> {
         let rules = self.rules.iter().filter(move |rule| {
-            rule.actions.contains(&action) && rule.repositories.iter().any(|one| one.matches(repository))
+            rule.actions.contains(&action)
+                && rule.repositories.iter().any(|one| one.applies_to(repository, RuleKind::UserAccess))
         });
         rules.flat_map(|rule| &rule.users).map(String::as_str)
+    }
+
+    pub(super) fn rules(&self) -> &[Rule] {
+        &self.rules
     }
 
     /// Whether a rule names a user, or repositories below that name.
@@ -221,6 +242,24 @@ mod tests {
         check(&policy, Some("bob"), "team/a/b", &[Pull, Push]);
         check(&policy, Some("alice"), "team/a/b", &[Pull, Push, Delete]);
         check(&policy, Some("alice"), "other", &[]);
+    }
+
+    #[test]
+    fn volumes_and_public_buckets_must_be_named() {
+        use Action::{Pull, Push};
+        let wild =
+            Policy::new(vec![rule(&["anonymous"], &["**"], &[Pull]), rule(&["alice"], &["**"], &[Push])])
+                .unwrap();
+        check(&wild, None, "volumes/db", &[]);
+        check(&wild, Some("alice"), "volumes/db", &[]);
+        check(&wild, None, "s3/photos", &[]);
+        check(&wild, Some("alice"), "s3/photos", &[Push]);
+        let named = Policy::new(vec![rule(&["anonymous"], &["volumes/db", "s3/*"], &[Pull])]).unwrap();
+        for repository in ["volumes/db", "s3/photos"] {
+            check(&named, None, repository, &[Pull]);
+            check(&Policy::open(), None, repository, &Action::ALL);
+            check(&Policy::authenticated(), Some("alice"), repository, &Action::ALL);
+        }
     }
 
     #[test]

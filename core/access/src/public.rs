@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use crate::namespace::RuleKind;
 use crate::pattern::Pattern;
 use crate::policy::Action;
 
@@ -17,7 +18,8 @@ pub(crate) struct PublicRepositories {
 impl PublicRepositories {
     pub(crate) fn allows(&self, repository: &str, action: Action) -> bool {
         matches!(action, Action::Pull | Action::Catalog)
-            && (self.names.contains(repository) || self.patterns.iter().any(|one| one.matches(repository)))
+            && (self.names.contains(repository)
+                || self.patterns.iter().any(|one| one.applies_to(repository, RuleKind::PublicAccess)))
     }
 
     pub(crate) fn is_empty(&self) -> bool {

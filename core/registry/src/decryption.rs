@@ -24,7 +24,7 @@ use crate::settings::DecryptionRule;
 use crate::source::RequestContext;
 
 /// What the names of decrypted repositories begin with.
-pub const DECRYPTED_PREFIX: &str = "decrypted/";
+pub const DECRYPTED_PREFIX: &str = crate::access::Namespace::Decrypted.prefix();
 
 /// The size of the caches. An image takes some KiB; the others have an entry of some hundred bytes for each layer.
 const IMAGES_MAX: usize = 4_096;

@@ -9,7 +9,7 @@ use dockless_oci::{RepositoryName, Tag};
 use dockless_trust::encryption::DecryptionKeys;
 use dockless_trust::signatures::Trust;
 
-use crate::access::Pattern;
+use crate::access::{Namespace, Pattern, RuleKind};
 use crate::layers::IndexSettings;
 use crate::scans::Severity;
 
@@ -109,30 +109,26 @@ impl Settings {
     /// Whether a tag is immutable. The tags in which a bucket keeps its objects follow only rules that name buckets.
     pub fn is_immutable(&self, repository: &RepositoryName, tag: &Tag) -> bool {
         self.immutable_tags.iter().any(|rule| {
-            rule.repositories.matches(repository.as_str())
+            let name = repository.as_str();
+            rule.repositories.matches(name)
                 && rule.tags.matches(tag.as_str())
-                && (names_namespace(&rule.repositories) || !(is_bucket(repository) && is_object_tag(tag)))
+                && (!is_object_tag(tag) || rule.repositories.applies_to(name, RuleKind::Immutability))
         })
     }
 
     /// The retention rule of a repository. A mirror follows only rules that name its upstream registry, and the
     /// snapshots of a volume only rules that name `volumes/`.
     pub(crate) fn retention_of(&self, repository: &RepositoryName, is_mirrored: bool) -> Option<&Retention> {
-        let must_be_named = is_mirrored || repository.as_str().starts_with("volumes/");
         self.retention.iter().find(|Retention { repositories, .. }| {
-            repositories.matches(repository.as_str()) && (names_namespace(repositories) || !must_be_named)
+            repositories.applies_to(repository.as_str(), RuleKind::Retention)
+                && (repositories.names_namespace() || !is_mirrored)
         })
     }
 }
 
 /// Whether a repository holds a bucket of the object storage service.
 pub(crate) fn is_bucket(repository: &RepositoryName) -> bool {
-    repository.as_str().starts_with("s3/")
-}
-
-/// Whether a pattern spells out its first component, as `docker.io/**` does and `**` does not.
-fn names_namespace(pattern: &Pattern) -> bool {
-    pattern.literal_prefix().contains('/')
+    repository.as_str().starts_with(Namespace::Buckets.prefix())
 }
 
 /// A limit on the bytes of repositories.

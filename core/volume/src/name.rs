@@ -3,6 +3,7 @@
 use std::fmt;
 
 use dockless_oci::{Algorithm, Digest, RepositoryName};
+use dockless_registry::access::Namespace;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
@@ -43,10 +44,11 @@ impl VolumeName {
     /// If that is no repository name, it is `volumes/LETTERS/HASH`, with the letters and digits in lower case.
     #[must_use]
     pub fn repository(&self) -> RepositoryName {
-        RepositoryName::parse(&format!("volumes/{self}")).unwrap_or_else(|_| {
+        let prefix = Namespace::Volumes.prefix();
+        RepositoryName::parse(&format!("{prefix}{self}")).unwrap_or_else(|_| {
             let letters: String = self.0.chars().filter(char::is_ascii_alphanumeric).collect();
             let hash = Digest::of(Algorithm::Sha256, self.0.as_bytes());
-            let name = format!("volumes/{}/{}", letters.to_ascii_lowercase(), &hash.hex()[..16]);
+            let name = format!("{prefix}{}/{}", letters.to_ascii_lowercase(), &hash.hex()[..16]);
             RepositoryName::parse(&name).expect("letters and digits make a valid name")
         })
     }

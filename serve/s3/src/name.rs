@@ -4,7 +4,7 @@ use dockless_oci::{Digest, RepositoryName, Tag};
 use s3s::{S3Result, s3_error};
 
 /// What the names of the repositories of buckets begin with.
-pub(crate) const NAMESPACE: &str = "s3/";
+pub(crate) const NAMESPACE: &str = dockless_registry::access::Namespace::Buckets.prefix();
 
 /// The classes of tags. The ledger lists objects by class, name and version.
 pub(crate) const BUCKET: &str = "bucket";

@@ -8,6 +8,7 @@ use super::{Directory, namespace_of, require_owner};
 use crate::access::Access;
 use crate::caller::Caller;
 use crate::guard::Guard;
+use crate::namespace::RuleKind;
 use crate::policy::{ANONYMOUS, AUTHENTICATED, Action};
 
 /// The most readers that are listed.
@@ -69,7 +70,8 @@ impl Access {
 
 fn readers(guard: &Guard, directory: &Directory, repository: &str) -> Vec<Reader> {
     let (namespace, now_ms) = (namespace_of(repository), guard.accounts.now_ms());
-    let mut found = Vec::from_iter(directory.user(namespace).map(|_| (namespace.to_owned(), "owner")));
+    let owner = directory.user(namespace).filter(|_| directory.owns(namespace, namespace));
+    let mut found = Vec::from_iter(owner.map(|_| (namespace.to_owned(), "owner")));
     if let Some(organisation) = directory.organisations.get(namespace) {
         let is_enabled = |name: &str| directory.account(name).is_none_or(|user| !user.disabled);
         for (member, role) in organisation.members.iter().filter(|(member, _)| is_enabled(member)) {
@@ -80,7 +82,7 @@ fn readers(guard: &Guard, directory: &Directory, repository: &str) -> Vec<Reader
     }
     for (id, token) in directory.tokens.iter().filter(|(_, token)| token.record.robot) {
         let mut grants = token.record.grants.iter();
-        let pulls = grants.any(|grant| grant.repositories.matches(repository));
+        let pulls = grants.any(|grant| grant.repositories.applies_to(repository, RuleKind::UserAccess));
         if pulls && directory.token(id, now_ms).is_some() {
             found.push((token.record.user(), "robot"));
         }

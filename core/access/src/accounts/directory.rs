@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::record::{Grant, Organisation, Permission, Public, Role, Token, User, decode};
 use super::store::Rows;
+use crate::namespace::{Namespace, RuleKind};
 use crate::pattern::Pattern;
 use crate::policy::{AUTHENTICATED, Policy, Rule};
 use crate::public::PublicRepositories;
@@ -100,7 +101,10 @@ impl Directory {
     pub(crate) fn token(&self, id: &str, now_ms: u64) -> Option<Arc<ReadToken>> {
         let is_valid = |token: &&Token| {
             token.expires_ms.is_none_or(|end| now_ms < end)
-                && self.users.get(&token.owner).is_none_or(|owner| !owner.disabled)
+                && self.users.get(&token.owner).is_none_or(|owner| {
+                    // A user's robot has grants only in the user's namespace.
+                    !owner.disabled && (!token.robot || gets_namespace(&token.owner))
+                })
         };
         let reaches_root = self.lineage(id).take_while(is_valid).any(|token| token.parent.is_none());
         self.tokens.get(id).filter(|_| reaches_root).cloned()
@@ -127,8 +131,13 @@ impl Directory {
     /// Whether a user may manage what belongs to a name: is that user, or owns that organisation.
     pub(super) fn owns(&self, user: &str, name: &str) -> bool {
         let role = self.organisations.get(name).and_then(|organisation| organisation.members.get(user));
-        role == Some(&Role::Owner) || (user == name && self.users.contains_key(user))
+        role == Some(&Role::Owner) || (user == name && self.users.contains_key(user) && gets_namespace(user))
     }
+}
+
+/// Whether a user owns the repositories below their name. Earlier releases let users have reserved names.
+fn gets_namespace(user: &str) -> bool {
+    Namespace::named(user).is_none_or(|namespace| !namespace.must_be_named(RuleKind::UserAccess))
 }
 
 /// Grants as a policy for whoever has them.
@@ -160,7 +169,10 @@ fn rights(
 ) -> (Rights, Rights) {
     let mut rules: HashMap<&str, Vec<Rule>> = HashMap::new();
     for name in users.keys() {
-        rules.entry(name).or_default().push(rule(namespace(name), Permission::Delete));
+        rules
+            .entry(name)
+            .or_default()
+            .extend(gets_namespace(name).then(|| rule(namespace(name), Permission::Delete)));
     }
     for (name, organisation) in organisations {
         for (member, role) in &organisation.members {

@@ -5,6 +5,7 @@ use unicode_normalization::UnicodeNormalization as _;
 use unicode_normalization::char::is_combining_mark;
 
 use super::AccountError;
+use crate::namespace::Namespace;
 use crate::policy::ANONYMOUS;
 
 /// The longest name in characters. Enough room is left for the names of repositories, which begin with it.
@@ -12,9 +13,6 @@ pub(super) const CHARS_MAX: usize = 64;
 
 /// Names with a meaning of their own: in rules and logs, and in paths below `/v2/`.
 const RESERVED: [&str; 3] = [ANONYMOUS, "administrator", "token"];
-
-/// Namespaces that are no person's: Docker's official images, buckets, and the local images of engines.
-const SHARED: [&str; 3] = ["library", "s3", "localhost"];
 
 /// The endings of names that are hosts of registries rather than `first.last`.
 const HOST_ENDINGS: [&str; 9] =
@@ -37,22 +35,22 @@ pub(super) fn check(name: &str) -> Result<(), AccountError> {
     Ok(())
 }
 
-/// Checks the name of a new user, who gets all repositories below it. An organisation may have a shared namespace, which
+/// Checks the name of a new user, who gets all repositories below it. An organisation may have a reserved namespace, which
 /// is how an administrator delegates one.
 pub(super) fn check_user(name: &str, upstreams: &[String]) -> Result<(), AccountError> {
     check(name)?;
     // Hosts are written with `_` before their port.
     let host =
         name.rsplit_once('_').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(name, |(host, _)| host);
-    if SHARED.contains(&host)
-        || HOST_ENDINGS.iter().any(|ending| host.ends_with(ending))
-        || upstreams.iter().any(|upstream| upstream == name)
-    {
-        return Err(AccountError::Invalid(format!(
-            "the name {name} is reserved, because {name}/... names buckets or images of other registries: choose another"
-        )));
+    let is_registry = HOST_ENDINGS.iter().any(|ending| host.ends_with(ending))
+        || upstreams.iter().any(|upstream| upstream == name);
+    let contents = Namespace::named(host).map(Namespace::contents);
+    match contents.or(is_registry.then_some("the images of another registry")) {
+        None => Ok(()),
+        Some(contents) => Err(AccountError::Invalid(format!(
+            "the name {name} is reserved, because {name}/... holds {contents}: choose another"
+        ))),
     }
-    Ok(())
 }
 
 /// The valid name that is closest to what a person is called; empty if that has no Latin letter or digit.

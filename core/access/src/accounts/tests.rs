@@ -337,3 +337,52 @@ fn a_user_of_a_provider_gets_an_account_of_the_same_name() {
     assert_eq!(log_in(&fixture, "5", "Kim Lee").unwrap(), "kim-lee");
     assert!(log_in(&fixture, "6", "李明").unwrap().starts_with("user-"));
 }
+
+#[test]
+fn no_user_gets_a_reserved_name() {
+    let fixture = Fixture::new();
+    for name in ["volumes", "s3", "decrypted", "library", "localhost"] {
+        let added = fixture.run(|accounts, operator| accounts.add_user(operator, name, None, false));
+        assert!(added.unwrap_err().to_string().contains("is reserved"), "{name}");
+    }
+}
+
+#[test]
+fn a_stored_user_called_volumes_owns_no_volume_and_is_reported() {
+    let fixture = Fixture::with_rules(vec![Rule {
+        users: vec!["anonymous".to_owned()],
+        repositories: vec![pattern("**")],
+        actions: vec![Action::Pull],
+    }]);
+    let request = TokenRequest {
+        owner: "alice".to_owned(),
+        name: "ci".to_owned(),
+        robot: true,
+        grants: vec![grant("alice/**", Permission::Pull)],
+        ..TokenRequest::default()
+    };
+    let robot = fixture.run(|accounts, operator| accounts.add_token(operator, &request)).unwrap();
+    // The rows of alice and her robot, as an earlier release could have stored them under the other name.
+    let copy = |directory: &Directory| {
+        let (rows, token) = (&directory.rows.rows, format!("{TOKEN}{}", robot.id));
+        let user = (format!("{USER}volumes"), Some(rows["user/alice"].clone()));
+        Ok((vec![user, (token.clone(), Some(rows[&token].replace("alice", "volumes")))], ()))
+    };
+    fixture.run(|accounts, _| accounts.update(copy)).unwrap();
+
+    let user = fixture.user("volumes");
+    assert_eq!(rights(&user, "volumes/db"), []);
+    assert_eq!(fixture.login("volumes+ci", &robot.secret).unwrap_err(), Refusal::Invalid);
+    let all = pattern("volumes/**");
+    let published = fixture.run(|accounts, _| accounts.set_public(&user, &all, true));
+    assert!(matches!(published, Err(AccountError::Denied(_))), "{published:?}");
+
+    let warnings = |held: &[String]| fixture.simulation.block_on(fixture.access.namespace_warnings(held));
+    assert!(matches!(&warnings(&[])[..], [user] if user.contains("dockless user rm volumes")));
+    assert_eq!(
+        warnings(&["volumes/a".to_owned(), "volumes/b".to_owned()])[1..],
+        [
+            "`**` in access rule 1 does not apply to volumes and their snapshots; if it should, add `volumes/**`"
+        ]
+    );
+}

@@ -20,7 +20,7 @@ use http::{HeaderValue, Version, header};
 use super::{Answer, Handler, Incoming, head};
 
 /// What the repositories of object storage begin with. Agents cannot read them.
-pub const BUCKETS_PREFIX: &str = "s3/";
+pub const BUCKETS_PREFIX: &str = dockless_registry::access::Namespace::Buckets.prefix();
 
 /// The role of a node that is an agent.
 pub(super) struct AgentRole {
