@@ -236,7 +236,7 @@ pub(crate) fn any_with(tables: &dyn TableRead, table: Table, prefix: &[u8]) -> R
     Ok(!starting_with(tables, table, prefix, 1)?.is_empty())
 }
 
-/// Since when a tag has pointed to `digest`, in milliseconds since 1970. Unknown for tags that older releases set.
+/// When a tag was last set to `digest`, in milliseconds since 1970. Unknown for tags that older releases set.
 pub(crate) fn tagged_since(
     tables: &dyn TableRead,
     repository: &RepositoryName,

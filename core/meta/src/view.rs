@@ -214,7 +214,7 @@ impl View {
         })
     }
 
-    /// Since when a tag points to `digest`, in milliseconds since 1970; `None` where that is not known.
+    /// When a tag was last set to `digest`, in milliseconds since 1970; `None` where that is not known.
     ///
     /// # Errors
     /// See [`View`].

@@ -57,6 +57,9 @@ pub(crate) struct LocalStorage {
     pub(crate) statistics: Statistics,
     repository_locks: Vec<tokio::sync::Mutex<()>>,
     file_locks: Vec<RwLock<()>>,
+    /// Read while a tag is set to a stored manifest, written while retention removes tags. The ledger cannot tell a
+    /// repeated push from no change, so retention must not check a tag before such a push and remove it after.
+    pub(crate) expiry: RwLock<()>,
     missing: Mutex<HashSet<Digest>>,
     membership: OnceLock<Weak<dyn Membership>>,
     stop: ShutdownTrigger,
@@ -81,6 +84,7 @@ impl LocalStorage {
             statistics,
             file_locks: (0..FILE_LOCKS).map(|_| RwLock::default()).collect(),
             repository_locks: (0..REPOSITORY_LOCKS).map(|_| tokio::sync::Mutex::default()).collect(),
+            expiry: RwLock::default(),
             missing: Mutex::default(),
             membership: OnceLock::new(),
             stop,

@@ -137,6 +137,7 @@ impl Registry {
             self.note_use(repository, &request.reference, &digest).await;
         }
         let is_mutable_object = |tag| is_object_tag(tag) && !self.settings().is_immutable(repository, tag);
+        let not_expiring = if is_new { None } else { Some(self.local.expiry.read().await) };
         match pushed_ms {
             Some(pushed_ms) => Box::pin(self.commit_imported(put, pushed_ms)).await?,
             // Writes to a bucket must not queue up behind the lock for immutable tags.
@@ -145,6 +146,7 @@ impl Registry {
             }
             None => self.commit(put).await?,
         }
+        drop(not_expiring);
         self.quotas.added(repository, size);
         self.gc.wanted.used(repository, &used, &digest);
         for _ in &tags {
@@ -168,7 +170,15 @@ impl Registry {
         if put.tags.is_empty() || put.only_if.is_some() || changes_type {
             return self.commit(put).await;
         }
-        let create = PutManifest { only_if: Some(TagCondition::Absent), ..put.clone() };
+        // A repeated import is no new push.
+        let is_repeated =
+            self.local.view()?.tag(&put.repository, &put.tags[0])?.as_ref() == Some(&put.digest);
+        let condition = if is_repeated {
+            TagCondition::MatchOneOf(vec![put.digest.clone()])
+        } else {
+            TagCondition::Absent
+        };
+        let create = PutManifest { only_if: Some(condition), ..put.clone() };
         // In a swarm, 0 means that the time is unknown.
         let time_ms = pushed_ms.min(self.local.runtime.clock.unix_ms()).max(1);
         let created = {

@@ -97,6 +97,7 @@ impl Registry {
         let immutable = self.settings().is_immutable(repository, tag);
         let (tag, digest) = (tag.clone(), digest.clone());
         let command = Command::SetTag { repository: repository.clone(), tag, digest, immutable };
+        let not_expiring = self.local.expiry.read().await;
         if immutable {
             // The ledger checks the tag itself, but a concurrent delete of the manifest checks for immutable tags
             // before.
@@ -104,6 +105,7 @@ impl Registry {
         } else {
             self.local.submit(command).await??;
         }
+        drop(not_expiring);
         self.local.statistics.push(Content::Tag);
         self.mirror.names.replicated(repository).await
     }

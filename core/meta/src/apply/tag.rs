@@ -21,8 +21,8 @@ pub(super) fn current(
     Ok(value.map(|value| rows::decode_digest(&value)).transpose()?)
 }
 
-/// Sets a tag to a manifest; `since_ms` is when that was done, if known. Causes no event if it points there already.
-/// Its previous manifest may be unused since `now_ms`.
+/// Sets a tag to a manifest; `since_ms` is when that was done, if known. If it points there already, only its time
+/// moves forward, without an event. Its previous manifest may be unused since `now_ms`.
 pub(super) fn point(
     tables: &mut dyn TableWrite,
     counts: &mut Counts,
@@ -34,7 +34,14 @@ pub(super) fn point(
 ) -> Result<Option<Event>, TableError> {
     let previous = current(tables, repository, tag)?;
     match &previous {
-        Some(previous) if previous == digest => return Ok(None),
+        Some(previous) if previous == digest => {
+            let known_ms = rows::tagged_since(tables, repository, digest, tag)?;
+            if let Some(since_ms) = since_ms.filter(|_| since_ms > known_ms) {
+                let key = key::of_tagged(repository, digest, tag);
+                tables.put(Table::Tagged, &key, &rows::encode_integer(since_ms))?;
+            }
+            return Ok(None);
+        }
         Some(previous) => {
             tables.delete(Table::Tagged, &key::of_tagged(repository, previous, tag))?;
             object::unlist(tables, repository, tag, previous)?;

@@ -171,8 +171,10 @@ fn a_tag_contains_the_time_of_its_last_change() {
     let since = |bytes: &str| view(&tables).tagged_since(&name, &tag, &digest(bytes)).unwrap();
     let pushes = [sample::put("a", "one", &["v1"]), sample::put("a", "one", &["v1"])];
     run(&tables, &entries(pushes.into()));
-    assert_eq!(since("one"), Some(1_001), "the second push changed nothing");
-    let moved = Entry { index: 3, time_ms: 2_000, command: sample::put("a", "two", &["v1"]) };
+    assert_eq!(since("one"), Some(1_002), "a repeated push counts");
+    run(&tables, &[Entry { index: 3, time_ms: 500, command: sample::put("a", "one", &["v1"]) }]);
+    assert_eq!(since("one"), Some(1_002), "the time never goes back");
+    let moved = Entry { index: 4, time_ms: 2_000, command: sample::put("a", "two", &["v1"]) };
     run(&tables, &[moved]);
     assert_eq!((since("one"), since("two")), (None, Some(2_000)));
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dockless_meta::{Command, Member, NameChange, Stamp, TagCondition, View, is_object_tag};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use futures_util::future::join_all;
 
 use super::millis;
 use super::use_log::UseLog;
@@ -41,6 +41,8 @@ pub struct EvaluatedTag {
     pub kept: Option<&'static str>,
     /// The image that a signature tag belongs to.
     image: Option<Digest>,
+    /// The time of the push that was evaluated.
+    since_ms: Option<u64>,
     /// In a swarm, the time of the change that was evaluated.
     changed_ms: u64,
 }
@@ -229,22 +231,44 @@ impl Pruner {
     ) -> Result<Vec<Tag>, Error> {
         let is_mirrored = self.mirror.is_mirrored(repository);
         let member = self.local.view()?.member()?.filter(|_| !is_mirrored);
-        let removing = going.into_iter().map(|EvaluatedTag { tag, digest, changed_ms, .. }| async move {
-            let removed = if let Some(member) = member {
-                self.expire_in_swarm(member, repository, &tag, changed_ms).await
-            } else {
-                let only_if = Some(TagCondition::MatchOneOf(vec![digest]));
-                self.local.delete_tag(&self.mirror.names, repository, &tag, only_if, is_mirrored).await
-            };
-            match removed {
-                Ok(()) => Ok(Some(tag)),
-                // It was pushed again or removed meanwhile.
-                Err(Error::TagChanged | Error::ManifestUnknown) => Ok(None),
-                Err(error) => Err(error),
+        let mut removed = Vec::new();
+        for batch in going.chunks(AT_ONCE) {
+            // In a swarm the later change wins, and a mirror gets no pushes.
+            let _expiring =
+                if member.is_none() && !is_mirrored { Some(self.local.expiry.write().await) } else { None };
+            let removing = batch.iter().map(|expired| async move {
+                match member {
+                    Some(member) => {
+                        self.expire_in_swarm(member, repository, &expired.tag, expired.changed_ms).await
+                    }
+                    None => self.expire(repository, expired, is_mirrored).await,
+                }
+            });
+            for (expired, result) in batch.iter().zip(join_all(removing).await) {
+                match result {
+                    Ok(()) => removed.push(expired.tag.clone()),
+                    // It was pushed again or removed meanwhile.
+                    Err(Error::TagChanged | Error::ManifestUnknown) => {}
+                    Err(error) => return Err(error),
+                }
             }
-        });
-        let removed: Vec<_> = stream::iter(removing).buffered(AT_ONCE).try_collect().await?;
-        Ok(removed.into_iter().flatten().collect())
+        }
+        Ok(removed)
+    }
+
+    /// Deletes a tag unless it was pushed since it was evaluated.
+    async fn expire(
+        &self,
+        repository: &RepositoryName,
+        expired: &EvaluatedTag,
+        is_mirrored: bool,
+    ) -> Result<(), Error> {
+        let EvaluatedTag { tag, digest, since_ms, .. } = expired;
+        if self.local.view()?.tagged_since(repository, tag, digest)? != *since_ms {
+            return Err(Error::TagChanged);
+        }
+        let only_if = Some(TagCondition::MatchOneOf(vec![digest.clone()]));
+        self.local.delete_tag(&self.mirror.names, repository, tag, only_if, is_mirrored).await
     }
 
     /// Deletes a tag as it was at `changed_ms`. Unlike a user's deletion, this overrides no later push.
@@ -304,7 +328,7 @@ fn evaluate(
     };
     let reason = |one: &DatedTag| -> Result<Option<&'static str>, Error> {
         let DatedTag { tag, digest, since_ms, changed_ms, subject } = one;
-        // A member of a swarm that missed a deletion keeps the old time when the same image is pushed again.
+        // Earlier releases kept the old time when the same image was pushed again, but not the old stamp.
         Ok(Some(match (since_ms.map(|at_ms| at_ms.max(*changed_ms)), subject) {
             // Rules for images would delete the data of users.
             _ if is_object_tag(tag) => "an object of a bucket",
@@ -335,6 +359,7 @@ fn evaluate(
                 tag: one.tag,
                 digest: one.digest,
                 image: one.subject,
+                since_ms: one.since_ms,
                 changed_ms: one.changed_ms,
             })
         })

@@ -189,3 +189,19 @@ fn a_tag_pushed_again_on_another_member_is_recent() {
     machine.collect(Wait::Full);
     assert_eq!(machine.tags("a"), ["again", "new"]);
 }
+
+#[test]
+fn pushing_the_same_image_again_renews_its_tag() {
+    let keep = Keep { pushed_within: Some(2 * DAY), ..Keep::default() };
+    let machine = Machine::durable(Simulation::new(1), rule(keep));
+    for tag in ["forgotten", "nightly", "promoted"] {
+        machine.put("a", tag, &image_of(tag)).unwrap();
+    }
+    machine.simulation.run_for(DAY);
+    machine.put("a", "nightly", &image_of("nightly")).unwrap();
+    let promoted = Digest::sha256(&image_of("promoted"));
+    machine.run(machine.registry.set_tag(&name("a"), &tag("promoted"), &promoted)).unwrap();
+    machine.simulation.run_for(DAY + DAY / 2);
+    machine.collect(Wait::Full);
+    assert_eq!(machine.tags("a"), ["nightly", "promoted"]);
+}
