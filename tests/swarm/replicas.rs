@@ -278,3 +278,33 @@ async fn status_and_leave_warn_of_unshared_repositories() {
         assert!(output.contains("1 repositories are not replicated"), "{output}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_push_that_cannot_be_replicated_is_not_acknowledged() {
+    let home = tempfile::tempdir().unwrap();
+    let rules = home.path().join("dockless.toml");
+    let text = "[access]\naccounts = true\n[[access.rules]]\nusers = ['anonymous']\nrepositories = ['**']\nactions = ['push']";
+    dockless_runtime::disk::write_file_durable(
+        &dockless_runtime::disk::RealDisk,
+        &rules,
+        text.as_bytes(),
+        false,
+    )
+    .unwrap();
+    let share = ("DOCKLESS_SWARM_SHARE", "team/**");
+    let private = member(158, None, &[ACKNOWLEDGE, share], &["--config", rules.to_str().unwrap()]);
+    let environment = vec![(ACKNOWLEDGE.0.to_owned(), ACKNOWLEDGE.1.to_owned())];
+    let options = dockless_testkit::process::Options { environment, ..Default::default() };
+    let alone = dockless_testkit::Process::start(&options);
+    let manifest = index(Algorithm::Sha256, &[], &json!({}));
+    let push = async |client: dockless_testkit::Client, repository: &str| {
+        let put = client.put(&format!("/v2/{repository}/manifests/1"));
+        put.header("content-type", &manifest.media_type).body(manifest.bytes.clone()).send().await
+    };
+    for (client, cause) in [(private.client(), "swarm.private"), (alone.client(), "is in no swarm")] {
+        let refusal = push(client, "team/app").await.expect(503).json().to_string();
+        assert!(refusal.contains(cause), "{refusal}");
+    }
+    // The operator has excluded this repository from the swarm.
+    let _ = push(private.client(), "local/app").await.expect(201);
+}

@@ -34,6 +34,9 @@ const MISSING_MAX: usize = 10_000;
 
 /// A node's place in a cluster.
 pub trait Membership: Send + Sync {
+    /// Whether the node is in a cluster at all.
+    fn is_member(&self) -> bool;
+
     /// Whether all members are known to have this node's retention rules and immutable tags.
     fn shares_retention(&self) -> bool;
 

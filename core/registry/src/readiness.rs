@@ -80,6 +80,11 @@ impl Registry {
         self.local.set_membership(membership);
     }
 
+    /// Whether the node is in a cluster.
+    pub fn is_in_cluster(&self) -> bool {
+        self.local.membership().is_some_and(|membership| membership.is_member())
+    }
+
     /// When an open upload on this node last received bytes, in milliseconds since 1970; `None` without open uploads.
     pub async fn last_upload_ms(&self) -> Result<Option<u64>, Error> {
         let uploads = self.local.blobs.uploads().await?;

@@ -116,6 +116,10 @@ impl ImmutableTags {
 }
 
 impl Membership for Cluster {
+    fn is_member(&self) -> bool {
+        self.is_joined()
+    }
+
     fn shares_retention(&self) -> bool {
         let Some(member) = self.member() else { return true };
         let own = &member.profile.policy;

@@ -361,6 +361,13 @@ impl Running {
 
     /// Replicates a change that a client made here. Returns when `swarm.acknowledge` nodes have it.
     pub(crate) async fn acknowledge(self: &Arc<Self>, repository: &RepositoryName) -> Result<(), String> {
+        let required = self.sharing.settings.acknowledge;
+        if required > 1 && self.sharing.is_withheld_as_private(repository) {
+            return Err(format!(
+                "`swarm.acknowledge` requires {required} replicas, but {repository} needs a login and is not \
+                 replicated: set `swarm.private = \"members\"` on all members, or leave it out of `swarm.share`"
+            ));
+        }
         if !self.needs_copies(repository) {
             return Ok(());
         }

@@ -426,6 +426,10 @@ impl Names for Swarm {
                 acknowledged
             }
             None if self.is_reconnecting() && self.settings.acknowledge > 1 => Err(RECONNECTING.to_owned()),
+            None if self.settings.acknowledge > 1 && !self.is_in_cluster() => Err(format!(
+                "`swarm.acknowledge` requires {} replicas, but this node is in no swarm: join one, or remove the setting",
+                self.settings.acknowledge
+            )),
             None => Ok(()),
         }
     }

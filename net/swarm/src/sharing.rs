@@ -41,6 +41,12 @@ impl Sharing {
                 || self.access.may_pull(&Principal::Anonymous, repository.as_str()))
     }
 
+    /// Whether a repository stays on this node only because it needs a login, and not by `swarm.share`.
+    pub(crate) fn is_withheld_as_private(&self, repository: &RepositoryName) -> bool {
+        self.settings.share.iter().any(|pattern| pattern.matches(repository.as_str()))
+            && !self.is_shared(repository)
+    }
+
     /// Whether this node accepts a change of a tag. A node with access control only accepts changes of such nodes:
     /// otherwise, everybody could overwrite its protected tags through an open node.
     pub(crate) fn accepts(&self, change: &NameChange) -> bool {

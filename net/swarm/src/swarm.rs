@@ -409,6 +409,11 @@ impl Swarm {
         self.is_member.load(Ordering::SeqCst)
     }
 
+    /// Whether the node is in a cluster, whose own rules then decide when a push is acknowledged.
+    pub(crate) fn is_in_cluster(&self) -> bool {
+        self.registry.get().is_some_and(|(registry, _)| registry.is_in_cluster())
+    }
+
     /// The token for other nodes to join, with the addresses of this node.
     ///
     /// # Errors
