@@ -1,6 +1,7 @@
 //! The command line: the commands, what they share, and how they end.
 
 mod about;
+mod addresses;
 pub(crate) mod admin_client;
 mod backup;
 mod changes;
@@ -33,6 +34,7 @@ mod progress;
 mod prune;
 mod public;
 mod pulls;
+mod reach;
 mod reference;
 mod rm;
 mod scan;
@@ -57,7 +59,7 @@ use std::process::ExitCode;
 
 use admin_client::AdminClient;
 use admin_client::remote::Remote;
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use dockless_oci::target;
 use dockless_runtime::disk::RealDisk;
 
@@ -325,9 +327,25 @@ fn path_value(path: &std::path::Path) -> Result<toml::Value, Failure> {
 
 /// Runs the command that was given on the command line.
 pub(crate) fn run() -> ExitCode {
-    let Cli { remote, command } = Cli::parse();
-    let done = match command {
-        _ if remote.is_some() && !command.takes_host() => Err(only_here()),
+    let mut definition = command();
+    let matches = definition.get_matches_mut();
+    let Cli { remote, command } = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let done = if remote.is_some() && !command.takes_host() {
+        Err(only_here())
+    } else {
+        addresses::check(&definition, &matches).and_then(|()| dispatch(command))
+    };
+    match done {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => {
+            output::failure(&failure);
+            failure.code()
+        }
+    }
+}
+
+fn dispatch(command: Commands) -> Result<(), Failure> {
+    match command {
         Commands::Serve(serve) => serve.run(),
         Commands::Stop(stop) => block_on(stop.run()),
         Commands::CheckConfig(check) => check.run(),
@@ -381,13 +399,6 @@ pub(crate) fn run() -> ExitCode {
         Commands::Completion(completion) => completion.run(),
         Commands::Reference(reference) => reference.run(),
         Commands::Version(version) => version.run(),
-    };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            output::failure(&failure);
-            failure.code()
-        }
     }
 }
 

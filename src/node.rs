@@ -139,6 +139,7 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             data: data.clone(),
             listeners: listening.urls.clone(),
+            names: listening.declared_names(settings),
         },
         swarm: Some(joined),
         keys: Some(directory.keys()),

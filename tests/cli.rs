@@ -6,8 +6,10 @@ mod commands;
 mod engines;
 mod images;
 mod limits;
+mod protection;
 mod serve;
 mod signals;
+mod targets;
 mod trust;
 
 use std::path::Path;

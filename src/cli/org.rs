@@ -46,6 +46,7 @@ struct Plain {
 #[derive(Args)]
 struct Named {
     /// The organisation
+    #[arg(value_parser = super::addresses::path_segment)]
     name: String,
     #[command(flatten)]
     node: NodeArgs,
@@ -65,8 +66,10 @@ struct Add {
 #[derive(Args)]
 struct Member {
     /// The organisation
+    #[arg(value_parser = super::addresses::path_segment)]
     organisation: String,
     /// The user
+    #[arg(value_parser = super::addresses::path_segment)]
     user: String,
     /// The member may do everything in the organisation
     #[arg(long)]
@@ -81,8 +84,10 @@ struct Member {
 #[derive(Args)]
 struct Team {
     /// The organisation
+    #[arg(value_parser = super::addresses::path_segment)]
     organisation: String,
     /// The team
+    #[arg(value_parser = super::addresses::path_segment)]
     team: String,
     /// A member of the team; may be given several times
     #[arg(long, value_name = "USER")]

@@ -4,8 +4,8 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::NodeArgs;
 use super::target::Target;
+use super::{NodeArgs, reach};
 use crate::config::units::Period;
 use crate::failure::Failure;
 use crate::output;
@@ -28,6 +28,9 @@ pub(crate) struct Prune {
     /// Only show which tags would be removed
     #[arg(long)]
     dry_run: bool,
+    /// Do not ask before removing tags that only other members of a swarm have
+    #[arg(long, short)]
+    yes: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -45,6 +48,9 @@ impl Prune {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let repository = self.repository.whole()?;
         let mut client = self.node.connect().await?;
+        if !self.dry_run {
+            reach::announce(&mut client, repository, None, self.yes).await?;
+        }
         let body = json!({
             "repository": repository,
             "keep": self.keep.unwrap_or(0),

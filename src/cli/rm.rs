@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::admin_client::AdminClient;
 use super::target::Target;
-use super::{NodeArgs, missing};
+use super::{NodeArgs, missing, reach};
 use crate::failure::{Exit, Failure};
 use crate::output;
 
@@ -16,6 +16,9 @@ use crate::output;
 REPOSITORY:TAG removes the tag and keeps the manifest. REPOSITORY@DIGEST
 removes the manifest and every tag that points to it; with --blob it removes
 the blob from the repository. REPOSITORY alone removes the whole repository.
+
+In a swarm, a removal applies to all members. The command names the tags that
+it concerns first, and asks on a terminal if this node did not have them all.
 
 Removed content can no longer be pulled. Garbage collection deletes its files
 after a day (`gc.grace`), unless they are still referenced; `dockless gc --now`
@@ -30,6 +33,9 @@ pub(crate) struct Rm {
     /// Ignore targets that do not exist
     #[arg(long)]
     ignore_missing: bool,
+    /// Do not ask before removing tags that only other members of a swarm have
+    #[arg(long, short)]
+    yes: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -41,11 +47,7 @@ impl Rm {
         let mut client = self.node.connect().await?;
         let (mut removed, mut failures) = (Vec::new(), Vec::new());
         for (target, path) in self.targets.iter().zip(paths) {
-            let deleted = match &target.reference {
-                None => remove_all(&mut client, &path).await,
-                Some(_) => client.delete::<Value>(&path).await.map(drop),
-            };
-            match deleted {
+            match self.remove(&mut client, target, &path).await {
                 Ok(()) => {
                     removed.push(target.to_string());
                     if !self.node.json {
@@ -74,6 +76,20 @@ impl Rm {
             )?;
         }
         self.outcome(failures)
+    }
+
+    async fn remove(&self, client: &mut AdminClient, target: &Target, path: &str) -> Result<(), Failure> {
+        match &target.reference {
+            None => {
+                reach::announce(client, &target.repository, None, self.yes).await?;
+                return remove_all(client, path).await;
+            }
+            Some(Reference::Digest(digest)) if !self.blob => {
+                reach::announce(client, &target.repository, Some(digest), self.yes).await?;
+            }
+            Some(_) => {}
+        }
+        client.delete::<Value>(path).await.map(drop)
     }
 
     /// The result of the command: the error of a single target, or the number of errors if there are several targets.

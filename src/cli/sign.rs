@@ -27,7 +27,8 @@ signature of an index covers all its platforms.
   dockless sign you/app:1 --key release.key
   dockless sign --key release.key --print-certificate > release.crt   for notation")]
 pub(crate) struct Sign {
-    /// REPOSITORY:TAG or REPOSITORY@DIGEST. A HOST:PORT/ before it becomes part of the signed name
+    /// REPOSITORY:TAG or REPOSITORY@DIGEST. A HOST:PORT/ before it becomes part of the signed name; with a tag, it must
+    /// be an address of the node
     #[arg(required_unless_present = "print_certificate")]
     image: Option<String>,
     /// The private key, as openssl or `cosign generate-key-pair` writes it

@@ -51,6 +51,7 @@ struct Plain {
 #[derive(Args)]
 struct Named {
     /// The id, as `dockless token ls` shows it
+    #[arg(value_parser = super::addresses::path_segment)]
     id: String,
     #[command(flatten)]
     node: NodeArgs,

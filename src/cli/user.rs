@@ -60,6 +60,7 @@ struct Plain {
 #[derive(Args)]
 struct Named {
     /// The user
+    #[arg(value_parser = super::addresses::path_segment)]
     name: String,
     #[command(flatten)]
     node: NodeArgs,
@@ -85,6 +86,7 @@ struct Add {
 #[derive(Args)]
 struct Password {
     /// The user
+    #[arg(value_parser = super::addresses::path_segment)]
     name: String,
     /// Read the password from the first line of standard input
     #[arg(long)]
@@ -96,6 +98,7 @@ struct Password {
 #[derive(Args)]
 struct Set {
     /// The user
+    #[arg(value_parser = super::addresses::path_segment)]
     name: String,
     /// Whether the user may do everything
     #[arg(long, value_name = "true|false")]
@@ -110,6 +113,7 @@ struct Set {
 #[derive(Args)]
 struct Link {
     /// The user: an account, or a user of the password file
+    #[arg(value_parser = super::addresses::path_segment)]
     name: String,
     /// The user's id at the provider (the claim `sub`); the page of a refused login shows it
     #[arg(long)]

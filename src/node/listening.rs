@@ -1,5 +1,6 @@
 //! The first line of output: the addresses of a node, and warnings about what others can access.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use dockless_runtime::Runtime;
@@ -60,6 +61,18 @@ impl Listening {
             }
         }
         listening
+    }
+
+    /// The `HOST:PORT` of `tls.names` with the ports of the registry, and that of `http.public_url`.
+    pub(super) fn declared_names(&self, settings: &Settings) -> Vec<String> {
+        let ports = self.urls.iter().filter_map(|url| url.rsplit_once(':')?.1.parse::<u16>().ok());
+        let with_port = |port| settings.tls.names.iter().map(move |name| format!("{name}:{port}"));
+        let public = settings.http.public_url.as_deref().and_then(|url| {
+            let url: http::Uri = url.parse().ok()?;
+            let default_port = if url.scheme_str() == Some("http") { 80 } else { 443 };
+            Some(format!("{}:{}", url.host()?, url.port_u16().unwrap_or(default_port)))
+        });
+        ports.flat_map(with_port).chain(public).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Deletes the files of closed unix sockets.

@@ -294,17 +294,31 @@ async fn a_push_that_cannot_be_replicated_is_not_acknowledged() {
     let share = ("DOCKLESS_SWARM_SHARE", "team/**");
     let private = member(158, None, &[ACKNOWLEDGE, share], &["--config", rules.to_str().unwrap()]);
     let environment = vec![(ACKNOWLEDGE.0.to_owned(), ACKNOWLEDGE.1.to_owned())];
-    let options = dockless_testkit::process::Options { environment, ..Default::default() };
-    let alone = dockless_testkit::Process::start(&options);
+    let options = Options { environment, ..Default::default() };
+    let alone = Process::start(&options);
     let manifest = index(Algorithm::Sha256, &[], &json!({}));
-    let push = async |client: dockless_testkit::Client, repository: &str| {
-        let put = client.put(&format!("/v2/{repository}/manifests/1"));
-        put.header("content-type", &manifest.media_type).body(manifest.bytes.clone()).send().await
-    };
+    let push = async |client: Client, repository: &str| client.put_manifest(repository, "1", &manifest).await;
     for (client, cause) in [(private.client(), "swarm.private"), (alone.client(), "is in no swarm")] {
         let refusal = push(client, "team/app").await.expect(503).json().to_string();
         assert!(refusal.contains(cause), "{refusal}");
     }
     // The operator has excluded this repository from the swarm.
     let _ = push(private.client(), "local/app").await.expect(201);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_at_a_cache_names_the_tags_of_the_swarm() {
+    let storage = member(159, None, &[], &[]);
+    let cache = member(159, Some(storage.port), &[("DOCKLESS_SWARM_ROLE", "cache")], &[]);
+    cache.knows(1).await;
+    storage.knows(1).await;
+    let images = [1, 2, 3].map(|seed| ImageBuilder::new(seed).build());
+    for (tag, image) in ["a", "b", "c"].into_iter().zip(&images) {
+        storage.client().push_image("app", Some(tag), image).await;
+    }
+    pull(&cache.client(), "app", "a", &images[0]).await;
+    let removed = cache.run(&["rm", "app"]).expect(0);
+    removed.assert_stderr("applies to the whole swarm, where app has 3 tags");
+    removed.assert_stderr("it concerns a, b, c");
+    storage.lacks("/v2/app/manifests/c").await;
 }

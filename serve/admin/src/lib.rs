@@ -60,6 +60,8 @@ pub struct NodeFacts {
     pub data: PathBuf,
     /// The listeners, as the user would write them.
     pub listeners: Vec<String>,
+    /// Further `HOST:PORT` that the operator has declared to be this node's.
+    pub names: Vec<String>,
 }
 
 /// What the admin API reports on.

@@ -47,6 +47,7 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         "version": node.facts.version,
         "data": node.facts.data,
         "listeners": node.facts.listeners,
+        "names": node.facts.names,
         "uptime_ms": u64::try_from(node.uptime.as_millis()).unwrap_or(u64::MAX),
         "ready": reasons.is_empty(),
         "reasons": reasons,

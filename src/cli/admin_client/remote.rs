@@ -34,6 +34,13 @@ pub(crate) struct Remote {
     tls: bool,
 }
 
+impl Remote {
+    /// `HOST:PORT`.
+    pub(in crate::cli) fn address(&self) -> String {
+        self.host.to_string()
+    }
+}
+
 impl FromStr for Remote {
     type Err = String;
 
