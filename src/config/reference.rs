@@ -41,7 +41,7 @@ A node needs no configuration. Settings can come from three places; later ones o
 
 Unknown keys and unknown variables that begin with `DOCKLESS_` are errors, except variables that Kubernetes and `docker
 --link` set for other containers. Empty variables count as not set. They are errors where that would remove a restriction,
-as with `DOCKLESS_ACCESS_HTPASSWD`. Sizes are written as `512MiB` or as a number of bytes, times as `250ms`, `30s`, `15m`,
+as with `DOCKLESS_ACCESS_HTPASSWD`. Sizes are written as `512MiB`, `1.5Gi`, `2GB` or a number of bytes, times as `250ms`, `30s`, `15m`,
 `24h` or `7d`. To keep a secret out of the configuration, write it to a file and set the key that ends in `_file`.
 
 ```toml

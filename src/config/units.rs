@@ -4,11 +4,12 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use dockless_runtime::size::{self, InvalidSize};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{Error as _, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The size units, largest first, so that the first that divides a size is the one to print it in.
+/// The units in which sizes are printed, largest first.
 const SIZE_UNITS: [(&str, u64); 9] = [
     ("TiB", 1 << 40),
     ("TB", 1_000_000_000_000),
@@ -25,7 +26,7 @@ const SIZE_UNITS: [(&str, u64); 9] = [
 const PERIOD_UNITS: [(&str, u64); 5] =
     [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
-/// A number of bytes: a whole number, or a number with one of `B kB KiB MB MiB GB GiB TB TiB`.
+/// A number of bytes: see [`size::parse`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Size(pub(crate) u64);
 
@@ -37,13 +38,24 @@ pub(crate) struct Period(pub(crate) Duration);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PeriodOrNever(pub(crate) Option<Duration>);
 
-/// Splits `text` into its number and the factor of its unit; units match whatever their case.
-fn number_and_factor(text: &str, units: &[(&str, u64)]) -> Option<(u64, u64)> {
+/// The text is not a length of time.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum InvalidPeriod {
+    /// A [`Period`] was expected.
+    #[error("`{0}` is not a length of time; write for example `30s`, `15m` or `24h`")]
+    Period(String),
+    /// A [`PeriodOrNever`] was expected.
+    #[error("`{0}` is not a length of time; write for example `30s`, `15m` or `24h`, or `never`")]
+    PeriodOrNever(String),
+}
+
+/// Parses a length of time. Units match whatever their case.
+fn duration(text: &str) -> Option<Duration> {
     let text = text.trim();
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
-    let (_, factor) = units.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit.trim()))?;
-    Some((number.parse().ok()?, *factor))
+    let (_, factor) = PERIOD_UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit.trim()))?;
+    number.parse::<u64>().ok()?.checked_mul(*factor).map(Duration::from_millis)
 }
 
 /// Writes `amount` in the largest unit that divides it.
@@ -55,41 +67,30 @@ fn write_exact(f: &mut fmt::Formatter<'_>, amount: u64, units: &[(&str, u64)], z
 }
 
 impl FromStr for Size {
-    type Err = String;
+    type Err = InvalidSize;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        if let Ok(bytes) = text.trim().parse() {
-            return Ok(Self(bytes));
-        }
-        number_and_factor(text, &SIZE_UNITS)
-            .and_then(|(number, factor)| number.checked_mul(factor))
-            .map(Self)
-            .ok_or_else(|| format!("`{text}` is not a size; write for example `512MiB` or a number of bytes"))
+    fn from_str(text: &str) -> Result<Self, InvalidSize> {
+        size::parse(text).map(Self)
     }
 }
 
 impl FromStr for Period {
-    type Err = String;
+    type Err = InvalidPeriod;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        number_and_factor(text, &PERIOD_UNITS)
-            .and_then(|(number, factor)| number.checked_mul(factor))
-            .map(|ms| Self(Duration::from_millis(ms)))
-            .ok_or_else(|| {
-                format!("`{text}` is not a length of time; write for example `30s`, `15m` or `24h`")
-            })
+    fn from_str(text: &str) -> Result<Self, InvalidPeriod> {
+        duration(text).map(Self).ok_or_else(|| InvalidPeriod::Period(text.to_owned()))
     }
 }
 
 impl FromStr for PeriodOrNever {
-    type Err = String;
+    type Err = InvalidPeriod;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidPeriod> {
         if text.trim().eq_ignore_ascii_case("never") {
             return Ok(Self(None));
         }
-        let period: Period = text.parse().map_err(|error| format!("{error}, or `never`"))?;
-        Ok(Self(Some(period.0)))
+        let period = duration(text).ok_or_else(|| InvalidPeriod::PeriodOrNever(text.to_owned()))?;
+        Ok(Self(Some(period)))
     }
 }
 
@@ -121,7 +122,7 @@ struct UnitVisitor<T> {
     from_number: Option<fn(u64) -> T>,
 }
 
-impl<T: FromStr<Err = String>> Visitor<'_> for UnitVisitor<T> {
+impl<T: FromStr<Err: fmt::Display>> Visitor<'_> for UnitVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -222,11 +223,13 @@ mod tests {
             ("64 mib", 64 << 20),
             ("2kB", 2_000),
             ("1TiB", 1 << 40),
+            ("10Gi", 10 << 30),
+            ("1.5GiB", 3 << 29),
         ];
         for (text, bytes) in table {
             assert_eq!(text.parse::<Size>(), Ok(Size(bytes)), "{text}");
         }
-        for text in ["", "MiB", "-1", "1.5GiB", "1XB", "99999999999TiB"] {
+        for text in ["", "MiB", "-1", "1.5", "1XB", "99999999999TiB"] {
             assert!(text.parse::<Size>().is_err(), "{text}");
         }
     }

@@ -17,6 +17,7 @@ pub mod shutdown;
 #[cfg(any(test, feature = "simulation"))]
 pub mod simulation;
 mod single_flight;
+pub mod size;
 pub mod spawn;
 
 pub use backoff::Backoff;

@@ -73,24 +73,13 @@ impl CreateRequest {
     }
 }
 
-/// Reads a size as docker (`1g`), Kubernetes (`1Gi`) or this program (`1GiB`, `1GB`) write it.
+/// Parses the size of a volume.
 ///
 /// # Errors
 /// [`Error::Invalid`], also for a number without a unit that is too small to be meant as bytes.
 pub fn parse_size(text: &str) -> Result<u64, Error> {
-    let lower = text.trim().to_ascii_lowercase();
-    let (number, unit) =
-        lower.split_at(lower.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(lower.len()));
-    let factor = |(power, letter): (u32, &str)| match unit.trim().strip_prefix(letter)? {
-        "" | "i" | "ib" => Some(1024_u64.pow(power)),
-        "b" => Some(1000_u64.pow(power)),
-        _ => None,
-    };
-    let factor = (0..).zip(["", "k", "m", "g", "t"]).find_map(factor);
-    let bytes =
-        number.parse::<f64>().ok().zip(factor).map(|(number, factor)| (number * factor as f64) as u64);
-    match bytes {
-        Some(bytes) if bytes >= 1024 => Ok(bytes),
+    match dockless_runtime::size::parse(text) {
+        Ok(bytes) if bytes >= 1024 => Ok(bytes),
         _ => invalid(format!("{text:?} is not the size of a volume: write for example `512MiB` or `10GiB`")),
     }
 }
