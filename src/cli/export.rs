@@ -9,16 +9,16 @@ use clap::Args;
 use dockless_backup::images::{NamedImage, Output, Saved};
 use dockless_oci::descriptor::Descriptor;
 use dockless_oci::digest::Hasher;
+use dockless_oci::layout::blob_path;
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_registry::signature_subject;
+use dockless_registry::{Manifest, signature_subject};
 use dockless_runtime::disk::RealDisk;
 use http_body_util::BodyExt as _;
 use serde_json::json;
 
 use super::NodeArgs;
 use super::admin_client::AdminClient;
-use super::admin_client::registry::FoundManifest;
 use super::progress::Progress;
 use super::target::Target;
 use crate::failure::{Exit, Failure};
@@ -57,7 +57,7 @@ pub(crate) struct Export {
 #[derive(Default)]
 struct Plan {
     images: Vec<NamedImage>,
-    manifests: BTreeMap<Digest, FoundManifest>,
+    manifests: BTreeMap<Digest, Manifest>,
     /// The size of each blob, and a repository that contains it.
     blobs: BTreeMap<Digest, (u64, RepositoryName)>,
     /// Manifests in an index that the node does not have.
@@ -245,11 +245,10 @@ impl Plan {
     ) -> Result<u64, Failure> {
         let progress = Progress::of(self.blobs.values().map(|(size, _)| size).sum());
         let failed = failed(path);
-        let name = |digest: &Digest| format!("blobs/{}/{}", digest.algorithm().as_str(), digest.hex());
         let mut copied = 0;
         for (digest, (size, repository)) in &self.blobs {
             progress.begin(repository.to_string());
-            let Some(mut file) = output.begin(&name(digest), *size).map_err(&failed)? else {
+            let Some(mut file) = output.begin(&blob_path(digest), *size).map_err(&failed)? else {
                 progress.add(*size);
                 continue;
             };
@@ -275,10 +274,10 @@ impl Plan {
             copied += size;
         }
         for (digest, manifest) in &self.manifests {
-            output.put(&name(digest), &manifest.bytes).map_err(&failed)?;
+            output.put(&blob_path(digest), &manifest.bytes).map_err(&failed)?;
         }
         for image in &self.images {
-            output.layout().put(image);
+            output.add(image);
         }
         if output.is_archive() {
             let bytes = |digest: &Digest| self.manifests.get(digest).map(|manifest| &*manifest.bytes);

@@ -45,7 +45,9 @@ impl Index {
 }
 
 /// One invalid member must not hide the other entries.
-fn if_valid<'de, D: Deserializer<'de>, T: DeserializeOwned>(member: D) -> Result<Option<T>, D::Error> {
+pub(crate) fn if_valid<'de, D: Deserializer<'de>, T: DeserializeOwned>(
+    member: D,
+) -> Result<Option<T>, D::Error> {
     Ok(serde_json::from_str(Box::<RawValue>::deserialize(member)?.get()).ok())
 }
 

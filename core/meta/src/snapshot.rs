@@ -305,7 +305,7 @@ fn manifest_line(tables: &dyn TableRead, row: &Row) -> Result<Line, TableError> 
     let facts = facts.ok_or_else(|| TableError::Damaged("a manifest has no facts".to_owned()))?;
     let facts = read_facts(&mut FieldReader::new(&facts))?;
     let ManifestRow { size, media_type } = ManifestRow::decode(&row.value)?;
-    Ok(Line::Manifest(line::Manifest { repository, digest, media_type, size, facts: facts.into() }))
+    Ok(Line::Manifest(line::ManifestLine { repository, digest, media_type, size, facts: facts.into() }))
 }
 
 /// Writes a line for every row of a table.

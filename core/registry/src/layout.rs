@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use dockless_oci::layout::{Layout, blob_path};
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Descriptor, Digest, Reference};
-use serde_json::json;
 
 use crate::content::Manifest;
 use crate::error::Error;
@@ -43,20 +43,19 @@ impl Registry {
         manifest: Manifest,
     ) -> Result<BTreeMap<String, LayoutFile>, Error> {
         let Manifest { digest, media_type, bytes } = &manifest;
-        let descriptor = Descriptor::new(media_type.clone(), digest.clone(), bytes.len() as u64);
-        let index = json!({ "schemaVersion": 2, "manifests": [descriptor] }).to_string();
-        let version = Bytes::from_static(br#"{"imageLayoutVersion":"1.0.0"}"#);
-        let mut files = BTreeMap::from([
-            ("index.json".to_owned(), LayoutFile::Memory(index.into())),
-            ("oci-layout".to_owned(), LayoutFile::Memory(version)),
-        ]);
+        // The info hashes of published torrents depend on these bytes.
+        let mut layout = Layout::without_media_type();
+        layout.add(&Descriptor::new(media_type.clone(), digest.clone(), bytes.len() as u64));
+        let mut files = BTreeMap::from(
+            layout.files().map(|(name, text)| (name.to_owned(), LayoutFile::Memory(text.into()))),
+        );
         let mut waiting = vec![manifest];
         while let Some(manifest) = waiting.pop() {
             let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
                 .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
-            files.insert(path(&manifest.digest), LayoutFile::Memory(manifest.bytes));
+            files.insert(blob_path(&manifest.digest), LayoutFile::Memory(manifest.bytes));
             for used in parsed.facts.references {
-                if files.contains_key(&path(&used.digest)) || used.foreign {
+                if files.contains_key(&blob_path(&used.digest)) || used.foreign {
                     continue;
                 }
                 if files.len() >= FILES_MAX {
@@ -64,7 +63,7 @@ impl Registry {
                 }
                 match used.kind {
                     ReferenceKind::Blob => {
-                        files.insert(path(&used.digest), LayoutFile::Blob(used.digest, used.size));
+                        files.insert(blob_path(&used.digest), LayoutFile::Blob(used.digest, used.size));
                     }
                     ReferenceKind::Manifest => {
                         waiting.push(self.manifest(context, &Reference::Digest(used.digest)).await?);
@@ -74,8 +73,4 @@ impl Registry {
         }
         Ok(files)
     }
-}
-
-fn path(digest: &Digest) -> String {
-    format!("blobs/{}/{}", digest.algorithm(), digest.hex())
 }

@@ -21,7 +21,7 @@ pub use cipher::{LayerKey, Mac};
 use dockless_oci::Digest;
 pub use keyring::{DecryptionKeys, Recipients};
 pub use layer::{EncryptedLayer, Recipient, encrypted_type, is_encrypted};
-pub use manifest::{CONFIG_BYTES_MAX, Manifest, diff_ids, is_attestation};
+pub use manifest::{CONFIG_BYTES_MAX, ManifestEditor, diff_ids, is_attestation};
 pub use provider::{Operation, Provider, ProviderAddress, ProviderTransport, provider_address};
 
 /// The most recipients in one key packet. Each costs a reader an operation with each of its private keys.

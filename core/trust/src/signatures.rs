@@ -20,7 +20,7 @@ use std::fmt;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
-use dockless_oci::{Descriptor, Digest, Tag, media_type};
+use dockless_oci::{Descriptor, Digest, ImageManifest, Tag, media_type};
 use serde::{Deserialize, Serialize};
 
 pub use self::keyless::{Identity, TrustedRoot};
@@ -138,10 +138,6 @@ impl Layer {
 
 /// The signatures in a manifest, at most [`SIGNATURES_MAX`] and the newest first.
 pub fn layers(manifest: &[u8]) -> Vec<Layer> {
-    #[derive(Deserialize)]
-    struct Manifest {
-        layers: Vec<Descriptor>,
-    }
     let signature = |descriptor: Descriptor| {
         let format = match descriptor.media_type.as_str() {
             COSIGN_PAYLOAD => Format::CosignTag,
@@ -152,7 +148,7 @@ pub fn layers(manifest: &[u8]) -> Vec<Layer> {
         };
         Some(Layer { format, descriptor })
     };
-    let layers = serde_json::from_slice(manifest).map(|manifest: Manifest| manifest.layers);
+    let layers = serde_json::from_slice(manifest).map(|manifest: ImageManifest| manifest.layers);
     layers.unwrap_or_default().into_iter().rev().filter_map(signature).take(SIGNATURES_MAX).collect()
 }
 

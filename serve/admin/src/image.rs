@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dockless_oci::{Digest, Platform};
+use dockless_oci::{Descriptor, Digest, ImageManifest, Platform};
 use dockless_registry::{Registry, RequestContext};
 use serde::{Deserialize, Serialize};
 
@@ -46,18 +46,6 @@ pub struct Step {
 }
 
 #[derive(Deserialize)]
-struct Manifest {
-    config: Descriptor,
-    layers: Vec<Descriptor>,
-}
-
-#[derive(Deserialize)]
-struct Descriptor {
-    digest: Digest,
-    size: u64,
-}
-
-#[derive(Deserialize)]
 struct Written {
     #[serde(flatten)]
     platform: Option<Platform>,
@@ -97,13 +85,13 @@ pub(super) async fn configuration(
     context: &RequestContext,
     manifest: &[u8],
 ) -> Option<ImageConfiguration> {
-    let manifest: Manifest = serde_json::from_slice(manifest).ok()?;
+    let manifest: ImageManifest = serde_json::from_slice(manifest).ok()?;
     let written =
         registry.read_blob(context, &manifest.config.digest, CONFIGURATION_BYTES_MAX).await.ok()??;
     read(&manifest, &written)
 }
 
-fn read(manifest: &Manifest, written: &[u8]) -> Option<ImageConfiguration> {
+fn read(manifest: &ImageManifest, written: &[u8]) -> Option<ImageConfiguration> {
     let Written { platform, created, config, history, .. } = serde_json::from_slice(written).ok()?;
     let config = config.unwrap_or_default();
     Some(ImageConfiguration {
@@ -154,10 +142,10 @@ fn readable(command: &str) -> String {
 mod tests {
     use super::*;
 
-    fn manifest(layers: usize) -> Manifest {
-        let descriptor = |text: &str| Descriptor { digest: Digest::sha256(text.as_bytes()), size: 7 };
+    fn manifest(layers: usize) -> ImageManifest {
+        let descriptor = |text: &str| Descriptor::new("a/b", Digest::sha256(text.as_bytes()), 7);
         let layers = (0..layers).map(|number| descriptor(&number.to_string())).collect();
-        Manifest { config: descriptor("config"), layers }
+        ImageManifest::artifact("a/b", descriptor("config"), layers)
     }
 
     #[test]

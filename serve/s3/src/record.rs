@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use dockless_meta::{OBJECT_KEY, OBJECT_SUMMARY};
-use dockless_oci::Digest;
+use dockless_oci::{Descriptor, Digest, ImageManifest};
 use s3s::dto::{ChecksumType, ETag, Timestamp};
 use s3s::{S3Error, S3ErrorCode};
 use serde::{Deserialize, Serialize};
@@ -114,25 +114,6 @@ pub(crate) struct Piece {
     pub(crate) size: u64,
 }
 
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Manifest {
-    schema_version: u32,
-    media_type: String,
-    artifact_type: String,
-    config: Descriptor,
-    layers: Vec<Descriptor>,
-    annotations: BTreeMap<String, String>,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Descriptor {
-    media_type: String,
-    digest: String,
-    size: u64,
-}
-
 impl Record {
     /// The manifest.
     pub(crate) fn to_manifest(&self) -> Bytes {
@@ -142,19 +123,10 @@ impl Record {
             (OBJECT_SUMMARY.to_owned(), json(serde_json::to_string(&self.summary))),
             (HEAD.to_owned(), json(serde_json::to_string(&self.head))),
         ]);
-        let descriptor = |media_type: &str, digest: &Digest, size| Descriptor {
-            media_type: media_type.to_owned(),
-            digest: digest.as_str().to_owned(),
-            size,
-        };
-        let manifest = Manifest {
-            schema_version: 2,
-            media_type: MANIFEST.to_owned(),
-            artifact_type: ARTIFACT.to_owned(),
-            config: descriptor(EMPTY, &Digest::sha256(EMPTY_BYTES), EMPTY_BYTES.len() as u64),
-            layers: self.pieces.iter().map(|piece| descriptor(DATA, &piece.digest, piece.size)).collect(),
-            annotations,
-        };
+        let config = Descriptor::new(EMPTY, Digest::sha256(EMPTY_BYTES), EMPTY_BYTES.len() as u64);
+        let layers = self.pieces.iter().map(|piece| Descriptor::new(DATA, piece.digest.clone(), piece.size));
+        let mut manifest = ImageManifest::artifact(ARTIFACT, config, layers.collect());
+        manifest.annotations = Some(annotations);
         json(serde_json::to_string(&manifest)).into()
     }
 
@@ -164,18 +136,15 @@ impl Record {
             tracing::error!(what, "the manifest of an object cannot be read");
             S3Error::with_message(S3ErrorCode::InternalError, "the manifest of this object cannot be read")
         };
-        let manifest: Manifest =
+        let manifest: ImageManifest =
             serde_json::from_slice(manifest).map_err(|error| unreadable(error.to_string()))?;
-        let annotation = |name: &str| manifest.annotations.get(name).map(String::as_str).unwrap_or_default();
-        let piece = |layer: &Descriptor| {
-            let digest = Digest::parse(&layer.digest).map_err(|error| unreadable(error.to_string()))?;
-            Ok::<_, S3Error>(Piece { digest, size: layer.size })
-        };
+        let annotation = |name: &str| manifest.annotation(name).unwrap_or_default();
+        let piece = |layer: &Descriptor| Piece { digest: layer.digest.clone(), size: layer.size };
         Ok(Self {
             name: annotation(OBJECT_KEY).to_owned(),
             summary: Summary::parse(annotation(OBJECT_SUMMARY))?,
             head: serde_json::from_str(annotation(HEAD)).map_err(|error| unreadable(error.to_string()))?,
-            pieces: manifest.layers.iter().map(piece).collect::<Result<_, _>>()?,
+            pieces: manifest.layers.iter().map(piece).collect(),
         })
     }
 

@@ -8,6 +8,7 @@ use dockless_backup::images::FileSlice;
 use dockless_oci::descriptor::Descriptor;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Digest, Reference, RepositoryName, media_type};
+use dockless_registry::Manifest;
 use dockless_runtime::Disk as _;
 use dockless_runtime::disk::{RealDisk, link_file};
 use dockless_store::incoming_path;
@@ -31,13 +32,6 @@ const MANIFESTS: [&str; 5] = [
     media_type::DOCKER_LIST,
     "*/*",
 ];
-
-/// A manifest of the node.
-pub(crate) struct FoundManifest {
-    pub(crate) media_type: String,
-    pub(crate) digest: Digest,
-    pub(crate) bytes: Bytes,
-}
 
 /// The URL of an open upload.
 #[derive(Clone)]
@@ -74,7 +68,7 @@ impl AdminClient {
         &mut self,
         repository: &RepositoryName,
         reference: &str,
-    ) -> Result<Option<FoundManifest>, Failure> {
+    ) -> Result<Option<Manifest>, Failure> {
         let ask = request(Method::GET, &format!("/v2/{repository}/manifests/{reference}"));
         let (head, body) =
             match self.exchange(ask.header(header::ACCEPT, MANIFESTS.join(", ")).body(empty())).await {
@@ -85,7 +79,7 @@ impl AdminClient {
         let media_type = head.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let digest =
             head.headers.get("docker-content-digest").and_then(|value| value.to_str().ok()?.parse().ok());
-        Ok(Some(FoundManifest {
+        Ok(Some(Manifest {
             media_type: media_type.unwrap_or_default().to_owned(),
             digest: digest.unwrap_or_else(|| Digest::sha256(&bytes)),
             bytes,

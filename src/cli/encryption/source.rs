@@ -1,7 +1,7 @@
 //! Reads the manifests of an image or index from the node.
 
 use dockless_oci::{Descriptor, Digest};
-use dockless_trust::encryption::{CONFIG_BYTES_MAX, Manifest, diff_ids, is_attestation, is_encrypted};
+use dockless_trust::encryption::{CONFIG_BYTES_MAX, ManifestEditor, diff_ids, is_attestation, is_encrypted};
 
 use crate::cli::admin_client::AdminClient;
 use crate::cli::target::Target;
@@ -16,7 +16,7 @@ const DEPTH_MAX: usize = 4;
 /// A manifest with everything below it.
 pub(super) struct Source {
     pub(super) descriptor: Descriptor,
-    pub(super) manifest: Manifest,
+    pub(super) manifest: ManifestEditor,
     /// One for each entry of an index.
     pub(super) entries: Vec<Source>,
     /// Those of an image with encrypted layers.
@@ -66,7 +66,7 @@ impl Reader<'_> {
                     "`{name}` has more than {mebibytes} MiB of manifests, or {DEPTH_MAX} levels of indexes"
                 ))
             })?;
-        let manifest = Manifest::parse(&found.bytes, &found.media_type)?;
+        let manifest = ManifestEditor::parse(&found.bytes, &found.media_type)?;
         let descriptor = Descriptor::new(found.media_type, found.digest, found.bytes.len() as u64);
         let (mut entries, mut ids) = (Vec::new(), Vec::new());
         match &manifest.config {

@@ -6,12 +6,10 @@ use std::sync::Arc;
 use dockless_engines::{Load, LoadManifest};
 use dockless_meta::view::View;
 use dockless_meta::{Ledger, ManifestRecord};
-use dockless_oci::descriptor::Descriptor;
 use dockless_oci::manifest::ReferenceKind;
-use dockless_oci::{Digest, Index, Platform, RepositoryName, Tag, media_type};
+use dockless_oci::{Digest, ImageManifest, Index, Platform, RepositoryName, Tag, media_type};
 use dockless_registry::{Manifest, RequestContext};
 use dockless_store::BlobStore;
-use serde::Deserialize;
 
 /// Media types of configs that engines can run. Other artifacts, such as charts and signatures, are not loaded.
 const CONFIGS: [&str; 2] = [media_type::OCI_CONFIG, media_type::DOCKER_CONFIG];
@@ -20,13 +18,6 @@ const CONFIGS: [&str; 2] = [media_type::OCI_CONFIG, media_type::DOCKER_CONFIG];
 /// indexes have a few dozen manifests of a few KiB.
 const MANIFESTS_MAX: usize = 512;
 const MANIFESTS_BYTES_MAX: usize = 64 << 20;
-
-/// The fields of an image manifest that are used here.
-#[derive(Deserialize)]
-struct Image {
-    config: Descriptor,
-    layers: Vec<Descriptor>,
-}
 
 /// Why an image is not loaded.
 #[derive(Debug, thiserror::Error)]
@@ -114,7 +105,7 @@ fn children(entry: &LoadManifest) -> Vec<Digest> {
 }
 
 /// The image of a tag, or the one for this machine if the tag points to an index.
-fn image_in(target: &LoadManifest, listed: &[LoadManifest]) -> Result<Image, Failed> {
+fn image_in(target: &LoadManifest, listed: &[LoadManifest]) -> Result<ImageManifest, Failed> {
     let manifest = if media_type::is_index(&target.manifest.media_type) {
         let digest = ours(&target.manifest.bytes).ok_or(Failed::Other)?;
         let found = listed.iter().find(|entry| entry.manifest.digest == digest);

@@ -21,7 +21,7 @@ pub use bundle::{Bundle, Image};
 pub use distribution::find as find_distribution;
 pub use docker::Saved;
 pub use files::FileSlice;
-pub use layout::{Layout, NamedImage};
+pub use layout::NamedImage;
 pub use output::{NewFile, Output};
 
 impl Bundle {

@@ -52,7 +52,7 @@ pub enum Line {
     /// The bytes of a manifest.
     Content(Content),
     /// A manifest of a repository.
-    Manifest(Manifest),
+    Manifest(ManifestLine),
     /// A tag.
     Tag(Tagged),
     /// A blob of a repository.
@@ -98,7 +98,7 @@ pub struct Content {
 
 /// A manifest of a repository.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Manifest {
+pub struct ManifestLine {
     /// The repository.
     pub repository: RepositoryName,
     /// The manifest.

@@ -44,7 +44,7 @@ impl Decrypted<'_> {
                 "more than {INDEX_LEVELS_MAX} levels of indexes are not decrypted"
             )));
         }
-        let index = encryption::Manifest::parse(&encrypted.bytes, &encrypted.media_type)?;
+        let index = encryption::ManifestEditor::parse(&encrypted.bytes, &encrypted.media_type)?;
         let mut entries = Vec::new();
         for entry in &index.children {
             let decrypted = match self.encrypted(&entry.digest).await {
@@ -78,7 +78,7 @@ impl Decrypted<'_> {
     }
 
     async fn decrypt_image(&self, encrypted: &Manifest) -> Result<Image, Error> {
-        let image = encryption::Manifest::parse(&encrypted.bytes, &encrypted.media_type)?;
+        let image = encryption::ManifestEditor::parse(&encrypted.bytes, &encrypted.media_type)?;
         let Some(config) = &image.config else {
             return Ok(Image { manifest: encrypted.clone(), blobs: BTreeMap::new() });
         };
@@ -111,7 +111,7 @@ impl Decrypted<'_> {
 
 fn rewrite(
     encrypted: &Manifest,
-    parsed: &encryption::Manifest,
+    parsed: &encryption::ManifestEditor,
     children: &[Option<Descriptor>],
 ) -> Result<Manifest, Error> {
     let (Descriptor { media_type, digest, .. }, bytes) = parsed.with_children(children)?;

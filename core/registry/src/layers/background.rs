@@ -111,7 +111,7 @@ impl Registry {
         digest: &Digest,
     ) -> Option<Vec<Descriptor>> {
         let (manifest, _) = self.local.manifest(repository, &Reference::Digest(digest.clone())).await.ok()?;
-        let parsed = encryption::Manifest::parse(&manifest.bytes, &manifest.media_type).ok()?;
+        let parsed = encryption::ManifestEditor::parse(&manifest.bytes, &manifest.media_type).ok()?;
         let is_image = !media_type::is_index(&manifest.media_type)
             && parsed.config.as_ref().is_some_and(is_image_config);
         is_image.then_some(parsed.children)

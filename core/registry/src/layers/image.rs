@@ -106,8 +106,8 @@ impl Registry {
                 manifest.digest
             ))
         };
-        let parsed =
-            encryption::Manifest::parse(&manifest.bytes, &manifest.media_type).map_err(|_| no_image())?;
+        let parsed = encryption::ManifestEditor::parse(&manifest.bytes, &manifest.media_type)
+            .map_err(|_| no_image())?;
         let config = parsed.config.filter(is_image_config).ok_or_else(no_image)?;
         let config = self.read_blob(context, &config.digest, CONFIG_BYTES_MAX).await?.unwrap_or_default();
         let (layers, diff_ids) = (parsed.children, encryption::diff_ids(&config));

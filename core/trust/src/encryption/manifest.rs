@@ -13,9 +13,9 @@ pub const CONFIG_BYTES_MAX: usize = 4 << 20;
 /// The most layers of an image or entries of an index. Engines run images of up to 500 layers.
 const CHILDREN_MAX: usize = 512;
 
-/// An image manifest or an index.
+/// Edits the text of an image manifest or index, and keeps the members that it does not know.
 #[derive(Clone, Debug)]
-pub struct Manifest {
+pub struct ManifestEditor {
     text: String,
     media_type: String,
     /// The configuration; `None` for an index.
@@ -31,7 +31,7 @@ struct Members {
     manifests: Option<Vec<Descriptor>>,
 }
 
-impl Manifest {
+impl ManifestEditor {
     /// Reads a manifest of this media type.
     pub fn parse(bytes: &[u8], media_type: &str) -> Result<Self, EncryptionError> {
         let invalid = |why: String| EncryptionError::Invalid(format!("the manifest {why}"));

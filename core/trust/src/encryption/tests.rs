@@ -270,11 +270,11 @@ fn decrypting_a_manifest_restores_its_bytes_and_embedded_content_is_dropped() {
     let annotated = Descriptor { annotations: Some([("z".into(), "<1>".into())].into()), ..plain() };
     let mut original = json!({ "schemaVersion": 2, "config": plain(), "layers": [plain(), annotated] });
     let round_trip = |text: &str| {
-        let manifest = Manifest::parse(text.as_bytes(), media_type::OCI_MANIFEST).unwrap();
+        let manifest = ManifestEditor::parse(text.as_bytes(), media_type::OCI_MANIFEST).unwrap();
         let layers: Vec<_> = manifest.children.iter().map(|layer| encrypt(layer, &recipients).0).collect();
         let children: Vec<_> = layers.iter().map(|layer| Some(layer.descriptor().clone())).collect();
         let encrypted = manifest.with_children(&children).unwrap().1;
-        let manifest = Manifest::parse(&encrypted, media_type::OCI_MANIFEST).unwrap();
+        let manifest = ManifestEditor::parse(&encrypted, media_type::OCI_MANIFEST).unwrap();
         assert!(manifest.children.iter().eq(children.iter().flatten()));
         let children: Vec<_> =
             layers.iter().map(|layer| Some(layer.decrypted(Digest::sha256(PLAIN)))).collect();

@@ -38,7 +38,7 @@ fn keyless(issuer: &str, subject: &str) -> Trust {
 }
 
 fn layer(media_type: &str) -> Layer {
-    let manifest = json!({"layers": [Descriptor::new(media_type, image().digest, 0)]});
+    let manifest = json!({"config": image(), "layers": [Descriptor::new(media_type, image().digest, 0)]});
     layers(manifest.to_string().as_bytes()).remove(0)
 }
 

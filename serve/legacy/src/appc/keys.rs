@@ -6,14 +6,13 @@ use bytes::Bytes;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::reply;
-use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag, media_type};
+use dockless_oci::{Descriptor, Digest, ImageManifest, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::access::Action;
 use dockless_registry::{Error, PutRequest, RequestContext};
 use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
 use dockless_runtime::{Lru, Runtime};
 use dockless_trust::openpgp::{Keyring, SigningKey};
 use http::StatusCode;
-use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::OnceCell;
 
@@ -174,15 +173,11 @@ pub(super) async fn replace(call: &mut Call<'_>, namespace: Option<&RepositoryNa
     Ok(reply::json(StatusCode::OK, answer.to_string().into_bytes()))
 }
 
-#[derive(Deserialize)]
-struct Artifact {
-    layers: Vec<Descriptor>,
-}
-
 async fn read(call: &Call<'_>, namespace: Option<&RepositoryName>) -> Result<String, ApiError> {
     let context = RequestContext::by_owner(&keyring_repository(namespace)?);
     let manifest = call.registry.unverified().manifest(&context, &latest()).await?;
-    let artifact: Artifact = serde_json::from_slice(&manifest.bytes).map_err(|_| Error::ManifestUnknown)?;
+    let artifact: ImageManifest =
+        serde_json::from_slice(&manifest.bytes).map_err(|_| Error::ManifestUnknown)?;
     let mut text = String::new();
     for layer in artifact.layers.iter().filter(|layer| layer.media_type == KEYS) {
         let bytes = call.registry.read_blob(&context, &layer.digest, KEYRING_BYTES_MAX).await?;

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
-use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag, media_type};
+use dockless_oci::{Descriptor, Digest, ImageManifest, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::{Error, PutRequest, RequestContext, TagCondition};
-use serde::{Deserialize, Serialize};
 
 use super::{Kind, malformed};
 use crate::formats::files::{Item, Meta};
@@ -33,16 +32,6 @@ const LIST_BYTES_MAX: usize = 4 << 20;
 /// How often a change is tried while others change the same repository.
 const TRIES_MAX: usize = 10;
 
-#[derive(Deserialize, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Manifest {
-    schema_version: u32,
-    media_type: String,
-    artifact_type: String,
-    config: Descriptor,
-    layers: Vec<Descriptor>,
-}
-
 /// The files of a repository.
 #[derive(Default)]
 pub(super) struct Files {
@@ -67,8 +56,8 @@ pub(super) async fn read(call: &Call<'_>, context: &RequestContext, kind: Kind) 
         Err(error) => return Err(error.into()),
     };
     let foreign = || malformed(format!("the tag {} in this repository is not a list of files", kind.tag()));
-    let read: Manifest = serde_json::from_slice(&manifest.bytes).map_err(|_| foreign())?;
-    if read.artifact_type != FILES || read.layers.len() < 2 {
+    let read: ImageManifest = serde_json::from_slice(&manifest.bytes).map_err(|_| foreign())?;
+    if read.artifact_type.as_deref() != Some(FILES) || read.layers.len() < 2 {
         return Err(foreign());
     }
     let list = call.registry.read_blob(context, &read.layers[0].digest, LIST_BYTES_MAX).await?;
@@ -121,13 +110,10 @@ pub(super) async fn change(
         let sizes = (list.len() as u64, signature.len() as u64);
         let list = Descriptor::new(LIST, store(call, repository, list).await?, sizes.0);
         let signature = Descriptor::new(SIGNATURE, store(call, repository, signature).await?, sizes.1);
-        let manifest = Manifest {
-            schema_version: 2,
-            media_type: media_type::OCI_MANIFEST.to_owned(),
-            artifact_type: FILES.to_owned(),
-            config: Descriptor::new(media_type::OCI_EMPTY, store(call, repository, b"{}".to_vec()).await?, 2),
-            layers: [list, signature].into_iter().chain(layers).collect(),
-        };
+        let config =
+            Descriptor::new(media_type::OCI_EMPTY, store(call, repository, b"{}".to_vec()).await?, 2);
+        let manifest =
+            ImageManifest::artifact(FILES, config, [list, signature].into_iter().chain(layers).collect());
         let bytes = serde_json::to_vec(&manifest).map_err(|error| ApiError::internal(&error.to_string()))?;
         let condition = digest.map_or(TagCondition::Absent, |digest| TagCondition::MatchOneOf(vec![digest]));
         let request = PutRequest {

@@ -1,7 +1,7 @@
 //! An image as its manifest and configuration describe it, and the choice of a platform in an index.
 
 use bytes::Bytes;
-use dockless_oci::{Descriptor, Digest, Index, media_type};
+use dockless_oci::{Descriptor, Digest, ImageManifest, Index, media_type};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -19,15 +19,9 @@ pub struct Image {
 #[error("not a container image: {0}")]
 pub struct NotAnImage(pub String);
 
-#[derive(Deserialize)]
-struct Manifest {
-    config: Descriptor,
-    layers: Vec<Descriptor>,
-}
-
 /// The digest and size of the configuration that a manifest names.
 pub fn configuration_of(manifest: &[u8]) -> Result<Descriptor, NotAnImage> {
-    let manifest: Manifest =
+    let manifest: ImageManifest =
         serde_json::from_slice(manifest).map_err(|error| NotAnImage(error.to_string()))?;
     Ok(manifest.config)
 }
@@ -42,7 +36,7 @@ impl Image {
     /// Reads an image from its manifest and configuration.
     pub fn read(manifest: &[u8], configuration: &Bytes) -> Result<Self, NotAnImage> {
         let unreadable = |error: serde_json::Error| NotAnImage(error.to_string());
-        let manifest: Manifest = serde_json::from_slice(manifest).map_err(unreadable)?;
+        let manifest: ImageManifest = serde_json::from_slice(manifest).map_err(unreadable)?;
         let configuration: Map<String, Value> = serde_json::from_slice(configuration).map_err(unreadable)?;
         let contents = configuration.get("rootfs").and_then(|rootfs| rootfs.get("diff_ids"));
         let contents = contents.ok_or_else(|| NotAnImage("its configuration lists no layers".to_owned()))?;

@@ -5,8 +5,9 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dockless_oci::layout::{CONTAINERD_NAME, Layout, blob_path};
 use dockless_oci::manifest::{ReferenceFact, ReferenceKind};
-use dockless_oci::{Digest, media_type};
+use dockless_oci::{Descriptor, Digest};
 use dockless_store::{Blob, BlobStore};
 use dockless_tar::{BLOCK_BYTES, END_BYTES};
 use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
@@ -17,8 +18,6 @@ use serde_json::json;
 use super::super::socket::OutgoingBody;
 use super::{Load, open};
 
-/// The annotation with an image's name in the index of an archive.
-const NAME_KEY: &str = "io.containerd.image.name";
 /// The longest name in a header with a terminating NUL, in bytes.
 const NAME_BYTES_MAX: usize = 99;
 
@@ -55,25 +54,23 @@ pub(crate) fn saved(name: &str, load: &Load) -> OutgoingBody {
 /// An OCI layout (image-spec 1.1) with all manifests unchanged, so that their digests are preserved. Contains only
 /// content with SHA-256 digests.
 pub(crate) fn layout(name: &str, load: &Load) -> OutgoingBody {
-    let file_name = |digest: &Digest| format!("blobs/sha256/{}", digest.hex());
-    let (mut files, mut written) = (Vec::new(), HashSet::new());
-    files.push(File::text("oci-layout", json!({"imageLayoutVersion": "1.0.0"}).to_string()));
+    let target = &load.target.manifest;
+    let mut image = Descriptor::new(&target.media_type, target.digest.clone(), target.bytes.len() as u64);
+    image.annotations = Some([(CONTAINERD_NAME.to_owned(), name.to_owned())].into());
+    let mut layout = Layout::default();
+    layout.add(&image);
+    let [marker, index] = layout.files().map(|(name, text)| File::text(name, text));
+    let (mut files, mut written) = (vec![marker], HashSet::new());
     for part in load.parts() {
         if written.insert(&part.digest) {
-            files.push(File { name: file_name(&part.digest), content: FileContent::Part(part.clone()) });
+            files.push(File { name: blob_path(&part.digest), content: FileContent::Part(part.clone()) });
         }
     }
     for entry in load.manifests() {
-        let name = file_name(&entry.manifest.digest);
+        let name = blob_path(&entry.manifest.digest);
         files.push(File { name, content: FileContent::Bytes(entry.manifest.bytes.clone()) });
     }
-    let target = &load.target.manifest;
-    let entry = json!({
-        "mediaType": target.media_type, "digest": target.digest, "size": target.bytes.len(),
-        "annotations": {NAME_KEY: name},
-    });
-    let index = json!({"schemaVersion": 2, "mediaType": media_type::OCI_INDEX, "manifests": [entry]});
-    files.push(File::text("index.json", index.to_string()));
+    files.push(index);
     body(files, load.blobs.clone())
 }
 

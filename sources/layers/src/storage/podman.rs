@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use dockless_oci::Digest;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
+use dockless_oci::{Digest, ImageManifest};
 use dockless_runtime::{Disk, Stat};
 use serde::Deserialize;
 use tokio::sync::Mutex as Turn;
@@ -62,17 +62,6 @@ struct Layer {
     parent: String,
     #[serde(default, rename = "diff-digest")]
     diff_id: String,
-}
-
-/// The used fields of a manifest.
-#[derive(Deserialize)]
-struct Manifest {
-    config: Descriptor,
-}
-
-#[derive(Deserialize)]
-struct Descriptor {
-    digest: Digest,
 }
 
 struct Table {
@@ -126,7 +115,7 @@ impl PodmanStorage {
             let manifest = image.join("manifest");
             match manifest.read(MANIFEST_BYTES_MAX) {
                 Ok(bytes) => {
-                    let manifest: Manifest = serde_json::from_slice(&bytes)
+                    let manifest: ImageManifest = serde_json::from_slice(&bytes)
                         .map_err(|error| LayerError::Damaged(format!("{manifest}: {error}")))?;
                     config(manifest.config.digest)
                 }

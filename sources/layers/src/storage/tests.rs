@@ -238,7 +238,10 @@ async fn a_partial_podman_image_is_found_by_its_config_digest() {
     let image = format!("overlay-images/{}", id.hex());
     engine.write(&format!("{image}/manifest"), "{}");
     assert!(matches!(storage.config(&id).await, Err(LayerError::Damaged(_))));
-    engine.write(&format!("{image}/manifest"), json!({"config": {"digest": config.as_str()}}).to_string());
+    engine.write(
+        &format!("{image}/manifest"),
+        json!({"config": {"digest": config.as_str(), "size": 2}}).to_string(),
+    );
     assert_eq!(storage.config(&id).await, Ok(None));
     let file = format!("{image}/={}", BASE64.encode(config.as_str()));
     engine.write(&file, CONFIG);

@@ -18,12 +18,12 @@ const EXPORT_BYTES_MAX: usize = 1 << 30;
 /// What `distribd export` prints.
 #[derive(Deserialize)]
 struct Export {
-    manifests: BTreeMap<Digest, Manifest>,
+    manifests: BTreeMap<Digest, ExportedManifest>,
     tags: BTreeMap<String, BTreeMap<String, Digest>>,
 }
 
 #[derive(Deserialize)]
-struct Manifest {
+struct ExportedManifest {
     repositories: Vec<String>,
     /// The last push, as in RFC 3339. Tags have no time of their own.
     updated: Option<String>,
@@ -68,7 +68,7 @@ pub(super) fn read(disk: &Arc<dyn Disk>, path: &Path, names: Option<&Path>) -> R
             add(&mut bundle, (repository, tag), manifest, pushed_ms);
         }
     }
-    for (manifest, Manifest { repositories, .. }) in &export.manifests {
+    for (manifest, ExportedManifest { repositories, .. }) in &export.manifests {
         for repository in repositories.iter().filter(|repository| !tagged.contains(&(*repository, manifest)))
         {
             add(&mut bundle, (repository, manifest.as_str()), manifest, None);

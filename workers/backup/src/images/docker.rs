@@ -5,15 +5,15 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use dockless_oci::descriptor::Descriptor;
 use dockless_oci::generated::{Part, image_manifest};
+use dockless_oci::layout::blob_path;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
-use dockless_oci::{Digest, Index, Platform, Reference, media_type};
+use dockless_oci::{Digest, ImageManifest, Index, Platform, Reference, media_type};
 use serde::{Deserialize, Serialize};
 
 use super::bundle::{Bundle, Image};
 use super::files::{FileSlice, Files};
-use super::layout::{INDEX_BYTES_MAX, familiar, locate};
+use super::layout::{INDEX_BYTES_MAX, familiar};
 use crate::error::Error;
 
 /// An image in `manifest.json`.
@@ -38,14 +38,6 @@ struct RootFs {
     diff_ids: Vec<Digest>,
 }
 
-/// The parts of a manifest that are used here.
-#[derive(Deserialize)]
-struct Parts {
-    config: Option<Descriptor>,
-    #[serde(default)]
-    layers: Vec<Descriptor>,
-}
-
 impl Saved {
     /// The entry for `manifest.json`. For an index, describes the image for this machine. `None` if engines cannot run
     /// it.
@@ -56,13 +48,12 @@ impl Saved {
     ) -> Option<Self> {
         let index: Index = serde_json::from_slice(manifest).ok()?;
         let image = index.find("linux", Platform::own_architecture()).map_or(Some(manifest), find)?;
-        let parts: Parts = serde_json::from_slice(image).ok()?;
-        let config = parts.config?;
+        let ImageManifest { config, layers, .. } = serde_json::from_slice(image).ok()?;
         [media_type::OCI_CONFIG, media_type::DOCKER_CONFIG].contains(&config.media_type.as_str()).then(|| {
             Self {
-                config: locate(&config.digest),
+                config: blob_path(&config.digest),
                 repo_tags: Some(vec![name.to_owned()]),
-                layers: parts.layers.iter().map(|layer| locate(&layer.digest)).collect(),
+                layers: layers.iter().map(|layer| blob_path(&layer.digest)).collect(),
             }
         })
     }
@@ -72,7 +63,7 @@ impl Saved {
 pub(super) fn read(files: Files, path: &Path) -> Result<Bundle, Error> {
     let broken =
         |why: String| Error::failed(format!("cannot read the images in `{}`: {why}", path.display()));
-    let mut bundle = Bundle::new(files, "archive of docker", locate);
+    let mut bundle = Bundle::new(files, "archive of docker", blob_path);
     let list = whole(&bundle, "manifest.json", INDEX_BYTES_MAX).map_err(broken)?;
     let list: Vec<Saved> =
         serde_json::from_slice(&list).map_err(|error| broken(format!("`manifest.json`: {error}")))?;

@@ -1,41 +1,23 @@
-//! OCI image layouts: `index.json` lists the images, and `blobs/` contains all content by digest.
+//! The names of images in OCI image layouts.
 
 use std::path::Path;
 use std::str::FromStr as _;
 
+use dockless_oci::Reference;
 use dockless_oci::descriptor::Descriptor;
+use dockless_oci::layout::{CONTAINERD_NAME, INDEX_FILE, Layout, REF_NAME, blob_path};
 use dockless_oci::target::Target;
-use dockless_oci::{Digest, Reference, media_type};
 use dockless_registry::signature_subject;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::bundle::{Bundle, Image};
 use super::files::Files;
 use crate::error::Error;
 
-/// The file that marks a directory as a layout, with its version.
-pub(super) const MARK: (&str, &str) = ("oci-layout", "{\"imageLayoutVersion\":\"1.0.0\"}");
-
 /// The maximum size of `index.json`. Enough for a hundred thousand images.
 pub(super) const INDEX_BYTES_MAX: usize = 64 << 20;
 
-/// The annotation with the name of an image. Depending on the program, it contains only the tag or the full name.
-const REF_NAME: &str = "org.opencontainers.image.ref.name";
-/// The annotation with the full name in files of containerd and docker.
-const CONTAINERD_NAME: &str = "io.containerd.image.name";
 /// The annotation with the time at which a tag was pushed, in milliseconds since 1970.
 const PUSHED_MS: &str = "dev.dockless.pushed-ms";
-
-/// `index.json`.
-#[derive(Debug, Deserialize, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Layout {
-    schema_version: u32,
-    media_type: Option<String>,
-    #[serde(default)]
-    manifests: Vec<Value>,
-}
 
 /// An image in a layout.
 #[derive(Clone, Debug)]
@@ -53,48 +35,34 @@ impl NamedImage {
     pub fn is_for_engines(&self) -> bool {
         matches!(&self.target.reference, Some(Reference::Tag(tag)) if signature_subject(tag).is_none())
     }
-}
 
-impl Default for Layout {
-    fn default() -> Self {
-        Self { schema_version: 2, media_type: Some(media_type::OCI_INDEX.to_owned()), manifests: Vec::new() }
-    }
-}
-
-impl Layout {
-    /// Adds an image. If another image has the same name, that one loses it.
-    pub fn put(&mut self, named: &NamedImage) {
-        let name = named.target.to_string();
-        self.manifests.retain(|known| known["annotations"][REF_NAME] != *name);
-        let mut manifest = named.manifest.clone();
+    /// Its entry in `index.json`.
+    pub(super) fn entry(&self) -> Descriptor {
+        let (name, mut manifest) = (self.target.to_string(), self.manifest.clone());
         let annotations = manifest.annotations.get_or_insert_default();
-        if named.is_for_engines() {
-            let library = if named.target.repository.as_str().contains('/') { "" } else { "library/" };
+        if self.is_for_engines() {
+            let library = if self.target.repository.as_str().contains('/') { "" } else { "library/" };
             annotations.insert(CONTAINERD_NAME.to_owned(), format!("docker.io/{library}{name}"));
         }
-        if let Some(pushed_ms) = named.pushed_ms {
+        if let Some(pushed_ms) = self.pushed_ms {
             annotations.insert(PUSHED_MS.to_owned(), pushed_ms.to_string());
         }
         annotations.insert(REF_NAME.to_owned(), name);
-        self.manifests.push(serde_json::to_value(manifest).unwrap_or_default());
+        manifest
     }
-}
-
-pub(super) fn locate(digest: &Digest) -> String {
-    format!("blobs/{}/{}", digest.algorithm().as_str(), digest.hex())
 }
 
 /// Reads the images of a layout.
 pub(super) fn read(files: Files, path: &Path) -> Result<Bundle, Error> {
     let broken =
         |why: String| Error::failed(format!("cannot read `index.json` of `{}`: {why}", path.display()));
-    let mut bundle = Bundle::new(files, "OCI layout", locate);
-    let index = bundle.file("index.json").map_err(|error| broken(error.to_string()))?;
+    let mut bundle = Bundle::new(files, "OCI layout", blob_path);
+    let index = bundle.file(INDEX_FILE).map_err(|error| broken(error.to_string()))?;
     let index = index.ok_or_else(|| broken("it does not exist".to_owned()))?;
     let index = index.whole(INDEX_BYTES_MAX).map_err(|error| broken(error.to_string()))?;
     let layout: Layout = serde_json::from_slice(&index).map_err(|error| broken(error.to_string()))?;
-    for (number, manifest) in (1..).zip(layout.manifests) {
-        let manifest: Descriptor = match serde_json::from_value(manifest) {
+    for (number, manifest) in (1..).zip(layout.into_images()) {
+        let manifest = match manifest {
             Ok(manifest) => manifest,
             Err(error) => {
                 bundle.unreadable.push((format!("entry {number} of `index.json`"), error.to_string()));
@@ -131,6 +99,8 @@ pub(super) fn familiar(name: &str) -> Option<Target> {
 
 #[cfg(test)]
 mod tests {
+    use dockless_oci::{Digest, media_type};
+
     use super::*;
 
     fn read_name(ref_name: Option<&str>, whole: Option<&str>) -> String {
@@ -161,9 +131,9 @@ mod tests {
             manifest: Descriptor::new(media_type::OCI_MANIFEST, Digest::sha256(content), 1),
             pushed_ms: None,
         };
-        layout.put(&named(b"old"));
-        layout.put(&named(b"new"));
-        assert_eq!(layout.manifests.len(), 1);
-        assert_eq!(layout.manifests[0]["digest"], Digest::sha256(b"new").as_str());
+        layout.add(&named(b"old").entry());
+        layout.add(&named(b"new").entry());
+        let digests = Vec::from_iter(layout.into_images().map(|image| image.unwrap().digest));
+        assert_eq!(digests, [Digest::sha256(b"new")]);
     }
 }

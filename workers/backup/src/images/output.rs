@@ -4,10 +4,11 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use dockless_oci::layout::{INDEX_FILE, Layout};
 use dockless_runtime::Disk;
 use dockless_runtime::disk::{DiskFile, OpenMode, read_file, write_all_at, write_file_durable};
 
-use super::layout::{INDEX_BYTES_MAX, Layout, MARK};
+use super::layout::{INDEX_BYTES_MAX, NamedImage};
 use crate::error::Error;
 
 /// The suffix of unfinished files.
@@ -65,7 +66,7 @@ impl Output {
     }
 
     fn read_layout(&mut self) -> io::Result<()> {
-        match read_file(&*self.disk, &self.path.join("index.json"), INDEX_BYTES_MAX) {
+        match read_file(&*self.disk, &self.path.join(INDEX_FILE), INDEX_BYTES_MAX) {
             Ok(bytes) => self.layout = serde_json::from_slice(&bytes)?,
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 if !self.disk.list(&self.path)?.is_empty()
@@ -85,9 +86,9 @@ impl Output {
         self.archive.is_some()
     }
 
-    /// The images in the layout.
-    pub fn layout(&mut self) -> &mut Layout {
-        &mut self.layout
+    /// Adds an image to the index. If another image has the same name, that one loses it.
+    pub fn add(&mut self, image: &NamedImage) {
+        self.layout.add(&image.entry());
     }
 
     /// Starts a file; `None` if it already exists.
@@ -137,15 +138,12 @@ impl Output {
 
     /// Writes the index and makes everything durable.
     pub fn finish(mut self) -> io::Result<()> {
-        let index = serde_json::to_vec(&self.layout)?;
-        self.put(MARK.0, MARK.1.as_bytes())?;
+        let [(marker_name, marker), (index_name, index)] = self.layout.files();
+        self.put(marker_name, marker.as_bytes())?;
         match &self.archive {
-            None => {
-                let path = self.path.join("index.json");
-                write_file_durable(&*self.disk, &path, &index, false)
-            }
+            None => write_file_durable(&*self.disk, &self.path.join(index_name), index.as_bytes(), false),
             Some(_) => {
-                self.put("index.json", &index)?;
+                self.put(index_name, index.as_bytes())?;
                 let Some((file, length)) = &self.archive else { return Ok(()) };
                 file.set_len(length + 2 * BLOCK_BYTES)?;
                 file.sync_data()?;

@@ -1,0 +1,94 @@
+//! OCI image layouts (image-spec, image-layout.md): `index.json` lists the images, and `blobs/` has all content by digest.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::descriptor::Descriptor;
+use crate::digest::Digest;
+use crate::media_type::OCI_INDEX;
+
+/// The file that lists the images.
+pub const INDEX_FILE: &str = "index.json";
+
+/// The annotation with the name of an image. Depending on the program, it contains only the tag or the full name.
+pub const REF_NAME: &str = "org.opencontainers.image.ref.name";
+
+/// The annotation with the full name in layouts of containerd and docker.
+pub const CONTAINERD_NAME: &str = "io.containerd.image.name";
+
+/// The path of a blob or manifest in a layout.
+#[must_use]
+pub fn blob_path(digest: &Digest) -> String {
+    format!("blobs/{}/{}", digest.algorithm(), digest.hex())
+}
+
+/// The images of a layout: its `index.json`.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Layout {
+    schema_version: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    media_type: Option<String>,
+    /// Untyped, so that entries of other programs are written back whole.
+    #[serde(default)]
+    manifests: Vec<Value>,
+}
+
+impl Default for Layout {
+    fn default() -> Self {
+        Self { media_type: Some(OCI_INDEX.to_owned()), ..Self::without_media_type() }
+    }
+}
+
+impl Layout {
+    /// An empty layout whose index lacks the optional `mediaType`.
+    #[must_use]
+    pub fn without_media_type() -> Self {
+        Self { schema_version: 2, media_type: None, manifests: Vec::new() }
+    }
+
+    /// Adds an image. It replaces one with the same [`REF_NAME`].
+    pub fn add(&mut self, manifest: &Descriptor) {
+        if let Some(name) = manifest.annotations.as_ref().and_then(|annotations| annotations.get(REF_NAME)) {
+            self.manifests.retain(|known| known["annotations"][REF_NAME] != **name);
+        }
+        self.manifests.push(serde_json::to_value(manifest).expect("strings and integers always serialise"));
+    }
+
+    /// The images. An invalid entry does not hide the others.
+    pub fn into_images(self) -> impl Iterator<Item = Result<Descriptor, serde_json::Error>> {
+        self.manifests.into_iter().map(serde_json::from_value)
+    }
+
+    /// The files beside `blobs/` with their content, the index last. Members are sorted by name, so that the same
+    /// images always give the same bytes.
+    #[must_use]
+    pub fn files(&self) -> [(&'static str, String); 2] {
+        let index = serde_json::to_value(self).expect("strings and JSON values always serialise");
+        [("oci-layout", r#"{"imageLayoutVersion":"1.0.0"}"#.to_owned()), (INDEX_FILE, index.to_string())]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bytes_of_an_index_are_stable() {
+        let (mut layout, digest) = (Layout::without_media_type(), Digest::sha256(b""));
+        layout.add(&Descriptor::new("a/b", digest.clone(), 1));
+        let expected = format!(
+            r#"{{"manifests":[{{"digest":"{digest}","mediaType":"a/b","size":1}}],"schemaVersion":2}}"#
+        );
+        assert_eq!(layout.files()[1], ("index.json", expected));
+    }
+
+    #[test]
+    fn entries_of_other_programs_are_kept_whole() {
+        let mut layout: Layout =
+            serde_json::from_str(r#"{"schemaVersion":2,"manifests":[{"x":1}]}"#).unwrap();
+        layout.add(&Descriptor::new("a/b", Digest::sha256(b""), 1));
+        assert!(layout.files()[1].1.starts_with(r#"{"manifests":[{"x":1},{"#));
+        assert_eq!(Vec::from_iter(layout.into_images().map(|image| image.is_ok())), [false, true]);
+    }
+}
