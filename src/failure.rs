@@ -53,6 +53,21 @@ impl Failure {
     }
 }
 
+/// A value on the command line does not have the form of its argument.
+#[derive(Debug, thiserror::Error)]
+#[error("`{text}` is not {expected}")]
+pub(crate) struct InvalidArgument {
+    text: String,
+    expected: &'static str,
+}
+
+impl InvalidArgument {
+    /// `expected` describes the form, with an example.
+    pub(crate) fn new(text: &str, expected: &'static str) -> Self {
+        Self { text: text.to_owned(), expected }
+    }
+}
+
 impl From<ConfigError> for Failure {
     fn from(error: ConfigError) -> Self {
         Self { exit: Exit::Usage, message: error.to_string(), hint: error.hint() }

@@ -58,14 +58,16 @@ impl AdminClient {
         let stream = UnixStream::connect(&socket).await;
         let stream = stream.map_err(|error| not_connected(&*runtime.disk, data, &socket, &error))?;
         let headers = HeaderMap::from_iter([(header::HOST, HeaderValue::from_static("localhost"))]);
-        Self::over(runtime, stream, (socket.display().to_string(), "/admin/v1", headers)).await
+        Self::over(runtime, stream, socket.display().to_string(), "/admin/v1", headers).await
     }
 
     /// Starts HTTP on a connection.
     async fn over(
         runtime: Runtime,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        (place, api, headers): (String, &'static str, HeaderMap),
+        place: String,
+        api: &'static str,
+        headers: HeaderMap,
     ) -> Result<Self, Failure> {
         let broken = |error: hyper::Error| unreachable(&place, &error.to_string());
         let sender = dockless_http::handshake(&runtime, stream).await.map_err(broken)?;
@@ -185,15 +187,16 @@ impl AdminClient {
             .body(Full::new(body).map_err(|never| match never {}).boxed_unsync())
             .map_err(|error| Failure::failed(error.to_string()))?;
         request.headers_mut().extend(self.headers.clone());
-        let sent = self.sender.send_request(request);
-        let whole = async { read(sent.await.map_err(|error| error.to_string())?).await };
-        let answer = dockless_runtime::timeout(&*self.runtime.clock, ANSWER_TIME_MAX, whole).await;
-        match answer {
-            Ok(answer) => answer.map_err(|error| unreachable(&self.place, &error)),
-            Err(_) => {
-                Err(unreachable(&self.place, &format!("no answer within {} s", ANSWER_TIME_MAX.as_secs())))
-            }
-        }
+        let clock = self.runtime.clock.clone();
+        let whole = async {
+            let sent = self.sender.send_request(request).await;
+            let (head, body) =
+                sent.map_err(|error| unreachable(&self.place, &error.to_string()))?.into_parts();
+            Ok((head.status, self.whole(body, ANSWER_BYTES_MAX).await?))
+        };
+        dockless_runtime::timeout(&*clock, ANSWER_TIME_MAX, whole).await.unwrap_or_else(|_| {
+            Err(unreachable(&self.place, &format!("no answer within {} s", ANSWER_TIME_MAX.as_secs())))
+        })
     }
 }
 
@@ -203,13 +206,6 @@ pub(crate) fn escaped(text: &str) -> String {
         if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("%{byte:02X}") }
     };
     text.bytes().map(byte).collect()
-}
-
-/// Reads a complete response.
-async fn read(response: Response<Incoming>) -> Result<(StatusCode, Bytes), String> {
-    let status = response.status();
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-    Ok((status, body.map_err(|error| error.to_string())?.to_bytes()))
 }
 
 /// The error for a failed connection, with a hint.

@@ -207,7 +207,7 @@ impl Fsck {
                 if let Some(state) = state {
                     if self.repair && state == State::Damaged {
                         rename_durable(&**disk, &path, &quarantine_path(store, digest)).map_err(|error| {
-                            Failure::failed(format!("cannot put `{}` aside: {error}", path.display()))
+                            Failure::failed(format!("cannot quarantine `{}`: {error}", path.display()))
                         })?;
                     }
                     let repositories =
@@ -232,7 +232,7 @@ impl Fsck {
                 let path = blob_path(store, &digest);
                 // Not removed: a ledger that was lost or rolled back does not know the files that it needs.
                 rename_durable(&**disk, &path, &quarantine_path(store, &digest)).map_err(|error| {
-                    Failure::failed(format!("cannot put `{}` aside: {error}", path.display()))
+                    Failure::failed(format!("cannot quarantine `{}`: {error}", path.display()))
                 })?;
             }
             report.findings.push(Finding { state: unknown, digest, repositories: Vec::new() });

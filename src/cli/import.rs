@@ -126,7 +126,7 @@ impl Import {
         // Files can only be shared with a node on this machine.
         let data = self.node.remote.is_none().then(|| self.node.data()).transpose()?;
         let mut client = self.node.connect().await?;
-        let from = (&bundle, data.as_deref().filter(|_| !self.copy));
+        let from = Origin { bundle: &bundle, data: data.as_deref().filter(|_| !self.copy) };
         let mut imported = Vec::new();
         let progress =
             Arc::new(Progress::of(images.iter().map(|planned| size(&bundle, planned.image)).sum()));
@@ -288,27 +288,41 @@ impl Parts {
     }
 }
 
+/// Where the blobs of an import come from.
+#[derive(Clone, Copy)]
+struct Origin<'a> {
+    bundle: &'a Bundle,
+    /// The data directory of the node, if files may be hard-linked into it instead of copied.
+    data: Option<&'a Path>,
+}
+
 impl Done {
     /// Imports an image. Its name is set last.
     async fn add_image(
         &mut self,
         client: &mut AdminClient,
-        from: (&Bundle, Option<&Path>),
+        from: Origin<'_>,
         planned: &Planned<'_>,
         progress: &Arc<Progress>,
     ) -> Result<(), Failure> {
         let (Planned { repository, reference, image }, mut parts) = (planned, Parts::default());
-        if let Err(Defect::Absent(why) | Defect::Damaged(why)) = parts.add(from.0, &image.manifest) {
+        if let Err(Defect::Absent(why) | Defect::Damaged(why)) = parts.add(from.bundle, &image.manifest) {
             return Err(Failure::failed(why));
         }
         for step in &parts.steps {
             self.add_blobs(client, from, repository, step, progress).await?;
-            let content = (step.parsed.media_type.as_str(), step.bytes.clone());
+            let (media_type, bytes) = (&step.parsed.media_type, step.bytes.clone());
             if step.digest == image.manifest {
-                client.put_manifest(repository, reference, content, image.pushed_ms).await?;
+                client.put_manifest(repository, reference, media_type, bytes, image.pushed_ms).await?;
             } else {
                 client
-                    .put_manifest(repository, &Reference::Digest(step.digest.clone()), content, None)
+                    .put_manifest(
+                        repository,
+                        &Reference::Digest(step.digest.clone()),
+                        media_type,
+                        bytes,
+                        None,
+                    )
                     .await?;
             }
         }
@@ -321,12 +335,11 @@ impl Done {
         Ok(())
     }
 
-    /// Adds the blobs of a manifest to a repository. If the data directory of the node is given, files are shared if
-    /// possible.
+    /// Adds the blobs of a manifest to a repository.
     async fn add_blobs(
         &mut self,
         client: &mut AdminClient,
-        (bundle, data): (&Bundle, Option<&Path>),
+        Origin { bundle, data }: Origin<'_>,
         repository: &RepositoryName,
         step: &Step,
         progress: &Arc<Progress>,

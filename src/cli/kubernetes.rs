@@ -83,26 +83,30 @@ impl Wait {
         let until = runtime.clock.monotonic() + WAIT_MAX;
         while let Err(why) = Box::pin(self.check(runtime, &api)).await {
             if runtime.clock.monotonic() > until {
-                return if self.optional { output::line(&why) } else { Err(Failure::failed(why)) };
+                return if self.optional { output::line(&why.message) } else { Err(why) };
             }
             runtime.clock.sleep(CHECK_EVERY).await;
         }
         output::line("ready")
     }
 
-    async fn check(&self, runtime: &Runtime, api: &Api) -> Result<(), String> {
+    async fn check(&self, runtime: &Runtime, api: &Api) -> Result<(), Failure> {
         for workload in &self.workloads {
-            if !is_ready(&api.workload(workload).await?) {
-                return Err(format!("not all pods of {workload} are ready"));
+            if !is_ready(&api.workload(workload).await.map_err(|error| Failure::failed(error.to_string()))?) {
+                return Err(Failure::failed(format!("not all pods of {workload} are ready")));
             }
         }
         let Some(url) = &self.url else { return Ok(()) };
         // Nothing secret is sent, and the certificate need not have the name of the Service.
-        let tls = Arc::new(dockless_http::trusting_any().map_err(|error| error.to_string())?);
+        let tls = dockless_http::trusting_any();
+        let tls =
+            Arc::new(tls.map_err(|error| Failure::failed(format!("cannot set up TLS for {url}: {error}")))?);
         match kubernetes::get(runtime, url, tls, None).await {
             Ok((StatusCode::OK, _)) => Ok(()),
-            Ok((status, body)) => Err(format!("{url} answers {status}: {}", String::from_utf8_lossy(&body))),
-            Err(error) => Err(format!("{url}: {error}")),
+            Ok((status, body)) => {
+                Err(Failure::failed(format!("{url} answers {status}: {}", String::from_utf8_lossy(&body))))
+            }
+            Err(error) => Err(Failure::failed(format!("the request to {url} failed: {error}"))),
         }
     }
 }

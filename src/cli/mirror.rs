@@ -13,7 +13,7 @@ use clap::{Args, Subcommand};
 
 use super::client_files::edit::{self, Edits};
 use super::client_files::record::Record;
-use super::client_files::setup::SetupArgs;
+use super::client_files::setup::{SetupArgs, Subject};
 use super::client_files::{Machine, PlannedFile};
 use crate::failure::Failure;
 use crate::output;
@@ -77,8 +77,9 @@ impl Mirror {
 
 impl Setup {
     fn run(&self, machine: &Machine<'_>, out: &mut dyn Write) -> Result<(), Failure> {
-        let names = ("mirror", self.client.name(), self.client.next_step());
-        self.files.run(machine, names, |record| self.plan(machine, record), out)
+        let subject =
+            Subject { command: "mirror", client: self.client.name(), next_step: self.client.next_step() };
+        self.files.run(machine, subject, |record| self.plan(machine, record), out)
     }
 
     /// The files with which the client pulls through the node. Does not write them.
@@ -106,7 +107,7 @@ impl Setup {
                     edits.set(&path, text.map_err(|why| edit::unsupported(&path, &why))?);
                 }
                 Client::Containerd => {
-                    containerd::add(&mut edits, (&self.node, fallback.as_ref()), registry, record)?
+                    containerd::add(&mut edits, &self.node, fallback.as_ref(), registry, record)?
                 }
                 Client::Podman => podman::add(&mut edits, &self.node, registry, record)?,
                 Client::Buildkit => buildkit::add(&mut edits, &self.node, registry)?,

@@ -88,7 +88,8 @@ where
 {
     telemetry::start(log, None);
     let threads = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let threads = threads.map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
+    let threads =
+        threads.map_err(|error| Failure::failed(format!("cannot start the worker threads: {error}")))?;
     let ended = threads.block_on(async {
         let (stop, stopping) = shutdown();
         let mut signals = Signals::catch()?;
@@ -99,7 +100,7 @@ where
         }
         tokio::select! {
             ended = &mut program => ended,
-            () = signals.stop() => Err(Failure::failed("stopped at once, as a second signal asked for")),
+            () = signals.stop() => Err(Failure::failed("a second signal forced the stop; running transfers were aborted")),
         }
     });
     threads.shutdown_background();
@@ -111,7 +112,8 @@ async fn accept(
     runtime: &Runtime,
     node: &Node,
     addresses: &[FaceAddress],
-    (mtu, neighbours_register): (usize, bool),
+    mtu: usize,
+    neighbours_register: bool,
 ) -> Result<(), Failure> {
     for address in addresses {
         let faces = listen(runtime, address, mtu).await.map_err(|error| {

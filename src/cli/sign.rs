@@ -92,7 +92,7 @@ impl Sign {
             }
         }
         for (format, artifact) in &artifacts {
-            store(&mut client, (repository, &image.digest), *format, artifact).await?;
+            store(&mut client, repository, &image.digest, *format, artifact).await?;
         }
         let formats: Vec<_> = artifacts.iter().map(|(format, _)| format.to_string()).collect();
         if self.node.json {
@@ -160,7 +160,8 @@ pub(super) async fn find_image(client: &mut AdminClient, target: &Target) -> Res
 
 async fn store(
     client: &mut AdminClient,
-    (repository, image): (&RepositoryName, &Digest),
+    repository: &RepositoryName,
+    image: &Digest,
     format: Format,
     artifact: &Artifact,
 ) -> Result<(), Failure> {
@@ -182,5 +183,5 @@ async fn store(
     for blob in &artifact.blobs {
         client.put_small_blob(repository, blob.clone()).await?;
     }
-    client.put_manifest(repository, &reference, (media_type::OCI_MANIFEST, manifest), None).await
+    client.put_manifest(repository, &reference, media_type::OCI_MANIFEST, manifest, None).await
 }

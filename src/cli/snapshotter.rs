@@ -59,7 +59,9 @@ impl Snapshotter {
     async fn serve(&self) -> Result<(), Failure> {
         let (runtime, data, mut signals) = (Runtime::real(), self.node.data()?, Signals::catch()?);
         if !rustix::process::geteuid().is_root() {
-            return Err(Failure::failed("the snapshotter mounts file systems").hint("run it as root"));
+            return Err(
+                Failure::failed("the snapshotter needs root to mount file systems").hint("run it as root")
+            );
         }
         let format = tracing_subscriber::fmt().with_writer(std::io::stderr).with_target(false);
         if self.node.json {
@@ -74,7 +76,10 @@ impl Snapshotter {
             Failure::failed(format!("cannot listen on `{}`: {error}", self.socket.display()))
         })?;
         if let Err(failure) = super::mount::connect(&data).await {
-            tracing::warn!(error = failure.message, "images are pulled as usual until the node runs");
+            tracing::warn!(
+                error = failure.message,
+                "cannot connect to the node; images are pulled without lazy start until it runs"
+            );
         }
         tracing::info!(socket = %self.socket.display(), "the snapshotter is ready");
         crate::notify::Notifier::new(&crate::config::environment()?).tell(crate::notify::State::Ready);

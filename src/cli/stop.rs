@@ -48,11 +48,12 @@ impl Stop {
         drop(AdminClient::connect(&data).await?);
         let runtime = Runtime::real();
         let socket = DataDirectory::find_admin_socket(&*runtime.disk, &data);
-        let not_found = |error| Failure::failed(format!("the process of the node is not known: {error}"));
+        let not_found = |error| Failure::failed(format!("cannot find the process of the node: {error}"));
         let connection = UnixStream::connect(&socket).await.map_err(not_found)?;
         let process = socket_peercred(&connection).map_err(|error| not_found(error.into()))?.pid;
-        kill_process(process, Signal::TERM)
-            .map_err(|error| Failure::failed(format!("the node was not told to stop: {error}")))?;
+        kill_process(process, Signal::TERM).map_err(|error| {
+            Failure::failed(format!("cannot send the stop signal to the node, so it keeps running: {error}"))
+        })?;
         // The kernel closes the connection at the latest when the process is gone.
         let program = format!("/proc/{}/exe", process.as_raw_nonzero());
         let ended = async {

@@ -123,7 +123,7 @@ impl Verify {
         }
         let mut checked = Vec::new();
         for holder in holders {
-            match check_holder(client, trust, (repository, &digest), &holder).await {
+            match check_holder(client, trust, repository, &digest, &holder).await {
                 Ok(more) => checked.extend(more),
                 Err(error) => failure = failure.or(Some(error)),
             }
@@ -195,7 +195,8 @@ impl Verify {
 async fn check_holder(
     client: &mut AdminClient,
     trust: &Trust,
-    (repository, image): (&RepositoryName, &Digest),
+    repository: &RepositoryName,
+    image: &Digest,
     holder: &Reference,
 ) -> Result<Vec<Checked>, Failure> {
     let Some(manifest) = client.manifest(repository, holder.as_str()).await? else { return Ok(Vec::new()) };

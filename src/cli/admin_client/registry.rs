@@ -248,7 +248,8 @@ impl AdminClient {
         &mut self,
         repository: &RepositoryName,
         reference: &Reference,
-        (media_type, bytes): (&str, Bytes),
+        media_type: &str,
+        bytes: Bytes,
         pushed_ms: Option<u64>,
     ) -> Result<(), Failure> {
         let query = pushed_ms.map(|pushed_ms| format!("?pushed_ms={pushed_ms}")).unwrap_or_default();

@@ -112,16 +112,15 @@ impl AdminClient {
         let connect = async {
             let stream = dockless_http::connect(&place).await;
             let stream = stream.map_err(|error| unreachable(&place, &error.to_string()))?;
-            let parts = (place.clone(), "/api/v1", headers);
             if !remote.tls {
-                return Self::over(runtime.clone(), stream, parts).await;
+                return Self::over(runtime.clone(), stream, place.clone(), "/api/v1", headers).await;
             }
             let stream = connector(&runtime, remote, &files)?.connect(server_name(remote)?, stream).await;
             let stream = stream.map_err(|error| {
                 unreachable(&place, &error.to_string())
                     .hint(format!("if its certificate is not trusted here: dockless trust {}", remote.host))
             })?;
-            Self::over(runtime.clone(), stream, parts).await
+            Self::over(runtime.clone(), stream, place.clone(), "/api/v1", headers).await
         };
         dockless_runtime::timeout(&*runtime.clock, CONNECT_MAX, connect)
             .await

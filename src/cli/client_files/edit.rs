@@ -7,6 +7,30 @@ use toml_edit::{Array, DocumentMut, Item, Table, value};
 use crate::cli::client_files::{Change, Machine, PlannedFile};
 use crate::failure::Failure;
 
+/// Why a configuration file cannot be edited.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::cli) enum EditError {
+    #[error("it is not UTF-8")]
+    Encoding,
+    #[error("{}", .0.message())]
+    Toml(#[from] toml_edit::TomlError),
+    #[error("it is not a valid JSON object: {0}")]
+    Json(#[from] serde_json::Error),
+    #[error("`{key}` is not {expected}")]
+    Type { key: String, expected: &'static str },
+    #[error("version {0} of the format is not supported")]
+    Version(i64),
+    #[error("`{0}` cannot be changed without reformatting the file")]
+    Formatting(&'static str),
+}
+
+impl EditError {
+    /// The setting `key` has another type than `expected`.
+    pub(in crate::cli) fn wrong_type(key: &str, expected: &'static str) -> Self {
+        Self::Type { key: key.to_owned(), expected }
+    }
+}
+
 /// The new contents of files.
 pub(in crate::cli) struct Edits<'a> {
     pub(in crate::cli) machine: &'a Machine<'a>,
@@ -35,7 +59,7 @@ impl<'a> Edits<'a> {
     pub(in crate::cli) fn toml(
         &mut self,
         path: &Path,
-        change: impl FnOnce(&mut Table) -> Result<(), String>,
+        change: impl FnOnce(&mut Table) -> Result<(), EditError>,
     ) -> Result<(), Failure> {
         let mut document = parse(path, &self.text(path)?)?;
         change(&mut document).map_err(|why| unsupported(path, &why))?;
@@ -50,7 +74,7 @@ impl<'a> Edits<'a> {
                 None => Change::Create,
                 Some(text) if text == content => Change::Keep,
                 Some(text) if text.contains(char::REPLACEMENT_CHARACTER) => {
-                    return Err(unsupported(&path, "it is not UTF-8"));
+                    return Err(unsupported(&path, &EditError::Encoding));
                 }
                 Some(text) => Change::Replace(text),
             };
@@ -61,22 +85,22 @@ impl<'a> Edits<'a> {
 }
 
 /// The error for a file that cannot be merged.
-pub(in crate::cli) fn unsupported(path: &Path, why: &str) -> Failure {
+pub(in crate::cli) fn unsupported(path: &Path, why: &EditError) -> Failure {
     Failure::failed(format!("`{}` cannot be extended: {why}", path.display()))
         .hint("correct it, or make the change there manually")
 }
 
 /// Parses the text of the TOML file `path`.
 pub(in crate::cli) fn parse(path: &Path, text: &str) -> Result<DocumentMut, Failure> {
-    text.parse().map_err(|error: toml_edit::TomlError| unsupported(path, error.message()))
+    text.parse().map_err(|error: toml_edit::TomlError| unsupported(path, &error.into()))
 }
 
 /// The table `key`, which is created if it is missing.
-pub(in crate::cli) fn table<'t>(parent: &'t mut Table, key: &str) -> Result<&'t mut Table, String> {
+pub(in crate::cli) fn table<'t>(parent: &'t mut Table, key: &str) -> Result<&'t mut Table, EditError> {
     let mut new = Table::new();
     new.set_implicit(true);
     let table = parent.entry(key).or_insert(Item::Table(new)).as_table_mut();
-    table.ok_or_else(|| format!("`{key}` is not a table with a [header]"))
+    table.ok_or_else(|| EditError::wrong_type(key, "a table with a [header]"))
 }
 
 /// The strings of a setting that is one string or a list.
@@ -86,7 +110,7 @@ pub(in crate::cli) fn strings(item: Option<&Item>) -> Vec<&str> {
 }
 
 /// Puts a string first in the list `key`, unless it is there already.
-pub(in crate::cli) fn prepend(table: &mut Table, key: &str, new: &str) -> Result<(), String> {
+pub(in crate::cli) fn prepend(table: &mut Table, key: &str, new: &str) -> Result<(), EditError> {
     if strings(table.get(key)).contains(&new) {
         return Ok(());
     }
@@ -94,7 +118,7 @@ pub(in crate::cli) fn prepend(table: &mut Table, key: &str, new: &str) -> Result
     if let Some(single) = item.as_str() {
         *item = value(Array::from_iter([single]));
     }
-    let list = item.as_array_mut().ok_or_else(|| format!("`{key}` is not a list"))?;
+    let list = item.as_array_mut().ok_or_else(|| EditError::wrong_type(key, "a list"))?;
     if let Some(first) =
         list.get_mut(0).filter(|first| first.decor().prefix().and_then(|gap| gap.as_str()) == Some(""))
     {

@@ -31,6 +31,17 @@ pub(in crate::cli) struct SetupArgs {
     root: PathBuf,
 }
 
+/// What is set up.
+#[derive(Clone, Copy)]
+pub(in crate::cli) struct Subject {
+    /// The command before `setup`.
+    pub(in crate::cli) command: &'static str,
+    /// The program whose files are changed.
+    pub(in crate::cli) client: &'static str,
+    /// How the changes take effect.
+    pub(in crate::cli) next_step: &'static str,
+}
+
 /// The output with `--json`.
 #[derive(Serialize)]
 struct Output {
@@ -57,26 +68,27 @@ impl SetupArgs {
         act(&Machine { disk: &RealDisk, root: &root, shared, user })
     }
 
-    /// Writes the files of `plan` for a client, or takes them back. `next_step` says how they take effect.
+    /// Writes the files of `plan` for a client, or takes them back.
     pub(in crate::cli) fn run(
         &self,
         machine: &Machine<'_>,
-        (command, client, next_step): (&str, &str, &str),
+        subject: Subject,
         plan: impl FnOnce(&Record) -> Result<Vec<PlannedFile>, Failure>,
         out: &mut dyn Write,
     ) -> Result<(), Failure> {
-        let record = machine.record(command, client);
+        let record = machine.record(subject.command, subject.client);
         if self.undo {
-            self.take_back(machine, (&record, client, next_step), out)
+            self.take_back(machine, &record, subject, out)
         } else {
-            self.write(machine, (&record, next_step), plan, out)
+            self.write(machine, &record, subject.next_step, plan, out)
         }
     }
 
     fn write(
         &self,
         machine: &Machine<'_>,
-        (place, next_step): (&Path, &str),
+        place: &Path,
+        next_step: &str,
         plan: impl FnOnce(&Record) -> Result<Vec<PlannedFile>, Failure>,
         out: &mut dyn Write,
     ) -> Result<(), Failure> {
@@ -108,7 +120,8 @@ impl SetupArgs {
     fn take_back(
         &self,
         machine: &Machine<'_>,
-        (place, client, next_step): (&Path, &str, &str),
+        place: &Path,
+        Subject { client, next_step, .. }: Subject,
         out: &mut dyn Write,
     ) -> Result<(), Failure> {
         let Some(record) = Record::read(machine, place)? else {

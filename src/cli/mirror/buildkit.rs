@@ -3,7 +3,7 @@
 use toml_edit::{Item, Table, value};
 
 use super::clients::{Node, Registry};
-use crate::cli::client_files::edit::{Edits, prepend, strings, table};
+use crate::cli::client_files::edit::{EditError, Edits, prepend, strings, table};
 use crate::failure::Failure;
 
 /// BuildKit has no directory for certificates, so it is pointed to that of docker.
@@ -25,7 +25,7 @@ pub(super) fn add(edits: &mut Edits<'_>, node: &Node, registry: &Registry) -> Re
 }
 
 /// Adds an authority for a host, if that is a mirror with HTTPS.
-pub(super) fn trust(root: &mut Table, host: &str, authority: &str) -> Result<(), String> {
+pub(super) fn trust(root: &mut Table, host: &str, authority: &str) -> Result<(), EditError> {
     let registries = table(root, "registry")?;
     let is_mirror = registries.iter().any(|(_, registry)| strings(registry.get("mirrors")).contains(&host));
     let own = table(registries, host)?;

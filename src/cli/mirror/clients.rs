@@ -4,6 +4,8 @@ use std::io;
 use std::net::ToSocketAddrs as _;
 use std::str::FromStr;
 
+use crate::failure::InvalidArgument;
+
 /// A client that can pull through a mirror.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub(super) enum Client {
@@ -48,10 +50,10 @@ pub(super) struct Node {
 }
 
 impl FromStr for Node {
-    type Err = String;
+    type Err = InvalidArgument;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = || format!("`{text}` is not an address such as `http://127.0.0.1:5000`");
+    fn from_str(text: &str) -> Result<Self, InvalidArgument> {
+        let invalid = || InvalidArgument::new(text, "an address such as `http://127.0.0.1:5000`");
         let (scheme, host) = text.trim_end_matches('/').split_once("://").ok_or_else(invalid)?;
         let https = match scheme {
             "http" => false,
@@ -84,9 +86,9 @@ impl Node {
 pub(super) struct Registry(pub(super) String);
 
 impl FromStr for Registry {
-    type Err = String;
+    type Err = InvalidArgument;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidArgument> {
         let plain = |char: char| char.is_ascii_lowercase() || char.is_ascii_digit() || "-.:".contains(char);
         // The text is used as the name of a directory.
         if text.starts_with(['.', '-', ':'])
@@ -94,7 +96,7 @@ impl FromStr for Registry {
             || !text.chars().all(plain)
             || text.is_empty()
         {
-            return Err(format!("`{text}` is not a registry such as `docker.io` or `registry.lan:5000`"));
+            return Err(InvalidArgument::new(text, "a registry such as `docker.io` or `registry.lan:5000`"));
         }
         Ok(Self(text.to_owned()))
     }

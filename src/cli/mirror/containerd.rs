@@ -9,7 +9,7 @@ use toml_edit::{Array, Item, Table, Value, value};
 
 use super::clients::{Node, Registry};
 use crate::cli::client_files::Machine;
-use crate::cli::client_files::edit::{Edits, parse, prepend, table};
+use crate::cli::client_files::edit::{EditError, Edits, parse, prepend, table};
 use crate::cli::client_files::record::Record;
 use crate::failure::Failure;
 
@@ -21,7 +21,8 @@ const FILE: &str = "hosts.toml";
 /// Makes the node the first host for a registry, instead of the node of an earlier run. The fallback is the last one.
 pub(super) fn add(
     edits: &mut Edits<'_>,
-    (node, fallback): (&Node, Option<&Node>),
+    node: &Node,
+    fallback: Option<&Node>,
     registry: &Registry,
     record: &Record,
 ) -> Result<(), Failure> {
@@ -64,7 +65,7 @@ pub(super) fn add(
 }
 
 /// Adds an authority wherever the file `path` leads to a host: as the registry itself or as a mirror.
-pub(super) fn trust(root: &mut Table, path: &Path, host: &str, authority: &str) -> Result<(), String> {
+pub(super) fn trust(root: &mut Table, path: &Path, host: &str, authority: &str) -> Result<(), EditError> {
     if path.ends_with(Path::new(host).join(FILE)) {
         prepend(root, "ca", authority)?;
     }
@@ -122,7 +123,7 @@ impl Certificates {
     }
 
     /// Adds them to the settings of a host, unless it names its own.
-    fn add_to(self, host: &mut Table) -> Result<(), String> {
+    fn add_to(self, host: &mut Table) -> Result<(), EditError> {
         if !host.contains_key("ca") {
             self.authorities.iter().try_for_each(|authority| prepend(host, "ca", authority))?;
         }

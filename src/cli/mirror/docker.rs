@@ -1,18 +1,20 @@
 //! Docker's `daemon.json`.
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
+
+use crate::cli::client_files::edit::EditError;
 
 /// Adds the mirror as the first one to a `daemon.json`, and keeps everything else unchanged.
-pub(super) fn with_mirror(text: &str, url: &str) -> Result<String, String> {
+pub(super) fn with_mirror(text: &str, url: &str) -> Result<String, EditError> {
     const KEY: &str = "registry-mirrors";
     if text.trim().is_empty() {
         return Ok(format!("{{\n  \"{KEY}\": [\"{url}\"]\n}}\n"));
     }
-    let mut value: Value =
-        serde_json::from_str(text).map_err(|error| format!("it is not valid JSON: {error}"))?;
-    let settings = value.as_object_mut().ok_or("it contains no settings")?;
+    let mut settings: Map<String, Value> = serde_json::from_str(text)?;
     let alone = settings.is_empty();
-    let known = settings.get(KEY).map(|known| known.as_array().cloned().ok_or("its mirrors are not a list"));
+    let known = settings
+        .get(KEY)
+        .map(|known| known.as_array().cloned().ok_or_else(|| EditError::wrong_type(KEY, "a list")));
     let known = known.transpose()?;
     if known.as_ref().is_some_and(|known| known.contains(&json!(url))) {
         return Ok(text.to_owned());
@@ -24,7 +26,7 @@ pub(super) fn with_mirror(text: &str, url: &str) -> Result<String, String> {
             text.replacen('{', &format!("{{\n  \"{KEY}\": [\"{url}\"]{}", if alone { "\n" } else { "," }), 1)
         }
         Some(known) => {
-            let key = text.find(&format!("\"{KEY}\"")).ok_or("the format of its mirrors is not supported")?;
+            let key = text.find(&format!("\"{KEY}\"")).ok_or(EditError::Formatting(KEY))?;
             let (before, list) = text.split_at(key);
             let separator = if known.is_empty() { "" } else { ", " };
             format!("{before}{}", list.replacen('[', &format!("[\"{url}\"{separator}"), 1))
@@ -32,9 +34,9 @@ pub(super) fn with_mirror(text: &str, url: &str) -> Result<String, String> {
     };
     settings.insert(KEY.to_owned(), Value::Array(mirrors));
     // The text was edited without parsing it completely, so the result is checked.
-    match serde_json::from_str::<Value>(&completed) {
-        Ok(read) if read == value => Ok(completed),
-        _ => Err("its format is not supported".to_owned()),
+    match serde_json::from_str::<Map<String, Value>>(&completed) {
+        Ok(read) if read == settings => Ok(completed),
+        _ => Err(EditError::Formatting(KEY)),
     }
 }
 
@@ -58,8 +60,8 @@ mod tests {
             ),
             ("{\"registry-mirrors\": []}", "{\"registry-mirrors\": [\"http://127.0.0.1:5000\"]}"),
         ] {
-            assert_eq!(with_mirror(before, url).as_deref(), Ok(after), "{before}");
-            assert_eq!(with_mirror(after, url).as_deref(), Ok(after), "twice");
+            assert_eq!(with_mirror(before, url).unwrap(), after, "{before}");
+            assert_eq!(with_mirror(after, url).unwrap(), after, "twice");
         }
         for bad in [
             "[]",

@@ -9,7 +9,7 @@ use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, value};
 
 use super::clients::{Node, Registry};
 use crate::cli::client_files::Machine;
-use crate::cli::client_files::edit::{Edits, parse, strings, unsupported};
+use crate::cli::client_files::edit::{EditError, Edits, parse, strings, unsupported};
 use crate::cli::client_files::record::Record;
 use crate::failure::Failure;
 
@@ -117,17 +117,17 @@ fn settings_of(table: &Table) -> Table {
 }
 
 /// The list of tables `key`, which is created if it is missing.
-fn tables<'t>(parent: &'t mut Table, key: &str) -> Result<&'t mut ArrayOfTables, String> {
+fn tables<'t>(parent: &'t mut Table, key: &str) -> Result<&'t mut ArrayOfTables, EditError> {
     let item = parent.entry(key).or_insert(toml_edit::array());
     *item = match std::mem::take(item).into_array_of_tables() {
         Ok(tables) => Item::ArrayOfTables(tables),
         Err(other) if other.as_array().is_some_and(|list| list.is_empty()) => toml_edit::array(),
         Err(other) => other,
     };
-    item.as_array_of_tables_mut().ok_or_else(|| format!("`{key}` is not a list of tables"))
+    item.as_array_of_tables_mut().ok_or_else(|| EditError::wrong_type(key, "a list of tables"))
 }
 
-fn add_mirror(table: &mut Table, node: &Node, registry: &Registry) -> Result<(), String> {
+fn add_mirror(table: &mut Table, node: &Node, registry: &Registry) -> Result<(), EditError> {
     let (mirrors, location) = (tables(table, "mirror")?, format!("{}/{}", node.host, registry.there()));
     if mirrors.iter().all(|mirror| prefix(mirror) != location) {
         let first = Table::from_iter([("location", value(location)), ("insecure", value(!node.https))]);

@@ -22,7 +22,7 @@ use super::variables::Variables;
 use super::{LogArgs, read, until_stopped};
 use crate::config::settings::{Log, LogFormat, LogLevel};
 use crate::config::units::Period;
-use crate::failure::Failure;
+use crate::failure::{Failure, InvalidArgument};
 use crate::node::port_holder;
 use crate::output;
 
@@ -75,15 +75,15 @@ pub(super) struct Client {
 struct Listen(SocketAddr);
 
 impl FromStr for Listen {
-    type Err = String;
+    type Err = InvalidArgument;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidArgument> {
         let port = text.strip_prefix(':').and_then(|port| port.parse().ok());
         let every = port.map(|port| SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), port));
         let address = every.or_else(|| text.replace("localhost:", "127.0.0.1:").parse().ok());
         address
             .map(Self)
-            .ok_or_else(|| format!("`{text}` is no address to listen on; write `127.0.0.1:5000`"))
+            .ok_or_else(|| InvalidArgument::new(text, "a listen address such as `127.0.0.1:5000`"))
     }
 }
 
@@ -93,7 +93,7 @@ impl Client {
         let log = self.log(&Variables::read()?);
         let anchor = self.trust_anchor.as_deref().map(trust_anchor).transpose()?.map(Arc::new);
         if self.max_cwnd == 0 {
-            return Err(Failure::usage("`--max-cwnd` is 0; it is at least 1"));
+            return Err(Failure::usage("`--max-cwnd` must be at least 1"));
         }
         let settings = GatewaySettings {
             upstream: self.upstream,

@@ -8,7 +8,7 @@ use dockless_runtime::{Runtime, Shutdown};
 
 use super::{LogArgs, accept, until_stopped};
 use crate::config::units::Size;
-use crate::failure::Failure;
+use crate::failure::{Failure, InvalidArgument};
 use crate::output;
 
 /// Where NDN programs look for a forwarder.
@@ -51,10 +51,10 @@ pub(super) struct Forward {
 struct RouteArg(Route);
 
 impl FromStr for RouteArg {
-    type Err = String;
+    type Err = InvalidArgument;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("`{text}` is no route; write it like `/example=udp://server.lan:6363`");
+    fn from_str(text: &str) -> Result<Self, InvalidArgument> {
+        let wrong = || InvalidArgument::new(text, "a route such as `/example=udp://server.lan:6363`");
         let (prefix, address) = text.rsplit_once('=').ok_or_else(wrong)?;
         let prefix = prefix.parse().map_err(|_| wrong())?;
         Ok(Self(Route { prefix, address: address.parse().map_err(|_| wrong())? }))
@@ -74,7 +74,7 @@ impl Forward {
             addresses.extend(LISTEN_DEFAULT.iter().filter_map(|address| address.parse().ok()));
         }
         let node = Node::start(&runtime, usize::try_from(self.cache.0).unwrap_or(usize::MAX));
-        accept(&runtime, &node, &addresses, (self.mtu, self.neighbours_register)).await?;
+        accept(&runtime, &node, &addresses, self.mtu, self.neighbours_register).await?;
         for RouteArg(route) in self.route {
             node.connect(route, self.mtu);
         }
@@ -88,7 +88,7 @@ impl Forward {
                 answered_from_cache = counters.hits,
                 joined = counters.aggregated,
                 dropped = counters.dropped,
-                "stopped"
+                "the NDN forwarder has stopped"
             );
         }
         Ok(())

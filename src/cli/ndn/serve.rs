@@ -84,13 +84,13 @@ impl Serve {
         let size = variables.or(None, "DOCKER_NDN_CHUNK_SIZE")?.unwrap_or(SEGMENT_BYTES_DEFAULT);
         if !(1..=SEGMENT_BYTES_MAX).contains(&size) {
             return Err(Failure::usage(format!(
-                "DOCKER_NDN_CHUNK_SIZE is {size}; it is at most {SEGMENT_BYTES_MAX}"
+                "DOCKER_NDN_CHUNK_SIZE is {size}, but must be at most {SEGMENT_BYTES_MAX}"
             )));
         }
         producer.segment_bytes = size;
         let count = |name: &str, default: u32| -> Result<u32, Failure> {
             match variables.or(None, name)?.unwrap_or(default) {
-                0 => Err(Failure::usage(format!("{name} is 0; it is at least 1"))),
+                0 => Err(Failure::usage(format!("{name} must be at least 1"))),
                 count => Ok(count),
             }
         };
@@ -138,17 +138,17 @@ async fn serve(
     let Told { registry, uplinks, register, mtu, producer } = told;
     let address = format!("registry={}", registry.trim_end_matches('/')).parse();
     let address = address.map_err(|error: dockless_upstream::UpstreamAddressError| {
-        Failure::usage(format!("`{registry}` is no address of a registry: {error}"))
+        Failure::usage(format!("`{registry}` is not the address of a registry: {error}"))
     })?;
     let blobs = PublicBlobs::new(runtime.clone(), dockless_upstream::Settings::new(address));
     let blobs = blobs.map_err(Failure::usage)?;
     let prefix = producer.prefix.clone();
     let memory = producer.parts_max as u64 * producer.part_segments * producer.segment_bytes as u64;
-    tracing::debug!(memory = %Size(memory), "parts of blobs are kept in memory");
+    tracing::debug!(memory = %Size(memory), "caching parts of blobs in memory");
     let producer = Producer::new(runtime.clone(), producer, Arc::new(RegistryParts::new(blobs)));
     if !listen.is_empty() {
         let node = Node::start(&runtime, STORE_BYTES);
-        accept(&runtime, &node, &listen, (mtu, false)).await?;
+        accept(&runtime, &node, &listen, mtu, false).await?;
         let (ours, theirs) = pair(&runtime);
         node.add(theirs, false, vec![prefix.clone()]).await;
         let producer = producer.clone();

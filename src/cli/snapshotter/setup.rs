@@ -7,8 +7,8 @@ use dockless_oci::Platform;
 use serde_json::{Map, Value, json};
 use toml_edit::{Item, Table, value};
 
-use crate::cli::client_files::edit::{Edits, table, unsupported};
-use crate::cli::client_files::setup::SetupArgs;
+use crate::cli::client_files::edit::{EditError, Edits, table, unsupported};
+use crate::cli::client_files::setup::{SetupArgs, Subject};
 use crate::cli::client_files::{Machine, PlannedFile};
 use crate::failure::Failure;
 
@@ -55,7 +55,8 @@ impl Setup {
         };
         self.files.on_machine(|machine| {
             let plan = |_: &_| self.plan(machine);
-            self.files.run(machine, ("snapshotter", "containerd", next_step), plan, &mut std::io::stdout())
+            let subject = Subject { command: "snapshotter", client: "containerd", next_step };
+            self.files.run(machine, subject, plan, &mut std::io::stdout())
         })
     }
 
@@ -74,7 +75,7 @@ impl Setup {
     }
 }
 
-fn with_snapshotter(config: &mut Table, socket: &str, for_pods: bool) -> Result<(), String> {
+fn with_snapshotter(config: &mut Table, socket: &str, for_pods: bool) -> Result<(), EditError> {
     if config.is_empty() {
         config["version"] = value(2);
     }
@@ -93,7 +94,7 @@ fn with_snapshotter(config: &mut Table, socket: &str, for_pods: bool) -> Result<
             1 => table(table(plugins, "cri")?, "containerd")?,
             2 => table(table(plugins, "io.containerd.grpc.v1.cri")?, "containerd")?,
             3 => table(plugins, "io.containerd.cri.v1.images")?,
-            other => return Err(format!("version {other} of the format is not known")),
+            other => return Err(EditError::Version(other)),
         };
         images["snapshotter"] = value(NAME);
         // Tells the snapshotter which image a layer belongs to.
@@ -103,10 +104,11 @@ fn with_snapshotter(config: &mut Table, socket: &str, for_pods: bool) -> Result<
 }
 
 /// The transfer service unpacks during a pull only for the snapshotters in this list, which replaces its default.
-fn allow_unpacking(transfer: &mut Table) -> Result<(), String> {
+fn allow_unpacking(transfer: &mut Table) -> Result<(), EditError> {
     let list = transfer.entry("unpack_config").or_insert(toml_edit::array());
-    let list =
-        list.as_array_of_tables_mut().ok_or("`unpack_config` is not a list of tables with [[headers]]")?;
+    let list = list
+        .as_array_of_tables_mut()
+        .ok_or_else(|| EditError::wrong_type("unpack_config", "a list of tables with [[headers]]"))?;
     let has_ours = list.iter().any(|entry| entry.get("snapshotter").and_then(Item::as_str) == Some(NAME));
     let missing = [list.is_empty().then_some("overlayfs"), (!has_ours).then_some(NAME)];
     let platform = format!("linux/{}", Platform::own_architecture());
@@ -119,10 +121,10 @@ fn allow_unpacking(transfer: &mut Table) -> Result<(), String> {
     Ok(())
 }
 
-fn with_image_store(text: &str) -> Result<String, String> {
+fn with_image_store(text: &str) -> Result<String, EditError> {
     let old: Map<String, Value> = match text.trim_start_matches('\u{feff}').trim() {
         "" => Map::new(),
-        json => serde_json::from_str(json).map_err(|error| format!("it is not a JSON object: {error}"))?,
+        json => serde_json::from_str(json)?,
     };
     let mut new = old.clone();
     new.insert("storage-driver".to_owned(), json!(NAME));
@@ -130,7 +132,7 @@ fn with_image_store(text: &str) -> Result<String, String> {
         .entry("features")
         .or_insert_with(|| json!({}))
         .as_object_mut()
-        .ok_or("`features` is not an object")?;
+        .ok_or_else(|| EditError::wrong_type("features", "an object"))?;
     features.insert("containerd-snapshotter".to_owned(), json!(true));
     Ok(if new == old { text.to_owned() } else { format!("{:#}\n", Value::Object(new)) })
 }

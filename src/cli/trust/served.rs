@@ -85,5 +85,7 @@ fn server_name(host: &Host) -> Result<ServerName<'static>, Failure> {
 
 /// The cryptography provider installed by `main`.
 fn provider() -> Result<Arc<CryptoProvider>, Failure> {
-    CryptoProvider::get_default().cloned().ok_or_else(|| Failure::failed("no cryptography is installed"))
+    CryptoProvider::get_default()
+        .cloned()
+        .ok_or_else(|| Failure::failed("cannot use TLS: no crypto provider is installed"))
 }
