@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind, Write};
 
 pub(crate) use dockless_api::readable::{count, date, size};
+use dockless_oci::Digest;
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -121,6 +122,11 @@ pub(crate) fn visible(text: &str) -> String {
         }
         shown
     })
+}
+
+/// The first twelve hexadecimal digits of a digest, as docker shows them.
+pub(crate) fn digits(digest: &Digest) -> &str {
+    &digest.hex()[..12]
 }
 
 /// A duration in milliseconds; fractions are only shown below a minute.

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dockless_oci::error_code::ErrorBody;
 use dockless_runtime::{Disk, Runtime};
 use dockless_store::DataDirectory;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
@@ -18,13 +19,13 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
 use crate::failure::{Exit, Failure};
 use crate::processes::{ForeignNode, PROC};
-pub(crate) use answer::{Repository, TagRow, Totals, Usage};
+pub(crate) use answer::Received;
 
 /// The maximum size of a response. Pages of lists stay below 1 MiB; a manifest can have 4 MiB, and twice that in JSON.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
@@ -81,7 +82,7 @@ impl AdminClient {
 
     /// `GET`s `path` of the API.
     pub(crate) async fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Failure> {
-        self.ask(Method::GET, &format!("{}/{path}", self.api), None).await
+        self.ask(Method::GET, &format!("{}/{path}", self.api), Bytes::new()).await
     }
 
     /// `GET`s `path` of the API without a time limit.
@@ -91,29 +92,31 @@ impl AdminClient {
     }
 
     /// `POST`s `body` to `path` of the API.
-    pub(crate) async fn post<T: DeserializeOwned>(&mut self, path: &str, body: &Value) -> Result<T, Failure> {
-        self.ask(Method::POST, &format!("{}/{path}", self.api), Some(body)).await
+    pub(crate) async fn post<T: DeserializeOwned>(
+        &mut self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, Failure> {
+        self.ask(Method::POST, &format!("{}/{path}", self.api), encode(body)?).await
     }
 
     /// `DELETE`s `path` of the API.
     pub(crate) async fn delete<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Failure> {
-        self.ask(Method::DELETE, &format!("{}/{path}", self.api), None).await
+        self.ask(Method::DELETE, &format!("{}/{path}", self.api), Bytes::new()).await
     }
 
     /// Sends `body` to `path` of the API, for work that may take any time.
-    pub(crate) async fn without_limit(
+    pub(crate) async fn without_limit<T: DeserializeOwned>(
         &mut self,
         method: Method,
         path: &str,
-        body: &Value,
-    ) -> Result<Value, Failure> {
-        let body = Full::from(body.to_string()).map_err(|never| match never {}).boxed_unsync();
+        body: &impl Serialize,
+    ) -> Result<T, Failure> {
+        let body = Full::new(encode(body)?).map_err(|never| match never {}).boxed_unsync();
         let request = Request::builder().method(method).uri(format!("{}/{path}", self.api));
         let response =
             self.exchange(request.header(header::CONTENT_TYPE, "application/json").body(body)).await?;
-        serde_json::from_slice(&self.whole(response.into_body(), ANSWER_BYTES_MAX).await?).map_err(|error| {
-            Failure::failed(format!("the node sent an invalid response for {path}: {error}"))
-        })
+        decode(path, &self.whole(response.into_body(), ANSWER_BYTES_MAX).await?)
     }
 
     /// The status and body of `GET path`, even if it is an error.
@@ -127,19 +130,13 @@ impl AdminClient {
         &mut self,
         method: Method,
         path: &str,
-        body: Option<&Value>,
+        body: Bytes,
     ) -> Result<T, Failure> {
-        let body = body.map(|body| Bytes::from(body.to_string())).unwrap_or_default();
         let (status, answer) = self.send(method, path, body).await?;
         if !status.is_success() {
             return Err(refusal(status, &answer));
         }
-        // Responses without a body count as `null`, so that all commands can use this.
-        let text: &[u8] = if answer.is_empty() { b"null" } else { &answer };
-        serde_json::from_slice(text).map_err(|error| {
-            Failure::failed(format!("the node sent an invalid response for {path}: {error}"))
-                .hint("the node and this command may have different versions; compare `dockless status` and `dockless version`")
-        })
+        decode(path, &answer)
     }
 
     /// Sends a request without a time limit, for content of any size. The response must be read to its end.
@@ -200,6 +197,22 @@ impl AdminClient {
     }
 }
 
+/// The body of a request without arguments.
+#[derive(Serialize)]
+pub(crate) struct NoArguments {}
+
+fn encode(request: &impl Serialize) -> Result<Bytes, Failure> {
+    let bytes = serde_json::to_vec(request);
+    bytes.map(Bytes::from).map_err(|error| Failure::failed(format!("cannot encode the request: {error}")))
+}
+
+fn decode<T: DeserializeOwned>(path: &str, response: &[u8]) -> Result<T, Failure> {
+    serde_json::from_slice(response).map_err(|error| {
+        Failure::failed(format!("the node sent an invalid response for {path}: {error}"))
+            .hint("the node and this command may have different versions; compare `dockless status` and `dockless version`")
+    })
+}
+
 /// Text as the value of a query parameter.
 pub(crate) fn escaped(text: &str) -> String {
     let byte = |byte: u8| {
@@ -249,13 +262,18 @@ fn unreachable(place: &str, reason: &str) -> Failure {
 
 /// The error in a response: the error body of the distribution specification.
 fn refusal(status: StatusCode, body: &[u8]) -> Failure {
-    let value: Value = serde_json::from_slice(body).unwrap_or_default();
-    let first = &value["errors"][0];
-    let message = match first["message"].as_str() {
-        Some(message) if !message.is_empty() => message.to_owned(),
-        // The calls for signed files have errors of their own form.
-        _ if value["Error"].is_string() => value["Error"].as_str().unwrap_or_default().to_owned(),
-        _ => first["code"].as_str().map_or_else(|| status.to_string(), str::to_owned),
+    /// The calls for signed files have errors of their own form.
+    #[derive(Deserialize)]
+    struct OfSignedFiles {
+        #[serde(rename = "Error")]
+        message: String,
+    }
+    let first = serde_json::from_slice(body).ok().and_then(|body: ErrorBody| body.errors.into_iter().next());
+    let message = match first {
+        Some(error) if error.message.is_empty() => error.code.to_string(),
+        Some(error) => error.message,
+        None => serde_json::from_slice(body)
+            .map_or_else(|_| status.to_string(), |body: OfSignedFiles| body.message),
     };
     let exit = if status == StatusCode::NOT_FOUND { Exit::NotFound } else { Exit::Failed };
     Failure { exit, message, hint: None }

@@ -1,14 +1,11 @@
 //! `dockless changes`: the latest pushes and deletions.
 
 use clap::Args;
+use dockless_rest::activity::{self, Change, ChangeAction};
 use dockless_runtime::Runtime;
-use serde_json::Value;
 
 use super::output::{self, Table};
 use super::{Failure, NodeArgs};
-
-/// The number of hexadecimal digits of a digest in the list, as in docker.
-const DIGITS_SHOWN: usize = 12;
 
 /// `dockless changes [-n N]`.
 #[derive(Args)]
@@ -29,14 +26,14 @@ impl Changes {
         let (mut changes, mut after) = (Vec::new(), String::new());
         // A page can be short when the caller may not see many repositories.
         while changes.len() < usize::from(self.n) {
-            let mut page: Value = client.get(&format!("changes?n={}&after={after}", self.n)).await?;
-            changes.extend(page["changes"].as_array_mut().map(std::mem::take).unwrap_or_default());
-            let Some(next) = page["next"].as_str() else { break };
-            after = next.to_owned();
+            let page: activity::Changes = client.get(&format!("changes?n={}&after={after}", self.n)).await?;
+            changes.extend(page.changes);
+            let Some(next) = page.next else { break };
+            after = next;
         }
         changes.truncate(usize::from(self.n));
         if self.node.json {
-            return output::json(&serde_json::json!({ "changes": changes }));
+            return output::json(&activity::Changes { changes, next: None });
         }
         if changes.is_empty() {
             output::note("nothing was pushed or deleted lately");
@@ -47,18 +44,16 @@ impl Changes {
 }
 
 /// The text output at the time `now_ms`.
-fn shown(changes: &[Value], now_ms: u64) -> String {
+fn shown(changes: &[Change], now_ms: u64) -> String {
     let mut table = Table::new(&[">AGO", "CHANGE", "IMAGE"]);
-    for change in changes {
-        let ago = change["at_ms"].as_u64().map(|at| output::elapsed(now_ms.saturating_sub(at) / 1000));
-        let repository = change["repository"].as_str().unwrap_or_default();
-        let digest = change["digest"].as_str().unwrap_or_default();
-        let short = digest.split_once(':').and_then(|(_, digits)| digits.get(..DIGITS_SHOWN));
-        let image = match change["tag"].as_str() {
-            Some(tag) => format!("{repository}:{tag}"),
-            None => format!("{repository}@sha256:{}", short.unwrap_or(digest)),
+    for Change { at_ms, action, repository, tag, digest } in changes {
+        let ago = at_ms.map(|at| output::elapsed(now_ms.saturating_sub(at) / 1000));
+        let image = match (tag, digest) {
+            (Some(tag), _) => format!("{repository}:{tag}"),
+            (None, Some(digest)) => format!("{repository}@{}:{}", digest.algorithm(), output::digits(digest)),
+            (None, None) => repository.to_string(),
         };
-        let action = if change["action"] == "delete" { "deleted" } else { "pushed" };
+        let action = if *action == ChangeAction::Delete { "deleted" } else { "pushed" };
         table.row(vec![ago.unwrap_or_else(|| "-".to_owned()), action.to_owned(), image]);
     }
     table.render()
@@ -73,11 +68,11 @@ mod tests {
     #[test]
     fn pushes_and_deletions_are_told_apart() {
         let changes = [
-            json!({ "at_ms": 1_000, "action": "push", "repository": "a", "tag": "v1", "digest": "sha256:00" }),
+            json!({ "at_ms": 1_000, "action": "push", "repository": "a", "tag": "v1", "digest": null }),
             json!({ "at_ms": null, "action": "delete", "repository": "a", "tag": null,
-                    "digest": "sha256:0123456789abcdef" }),
+                    "digest": format!("sha256:{}", "0123456789abcdef".repeat(4)) }),
         ];
-        let text = shown(&changes, 61_000);
+        let text = shown(&changes.map(|change| serde_json::from_value(change).unwrap()), 61_000);
         let rows: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(rows[1], ["1", "m", "0", "s", "pushed", "a:v1"]);
         assert_eq!(rows[2], ["-", "deleted", "a@sha256:0123456789ab"]);

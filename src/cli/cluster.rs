@@ -1,8 +1,9 @@
 //! `dockless cluster`: nodes with one agreed state.
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use dockless_rest::nodes::{ClusterStatus, JoinToken, RemoveNode};
 
+use super::admin_client::{NoArguments, Received};
 use super::output::{self, Table};
 use super::{Failure, NodeArgs};
 
@@ -94,70 +95,69 @@ impl Cluster {
             Commands::Remove(remove) => &remove.node,
         };
         let mut client = node.connect().await?;
-        let answer: Value = match &self.command {
-            Commands::Create(_) => client.post("cluster/create", &json!({})).await?,
-            Commands::Join(join) => client.post("cluster/join", &json!({ "token": join.token })).await?,
+        let print_token = |answer: JoinToken, before: &str| {
+            if node.json { output::json(&answer) } else { output::line(&format!("{before}{}", answer.token)) }
+        };
+        let join_command = |answer| print_token(answer, "dockless cluster join ");
+        let answer: Received<ClusterStatus> = match &self.command {
+            Commands::Create(_) => {
+                return join_command(client.post("cluster/create", &NoArguments {}).await?);
+            }
+            Commands::Rotate(_) => {
+                return join_command(client.post("cluster/rotate", &NoArguments {}).await?);
+            }
+            Commands::Token(Token { agent: true, .. }) => {
+                return print_token(client.get("cluster/agent-token").await?, "");
+            }
+            Commands::Token(_) => return join_command(client.get("cluster/token").await?),
+            Commands::Join(join) => {
+                client.post("cluster/join", &JoinToken { token: join.token.clone() }).await?
+            }
             Commands::Remove(remove) => {
-                let body = json!({ "node": remove.name, "force": remove.force });
+                let body = RemoveNode { node: remove.name.clone(), force: remove.force };
                 client.post("cluster/remove", &body).await?
             }
-            Commands::Rotate(_) => client.post("cluster/rotate", &json!({})).await?,
-            Commands::Recover(_) => client.post("cluster/recover", &json!({})).await?,
+            Commands::Recover(_) => client.post("cluster/recover", &NoArguments {}).await?,
             Commands::Status(_) => client.get("cluster").await?,
-            Commands::Token(Token { agent: true, .. }) => client.get("cluster/agent-token").await?,
-            Commands::Token(_) => client.get("cluster/token").await?,
         };
-        if node.json {
-            return output::json(&answer);
-        }
-        match &self.command {
-            Commands::Token(Token { agent: true, .. }) => {
-                output::line(answer["token"].as_str().unwrap_or_default())
-            }
-            Commands::Create(_) | Commands::Token(_) | Commands::Rotate(_) => output::text(&format!(
-                "dockless cluster join {}\n",
-                answer["token"].as_str().unwrap_or_default()
-            )),
-            Commands::Join(_) | Commands::Remove(_) | Commands::Status(_) | Commands::Recover(_) => {
-                output::text(&status(&answer))
-            }
-        }
+        if node.json { output::json(&answer) } else { output::text(&status(&answer)) }
     }
 }
 
 /// The state of the cluster for people.
-fn status(answer: &Value) -> String {
-    let problems = answer["problems"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let problems: String = problems.flat_map(|problem| ["warning: ", problem, "\n"]).collect();
-    if answer["joined"] != Value::Bool(true) {
+fn status(answer: &ClusterStatus) -> String {
+    let problems: String = answer.problems.iter().flat_map(|problem| ["warning: ", problem, "\n"]).collect();
+    if !answer.joined {
         if !problems.is_empty() {
             return problems;
         }
-        return "this node is in no cluster; `dockless cluster create` begins one\n".to_owned();
+        return "this node is in no cluster; `dockless cluster create` creates one\n".to_owned();
     }
     let mut table = Table::new(&["NODE", "ID", "STATE", ">CHANGE", ">TO COPY", "ADDRESS"]);
-    for member in answer["members"].as_array().into_iter().flatten() {
-        let word = |name: &str| member[name].as_str().unwrap_or_default().to_owned();
-        let number = |name: &str| member[name].as_u64().map_or_else(|| "-".to_owned(), |n| n.to_string());
-        let mut state = if member["connected"] == true { word("role") } else { "away".to_owned() };
-        if member["connected"] == true && member["following"] == false && answer["writable"] == true {
+    for member in &answer.members {
+        let number = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |n| n.to_string());
+        let mut state = if member.connected { member.role.clone() } else { "away".to_owned() };
+        if member.connected && member.following == Some(false) && answer.writable {
             state.push_str(", behind");
         }
-        if member["own"] == true {
+        if member.own {
             state.push_str(", this node");
         }
-        let address = member["addresses"][0].as_str().unwrap_or("-").to_owned();
-        table.row(vec![word("name"), word("id"), state, number("applied"), number("missing_blobs"), address]);
+        let address = member.addresses.first().map_or("-", String::as_str).to_owned();
+        let (applied, missing) = (number(member.applied), number(member.missing_blobs));
+        table.row(vec![member.name.clone(), member.id.clone(), state, applied, missing, address]);
     }
     let mut text = table.render();
-    if answer["writable"] != Value::Bool(true) {
-        text.push_str("\nThis node does not follow a majority: pushes are refused, and pulls go on.\n");
+    if !answer.writable {
+        text.push_str("\nThis node cannot reach a quorum: pushes are refused, and pulls go on.\n");
     }
     text + &problems
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
 
     #[test]
@@ -169,11 +169,11 @@ mod tests {
                 { "id": "2", "name": "b", "own": false, "connected": false, "role": "follower",
                   "applied": null, "missing_blobs": null, "addresses": ["192.0.2.2:5001"] }],
         });
-        let text = status(&answer);
+        let text = status(&from_value(answer).unwrap());
         let rows: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(rows[1], ["a", "1", "leader,", "this", "node", "7", "0", "192.0.2.1:5001"]);
         assert_eq!(rows[2], ["b", "2", "away", "-", "-", "192.0.2.2:5001"]);
         assert!(text.ends_with("pulls go on.\n"), "{text}");
-        assert!(status(&json!({ "joined": false })).contains("in no cluster"));
+        assert!(status(&ClusterStatus::default()).contains("in no cluster"));
     }
 }

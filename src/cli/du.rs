@@ -1,11 +1,12 @@
 //! `dockless du`: how much the repositories hold.
 
 use clap::Args;
+use dockless_rest::repositories::{RepositoryRow, Totals};
+use dockless_rest::storage::Unused;
 use serde::Serialize;
 
 use super::NodeArgs;
-use super::admin_client::{Repository, Totals, Usage};
-use super::gc::{self, Unused};
+use super::gc;
 use super::target::Target;
 use crate::failure::Failure;
 use crate::output::{self, Table};
@@ -28,7 +29,7 @@ pub(crate) struct Du {
 struct Output<'a> {
     total: Option<&'a Totals>,
     unused: &'a Unused,
-    repositories: &'a [Repository],
+    repositories: &'a [RepositoryRow],
 }
 
 impl Du {
@@ -41,7 +42,7 @@ impl Du {
             if self.node.json {
                 return output::json(&repository);
             }
-            return output::text(&one(&repository.usage));
+            return output::text(&one(&repository));
         }
         // On another machine, only administrators may see the whole node.
         let (totals, unused) = match client.totals().await {
@@ -50,7 +51,7 @@ impl Du {
         };
         let mut repositories = client.repositories().await?;
         repositories.retain(|repository| repository.held);
-        repositories.sort_by(|a, b| b.usage.bytes.cmp(&a.usage.bytes).then_with(|| a.name.cmp(&b.name)));
+        repositories.sort_by(|a, b| b.bytes.cmp(&a.bytes).then_with(|| a.name.cmp(&b.name)));
         if self.node.json {
             return output::json(&Output {
                 total: totals.as_ref(),
@@ -63,7 +64,7 @@ impl Du {
 }
 
 /// The text for one repository.
-fn one(usage: &Usage) -> String {
+fn one(usage: &RepositoryRow) -> String {
     format!(
         "{} in {}, {}, {}\n",
         output::size(usage.bytes),
@@ -74,10 +75,10 @@ fn one(usage: &Usage) -> String {
 }
 
 /// The text for all repositories.
-fn all(repositories: &[Repository], totals: Option<&Totals>) -> String {
+fn all(repositories: &[RepositoryRow], totals: Option<&Totals>) -> String {
     let mut table = Table::new(&[">SIZE", ">BLOBS", "REPOSITORY"]);
-    for Repository { name, usage, .. } in repositories {
-        table.row(vec![output::size(usage.bytes), usage.blobs.to_string(), name.to_string()]);
+    for RepositoryRow { name, bytes, blobs, .. } in repositories {
+        table.row(vec![output::size(*bytes), blobs.to_string(), name.to_string()]);
     }
     if let Some(Totals { bytes, blobs, .. }) = totals {
         table.row(vec![output::size(*bytes), blobs.to_string(), "(total, each once)".to_owned()]);

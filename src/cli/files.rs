@@ -3,9 +3,8 @@
 use std::io::Write as _;
 
 use clap::Args;
-use dockless_oci::Digest;
+use dockless_rest::images::{FileList, FileRow};
 use http_body_util::BodyExt as _;
-use serde::{Deserialize, Serialize};
 
 use super::NodeArgs;
 use super::target::Target;
@@ -50,28 +49,6 @@ pub(crate) struct Cat {
     node: NodeArgs,
 }
 
-#[derive(Deserialize)]
-struct Page {
-    digest: Digest,
-    file: Row,
-    files: Vec<Row>,
-    next: Option<String>,
-}
-
-#[derive(Deserialize, Serialize)]
-struct Row {
-    path: String,
-    kind: String,
-    mode: String,
-    uid: u32,
-    gid: u32,
-    size: u64,
-    modified_ms: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    target: Option<String>,
-    layer: Option<Digest>,
-}
-
 impl Files {
     /// Prints the list.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
@@ -81,7 +58,7 @@ impl Files {
             let place = place("files", &image, &self.path, self.architecture.as_deref());
             let body = client.download(&format!("{place}&recursive={}&after={after}", !self.shallow)).await;
             let body = body.map_err(|failure| about(&self.image, failure))?;
-            let page: Page = serde_json::from_slice(&client.whole(body, 64 << 20).await?)
+            let page: FileList = serde_json::from_slice(&client.whole(body, 64 << 20).await?)
                 .map_err(|error| Failure::failed(format!("the node sent an invalid list: {error}")))?;
             files.extend(page.files.into_iter().chain((page.file.kind != "directory").then_some(page.file)));
             let Some(next) = page.next else { break page.digest };
@@ -95,7 +72,7 @@ impl Files {
             return output::json(&serde_json::json!({ "digest": digest, "files": files }));
         }
         let mut table = Table::new(&["MODE", "OWNER", ">SIZE", "MODIFIED", "PATH"]);
-        for Row { path, mode, uid, gid, size, modified_ms, target, .. } in files {
+        for FileRow { path, mode, uid, gid, size, modified_ms, target, .. } in files {
             let name = target.map_or(path.clone(), |target| format!("{path} -> {target}"));
             table.row(vec![
                 mode,

@@ -1,8 +1,8 @@
 //! `dockless gc`: removes content that nothing uses any more.
 
 use clap::Args;
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use dockless_rest::storage::{Collect, Collected, Deleted, Freed, Plan, PlannedManifest, Unused};
+use serde::Serialize;
 
 use super::NodeArgs;
 use super::admin_client::AdminClient;
@@ -36,46 +36,13 @@ pub(crate) struct Gc {
     node: NodeArgs,
 }
 
-/// Content that will be deleted unless it is used again.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Unused {
-    /// The number of bytes.
-    pub(super) bytes: u64,
-    /// The number of files.
-    pub(super) files: u64,
-    /// The bytes by the time of their deletion.
-    pub(super) freed: Vec<Freed>,
-}
-
-/// Bytes that will be deleted at the same time.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Freed {
-    /// Milliseconds since 1970.
-    pub(super) at_ms: u64,
-    /// Bytes.
-    pub(super) bytes: u64,
-}
-
-/// The result of a collection.
-#[derive(Default, Serialize, Deserialize)]
-struct Collected {
-    tags: u64,
-    manifests: u64,
-    blobs: u64,
-    files: u64,
-    bytes: u64,
-    #[serde(skip_serializing)]
-    complete: bool,
-    /// Why content that may have expired was kept.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    warning: Option<String>,
-}
-
 /// The output with `--json`.
 #[derive(Serialize)]
 struct Output {
     #[serde(flatten)]
-    collected: Collected,
+    deleted: Deleted,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
     unused: Unused,
 }
 
@@ -83,26 +50,28 @@ impl Gc {
     /// Collects until all unused content is deleted.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let mut client = self.node.connect().await?;
-        let mut all = Collected::default();
+        let mut all = Deleted::default();
         if self.dry_run {
             return self.show_plan(&mut client).await;
         }
-        while !all.complete {
-            let run: Collected = client.post("gc", &json!({ "now": self.now })).await?;
-            all.tags += run.tags;
-            all.manifests += run.manifests;
-            all.blobs += run.blobs;
-            all.files += run.files;
-            all.bytes += run.bytes;
-            all.complete = run.complete;
-            all.warning = run.warning;
-        }
-        if let Some(warning) = &all.warning {
+        let warning = loop {
+            let Collected { deleted, complete, warning } =
+                client.post("gc", &Collect { now: self.now }).await?;
+            all.tags += deleted.tags;
+            all.manifests += deleted.manifests;
+            all.blobs += deleted.blobs;
+            all.files += deleted.files;
+            all.bytes += deleted.bytes;
+            if complete {
+                break warning;
+            }
+        };
+        if let Some(warning) = &warning {
             output::note(warning);
         }
         let unused: Unused = client.get("gc").await?;
         if self.node.json {
-            return output::json(&Output { collected: all, unused });
+            return output::json(&Output { deleted: all, warning, unused });
         }
         let manifests = output::count(all.manifests, "manifest");
         let files = output::count(all.files, "blob");
@@ -111,21 +80,10 @@ impl Gc {
     }
 }
 
-/// What will happen to a manifest.
-#[derive(Serialize, Deserialize)]
-struct Planned {
-    repository: String,
-    digest: String,
-    tags: Vec<String>,
-    /// The time of its deletion, in milliseconds since 1970; absent if it is kept.
-    goes_at_ms: Option<u64>,
-    reason: String,
-}
-
-/// A page of planned deletions.
-#[derive(Default, Serialize, Deserialize)]
-struct Plan {
-    manifests: Vec<Planned>,
+/// The output with `--dry-run --json`.
+#[derive(Default, Serialize)]
+struct PlanOutput {
+    manifests: Vec<PlannedManifest>,
 }
 
 impl Gc {
@@ -138,7 +96,7 @@ impl Gc {
             let all = client.repositories().await?;
             repositories.extend(all.iter().filter(|one| one.held).map(|one| one.name.to_string()));
         }
-        let mut plan = Plan::default();
+        let mut plan = PlanOutput::default();
         for repository in repositories {
             let mut after = String::new();
             loop {
@@ -147,7 +105,7 @@ impl Gc {
                 let whole = page.manifests.len() < PAGE_ITEMS;
                 plan.manifests.extend(page.manifests);
                 match plan.manifests.last() {
-                    Some(last) if !whole => after.clone_from(&last.digest),
+                    Some(last) if !whole => after = last.digest.to_string(),
                     _ => break,
                 }
             }
@@ -156,7 +114,7 @@ impl Gc {
             return output::json(&plan);
         }
         let mut table = Table::new(&["GOES", "WHY", "MANIFEST"]);
-        for Planned { repository, digest, goes_at_ms, reason, .. } in plan.manifests {
+        for PlannedManifest { repository, digest, goes_at_ms, reason, .. } in plan.manifests {
             let goes = goes_at_ms.map_or_else(|| "stays".to_owned(), output::date);
             table.row(vec![goes, reason, format!("{repository}@{digest}")]);
         }

@@ -4,12 +4,17 @@ use std::str::FromStr;
 
 use clap::Args;
 use dockless_oci::{Digest, Reference};
-use serde_json::Value;
+use dockless_registry::Verdict;
+use dockless_rest::images::{Details, DigestDetails, ReferenceRow};
+use dockless_rest::nodes::Provider;
 
+use super::admin_client::Received;
 use super::target::Target;
 use super::{NodeArgs, about, missing};
 use crate::failure::Failure;
 use crate::output::{self, Table};
+
+const DESCRIPTOR_COLUMNS: [&str; 3] = ["  DIGEST", ">SIZE", "KIND"];
 
 /// `dockless inspect REPOSITORY[:TAG|@DIGEST]` or `dockless inspect DIGEST`.
 #[derive(Args)]
@@ -29,9 +34,9 @@ enum Subject {
 }
 
 impl FromStr for Subject {
-    type Err = String;
+    type Err = <Target as FromStr>::Err;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text.parse() {
             Ok(digest) => Ok(Self::Digest(digest)),
             Err(_) => text.parse().map(Self::Manifest),
@@ -46,13 +51,13 @@ impl Inspect {
         let target = match &self.target {
             Subject::Manifest(target) => target,
             Subject::Digest(digest) => {
-                let answer: Value = client.get(&format!("digests/{digest}")).await?;
+                let answer: Received<DigestDetails> = client.get(&format!("digests/{digest}")).await?;
                 return if self.node.json { output::json(&answer) } else { output::text(&places(&answer)) };
             }
         };
         let reference = target.reference.as_ref().map_or("latest", Reference::as_str);
         let path = format!("repositories/{}/inspect/{reference}", target.repository);
-        let answer: Value = match client.get(&path).await {
+        let answer: Received<Details> = match client.get(&path).await {
             Ok(answer) => answer,
             Err(failure) => return Err(missing::explain(&mut client, target, failure).await),
         };
@@ -64,133 +69,143 @@ impl Inspect {
 }
 
 /// Where a digest is, as text.
-fn places(answer: &Value) -> String {
-    let word = |name: &str| answer[name].as_str().unwrap_or_default();
-    let size = output::size(answer["size"].as_u64().unwrap_or_default());
-    let mut text =
-        format!("digest        {}\nkind          {}\nsize          {size}\n", word("digest"), word("kind"));
-    let nodes = answer["nodes"].as_array().into_iter().flatten();
-    let nodes = nodes.map(|node| match node["own"] == true {
-        true => format!("{} (this node)", node["name"].as_str().unwrap_or_default()),
-        false => node["name"].as_str().unwrap_or_default().to_owned(),
+fn places(answer: &DigestDetails) -> String {
+    let mut fields = vec![
+        ("digest", Some(answer.digest.to_string())),
+        ("kind", Some(answer.kind.as_str().to_owned())),
+        ("size", Some(output::size(answer.size))),
+    ];
+    fields.extend(answer.repositories.iter().map(|name| ("repository", Some(name.to_string()))));
+    let nodes = answer.nodes.iter().flatten().map(|node| match node {
+        Provider::Node { name, own: true, .. } => format!("{name} (this node)"),
+        Provider::Node { name, .. } => name.clone(),
+        Provider::Member(member) => member.name.clone(),
     });
-    let repositories = answer["repositories"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let rows =
-        repositories.map(|name| ("repository", name.to_owned())).chain(nodes.map(|name| ("node", name)));
-    for (title, name) in rows {
-        text.push_str(&format!("{title:<14}{}\n", output::visible(&name)));
-    }
-    text
+    fields.extend(nodes.map(|name| ("node", Some(name))));
+    about::lines(fields)
 }
 
 /// The text output.
-fn shown(answer: &Value) -> String {
-    let mut text = String::new();
-    let mut field = |name: &str, value: Option<String>| {
-        if let Some(value) = value {
-            text.push_str(&format!("{name:<14}{}\n", output::visible(&value)));
-        }
-    };
-    let word = |name: &str| answer[name].as_str().map(str::to_owned);
-    field("repository", word("repository"));
-    field("digest", word("digest"));
-    field("found in", word("source"));
-    field("type", word("media_type"));
-    field("artifact", word("artifact_type"));
-    field("size", answer["size"].as_u64().map(output::size));
-    field("image size", answer["image_size"].as_u64().map(output::size));
-    field("subject", word("subject"));
-    field("tags", list(&answer["tags"]));
-    let trust = &answer["trust"];
-    let reason = trust["reason"].as_str().map(|reason| format!(": {reason}")).unwrap_or_default();
-    field(
-        "policy",
-        trust["policy"].as_str().and(trust["verdict"].as_str()).map(|verdict| format!("{verdict}{reason}")),
-    );
-    field("encrypted", list(&trust["encryption"]["schemes"]));
-    for (name, value) in about::of_image(answer).into_iter().chain(about::of_use(answer)) {
-        field(name, value);
+fn shown(answer: &Details) -> String {
+    let mut text = about::lines(fields(answer));
+    if !answer.references.is_empty() {
+        text.push_str(&format!("\nrefers to\n{}", references(&answer.references).render()));
     }
-    for annotation in answer["annotations"].as_object().into_iter().flatten() {
-        field("annotation", Some(format!("{}={}", annotation.0, annotation.1.as_str().unwrap_or_default())));
+    if let more @ 1.. = answer.references_total.saturating_sub(answer.references.len()) {
+        text.push_str(&format!("  and {more} more\n"));
     }
-    for (title, name) in [("refers to", "references"), ("referred to by", "referrers")] {
-        let rows = answer[name].as_array().map(Vec::as_slice).unwrap_or_default();
-        if !rows.is_empty() {
-            let is_index = rows.iter().any(|row| row["platform"].is_string());
-            let table = if is_index { platforms(rows) } else { descriptors(rows) };
-            text.push_str(&format!("\n{title}\n{}", table.render()));
+    if !answer.referrers.is_empty() {
+        let mut table = Table::new(&DESCRIPTOR_COLUMNS);
+        for row in &answer.referrers {
+            let kind = row.scan.as_ref().or(row.artifact_type.as_ref()).unwrap_or(&row.media_type);
+            table.row(vec![format!("  {}", row.digest), output::size(row.size), kind.clone()]);
         }
-        let total = answer[format!("{name}_total")].as_u64().unwrap_or_default();
-        if let Some(more) = total.checked_sub(rows.len() as u64).filter(|more| *more > 0) {
-            text.push_str(&format!("  and {more} more\n"));
-        }
+        text.push_str(&format!("\nreferred to by\n{}", table.render()));
     }
     text
 }
 
+fn fields(answer: &Details) -> Vec<about::Field> {
+    let mut fields = vec![
+        ("repository", Some(answer.repository.to_string())),
+        ("digest", Some(answer.digest.to_string())),
+        ("found in", answer.source.clone()),
+        ("type", Some(answer.media_type.clone())),
+        ("artifact", answer.artifact_type.clone()),
+        ("size", Some(output::size(answer.size as u64))),
+        ("image size", answer.image_size.map(output::size)),
+        ("subject", answer.subject.as_ref().map(ToString::to_string)),
+        ("tags", list(&answer.tags)),
+    ];
+    if answer.is_assessed() {
+        let trust = &answer.trust;
+        let verdict = match trust.verdict {
+            Verdict::Unchecked => "unchecked",
+            Verdict::Allowed => "allowed",
+            Verdict::Warned => "warned",
+            Verdict::Refused => "refused",
+            Verdict::Unknown => "unknown",
+        };
+        let reason = trust.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        fields.push(("policy", trust.policy.as_ref().map(|_| format!("{verdict}{reason}"))));
+        fields.push(("encrypted", list(&trust.encryption.schemes)));
+        fields.extend(about::of_image(answer));
+        fields.extend(about::of_use(answer.pulls, &answer.audience));
+    }
+    for (name, value) in answer.annotations.as_object().into_iter().flatten() {
+        fields.push(("annotation", Some(format!("{name}={}", value.as_str().unwrap_or_default()))));
+    }
+    fields
+}
+
 /// A list as text; `None` if it is empty.
-fn list(value: &Value) -> Option<String> {
-    let words: Vec<_> = value.as_array()?.iter().filter_map(Value::as_str).collect();
+fn list(items: impl IntoIterator<Item: ToString>) -> Option<String> {
+    let words: Vec<_> = items.into_iter().map(|item| item.to_string()).collect();
     (!words.is_empty()).then(|| words.join(", "))
 }
 
-/// The images of an index as a table. The sizes include all their content.
-fn platforms(rows: &[Value]) -> Table {
-    let mut table = Table::new(&["  PLATFORM", ">SIZE", "DIGEST"]);
+/// The blobs of an image, or the platforms of an index with the size of all their content.
+fn references(rows: &[ReferenceRow]) -> Table {
+    let is_index = rows.iter().any(|row| row.platform.is_some());
+    let mut table =
+        Table::new(&if is_index { ["  PLATFORM", ">SIZE", "DIGEST"] } else { DESCRIPTOR_COLUMNS });
     for row in rows {
-        let digest = row["digest"].as_str().unwrap_or_default();
-        table.row(vec![
-            format!("  {}", row["platform"].as_str().unwrap_or("-")),
-            row["image_size"].as_u64().map_or_else(|| "-".to_owned(), output::size),
-            format!("{digest}{}", not_held(row)),
-        ]);
+        let note = if row.held { "" } else { " (not held)" };
+        table.row(if is_index {
+            vec![
+                format!("  {}", row.platform.as_deref().unwrap_or("-")),
+                row.image_size.map_or_else(|| "-".to_owned(), output::size),
+                format!("{}{note}", row.digest),
+            ]
+        } else {
+            vec![format!("  {}", row.digest), output::size(row.size), format!("{}{note}", row.kind.as_str())]
+        });
     }
     table
-}
-
-/// A table of descriptors.
-fn descriptors(rows: &[Value]) -> Table {
-    let mut table = Table::new(&["  DIGEST", ">SIZE", "KIND"]);
-    for row in rows {
-        let kind = row["scan"]
-            .as_str()
-            .or(row["artifact_type"].as_str())
-            .or(row["media_type"].as_str())
-            .or(row["kind"].as_str());
-        table.row(vec![
-            format!("  {}", row["digest"].as_str().unwrap_or_default()),
-            row["size"].as_u64().map(output::size).unwrap_or_default(),
-            format!("{}{}", kind.unwrap_or_default(), not_held(row)),
-        ]);
-    }
-    table
-}
-
-/// A note for content that is not in the repository.
-fn not_held(row: &Value) -> &'static str {
-    if row["held"] == Value::Bool(false) { " (not held)" } else { "" }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
-    use serde_json::json;
+
+    fn digest(digit: u8) -> String {
+        format!("sha256:{}", digit.to_string().repeat(64))
+    }
+
+    /// The text with single spaces, and with one digit for each digest.
+    fn compact(text: &str) -> String {
+        let text = (1..4)
+            .fold(text.to_owned(), |text, digit| text.replace(&digest(digit), &format!("sha256:{digit}")));
+        text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ") + "\n").collect()
+    }
+
+    /// A response of a release that sends no trust, scans, pulls and audience.
+    fn earlier_response() -> serde_json::Value {
+        json!({
+            "repository": "a/b", "digest": digest(1), "media_type": "m", "artifact_type": null, "size": 2048,
+            "source": null, "subject": null, "tags": ["v1", "latest"], "annotations": { "k": "v\u{1b}[2J" },
+            "references": [{ "digest": digest(2), "size": 10, "kind": "blob", "held": false, "foreign": false }],
+            "references_total": 3, "manifest": {},
+            "referrers": [{ "digest": digest(3), "size": 11, "media_type": "m", "artifact_type": "sig" }],
+        })
+    }
 
     #[test]
     fn a_manifest_is_shown_with_its_references() {
-        let answer = json!({
-            "repository": "a/b", "digest": "sha256:1", "media_type": "m", "artifact_type": null, "size": 2048,
-            "source": null, "subject": null, "tags": ["v1", "latest"], "annotations": { "k": "v\u{1b}[2J" },
-            "references": [{ "digest": "sha256:2", "size": 10, "kind": "blob", "held": false }],
-            "references_total": 3,
-            "referrers": [{ "digest": "sha256:3", "size": 11, "media_type": "m", "artifact_type": "sig" }],
-        });
-        let expected = "repository    a/b\ndigest        sha256:1\ntype          m\nsize          2.00 KiB\n\
-                        tags          v1, latest\nannotation    k=v\\u{1b}[2J\n\
-                        \nrefers to\n  DIGEST    SIZE  KIND\n  sha256:2  10 B  blob (not held)\n  and 2 more\n\
-                        \nreferred to by\n  DIGEST    SIZE  KIND\n  sha256:3  11 B  sig\n";
-        assert_eq!(shown(&answer), expected);
+        let expected = "repository a/b\ndigest sha256:1\ntype m\nsize 2.00 KiB\ntags v1, latest\nannotation k=v\\u{1b}[2J\n\
+                        \nrefers to\nDIGEST SIZE KIND\nsha256:2 10 B blob (not held)\nand 2 more\n\
+                        \nreferred to by\nDIGEST SIZE KIND\nsha256:3 11 B sig\n";
+        assert_eq!(compact(&shown(&from_value(earlier_response()).unwrap())), expected);
+    }
+
+    #[test]
+    fn json_has_exactly_the_fields_that_the_node_sent() {
+        let mut sent = earlier_response();
+        sent["of_a_later_release"] = json!(1);
+        let received: Received<Details> = from_value(sent.clone()).unwrap();
+        assert_eq!(serde_json::to_value(received).unwrap(), sent);
     }
 
     #[test]
@@ -203,28 +218,25 @@ mod tests {
 
     #[test]
     fn a_digest_is_shown_with_its_repositories_and_nodes() {
+        let member = dockless_rest::nodes::SwarmMember { name: "two".to_owned(), ..Default::default() };
         let answer = json!({
-            "digest": "sha256:1", "kind": "blob", "size": 2048, "repositories": ["a/b", "c"],
-            "nodes": [{ "id": "1", "name": "one", "own": true }, { "id": "2", "name": "two" }],
+            "digest": digest(1), "kind": "blob", "size": 2048, "repositories": ["a/b", "c"],
+            "nodes": [{ "id": "1", "name": "one", "own": true }, member],
         });
-        let expected = "digest        sha256:1\nkind          blob\nsize          2.00 KiB\nrepository    a/b\n\
-                        repository    c\nnode          one (this node)\nnode          two\n";
-        assert_eq!(places(&answer), expected);
+        let expected = "digest sha256:1\nkind blob\nsize 2.00 KiB\nrepository a/b\nrepository c\nnode one (this node)\nnode two\n";
+        assert_eq!(compact(&places(&from_value(answer).unwrap())), expected);
     }
 
     #[test]
     fn an_index_is_shown_with_its_platforms() {
-        let answer = json!({
-            "repository": "a/b", "references_total": 2,
-            "references": [
-                { "digest": "sha256:1", "size": 7, "kind": "manifest", "held": true,
-                  "platform": "linux/amd64", "image_size": 2048 },
-                { "digest": "sha256:2", "size": 7, "kind": "manifest", "held": false,
-                  "platform": "linux/arm/v7", "image_size": null },
-            ],
-        });
-        let expected = "repository    a/b\n\nrefers to\n  PLATFORM          SIZE  DIGEST\n  linux/amd64   2.00 KiB  sha256:1\n  \
-                        linux/arm/v7         -  sha256:2 (not held)\n";
-        assert_eq!(shown(&answer), expected);
+        let rows = json!([
+            { "digest": digest(1), "size": 7, "kind": "manifest", "held": true, "foreign": false,
+              "platform": "linux/amd64", "image_size": 2048 },
+            { "digest": digest(2), "size": 7, "kind": "manifest", "held": false, "foreign": false,
+              "platform": "linux/arm/v7", "image_size": null },
+        ]);
+        let expected =
+            "PLATFORM SIZE DIGEST\nlinux/amd64 2.00 KiB sha256:1\nlinux/arm/v7 - sha256:2 (not held)\n";
+        assert_eq!(compact(&references(&from_value::<Vec<_>>(rows).unwrap()).render()), expected);
     }
 }

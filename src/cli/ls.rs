@@ -1,10 +1,11 @@
 //! `dockless ls`: the repositories of a node.
 
 use clap::Args;
-use serde::Serialize;
-use serde_json::Value;
+use dockless_rest::node::Engines;
+use dockless_rest::nodes::SwarmRepositories;
+use dockless_rest::repositories::{Repositories, RepositoryRow};
 
-use super::admin_client::{AdminClient, Repository};
+use super::admin_client::AdminClient;
 use super::{NodeArgs, target};
 use crate::failure::Failure;
 use crate::output::{self, Table};
@@ -21,12 +22,6 @@ pub(crate) struct Ls {
     node: NodeArgs,
 }
 
-/// The output with `--json`.
-#[derive(Serialize)]
-struct Output<'a> {
-    repositories: &'a [Repository],
-}
-
 impl Ls {
     /// Prints the list.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
@@ -39,7 +34,7 @@ impl Ls {
         let others = repositories.len() as u64;
         repositories.retain(|repository| repository.name.as_str().starts_with(prefix));
         if self.node.json {
-            return output::json(&Output { repositories: &repositories });
+            return output::json(&Repositories { repositories, next: None });
         }
         // For a node on another machine, only administrators can list its engines.
         let engines = client.get("engines").await.unwrap_or_default();
@@ -61,15 +56,12 @@ impl Ls {
 
 impl Ls {
     async fn of_swarm(&self, client: &mut AdminClient, prefix: &str) -> Result<(), Failure> {
-        let mut answer: Value = client.get("swarm/repositories").await?;
-        if let Some(names) = answer["repositories"].as_array_mut() {
-            names.retain(|name| name.as_str().is_some_and(|name| name.starts_with(prefix)));
-        }
+        let mut answer: SwarmRepositories = client.get("swarm/repositories").await?;
+        answer.repositories.retain(|name| name.as_str().starts_with(prefix));
         if self.node.json {
             return output::json(&answer);
         }
-        let names = answer["repositories"].as_array().into_iter().flatten().filter_map(Value::as_str);
-        let text: String = names.map(|name| format!("{name}\n")).collect();
+        let text: String = answer.repositories.iter().map(|name| format!("{name}\n")).collect();
         if text.is_empty() {
             output::note("no member that answers shares such a repository");
             return Ok(());
@@ -79,25 +71,23 @@ impl Ls {
 }
 
 /// The engines whose images are not in the list, with the reason.
-fn left_out(answer: &Value) -> Vec<String> {
-    let engines = answer["engines"].as_array().into_iter().flatten();
-    let without = engines.filter(|engine| engine["images"].is_null());
-    let said = |engine: &Value| {
-        let why = engine["problem"].as_str().or(engine["note"].as_str()).unwrap_or("it does not tell them");
-        format!("{}: {why}", engine["label"].as_str().unwrap_or_default())
-    };
-    without.map(said).collect()
+fn left_out(answer: &Engines) -> Vec<String> {
+    let without = answer.engines.iter().filter(|engine| engine.images.is_none());
+    let reasons = without.map(|engine| {
+        let why =
+            engine.problem.as_deref().or(engine.note.as_deref()).unwrap_or("it does not list its images");
+        format!("{}: {why}", engine.label)
+    });
+    reasons.collect()
 }
 
 /// The text output.
-fn table(repositories: &[Repository]) -> Table {
+fn table(repositories: &[RepositoryRow]) -> Table {
     let mut table = Table::new(&["REPOSITORY", ">TAGS", ">MANIFESTS", ">BLOBS", ">SIZE"]);
-    for repository in repositories {
-        let Repository { name, held, usage } = repository;
-        let [tags, manifests, blobs] =
-            [usage.tags, usage.manifests, usage.blobs].map(|count| count.to_string());
+    for RepositoryRow { name, held, manifests, tags, blobs, bytes } in repositories {
+        let [tags, manifests, blobs] = [tags, manifests, blobs].map(ToString::to_string);
         let row = if *held {
-            vec![name.to_string(), tags, manifests, blobs, output::size(usage.bytes)]
+            vec![name.to_string(), tags, manifests, blobs, output::size(*bytes)]
         } else {
             vec![name.to_string(), "-".into(), "-".into(), "-".into(), "in an engine".into()]
         };

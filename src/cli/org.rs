@@ -1,9 +1,13 @@
 //! `dockless org`: organisations with their members and teams.
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use dockless_registry::access::Role;
+use dockless_rest::accounts::{
+    Changed, NewMember, NewOrganisation, NewTeam, OrganisationRow, Organisations, RemovedAccount,
+};
 
 use super::NodeArgs;
+use super::admin_client::Received;
 use super::token::GrantArg;
 use crate::failure::Failure;
 use crate::output::{self, Table};
@@ -108,70 +112,72 @@ struct Team {
 impl Org {
     /// Sends the request and prints the result.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
-        let (node, path, body, done) = match &self.action {
+        match &self.action {
             Action::Ls(Plain { node }) => {
-                let answer: Value = node.connect().await?.get("organisations").await?;
-                return if node.json {
-                    output::json(&answer)
-                } else {
-                    output::text(&table(&answer).render())
-                };
+                let answer: Received<Organisations> = node.connect().await?.get("organisations").await?;
+                if node.json { output::json(&answer) } else { output::text(&table(&answer).render()) }
             }
             Action::Add(Add { name, owner, node }) => {
-                let body = json!({ "name": name, "owner": owner });
-                (node, "organisations".to_owned(), Some(body), format!("added {name}"))
+                let body = NewOrganisation { name: name.clone(), owner: owner.clone() };
+                change(node, "organisations", &body, &format!("added {name}")).await
             }
             Action::Rm(Named { name, node }) => {
-                (node, format!("organisations/{name}"), None, format!("removed {name}"))
+                remove(node, &format!("organisations/{name}"), &format!("removed {name}")).await
             }
             Action::Member(Member { organisation, user, owner, rm, node }) => {
-                let role = if *owner { "owner" } else { "member" };
-                let body = (!rm).then(|| json!({ "role": role }));
-                let done = if *rm { format!("removed {user}") } else { format!("{user} is {role}") };
-                (node, format!("organisations/{organisation}/members/{user}"), body, done)
+                let path = format!("organisations/{organisation}/members/{user}");
+                if *rm {
+                    return remove(node, &path, &format!("removed {user}")).await;
+                }
+                let (role, word) = if *owner { (Role::Owner, "owner") } else { (Role::Member, "member") };
+                change(node, &path, &NewMember { role }, &format!("{user} is {word}")).await
             }
             Action::Team(Team { organisation, team, member, group, grant, rm, node }) => {
-                let grants: Vec<_> = grant.iter().map(GrantArg::json).collect();
-                let mut body = json!({ "members": member, "grants": grants });
-                // Older nodes refuse the field.
-                if !group.is_empty() {
-                    body["groups"] = json!(group);
+                let path = format!("organisations/{organisation}/teams/{team}");
+                if *rm {
+                    return remove(node, &path, &format!("removed {team}")).await;
                 }
-                let body = (!rm).then_some(body);
-                let done = if *rm { format!("removed {team}") } else { format!("set {team}") };
-                (node, format!("organisations/{organisation}/teams/{team}"), body, done)
+                let body = NewTeam {
+                    members: member.iter().cloned().collect(),
+                    groups: group.iter().cloned().collect(),
+                    grants: grant.iter().map(GrantArg::grant).collect(),
+                };
+                change(node, &path, &body, &format!("set {team}")).await
             }
-        };
-        let mut client = node.connect().await?;
-        let answer: Value = match body {
-            Some(body) => client.post(&path, &body).await?,
-            None => client.delete(&path).await?,
-        };
-        if node.json { output::json(&answer) } else { output::line(&done) }
+        }
     }
 }
 
-fn table(answer: &Value) -> Table {
+/// Sends a change of accounts, and prints the line `done` or the response.
+pub(super) async fn change(
+    node: &NodeArgs,
+    path: &str,
+    body: &impl serde::Serialize,
+    done: &str,
+) -> Result<(), Failure> {
+    let answer: Changed = node.connect().await?.post(path, body).await?;
+    if node.json { output::json(&answer) } else { output::line(done) }
+}
+
+/// Removes an item of accounts, and prints the line `done` or the response.
+pub(super) async fn remove(node: &NodeArgs, path: &str, done: &str) -> Result<(), Failure> {
+    let answer: RemovedAccount = node.connect().await?.delete(path).await?;
+    if node.json { output::json(&answer) } else { output::line(done) }
+}
+
+fn table(answer: &Organisations) -> Table {
     let mut table = Table::new(&["ORGANISATION", "TEAM", "MEMBERS", "MAY"]);
-    for organisation in answer["organisations"].as_array().into_iter().flatten() {
-        let name = organisation["name"].as_str().unwrap_or_default();
-        let members = organisation["members"].as_object().into_iter().flatten();
-        let members = members.map(|(member, role)| match role.as_str() {
-            Some("owner") => format!("{member} (owner)"),
-            _ => member.clone(),
+    for OrganisationRow { name, organisation } in &answer.organisations {
+        let members = organisation.members.iter().map(|(member, role)| match role {
+            Role::Owner => format!("{member} (owner)"),
+            Role::Member => member.clone(),
         });
-        table.row(vec![name.to_owned(), "-".into(), members.collect::<Vec<_>>().join(", "), "pull".into()]);
-        for (team, of_team) in organisation["teams"].as_object().into_iter().flatten() {
-            let members = of_team["members"].as_array().into_iter().flatten().filter_map(Value::as_str);
-            let groups =
-                organisation["groups"][team].as_array().into_iter().flatten().filter_map(Value::as_str);
-            let members = members.map(str::to_owned).chain(groups.map(|group| format!("{group} (group)")));
-            table.row(vec![
-                name.to_owned(),
-                team.clone(),
-                members.collect::<Vec<_>>().join(", "),
-                GrantArg::list(&of_team["grants"]),
-            ]);
+        table.row(vec![name.clone(), "-".into(), members.collect::<Vec<_>>().join(", "), "pull".into()]);
+        for (team_name, team) in &organisation.teams {
+            let groups = organisation.groups.get(team_name).into_iter().flatten();
+            let members = team.members.iter().cloned().chain(groups.map(|group| format!("{group} (group)")));
+            let members = members.collect::<Vec<_>>().join(", ");
+            table.row(vec![name.clone(), team_name.clone(), members, GrantArg::list(&team.grants)]);
         }
     }
     table

@@ -1,8 +1,7 @@
 //! `dockless prune`: removes old tags of a repository.
 
 use clap::Args;
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use dockless_rest::storage::{self, Pruned};
 
 use super::target::Target;
 use super::{NodeArgs, reach};
@@ -35,14 +34,6 @@ pub(crate) struct Prune {
     node: NodeArgs,
 }
 
-/// The output with `--json`.
-#[derive(Serialize, Deserialize)]
-struct Output {
-    repository: String,
-    removed: Vec<String>,
-    kept: u64,
-}
-
 impl Prune {
     /// Removes the tags and lists them.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
@@ -51,13 +42,13 @@ impl Prune {
         if !self.dry_run {
             reach::announce(&mut client, repository, None, self.yes).await?;
         }
-        let body = json!({
-            "repository": repository,
-            "keep": self.keep.unwrap_or(0),
-            "older_than_ms": self.older_than.map(|time| u64::try_from(time.0.as_millis()).unwrap_or(u64::MAX)),
-            "dry_run": self.dry_run,
-        });
-        let answer: Output = client.post("prune", &body).await?;
+        let body = storage::Prune {
+            repository: repository.clone(),
+            keep: self.keep.unwrap_or(0),
+            older_than_ms: self.older_than.map(|time| u64::try_from(time.0.as_millis()).unwrap_or(u64::MAX)),
+            dry_run: self.dry_run,
+        };
+        let answer: Pruned = client.post("prune", &body).await?;
         if self.node.json {
             return output::json(&answer);
         }

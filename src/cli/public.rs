@@ -2,9 +2,9 @@
 
 use clap::{Args, Subcommand};
 use dockless_registry::access::Pattern;
-use serde_json::{Value, json};
+use dockless_rest::accounts::{NewVisibility, PublicRepositories};
 
-use super::NodeArgs;
+use super::{NodeArgs, org};
 use crate::failure::Failure;
 use crate::output;
 
@@ -50,19 +50,15 @@ impl Public {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let (Named { repositories, node }, public) = match &self.action {
             Action::Ls(Plain { node }) => {
-                let answer: Value = node.connect().await?.get("public").await?;
-                let names = answer["repositories"].as_array().into_iter().flatten().filter_map(Value::as_str);
-                let text: String = names.map(|name| format!("{name}\n")).collect();
+                let answer: PublicRepositories = node.connect().await?.get("public").await?;
+                let text: String = answer.repositories.iter().map(|name| format!("{name}\n")).collect();
                 return if node.json { output::json(&answer) } else { output::text(&text) };
             }
             Action::Add(named) => (named, true),
             Action::Rm(named) => (named, false),
         };
-        let body = json!({ "repositories": repositories.as_str(), "public": public });
-        let answer: Value = node.connect().await?.post("public", &body).await?;
-        if node.json {
-            return output::json(&answer);
-        }
-        output::line(&format!("{repositories} is {}", if public { "public" } else { "private" }))
+        let done = format!("{repositories} is {}", if public { "public" } else { "private" });
+        org::change(node, "public", &NewVisibility { repositories: repositories.clone(), public }, &done)
+            .await
     }
 }

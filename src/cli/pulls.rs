@@ -1,14 +1,13 @@
 //! `dockless pulls`: who pulled which images lately, and where the bytes came from.
 
 use clap::Args;
+use dockless_oci::manifest::ReferenceKind;
+use dockless_rest::activity::{self, ImagePull, PullClient};
 use dockless_runtime::Runtime;
-use serde_json::Value;
 
+use super::admin_client::Received;
 use super::output::{self, Table};
 use super::{Failure, NodeArgs};
-
-/// The number of hexadecimal digits of a digest in the list, as in docker.
-const DIGITS_SHOWN: usize = 12;
 
 /// `dockless pulls [-n N]`.
 #[derive(Args)]
@@ -29,11 +28,11 @@ impl Pulls {
     /// Prints the list.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let mut client = self.node.connect().await?;
-        let answer: Value = client.get(&format!("pulls?n={}", self.n)).await?;
+        let answer: Received<activity::Pulls> = client.get(&format!("pulls?n={}", self.n)).await?;
         if self.node.json {
             return output::json(&answer);
         }
-        let images = answer["images"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let images = &answer.images;
         if images.is_empty() {
             output::note("no pulls since the node was started");
             return Ok(());
@@ -43,14 +42,12 @@ impl Pulls {
 }
 
 /// The text output at the time `now_ms`.
-fn shown(images: &[Value], now_ms: u64) -> String {
+fn shown(images: &[ImagePull], now_ms: u64) -> String {
     let mut table = Table::new(&[">AGO", "IMAGE", ">SENT", ">TOOK", ">SPEED", "FROM", "CLIENT"]);
     for image in images {
-        let began = image["began_ms"].as_u64().unwrap_or_default();
-        let ended = image["ended_ms"].as_u64();
+        let (began, ended, sent) = (image.began_ms, image.ended_ms, image.sent);
         let lasted_ms = ended.unwrap_or(now_ms).saturating_sub(began);
         let took = output::lasted(lasted_ms) + if ended.is_some() { "" } else { " so far" };
-        let sent = image["sent"].as_u64().unwrap_or_default();
         table.row(vec![
             output::elapsed(now_ms.saturating_sub(began) / 1000),
             name(image),
@@ -62,35 +59,31 @@ fn shown(images: &[Value], now_ms: u64) -> String {
                 None => "-".to_owned(),
             },
             origins(image),
-            client(image),
+            client(&image.client),
         ]);
     }
     table.render()
 }
 
 /// The name of an image with its tag, otherwise with the beginning of its digest.
-fn name(image: &Value) -> String {
-    let repository = image["repository"].as_str().unwrap_or_default();
-    if let Some(tag) = image["tag"].as_str() {
+fn name(ImagePull { repository, kind, tag, digest, .. }: &ImagePull) -> String {
+    if let Some(tag) = tag {
         return format!("{repository}:{tag}");
     }
-    let digest = image["digest"].as_str().unwrap_or_default();
-    let (algorithm, digits) = digest.split_once(':').unwrap_or_default();
-    let kind = if image["kind"] == "blob" { "blob " } else { "" };
-    format!("{kind}{repository}@{algorithm}:{}", digits.get(..DIGITS_SHOWN).unwrap_or(digits))
+    let kind = if *kind == ReferenceKind::Blob { "blob " } else { "" };
+    format!("{kind}{repository}@{}:{}", digest.algorithm(), output::digits(digest))
 }
 
 /// The sources of the bytes. `memory` is only shown if all bytes came from there.
-fn origins(image: &Value) -> String {
-    let all: Vec<&str> = image["from"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    let elsewhere: Vec<&str> = all.iter().copied().filter(|from| *from != "memory").collect();
-    if elsewhere.is_empty() { all.join(", ") } else { elsewhere.join(", ") }
+fn origins(image: &ImagePull) -> String {
+    let elsewhere: Vec<&str> =
+        image.from.iter().map(String::as_str).filter(|from| *from != "memory").collect();
+    if elsewhere.is_empty() { image.from.join(", ") } else { elsewhere.join(", ") }
 }
 
 /// The user, address and program of the client, as far as they are known.
-fn client(image: &Value) -> String {
-    let known = ["user", "address", "agent"].into_iter().filter_map(|field| image[field].as_str());
-    let words: Vec<&str> = known.collect();
+fn client(PullClient { user, address, agent }: &PullClient) -> String {
+    let words: Vec<&str> = [user, address, agent].into_iter().filter_map(Option::as_deref).collect();
     if words.is_empty() { "-".to_owned() } else { words.join(" ") }
 }
 
@@ -115,7 +108,7 @@ mod tests {
             "2 s      a/b:1                         2.00 KiB  250 ms          8.00 KiB/s  store             alice 10.0.0.7 docker/26.1.5",
             "1 m 2 s  blob a/b@sha256:abababababab  10 B      1 m 2 s so far  0 B/s       engine unix:///a  -",
         ];
-        let shown = shown(&images, 63_000);
+        let shown = shown(&images.map(|image| serde_json::from_value(image).unwrap()), 63_000);
         let words = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         assert_eq!(shown.lines().map(words).collect::<Vec<_>>(), expected.map(words));
     }

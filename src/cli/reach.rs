@@ -3,6 +3,7 @@
 use std::io::IsTerminal as _;
 
 use dockless_oci::{Digest, RepositoryName};
+use dockless_rest::nodes::SwarmStatus;
 
 use super::admin_client::AdminClient;
 use super::client_files::consent;
@@ -29,7 +30,7 @@ pub(super) async fn announce(
     // In this order, because listing the tags copies their names to the node.
     let listed = match client.usage(repository).await {
         Err(failure) if failure.exit == Exit::NotFound => 0,
-        repository => repository?.usage.tags,
+        repository => repository?.tags,
     };
     let mut tags = match client.tags(repository).await {
         Err(failure) if failure.exit == Exit::NotFound => return Ok(()),
@@ -56,8 +57,8 @@ pub(super) async fn announce(
 impl AdminClient {
     /// Whether the node is in a swarm, as far as this user may know.
     async fn is_in_swarm(&mut self) -> Result<bool, Failure> {
-        match self.get::<serde_json::Value>("swarm").await {
-            Ok(status) => Ok(status["joined"] == true),
+        match self.get::<SwarmStatus>("swarm").await {
+            Ok(status) => Ok(status.joined),
             Err(failure) if failure.exit == Exit::Unreachable => Err(failure),
             // Only administrators get the status.
             Err(_) => Ok(false),

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use clap::Args;
 use dockless_oci::Reference;
-use dockless_registry::scans::Severity;
+use dockless_registry::scans::{Counts, ScanState, Severity};
+use dockless_rest::scans::{Report, RequestedScans, Scans, VulnerabilityRow};
 use dockless_runtime::Runtime;
-use serde_json::{Value, json};
 
-use super::admin_client::{AdminClient, escaped};
+use super::admin_client::{AdminClient, NoArguments, escaped};
 use super::target::Target;
 use super::{NodeArgs, missing};
 use crate::config::units::Period;
@@ -61,37 +61,39 @@ impl Scan {
         };
         if self.node.json {
             output::json(&answer)?;
-        } else if answer["state"].is_string() {
+        } else if answer.summary.state.is_some() {
             output::text(&shown(&answer))?;
         }
-        match answer["state"].as_str() {
-            Some("passed")
-                if rows(&answer["report"]["vulnerabilities"]).any(|row| row["refused"] == true) =>
-            {
+        let is_refused =
+            answer.report.iter().flat_map(|report| &report.vulnerabilities).any(|row| row.refused);
+        match answer.summary.state {
+            Some(ScanState::Passed) if is_refused => {
                 Err(Failure::failed("the image has vulnerabilities that the trust policy does not accept"))
             }
-            Some("passed") => Ok(()),
-            Some("failed") => Err(Failure::failed("the image failed a scan")),
-            Some("error") => Err(Failure::failed("a scanner could not examine the image")
+            Some(ScanState::Passed) => Ok(()),
+            Some(ScanState::Failed) => Err(Failure::failed("the image failed a scan")),
+            Some(ScanState::Error) => Err(Failure::failed("a scanner could not examine the image")
                 .hint("remove the cause above, then run this with `--again`")),
-            Some(_) => Err(Failure::failed("the image, or one of its platforms, is not scanned yet")
-                .hint("`--wait` waits for pushed images, and `--again` also scans those of other places")),
-            None => Err(Failure::failed("it has no scans")
+            Some(ScanState::Unscanned) => {
+                Err(Failure::failed("the image, or one of its platforms, is not scanned yet")
+                    .hint("`--wait` waits for pushed images, and `--again` also scans those of other places"))
+            }
+            None => Err(Failure::failed(format!("`{}` has no scans", self.image))
                 .hint("only images are scanned, and only where a `[[scan]]` says so")),
         }
     }
 
     /// The scans with all pages of the report.
-    async fn fetch(&self, client: &mut AdminClient) -> Result<Value, Failure> {
+    async fn fetch(&self, client: &mut AdminClient) -> Result<Scans, Failure> {
         let path = |reference: &str| format!("repositories/{}/scans/{reference}", self.image.repository);
         let named = path(self.image.reference.as_ref().map_or("latest", Reference::as_str));
-        let first: Value = if self.again {
-            client.post(&named, &json!({})).await?
+        let digest = if self.again {
+            client.post::<RequestedScans>(&named, &NoArguments {}).await?.digest
         } else {
-            client.get(&format!("{named}?n=1")).await?
+            client.get::<Scans>(&format!("{named}?n=1")).await?.digest
         };
         // The tag may move meanwhile.
-        let path = path(first["digest"].as_str().unwrap_or_default());
+        let path = path(digest.as_str());
         let clock = Runtime::real().clock;
         let until = clock.monotonic().saturating_add(self.timeout.0);
         while (self.again || self.wait) && is_pending(&client.get(&format!("{path}?n=1")).await?) {
@@ -108,72 +110,72 @@ impl Scan {
             given(&self.platform),
             given(&self.severity)
         );
-        let mut answer: Value = client.get(&path).await?;
-        let mut next = answer["report"].as_object_mut().and_then(|report| report.remove("next"));
-        while let Some(Value::String(after)) = next {
-            let mut page: Value = client.get(&format!("{path}&after={after}")).await?;
-            if let (Value::Array(all), Value::Array(more)) =
-                (&mut answer["report"]["vulnerabilities"], page["report"]["vulnerabilities"].take())
-            {
-                all.extend(more);
+        let mut answer: Scans = client.get(&path).await?;
+        while let Some(report) = &mut answer.report
+            && let Some(after) = report.next.take()
+        {
+            if let Some(page) = client.get::<Scans>(&format!("{path}&after={after}")).await?.report {
+                report.vulnerabilities.extend(page.vulnerabilities);
+                report.next = page.next;
             }
-            next = Some(page["report"]["next"].take());
         }
         Ok(answer)
     }
 }
 
-fn rows(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
 /// Whether the node is going to scan something.
-fn is_pending(answer: &Value) -> bool {
-    rows(&answer["scans"])
-        .any(|row| row["requested"] == true || (row["state"] == "unscanned" && row["held"] == true))
+fn is_pending(answer: &Scans) -> bool {
+    answer.summary.scans.iter().any(|row| row.requested || (row.state == ScanState::Unscanned && row.held))
 }
 
-/// Numbers of vulnerabilities as text, the worst first; `None` if they are unknown.
-pub(super) fn counts(counts: &Value) -> Option<String> {
-    let counts = counts.as_object()?;
-    let levels = Severity::ALL.map(Severity::as_str);
+/// Numbers of vulnerabilities as text, the worst first.
+pub(super) fn counts(counts: &Counts) -> String {
     let parts: Vec<_> =
-        levels.iter().filter_map(|level| Some(format!("{} {level}", counts.get(*level)?))).collect();
-    Some(if parts.is_empty() { "none".to_owned() } else { parts.join(", ") })
+        counts.iter().rev().map(|(level, count)| format!("{count} {}", level.as_str())).collect();
+    if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
 }
 
-fn shown(answer: &Value) -> String {
-    let word = |value: &Value| value.as_str().unwrap_or("-").to_owned();
+fn or_dash(cell: Option<String>) -> String {
+    cell.unwrap_or_else(|| "-".to_owned())
+}
+
+fn shown(answer: &Scans) -> String {
     let mut scans = Table::new(&["SCAN", "PLATFORM", "STATE", "SCANNED", "VULNERABILITIES"]);
-    for row in rows(&answer["scans"]) {
-        let result = &row["result"];
-        let unknown = || "-".to_owned();
-        let at = result["at_ms"].as_u64().map_or_else(unknown, output::date);
-        let found = counts(&result["vulnerabilities"]).unwrap_or_else(unknown);
-        scans.row(vec![word(&row["name"]), word(&row["platform"]), word(&row["state"]), at, found]);
+    for row in &answer.summary.scans {
+        let result = row.result.as_ref();
+        let at = or_dash(result.map(|result| output::date(result.at_ms)));
+        let found = or_dash(result.and_then(|result| result.vulnerabilities.as_ref()).map(counts));
+        scans.row(vec![
+            row.name.clone(),
+            or_dash(row.platform.clone()),
+            row.state.as_str().to_owned(),
+            at,
+            found,
+        ]);
     }
-    let (mut text, report) = (scans.render(), &answer["report"]);
-    if rows(&answer["scans"]).count() > 1 {
-        let title = format!(
-            "{} {}",
-            word(&report["scan"]["name"]),
-            report["scan"]["platform"].as_str().unwrap_or_default()
-        );
+    let mut text = scans.render();
+    let Some(Report { scan, vulnerabilities, output: stdout, log, .. }) = &answer.report else { return text };
+    if answer.summary.scans.len() > 1 {
+        let title = format!("{} {}", scan.name, scan.platform.as_deref().unwrap_or_default());
         text.push_str(&format!("\nthe report of {}:\n", output::visible(title.trim_end())));
     }
-    if rows(&report["vulnerabilities"]).next().is_some() {
+    if !vulnerabilities.is_empty() {
         let mut table = Table::new(&["SEVERITY", "ID", "PACKAGE", "INSTALLED", "FIXED IN", "POLICY"]);
-        for row in rows(&report["vulnerabilities"]) {
-            let mut cells =
-                Vec::from(["severity", "id", "package", "installed", "fixed"].map(|name| word(&row[name])));
-            cells.push(if row["refused"] == true { "refused" } else { "" }.to_owned());
-            table.row(cells);
+        for VulnerabilityRow { vulnerability, refused } in vulnerabilities.iter().cloned() {
+            table.row(vec![
+                vulnerability.severity.as_str().to_owned(),
+                vulnerability.id,
+                vulnerability.package,
+                vulnerability.installed,
+                or_dash(vulnerability.fixed),
+                if refused { "refused" } else { "" }.to_owned(),
+            ]);
         }
         text.push_str(&format!("\n{}", table.render()));
     }
-    let error = &report["scan"]["error"];
-    let parts = [&error["problem"], &report["output"], if error.is_null() { error } else { &report["log"] }];
-    for part in parts.into_iter().filter_map(Value::as_str).filter(|part| !part.trim().is_empty()) {
+    let error = scan.error.as_ref();
+    let parts = [error.and_then(|error| error.problem.as_ref()), Some(stdout), error.map(|_| log)];
+    for part in parts.into_iter().flatten().filter(|part| !part.trim().is_empty()) {
         text.push('\n');
         text.extend(part.lines().map(|line| output::visible(&line.replace('\t', " ")) + "\n"));
     }

@@ -1,8 +1,7 @@
 //! `dockless storage`: where the node keeps its blobs.
 
 use clap::{Args, Subcommand};
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use dockless_rest::storage::{self, Moved, MovedBlobs};
 
 use super::NodeArgs;
 use crate::failure::Failure;
@@ -30,32 +29,21 @@ struct Move {
     node: NodeArgs,
 }
 
-/// What a run moved.
-#[derive(Default, Serialize, Deserialize)]
-struct Moved {
-    blobs: u64,
-    bytes: u64,
-    damaged: u64,
-    #[serde(skip_serializing)]
-    after: Option<String>,
-    #[serde(skip_serializing)]
-    complete: bool,
-}
-
 impl Storage {
     /// Moves until everything is in its place.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let Commands::Move(Move { node }) = &self.command;
         let mut client = node.connect().await?;
-        let mut all = Moved::default();
-        while !all.complete {
-            let run: Moved = client.post("storage/move", &json!({ "after": all.after })).await?;
-            all = Moved {
-                blobs: all.blobs + run.blobs,
-                bytes: all.bytes + run.bytes,
-                damaged: all.damaged + run.damaged,
-                ..run
-            };
+        let (mut all, mut request) = (MovedBlobs::default(), storage::Move::default());
+        loop {
+            let Moved { moved, after, complete } = client.post("storage/move", &request).await?;
+            all.blobs += moved.blobs;
+            all.bytes += moved.bytes;
+            all.damaged += moved.damaged;
+            if complete {
+                break;
+            }
+            request.after = after;
         }
         if node.json {
             output::json(&all)?;

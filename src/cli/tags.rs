@@ -1,10 +1,9 @@
 //! `dockless tags`: the tags of a repository.
 
 use clap::Args;
-use dockless_oci::RepositoryName;
-use serde::Serialize;
+use dockless_rest::repositories::{self, TagRow};
 
-use super::admin_client::{TagRow, escaped};
+use super::admin_client::escaped;
 use super::target::Target;
 use super::{NodeArgs, missing, scan};
 use crate::failure::Failure;
@@ -28,13 +27,6 @@ pub(crate) struct Tags {
     node: NodeArgs,
 }
 
-/// The output with `--json`.
-#[derive(Serialize)]
-struct Output<'a> {
-    repository: &'a RepositoryName,
-    tags: &'a [TagRow],
-}
-
 impl Tags {
     /// Prints the list.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
@@ -48,7 +40,7 @@ impl Tags {
             Err(failure) => return Err(missing::explain(&mut client, &self.repository, failure).await),
         };
         if self.node.json {
-            return output::json(&Output { repository, tags: &tags });
+            return output::json(&repositories::Tags { repository: repository.clone(), tags, next: None });
         }
         if is_by_time {
             return output::text(&with_use(&tags).render());
@@ -79,10 +71,10 @@ fn with_use(tags: &[TagRow]) -> Table {
             Some(row.tag.to_string()),
             row.pushed_ms.map(output::date),
             row.size.map(output::size),
-            row.pulls["count"].as_u64().map(|count| count.to_string()),
-            row.pulls["last_ms"].as_u64().map(output::date),
-            row.scan.clone(),
-            scan::counts(&row.vulnerabilities),
+            row.pulls.map(|pulls| pulls.count.to_string()),
+            row.pulls.and_then(|pulls| pulls.last_ms).map(output::date),
+            row.scan.map(|state| state.as_str().to_owned()),
+            row.vulnerabilities.as_ref().map(scan::counts),
         ];
         table.row(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())).into());
     }

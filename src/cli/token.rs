@@ -3,11 +3,12 @@
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use dockless_registry::access::{Pattern, Workload};
+use dockless_registry::access::{Grant, PatternError, Permission, Workload};
+use dockless_rest::accounts::{Issuer, Issuers, MadeToken, NewToken, TokenRow, Tokens};
 use dockless_runtime::Runtime;
-use serde_json::{Value, json};
 
-use super::NodeArgs;
+use super::admin_client::Received;
+use super::{NodeArgs, org};
 use crate::config::units::Period;
 use crate::failure::Failure;
 use crate::output::{self, Table};
@@ -85,36 +86,39 @@ struct Add {
 
 /// A permission for some repositories: `acme/**=push`.
 #[derive(Clone, Debug)]
-pub(super) struct GrantArg {
-    repositories: Pattern,
-    permission: String,
+pub(super) struct GrantArg(Grant);
+
+/// The text is not `REPOSITORIES=PERMISSION`.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InvalidGrant {
+    #[error("`{0}` is not `pull`, `push` or `delete`")]
+    Permission(String),
+    #[error(transparent)]
+    Repositories(#[from] PatternError),
 }
 
 impl FromStr for GrantArg {
-    type Err = String;
+    type Err = InvalidGrant;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (repositories, permission) = text.split_once('=').unwrap_or((text, "pull"));
-        if !["pull", "push", "delete"].contains(&permission) {
-            return Err(format!("`{permission}` is not `pull`, `push` or `delete`"));
-        }
-        let repositories = repositories.parse().map_err(|error| format!("{error}"))?;
-        Ok(Self { repositories, permission: permission.to_owned() })
+    fn from_str(text: &str) -> Result<Self, InvalidGrant> {
+        let (repositories, name) = text.split_once('=').unwrap_or((text, "pull"));
+        let all = [Permission::Pull, Permission::Push, Permission::Delete];
+        let permission = all.into_iter().find(|permission| permission.as_str() == name);
+        let permission = permission.ok_or_else(|| InvalidGrant::Permission(name.to_owned()))?;
+        Ok(Self(Grant { repositories: repositories.parse()?, permission }))
     }
 }
 
 impl GrantArg {
-    /// The permission in the format of the API.
-    pub(super) fn json(&self) -> Value {
-        json!({ "repositories": self.repositories.as_str(), "permission": self.permission })
+    /// The permission as the API has it.
+    pub(super) fn grant(&self) -> Grant {
+        self.0.clone()
     }
 
     /// Permissions in the notation of the command line.
-    pub(super) fn list(grants: &Value) -> String {
-        let word = |grant: &Value, name: &str| grant[name].as_str().unwrap_or_default().to_owned();
-        let grants = grants.as_array().into_iter().flatten();
+    pub(super) fn list(grants: &[Grant]) -> String {
         let texts =
-            grants.map(|grant| format!("{}={}", word(grant, "repositories"), word(grant, "permission")));
+            grants.iter().map(|grant| format!("{}={}", grant.repositories, grant.permission.as_str()));
         texts.collect::<Vec<_>>().join(" ")
     }
 }
@@ -124,25 +128,20 @@ impl Token {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         match &self.action {
             Action::Ls(Plain { node }) => {
-                let answer: Value = node.connect().await?.get("tokens").await?;
+                let answer: Received<Tokens> = node.connect().await?.get("tokens").await?;
                 if node.json { output::json(&answer) } else { output::text(&table(&answer).render()) }
             }
             Action::Issuers(Plain { node }) => {
-                let answer: Value = node.connect().await?.get("issuers").await?;
+                let answer: Received<Issuers> = node.connect().await?.get("issuers").await?;
                 let mut table = Table::new(&["ISSUER", "URL", "AUDIENCE"]);
-                for issuer in answer["issuers"].as_array().into_iter().flatten() {
-                    table.row(
-                        ["name", "url", "audience"]
-                            .map(|name| issuer[name].as_str().unwrap_or_default().to_owned())
-                            .into(),
-                    );
+                for Issuer { name, url, audience } in answer.issuers.iter().cloned() {
+                    table.row(vec![name, url, audience]);
                 }
                 if node.json { output::json(&answer) } else { output::text(&table.render()) }
             }
             Action::Add(add) => add.run().await,
             Action::Rm(Named { id, node }) => {
-                let answer: Value = node.connect().await?.delete(&format!("tokens/{id}")).await?;
-                if node.json { output::json(&answer) } else { output::line(&format!("removed {id}")) }
+                org::remove(node, &format!("tokens/{id}"), &format!("removed {id}")).await
             }
         }
     }
@@ -154,59 +153,52 @@ impl Add {
         let expires_ms = self
             .expires
             .map(|period| now_ms.saturating_add(u64::try_from(period.0.as_millis()).unwrap_or(u64::MAX)));
-        let mut body = json!({
-            "owner": self.owner,
-            "name": self.name,
-            "robot": self.robot,
-            "grants": self.grant.iter().map(GrantArg::json).collect::<Vec<_>>(),
-            "expires_ms": expires_ms,
-        });
-        if let Some(issuer) = &self.issuer {
-            let workload = Workload::parse(issuer, self.claim.iter().map(String::as_str));
-            body["workload"] = json!(workload.map_err(|error| Failure::usage(error.to_string()))?);
-        }
-        let answer: Value = self.node.connect().await?.post("tokens", &body).await?;
+        let workload =
+            self.issuer.as_ref().map(|issuer| Workload::parse(issuer, self.claim.iter().map(String::as_str)));
+        let body = NewToken {
+            owner: self.owner.clone(),
+            name: self.name.clone(),
+            robot: self.robot,
+            grants: self.grant.iter().map(GrantArg::grant).collect(),
+            expires_ms,
+            workload: workload.transpose().map_err(|error| Failure::usage(error.to_string()))?,
+        };
+        let answer: Received<MadeToken> = self.node.connect().await?.post("tokens", &body).await?;
         if self.node.json {
             return output::json(&answer);
         }
-        let word = |name: &str| answer[name].as_str().unwrap_or_default();
-        if let Some(parent) = answer["parent"].as_str() {
+        if let Some(parent) = &answer.parent {
             output::note(&format!(
                 "it ends when the token {parent}, with which you are logged in, expires or is deleted"
             ));
         }
-        if let Some(secret) = answer["signing_secret"].as_str() {
+        if let Some(secret) = &answer.signing_secret {
             output::note(&format!(
                 "for object storage: access key id {}, secret access key {secret}",
-                word("id")
+                answer.id
             ));
         }
         if let Some(issuer) = &self.issuer {
             return output::line(&format!(
                 "log in as {} with an OIDC token of {issuer} as the password",
-                word("user")
+                answer.user
             ));
         }
-        output::note(&format!("log in as {} with this password, shown only now:", word("user")));
-        output::line(word("token"))
+        output::note(&format!("log in as {} with this password, shown only now:", answer.user));
+        output::line(answer.token.as_deref().unwrap_or_default())
     }
 }
 
-fn table(answer: &Value) -> Table {
+fn table(answer: &Tokens) -> Table {
     let mut table = Table::new(&["ID", "USER", "NAME", "EXPIRES", "MAY"]);
-    for token in answer["tokens"].as_array().into_iter().flatten() {
-        let word = |name: &str| token[name].as_str().unwrap_or_default().to_owned();
-        let mut grants = GrantArg::list(&token["grants"]);
-        if let Ok(workload) = serde_json::from_value::<Workload>(token["workload"].clone()) {
+    for TokenRow { id, user, name, grants, expires_ms, workload, .. } in answer.tokens.iter().cloned() {
+        let mut grants = GrantArg::list(&grants);
+        if let Some(workload) = workload {
             grants.push_str(&format!(", for {workload}"));
         }
-        table.row(vec![
-            word("id"),
-            word("user"),
-            word("name"),
-            token["expires_ms"].as_u64().map_or_else(|| "never".to_owned(), output::date),
-            if grants.is_empty() { "all that the user may".to_owned() } else { grants },
-        ]);
+        let expires = expires_ms.map_or_else(|| "never".to_owned(), output::date);
+        let grants = if grants.is_empty() { "all that the user may".to_owned() } else { grants };
+        table.row(vec![id, user, name, expires, grants]);
     }
     table
 }

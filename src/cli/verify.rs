@@ -5,10 +5,12 @@ use std::path::PathBuf;
 use clap::Args;
 use dockless_oci::target::Target;
 use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_registry::{SignatureReport, TrustReport};
+use dockless_rest::images::Details;
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::RealDisk;
 use dockless_trust::signatures::{self, Checked, Format, SIGNATURE_BYTES_MAX, SIGNATURES_MAX, Trust};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::json;
 
 use super::admin_client::AdminClient;
@@ -51,8 +53,8 @@ pub(crate) struct Verify {
     node: NodeArgs,
 }
 
-/// A signature, as the REST API reports it too.
-#[derive(Deserialize, Serialize)]
+/// A signature in the output.
+#[derive(Serialize)]
 struct Row {
     format: Format,
     signer: Option<String>,
@@ -143,50 +145,34 @@ impl Verify {
     }
 
     async fn ask_policy(&self, client: &mut AdminClient) -> Result<Outcome, Failure> {
-        #[derive(Deserialize)]
-        struct Details {
-            digest: Digest,
-            references: Vec<Entry>,
-            trust: Option<Report>,
-        }
-        #[derive(Deserialize)]
-        struct Entry {
-            digest: Digest,
-        }
-        #[derive(Deserialize)]
-        struct Attached {
-            digest: Digest,
-            #[serde(flatten)]
-            row: Row,
-        }
-        #[derive(Deserialize)]
-        struct Report {
-            reason: Option<String>,
-            signatures: Vec<Attached>,
-        }
         let (repository, reference) = (&self.image.repository, self.image.reference.as_ref());
         let path =
             format!("repositories/{repository}/inspect/{}", reference.map_or("latest", Reference::as_str));
-        let Details { digest, references, trust } = match client.get(&path).await {
+        let Details { digest, references, trust, .. } = match client.get(&path).await {
             Ok(details) => details,
             Err(failure) => return Err(missing::explain(client, &self.image, failure).await),
         };
-        let is_decided =
-            |report: &Report| report.reason.is_some() || report.signatures.iter().any(|one| one.row.trusted);
-        let Some(Report { reason, signatures }) = trust.filter(is_decided) else {
+        let TrustReport { reason, signatures, .. } = trust;
+        if reason.is_none() && !signatures.iter().any(|one| one.trusted) {
             return Err(Failure::usage(format!(
                 "no trust policy of the node asks for a signature of `{}`",
                 self.image
             ))
             .hint("name the trusted signers with `--key FILE`"));
-        };
+        }
         // The node serves an index for the sake of one signed platform, and refuses the others.
         let by_platform = signatures
             .iter()
-            .find(|one| one.row.trusted)
+            .find(|one| one.trusted)
             .filter(|one| references.iter().any(|entry| entry.digest == one.digest))
             .map(|one| format!("the index has no signature; its platform {} has one", one.digest));
-        let signatures = signatures.into_iter().map(|one| one.row).collect();
+        let row = |SignatureReport { format, signer, trusted, problem, .. }| Row {
+            format,
+            signer,
+            trusted,
+            problem,
+        };
+        let signatures = signatures.into_iter().map(row).collect();
         Ok(Outcome { digest, signatures, refusal: reason.or(by_platform) })
     }
 }

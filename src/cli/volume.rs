@@ -5,12 +5,20 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use dockless_oci::Tag;
 use dockless_oci::target::Target;
+use dockless_rest::nodes::SwarmStatus;
+use dockless_rest::volumes::{
+    NewSize, NewSnapshot, NewVolume, RemovedVolume, Restore, SnapshotRow, Snapshots, Status, Unmount, User,
+    VolumeList,
+};
 use dockless_runtime::Runtime;
-use dockless_volumes::{VolumeName, parse_size};
+use dockless_volumes::{AccessClass, Scope, VolumeName, parse_size};
 use http::Method;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use super::NodeArgs;
+use super::admin_client::NoArguments;
 use crate::failure::Failure;
 use crate::output::{self, Table};
 
@@ -149,10 +157,15 @@ impl Volume {
     /// Sends the request and prints the result.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         match &self.action {
-            Action::Create { name, from, new } => new.create(name, ("image", from.as_ref())).await,
+            Action::Create { name, from, new } => {
+                new.create(name, NewVolume { image: from.clone(), ..NewVolume::default() }).await
+            }
+            Action::Clone { source, name, new } if source.contains([':', '@', '/']) => {
+                new.create(name, NewVolume { snapshot: Some(source.clone()), ..NewVolume::default() }).await
+            }
             Action::Clone { source, name, new } => {
-                let kind = if source.contains([':', '@', '/']) { "snapshot" } else { "volume" };
-                new.create(name, (kind, Some(source))).await
+                let volume = VolumeName::parse(source).map_err(|error| Failure::failed(error.to_string()))?;
+                new.create(name, NewVolume { volume: Some(volume), ..NewVolume::default() }).await
             }
             Action::Commit { volume, image } => volume.commit(image).await,
             Action::Ls(node) => list(node).await,
@@ -165,26 +178,32 @@ impl Volume {
                 volume.unmount(directory.as_deref(), *force).await
             }
             Action::Resize { volume, size, size_flag } => {
-                let answer = volume.post("/resize", json!({ "size": size.or(*size_flag) })).await?;
-                if let Some(problem) = answer["problem"].as_str() {
+                let size = size.or(*size_flag).expect("clap requires one of them");
+                let answer: Status = volume.post("/resize", &NewSize { size }).await?;
+                if let Some(problem) = &answer.problem {
                     output::note(problem);
                 }
-                volume.print(&answer, &format!("{} has {}", volume.name, bytes(&answer["size"])))
+                volume.print(&answer, &format!("{} has {}", volume.name, output::size(answer.volume.size)))
             }
             Action::Rm { volume, force } => {
                 let path = format!("volumes/{}?force={force}", volume.name);
-                let answer =
-                    volume.node.connect().await?.without_limit(Method::DELETE, &path, &json!({})).await?;
+                let answer: RemovedVolume = volume
+                    .node
+                    .connect()
+                    .await?
+                    .without_limit(Method::DELETE, &path, &NoArguments {})
+                    .await?;
                 volume.print(&answer, &format!("removed {}", volume.name))
             }
             Action::Snapshot { volume, tag } => {
-                let answer = volume.post("/snapshots", json!({ "tag": tag })).await?;
-                volume.print(&answer, &text(&answer["name"]))
+                let answer: SnapshotRow =
+                    volume.post("/snapshots", &NewSnapshot { tag: tag.clone() }).await?;
+                volume.print(&answer, &answer.name)
             }
             Action::Restore { volume, snapshot } => {
                 let is_tag = !snapshot.contains([':', '@', '/']);
                 let snapshot = if is_tag { format!("{}:{snapshot}", volume.name) } else { snapshot.clone() };
-                let answer = volume.post("/restore", json!({ "snapshot": snapshot })).await?;
+                let answer: Status = volume.post("/restore", &Restore { snapshot: snapshot.clone() }).await?;
                 volume.print(&answer, &format!("restored {} from {snapshot}", volume.name))
             }
         }
@@ -192,66 +211,67 @@ impl Volume {
 }
 
 impl New {
-    async fn create(
-        &self,
-        name: &VolumeName,
-        (kind, source): (&str, Option<&String>),
-    ) -> Result<(), Failure> {
+    async fn create(&self, name: &VolumeName, source: NewVolume) -> Result<(), Failure> {
+        let access = if self.access == "shared" { AccessClass::Shared } else { AccessClass::Single };
         let (mut client, body) =
-            (self.node.connect().await?, json!({ "size": self.size, "access": self.access, kind: source }));
-        let answer = client.without_limit(Method::POST, &format!("volumes/{name}"), &body).await?;
+            (self.node.connect().await?, NewVolume { size: self.size, access, ..source });
+        let answer: Status = client.without_limit(Method::POST, &format!("volumes/{name}"), &body).await?;
         if self.node.json {
             return output::json(&answer);
         }
         // The note is left out for a user who may not see the swarm.
-        if answer["scope"] == "local"
-            && client.get::<Value>("swarm").await.is_ok_and(|swarm| swarm["joined"] == true)
+        if answer.scope == Scope::Local
+            && client.get::<SwarmStatus>("swarm").await.is_ok_and(|swarm| swarm.joined)
         {
             output::note(
                 "a swarm cannot grant leases, so only this node mounts the volume; move it with `dockless volume \
                  snapshot` here and `dockless volume clone` there",
             );
         }
-        output::line(&format!("created {name} with {}", bytes(&answer["size"])))
+        output::line(&format!("created {name} with {}", output::size(answer.volume.size)))
     }
 }
 
 impl Named {
-    async fn post(&self, part: &str, body: Value) -> Result<Value, Failure> {
+    async fn post<T: DeserializeOwned>(&self, part: &str, body: &impl Serialize) -> Result<T, Failure> {
         self.node
             .connect()
             .await?
-            .without_limit(Method::POST, &format!("volumes/{}{part}", self.name), &body)
+            .without_limit(Method::POST, &format!("volumes/{}{part}", self.name), body)
             .await
     }
 
-    fn print(&self, answer: &Value, line: &str) -> Result<(), Failure> {
+    fn print(&self, answer: &impl Serialize, line: &str) -> Result<(), Failure> {
         if self.node.json { output::json(answer) } else { output::line(line) }
     }
 
-    async fn mount(&self, directory: &Path, read_only: bool) -> Result<Value, Failure> {
+    async fn mount(&self, directory: &Path, read_only: bool) -> Result<Status, Failure> {
         self.node.data()?;
         let directory = absolute(directory)?;
-        let answer = self.post("/mount", json!({ "directory": directory, "read_only": read_only })).await?;
+        let answer =
+            self.post("/mount", &User::Directory { directory: directory.clone().into(), read_only }).await?;
         if is_mount_point(&directory) {
             return Ok(answer);
         }
-        self.post("/unmount", json!({ "directory": directory, "force": true })).await?;
+        self.request_unmount(Some(Path::new(&directory)), true).await?;
         Err(Failure::failed(format!("the node's mount at {directory} is not visible here"))
             .hint("the node has a mount namespace of its own; with systemd, add the drop-in volumes.conf"))
     }
 
+    async fn request_unmount(&self, directory: Option<&Path>, force: bool) -> Result<Status, Failure> {
+        let directory = directory.map(absolute).transpose()?.map(PathBuf::from);
+        self.post("/unmount", &Unmount { directory, force }).await
+    }
+
     async fn unmount(&self, directory: Option<&Path>, force: bool) -> Result<(), Failure> {
         self.node.data()?;
-        let answer = self
-            .post("/unmount", json!({ "directory": directory.map(absolute).transpose()?, "force": force }))
-            .await?;
+        let answer = self.request_unmount(directory, force).await?;
         let (name, mounts) = (&self.name, mounts(&answer));
         if directory.is_none() && !mounts.is_empty() {
             return Err(Failure::failed(format!("the volume {name} is still used by {}", mounts.join(", ")))
                 .hint("stop the containers; if they are gone, add `--force`"));
         }
-        if let Some(holder) = answer["holder"]["node"]["name"].as_str().filter(|_| mounts.is_empty()) {
+        if let Some(holder) = holder(&answer).filter(|_| mounts.is_empty()) {
             output::note(&format!("{holder} keeps the lease until no process uses {name}"));
         }
         self.print(&answer, &format!("unmounted {name}"))
@@ -261,7 +281,7 @@ impl Named {
         let directory = self.node.data()?.join(format!("commit-{}", std::process::id()));
         self.mount(&directory, true).await?;
         let committed = super::commit::commit(&self.node, &directory, image).await;
-        self.post("/unmount", json!({ "directory": absolute(&directory)?, "force": true })).await?;
+        self.request_unmount(Some(&directory), true).await?;
         // An empty directory does no harm.
         let _ = rustix::fs::rmdir(&directory);
         let digest = committed?;
@@ -271,25 +291,26 @@ impl Named {
 
     async fn inspect(&self) -> Result<(), Failure> {
         let (mut client, path) = (self.node.connect().await?, format!("volumes/{}", self.name));
-        let mut volume: Value = client.get(&path).await?;
-        volume["snapshots"] = client.get::<Value>(&format!("{path}/snapshots")).await?["snapshots"].take();
+        let status: Status = client.get(&path).await?;
+        let Snapshots { snapshots } = client.get(&format!("{path}/snapshots")).await?;
         if self.node.json {
-            return output::json(&volume);
+            return output::json(&Inspected { status, snapshots });
         }
-        let hosts = if volume["scope"] == "global" { "all members of the cluster" } else { "this node only" };
+        let volume = &status.volume;
+        let hosts =
+            if status.scope == Scope::Global { "all members of the cluster" } else { "this node only" };
         let mut facts = vec![
-            ("name", text(&volume["name"])),
-            ("size", format!("{}, {} used", bytes(&volume["size"]), bytes(&volume["used"]))),
-            ("access", format!("{}, on {hosts}", text(&volume["access"]))),
-            ("created", date(&volume["created_ms"])),
-            ("holder", text(&volume["holder"]["node"]["name"])),
+            ("name", volume.name.to_string()),
+            ("size", format!("{}, {} used", output::size(volume.size), output::size(volume.used))),
+            ("access", format!("{}, on {hosts}", access(&status))),
+            ("created", output::date(volume.created_ms)),
+            ("holder", holder(&status).unwrap_or("-").to_owned()),
         ];
-        facts.extend(volume["options"]["from"].as_str().map(|image| ("image", image.to_owned())));
-        facts.extend(mounts(&volume).into_iter().map(|mount| ("mount", mount)));
-        facts.extend(volume["problem"].as_str().map(|problem| ("problem", problem.to_owned())));
-        for snapshot in volume["snapshots"].as_array().into_iter().flatten() {
-            let (name, used) = (text(&snapshot["name"]), bytes(&snapshot["used"]));
-            facts.push(("snapshot", format!("{name}, {used}, {}", date(&snapshot["created_ms"]))));
+        facts.extend(volume.options.get("from").map(|image| ("image", image.clone())));
+        facts.extend(mounts(&status).into_iter().map(|mount| ("mount", mount)));
+        facts.extend(status.problem.clone().map(|problem| ("problem", problem)));
+        for SnapshotRow { name, used, created_ms, .. } in snapshots {
+            facts.push(("snapshot", format!("{name}, {}, {}", output::size(used), output::date(created_ms))));
         }
         facts
             .iter()
@@ -297,40 +318,60 @@ impl Named {
     }
 }
 
+/// The output of `inspect --json`.
+#[derive(Serialize)]
+struct Inspected {
+    #[serde(flatten)]
+    status: Status,
+    snapshots: Vec<SnapshotRow>,
+}
+
 async fn list(node: &NodeArgs) -> Result<(), Failure> {
     let (mut client, mut volumes, mut after) = (node.connect().await?, Vec::new(), Some(String::new()));
     while let Some(name) = after {
-        let page: Value = client.get(&format!("volumes?after={name}")).await?;
-        volumes.extend(page["volumes"].as_array().into_iter().flatten().cloned());
-        after = page["next"].as_str().map(str::to_owned);
+        let page: VolumeList = client.get(&format!("volumes?after={name}")).await?;
+        volumes.extend(page.volumes);
+        after = page.next;
     }
     if node.json {
-        return output::json(&json!({ "volumes": volumes }));
+        return output::json(&VolumeList { volumes, next: None });
     }
     let mut table = Table::new(&["NAME", "SIZE", "USED", "ACCESS", "HOLDER", "MOUNTS"]);
-    for volume in &volumes {
+    for status in &volumes {
         table.row(vec![
-            text(&volume["name"]),
-            bytes(&volume["size"]),
-            bytes(&volume["used"]),
-            text(&volume["access"]),
-            text(&volume["holder"]["node"]["name"]),
-            mounts(volume).join(", "),
+            status.volume.name.to_string(),
+            output::size(status.volume.size),
+            output::size(status.volume.used),
+            access(status).to_owned(),
+            holder(status).unwrap_or("-").to_owned(),
+            mounts(status).join(", "),
         ]);
-        if let Some(problem) = volume["problem"].as_str() {
-            output::note(&format!("{}: {problem}", text(&volume["name"])));
+        if let Some(problem) = &status.problem {
+            output::note(&format!("{}: {problem}", status.volume.name));
         }
     }
     output::text(&table.render())
 }
 
-fn mounts(volume: &Value) -> Vec<String> {
-    let describe = |mount: &Value| match mount["container"].as_str() {
-        Some(id) => format!("a container (mount {id:.12})"),
-        None if mount["read_only"] == true => format!("{} (read-only)", text(&mount["directory"])),
-        None => text(&mount["directory"]),
+fn access(status: &Status) -> &'static str {
+    match status.volume.access {
+        AccessClass::Single => "single",
+        AccessClass::Shared => "shared",
+    }
+}
+
+/// The name of the node that holds the lease.
+fn holder(status: &Status) -> Option<&str> {
+    Some(&status.volume.holder.as_ref()?.node.name)
+}
+
+fn mounts(status: &Status) -> Vec<String> {
+    let describe = |mount: &User| match mount {
+        User::Container { container } => format!("a container (mount {container:.12})"),
+        User::Directory { directory, read_only: true } => format!("{} (read-only)", directory.display()),
+        User::Directory { directory, .. } => directory.display().to_string(),
     };
-    volume["mounts"].as_array().into_iter().flatten().map(describe).collect()
+    status.mounts.iter().map(describe).collect()
 }
 
 fn absolute(directory: &Path) -> Result<String, Failure> {
@@ -345,18 +386,6 @@ fn is_mount_point(directory: &str) -> bool {
         (Ok(own), Ok(parent)) => own != parent,
         (own, _) => own != Err(rustix::io::Errno::NOENT),
     }
-}
-
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or("-").to_owned()
-}
-
-fn bytes(value: &Value) -> String {
-    output::size(value.as_u64().unwrap_or_default())
-}
-
-fn date(value: &Value) -> String {
-    output::date(value.as_u64().unwrap_or_default())
 }
 
 /// `dockless share-volume`: serves the files of a shared volume to its clients. The node starts it.

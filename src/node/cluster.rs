@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use dockless_api::{SwarmAnswer, SwarmRequest};
 use dockless_cluster::{Cluster, ClusterError};
-use dockless_oci::Digest;
+use dockless_oci::error_code::ErrorBody;
+use dockless_oci::{Digest, ErrorCode};
 use dockless_registry::Registry;
 use dockless_registry::access::Access;
+use dockless_rest::nodes::{JoinToken, Providers, RemoveNode};
 use dockless_runtime::Runtime;
 use dockless_store::DataDirectory;
 use http::{Method, StatusCode};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::config::{AgentToken, Settings};
 use crate::failure::Failure;
@@ -22,18 +23,6 @@ const UPLOAD_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// The polling interval while the stop waits for uploads.
 const UPLOADS_CHECKED_EVERY: Duration = Duration::from_millis(200);
-
-#[derive(Deserialize)]
-struct Join {
-    token: String,
-}
-
-#[derive(Deserialize)]
-struct Remove {
-    node: String,
-    #[serde(default)]
-    force: bool,
-}
 
 /// Opens the ledger, which is that of a cluster if the node is in one.
 pub(super) async fn open(
@@ -93,7 +82,7 @@ pub(super) async fn administer(
     request: &SwarmRequest,
 ) -> SwarmAnswer {
     match answer(cluster, agents, request).await {
-        Ok(Some(value)) => SwarmAnswer::Json(StatusCode::OK, value.to_string().into_bytes()),
+        Ok(Some(response)) => response,
         Ok(None) => refusal(StatusCode::NOT_FOUND, "no such endpoint"),
         Err(error) => {
             let status = match &error {
@@ -118,40 +107,50 @@ pub(super) async fn administer(
 
 /// An error as the admin API writes it.
 pub(super) fn refusal(status: StatusCode, message: &str) -> SwarmAnswer {
-    let body = json!({ "errors": [{ "code": "DENIED", "message": message }] });
-    SwarmAnswer::Json(status, body.to_string().into_bytes())
+    SwarmAnswer::Json(status, ErrorBody::one(ErrorCode::Denied, message).to_json())
+}
+
+fn json(response: &impl Serialize) -> SwarmAnswer {
+    match serde_json::to_vec(response) {
+        Ok(body) => SwarmAnswer::Json(StatusCode::OK, body),
+        Err(error) => {
+            refusal(StatusCode::INTERNAL_SERVER_ERROR, &format!("cannot encode the response: {error}"))
+        }
+    }
 }
 
 async fn answer(
     cluster: &Arc<Cluster>,
     agents: Option<AgentToken>,
     request: &SwarmRequest,
-) -> Result<Option<Value>, ClusterError> {
+) -> Result<Option<SwarmAnswer>, ClusterError> {
     let reading = request.method == Method::GET || request.method == Method::HEAD;
     let writing = request.method == Method::POST;
     Ok(Some(match request.path.as_str() {
-        "" if reading => json!(cluster.status().await),
-        "token" if reading => json!({ "token": cluster.token()?.to_string() }),
-        "agent-token" if reading => json!({ "token": agents.ok_or(ClusterError::Alone)?.reveal() }),
+        "" if reading => json(&cluster.status().await),
+        "token" if reading => json(&JoinToken { token: cluster.token()?.to_string() }),
+        "agent-token" if reading => json(&JoinToken { token: agents.ok_or(ClusterError::Alone)?.reveal() }),
         path if reading && path.starts_with("providers/") => {
             let Ok(digest) = Digest::parse(&path["providers/".len()..]) else { return Ok(None) };
-            json!({ "providers": cluster.providers(&digest).await? })
+            json(&Providers { providers: cluster.providers(&digest).await? })
         }
-        "create" if writing => json!({ "token": cluster.create().await?.to_string() }),
+        "create" if writing => json(&JoinToken { token: cluster.create().await?.to_string() }),
         "join" if writing => {
-            let Ok(Join { token }) = serde_json::from_slice(&request.body) else { return Ok(None) };
+            let Ok(JoinToken { token }) = serde_json::from_slice(&request.body) else { return Ok(None) };
             cluster.join(token.parse()?).await?;
-            json!(cluster.status().await)
+            json(&cluster.status().await)
         }
-        "rotate" if writing => json!({ "token": cluster.rotate().await?.to_string() }),
+        "rotate" if writing => json(&JoinToken { token: cluster.rotate().await?.to_string() }),
         "recover" if writing => {
             cluster.recover().await?;
-            json!(cluster.status().await)
+            json(&cluster.status().await)
         }
         "remove" if writing => {
-            let Ok(Remove { node, force }) = serde_json::from_slice(&request.body) else { return Ok(None) };
+            let Ok(RemoveNode { node, force }) = serde_json::from_slice(&request.body) else {
+                return Ok(None);
+            };
             cluster.remove(&node, force).await?;
-            json!(cluster.status().await)
+            json(&cluster.status().await)
         }
         _ => return Ok(None),
     }))

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_cluster::{Cluster, MemberStatus};
+use dockless_cluster::Cluster;
+use dockless_rest::nodes::ClusterMember;
 use dockless_runtime::disk::{remove_durable, remove_tree, write_file_durable};
 use dockless_runtime::{Disk, Runtime};
 use rustix::process::{Signal, getpid, kill_process};
@@ -92,7 +93,11 @@ impl StatefulSet {
         }
     }
 
-    async fn remove_surplus(&self, cluster: &Arc<Cluster>, members: Vec<MemberStatus>) -> Result<(), String> {
+    async fn remove_surplus(
+        &self,
+        cluster: &Arc<Cluster>,
+        members: Vec<ClusterMember>,
+    ) -> Result<(), String> {
         for member in members.iter().filter(|member| !member.connected && cluster.delivers()) {
             if is_surplus(&self.name, &member.name, self.replicas().await?) {
                 Box::pin(cluster.remove(&member.id, false)).await.map_err(|error| error.to_string())?;

@@ -1,9 +1,10 @@
 //! Error codes and the JSON body that carries them (distribution-spec, "Error Codes").
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The codes of the specification and of Docker's registry.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum ErrorCode {
     /// The blob is not in the repository.
@@ -113,7 +114,7 @@ impl std::fmt::Display for ErrorCode {
 }
 
 /// One error of a body.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ErrorEntry {
     /// The code.
     pub code: ErrorCode,
@@ -126,7 +127,8 @@ pub struct ErrorEntry {
 }
 
 /// The body of every 4xx and 5xx answer.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Errors")]
 pub struct ErrorBody {
     /// The errors, at least one when we write it.
     pub errors: Vec<ErrorEntry>,

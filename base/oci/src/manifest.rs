@@ -10,6 +10,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::digest::{Digest, DigestError};
@@ -22,13 +23,24 @@ pub const MANIFEST_BYTES_MAX: usize = 4 << 20;
 pub const REFERENCES_MAX: usize = 16_384;
 
 /// The kind of content that a reference points to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ReferenceKind {
     /// A blob: a config, a layer, or an index entry that is not a manifest (build caches list layers there).
     Blob,
     /// A manifest or index.
     Manifest,
+}
+
+impl ReferenceKind {
+    /// The name in responses.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Blob => "blob",
+            Self::Manifest => "manifest",
+        }
+    }
 }
 
 /// One reference of a manifest.

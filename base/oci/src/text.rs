@@ -1,4 +1,4 @@
-//! Implements `Display`, `Debug`, `FromStr`, `AsRef<str>` and serde for types that are written as one string.
+//! Implements `Display`, `Debug`, `FromStr`, `AsRef<str>`, serde and `JsonSchema` for types that are written as one string.
 
 /// Implements these traits for a type that has `as_str(&self) -> &str` and `parse(&str) -> Result<Self, Error>`.
 macro_rules! text_type {
@@ -26,6 +26,16 @@ macro_rules! text_type {
 
             fn from_str(text: &str) -> Result<Self, Self::Err> {
                 Self::parse(text)
+            }
+        }
+
+        impl schemars::JsonSchema for $type {
+            fn schema_name() -> std::borrow::Cow<'static, str> {
+                stringify!($type).into()
+            }
+
+            fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
+                <String as schemars::JsonSchema>::json_schema(generator)
             }
         }
 

@@ -1,6 +1,7 @@
 //! Patterns for repository names and tags.
 
 use dockless_oci::{RepositoryName, Tag};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The longest pattern in bytes. Repository names have at most 255.
@@ -10,7 +11,7 @@ pub const PATTERN_BYTES_MAX: usize = 255;
 ///
 /// `*` matches any characters except `/`, and `**` also matches `/`; both may match nothing. So `team/**` matches
 /// `team/a` and `team/a/b`, but not `team`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String", into = "String")]
 pub struct Pattern {
     text: Box<str>,

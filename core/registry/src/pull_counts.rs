@@ -13,7 +13,8 @@ use std::time::Duration;
 use dockless_oci::{Digest, RepositoryName, media_type};
 use dockless_runtime::disk::{read_file, write_file_durable};
 use dockless_runtime::{Disk, Runtime, Shutdown};
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use crate::content::Manifest;
 use crate::policy::is_attached;
@@ -31,7 +32,7 @@ const ENTRIES_MAX: usize = 200_000;
 const FILE_BYTES_MAX: usize = 128 << 20;
 
 /// The pulls of a manifest or repository from this node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PullCount {
     /// How many there were.
     pub count: u64,

@@ -21,6 +21,7 @@ use std::fmt;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
 use dockless_oci::{Descriptor, Digest, ImageManifest, Tag, media_type};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::keyless::{Identity, TrustedRoot};
@@ -45,7 +46,7 @@ const JWS: &str = "application/jose+json";
 const COSE: &str = "application/cose";
 
 /// The format of a signature.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Format {
     /// A layer under the tag `sha256-HEX.sig`, as cosign 2 writes it.

@@ -4,6 +4,7 @@ use std::fmt;
 
 use dockless_oci::{Algorithm, Digest, RepositoryName};
 use dockless_registry::access::Namespace;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
@@ -12,7 +13,7 @@ use crate::error::Error;
 const NAME_BYTES_MAX: usize = 128;
 
 /// The name of a volume, as docker allows it: `[a-zA-Z0-9][a-zA-Z0-9_.-]*`, at most 128 bytes.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String", into = "String")]
 pub struct VolumeName(String);
 

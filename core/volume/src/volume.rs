@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use dockless_oci::{Digest, Reference, RepositoryName};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::name::VolumeName;
@@ -18,7 +19,7 @@ pub const SIZE_MAX: u64 = 1 << 40;
 pub const LABEL_BYTES_MAX: usize = 8 << 10;
 
 /// Which hosts may use a volume at the same time. Only one writes its blocks in either case.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum AccessClass {
     /// Only the lease holder.
@@ -29,7 +30,7 @@ pub enum AccessClass {
 }
 
 /// Where the volumes of a node are known.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Scope {
     /// On this node only. It is standalone, or a member of a swarm.
@@ -39,7 +40,7 @@ pub enum Scope {
 }
 
 /// A node that can hold leases.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Node {
     /// Identifies its data directory. It stays the same when the node restarts or founds a cluster.
     pub id: String,
@@ -48,7 +49,7 @@ pub struct Node {
 }
 
 /// The holder of a lease.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Holder {
     /// The node.
     pub node: Node,
@@ -75,7 +76,7 @@ pub struct NewVolume {
 }
 
 /// A volume.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Volume {
     /// Its name.
     pub name: VolumeName,

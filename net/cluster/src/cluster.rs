@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use dockless_meta::{Ledger as _, LedgerError, LocalLedger, OpenError, Replica, View};
 use dockless_registry::Registry;
+use dockless_rest::nodes::{ClusterMember, ClusterStatus};
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::remove_tree;
 use dockless_store::BlobStore;
 use dockless_transport::{SECRET_BYTES, Secret, SecureChannel, StartError};
 use dockless_volume::Engine;
-use serde::Serialize;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
 
@@ -174,44 +174,6 @@ impl std::fmt::Debug for Cluster {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Cluster").field("settings", &self.settings).finish_non_exhaustive()
     }
-}
-
-/// How a cluster is, as one node sees it.
-#[derive(Debug, Default, Serialize)]
-pub struct Status {
-    /// Whether this node is in a cluster.
-    pub joined: bool,
-    /// Whether the cluster takes changes.
-    pub writable: bool,
-    /// Its nodes.
-    pub members: Vec<MemberStatus>,
-    /// What the operator should correct, as sentences.
-    pub problems: Vec<String>,
-}
-
-/// How one node of the cluster is.
-#[derive(Debug, Default, Serialize)]
-pub struct MemberStatus {
-    /// Its id.
-    pub id: String,
-    /// Its name.
-    pub name: String,
-    /// Whether it is the node that was asked.
-    pub own: bool,
-    /// Whether it answers.
-    pub connected: bool,
-    /// `leader`, `follower`, or `joining` until it has the state of the cluster.
-    pub role: &'static str,
-    /// The number of the last change that it has.
-    pub applied: Option<u64>,
-    /// Blobs that it still has to copy.
-    pub missing_blobs: Option<u64>,
-    /// Whether it keeps up with a leader.
-    pub following: bool,
-    /// Its release, if it answers and announces one.
-    pub release: Option<String>,
-    /// Where it listens.
-    pub addresses: Vec<String>,
 }
 
 impl Cluster {
@@ -659,11 +621,11 @@ impl Cluster {
     }
 
     /// How the cluster is. Asks all nodes.
-    pub async fn status(&self) -> Status {
-        let Some(member) = self.member() else { return Status::default() };
+    pub async fn status(&self) -> ClusterStatus {
+        let Some(member) = self.member() else { return ClusterStatus::default() };
         let problems = member.problems();
         if member.exclusion() == Some(Exclusion::Removed) {
-            return Status { problems, ..Status::default() };
+            return ClusterStatus { problems, ..ClusterStatus::default() };
         }
         let (members, applied) = (member.members(), member.applied());
         let leader = member.leader().map(|leader| leader.node_id);
@@ -675,22 +637,22 @@ impl Cluster {
                 true if leader == Some(*id) && seen.is_some() => "leader",
                 true => "follower",
             };
-            MemberStatus {
+            ClusterMember {
                 id: id.to_string(),
                 name: node.name.clone(),
                 own: *id == member.id,
                 connected: seen.is_some(),
-                role,
+                role: role.to_owned(),
                 applied: seen.map(|seen| seen.applied),
                 // A node cannot count the blobs of entries that it lacks.
                 missing_blobs: seen.map(|seen| seen.missing.max(u64::from(seen.applied < applied))),
-                following: seen.is_some_and(|seen| seen.writable),
+                following: Some(seen.is_some_and(|seen| seen.writable)),
                 release: seen.and_then(|seen| Some(seen.announcement.as_ref()?.profile.release.clone())),
                 addresses: node.addresses.clone(),
             }
         };
         let members = members.nodes.iter().map(describe).collect();
-        Status { joined: true, writable: member.check().is_ok(), members, problems }
+        ClusterStatus { joined: true, writable: member.check().is_ok(), members, problems }
     }
 }
 

@@ -41,12 +41,11 @@ mod uses;
 mod visible;
 mod volumes;
 
-pub use cluster::{Cluster, ClusterError, MemberStatus, Status};
+pub use cluster::{Cluster, ClusterError};
 pub use dockless_transport::{ClusterToken as Token, TokenError};
 pub use identity::is_member;
 pub use node_ledger::NodeLedger;
 pub use profile::Policy;
-pub use providers::Provider;
 pub use settings::{Acknowledge, Settings};
 pub use source::ClusterSource;
 pub use uploads::ClusterStore;

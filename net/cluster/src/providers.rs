@@ -1,8 +1,8 @@
 //! Which nodes of the cluster have a blob or manifest.
 
 use dockless_oci::Digest;
+use dockless_rest::nodes::Provider;
 use futures_util::future::join_all;
-use serde::Serialize;
 
 use crate::cluster::{Cluster, ClusterError};
 use crate::entry::Node;
@@ -11,17 +11,6 @@ use crate::message::{Answer, Request};
 
 /// How long a node may take to answer.
 const ANSWER_MAX: std::time::Duration = std::time::Duration::from_secs(2);
-
-/// A node that has the content.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Provider {
-    /// Its id.
-    pub id: String,
-    /// Its name.
-    pub name: String,
-    /// Whether it is the node that was asked.
-    pub own: bool,
-}
 
 impl Cluster {
     /// The nodes that have a blob or manifest now. One that does not answer is left out.
@@ -38,7 +27,11 @@ impl Cluster {
                 false => member.look_at(node).await.is_some(),
                 true => member.has_blob(node, digest).await,
             };
-            has_it.then(|| Provider { id: id.to_string(), name: node.name.clone(), own: *id == member.id })
+            has_it.then(|| Provider::Node {
+                id: id.to_string(),
+                name: node.name.clone(),
+                own: *id == member.id,
+            })
         });
         Ok(join_all(asking).await.into_iter().flatten().collect())
     }

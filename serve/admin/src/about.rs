@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, media_type};
 use dockless_registry::{Registry, RequestContext};
-use serde::Serialize;
+use dockless_rest::images::{About, ImageConfiguration, ReferenceRow};
 use serde_json::Value;
 
-use crate::image::{self, ImageConfiguration};
-use crate::inspect::ReferenceRow;
+use crate::image;
 
 /// The longest text that is taken from a label.
 const TEXT_CHARS_MAX: usize = 1_000;
@@ -50,27 +50,6 @@ const KINDS: [(&str, &str); 21] = [
     ("dockless.files", "signed files"),
 ];
 
-/// What an artifact is, in its author's words.
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct About {
-    /// Such as `image`, `Helm chart` or `SBOM (SPDX)`; otherwise the artifact type.
-    pub kind: String,
-    /// Its name for people.
-    pub title: Option<String>,
-    /// What it does.
-    pub description: Option<String>,
-    /// The version of the packaged software.
-    pub version: Option<String>,
-    /// The address of its source code.
-    pub source: Option<String>,
-    /// The commit.
-    pub revision: Option<String>,
-    /// An SPDX expression.
-    pub licenses: Option<String>,
-    /// The address of its documentation or home page.
-    pub url: Option<String>,
-}
-
 /// The readable name of a known artifact type.
 #[must_use]
 pub fn kind_of(artifact_type: &str) -> Option<&'static str> {
@@ -92,13 +71,14 @@ pub fn kind(manifest: &Value) -> String {
 pub(super) async fn about(
     registry: &Registry,
     context: &RequestContext,
-    (manifest, image): (&Value, Option<&ImageConfiguration>),
+    manifest: &Value,
+    image: Option<&ImageConfiguration>,
     references: &[ReferenceRow],
 ) -> About {
     let (mut kind, mut labels) = (kind(manifest), BTreeMap::new());
     add_labels(&mut labels, manifest, image);
     let is_platform = |row: &&ReferenceRow| {
-        row.kind == "manifest" && row.held && row.platform.as_deref() != Some("unknown/unknown")
+        row.kind == ReferenceKind::Manifest && row.held && row.platform.as_deref() != Some("unknown/unknown")
     };
     if let Some(row) = references.iter().find(is_platform)
         && let Ok((first, _)) = registry.look_up(context, &Reference::Digest(row.digest.clone())).await

@@ -1,22 +1,20 @@
 //! Accounts: users, organisations with members and teams, tokens, and public repositories.
 
-use std::collections::BTreeSet;
-
 use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::telemetry::details::Details;
 use dockless_oci::ErrorCode;
-use dockless_registry::access::{
-    Accounts, Caller, Grant, Identity, Organisation, Pattern, Principal, Role, Team, Token, TokenRequest,
-    User, Workload,
+use dockless_registry::access::{Accounts, Caller, Principal, Team, Token, TokenRequest, User};
+use dockless_rest::accounts::{
+    Changed, ChangedUser, CurrentUser, Issuer, Issuers, MadeToken, NewIdentity, NewMember, NewOrganisation,
+    NewTeam, NewToken, NewUser, NewVisibility, OrganisationRow, Organisations, PublicRepositories,
+    RemovedAccount, TokenRow, Tokens, UserRow, Users,
 };
 use http::{Method, Response};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_json::json;
 
-use super::json;
+use super::{json, parse_body};
 
 /// The largest request body: a team with thousands of members.
 const BODY_BYTES_MAX: usize = 512 << 10;
@@ -88,162 +86,43 @@ impl AccountPlace {
     }
 }
 
-/// A user without the password.
-#[derive(Serialize)]
-struct UserRow {
-    name: String,
-    administrator: bool,
-    disabled: bool,
-    created_ms: u64,
-    /// Whether the user can log in with a password.
-    password: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    identity: Option<Identity>,
-    /// The groups at the provider that count now.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    groups: BTreeSet<String>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    administrator_by_group: bool,
+fn user_row(accounts: &Accounts, name: String, user: User) -> UserRow {
+    let groups = accounts.groups_of(&user).clone();
+    let administrator_by_group = accounts.is_administrator_by_group(&user);
+    let User { password, administrator, disabled, created_ms, identity, .. } = user;
+    let password = password.is_some();
+    UserRow { name, administrator, disabled, created_ms, password, identity, groups, administrator_by_group }
 }
 
-impl UserRow {
-    fn new(accounts: &Accounts, (name, user): (String, User)) -> Self {
-        let groups = accounts.groups_of(&user).clone();
-        let administrator_by_group = accounts.is_administrator_by_group(&user);
-        let User { password, administrator, disabled, created_ms, identity, .. } = user;
-        Self {
-            name,
-            administrator,
-            disabled,
-            created_ms,
-            password: password.is_some(),
-            identity,
-            groups,
-            administrator_by_group,
-        }
-    }
-}
-
-#[derive(Serialize)]
-struct OrganisationRow {
-    name: String,
-    #[serde(flatten)]
-    organisation: Organisation,
-}
-
-#[derive(Serialize)]
-struct TokenRow {
-    id: String,
-    /// The user name of a login with it.
-    user: String,
-    owner: String,
-    name: String,
-    robot: bool,
-    grants: Vec<Grant>,
-    created_ms: u64,
-    expires_ms: Option<u64>,
-    parent: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    workload: Option<Workload>,
-}
-
-impl TokenRow {
-    fn new((id, token): (String, Token)) -> Self {
-        let user = token.user();
-        let Token { owner, name, robot, hash: _, grants, created_ms, expires_ms, parent, workload } = token;
-        Self { id, user, owner, name, robot, grants, created_ms, expires_ms, parent, workload }
-    }
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewUser {
-    name: String,
-    password: Option<String>,
-    #[serde(default)]
-    administrator: bool,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ChangedUser {
-    password: Option<String>,
-    administrator: Option<bool>,
-    disabled: Option<bool>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewIdentity {
-    subject: String,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewOrganisation {
-    name: String,
-    owner: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewMember {
-    role: Role,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewToken {
-    /// The caller if missing.
-    owner: Option<String>,
-    name: String,
-    #[serde(default)]
-    robot: bool,
-    #[serde(default)]
-    grants: Vec<Grant>,
-    expires_ms: Option<u64>,
-    workload: Option<Workload>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct NewTeam {
-    members: BTreeSet<String>,
-    groups: BTreeSet<String>,
-    grants: Vec<Grant>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Visibility {
-    repositories: Pattern,
-    public: bool,
+fn token_row(id: String, token: Token) -> TokenRow {
+    let user = token.user();
+    let Token { owner, name, robot, hash: _, grants, created_ms, expires_ms, parent, workload } = token;
+    TokenRow { id, user, owner, name, robot, grants, created_ms, expires_ms, parent, workload }
 }
 
 async fn read<T: DeserializeOwned>(call: &mut Call<'_>) -> Result<T, ApiError> {
-    let bytes = call.body.collect(BODY_BYTES_MAX).await?;
-    serde_json::from_slice(&bytes)
-        .map_err(|error| ApiError::bad(ErrorCode::Unsupported, format!("the body makes no sense: {error}")))
+    parse_body(&call.body.collect(BODY_BYTES_MAX).await?)
 }
 
-/// Answers a request. The accounts check the rights of the caller.
+/// Answers a request. The accounts check the permissions of the caller.
 pub(super) async fn answer(
     call: &mut Call<'_>,
     place: AccountPlace,
 ) -> Result<Response<ResponseBody>, ApiError> {
     if place == AccountPlace::Own {
-        let (user, administrator) = (call.caller.user(), call.caller.is_administrator());
-        return json(&json!({ "user": user, "administrator": administrator }));
+        let (user, administrator) = (call.caller.user().map(str::to_owned), call.caller.is_administrator());
+        return json(&CurrentUser { user, administrator });
     }
     let accounts = call.access.accounts().ok_or_else(ApiError::no_accounts)?;
     let caller = call.caller.clone();
     match *call.method {
         Method::GET | Method::HEAD if place == AccountPlace::Issuers => {
-            let issuers = call
-                .access
-                .issuers()
-                .map(|one| json!({ "name": one.name, "url": one.url, "audience": one.audience }));
-            json(&json!({ "issuers": issuers.collect::<Vec<_>>() }))
+            let issuers = call.access.issuers().map(|one| Issuer {
+                name: one.name.clone(),
+                url: one.url.clone(),
+                audience: one.audience.clone(),
+            });
+            json(&Issuers { issuers: issuers.collect() })
         }
         _ if place == AccountPlace::Issuers => Err(ApiError::wrong_method("GET, HEAD")),
         Method::GET | Method::HEAD => list(accounts, &caller, &place).await,
@@ -259,19 +138,20 @@ async fn list(
 ) -> Result<Response<ResponseBody>, ApiError> {
     match place {
         AccountPlace::Users => {
-            let users = accounts.users(caller).await?.into_iter().map(|user| UserRow::new(accounts, user));
-            json(&json!({ "users": users.collect::<Vec<_>>() }))
+            let users =
+                accounts.users(caller).await?.into_iter().map(|(name, user)| user_row(accounts, name, user));
+            json(&Users { users: users.collect() })
         }
         AccountPlace::Organisations => {
             let all = accounts.organisations(caller).await?.into_iter();
             let all = all.map(|(name, organisation)| OrganisationRow { name, organisation });
-            json(&json!({ "organisations": all.collect::<Vec<_>>() }))
+            json(&Organisations { organisations: all.collect() })
         }
         AccountPlace::Tokens => {
-            let tokens = accounts.tokens(caller).await?.into_iter().map(TokenRow::new);
-            json(&json!({ "tokens": tokens.collect::<Vec<_>>() }))
+            let tokens = accounts.tokens(caller).await?.into_iter().map(|(id, token)| token_row(id, token));
+            json(&Tokens { tokens: tokens.collect() })
         }
-        AccountPlace::Public => json(&json!({ "repositories": accounts.public(caller).await? })),
+        AccountPlace::Public => json(&PublicRepositories { repositories: accounts.public(caller).await? }),
         _ => Err(ApiError::wrong_method("POST, DELETE")),
     }
 }
@@ -290,12 +170,12 @@ async fn remove(
         AccountPlace::Identity(name) => call.access.link(caller, &name, None).await?,
         AccountPlace::Token(id) => {
             let token = accounts.remove_token(caller, &id).await?;
-            let response = json(&json!({ "removed": true }))?;
+            let response = json(&RemovedAccount { removed: true })?;
             return Ok(Details::attach(response, &[("user", &token.user()), ("name", &token.name)]));
         }
         _ => return Err(ApiError::wrong_method("GET, HEAD, POST")),
     }
-    json(&json!({ "removed": true }))
+    json(&RemovedAccount { removed: true })
 }
 
 async fn change(
@@ -348,29 +228,29 @@ async fn change(
             let Some(owner) = owner.or(own) else {
                 return Err(ApiError::bad(
                     ErrorCode::Unsupported,
-                    "say to which user or organisation it belongs",
+                    "the token has no owner: name a user or organisation with `owner` (`--for`)",
                 ));
             };
             let request = TokenRequest { owner, name, robot, grants, expires_ms, workload };
             let made = accounts.add_token(caller, &request).await?;
             let signing_secret = call.access.signing_secret(&made.id).await;
-            let response = json(&json!({
-                "id": made.id,
-                "user": made.user,
-                "token": Some(&made.secret).filter(|secret| !secret.is_empty()),
-                "signing_secret": signing_secret,
-                "expires_ms": made.expires_ms,
-                "parent": made.parent,
-            }))?;
+            let response = json(&MadeToken {
+                id: made.id.clone(),
+                user: made.user.clone(),
+                token: Some(made.secret).filter(|secret| !secret.is_empty()),
+                signing_secret,
+                expires_ms: made.expires_ms,
+                parent: made.parent,
+            })?;
             return Ok(Details::attach(response, &[("id", &made.id), ("user", &made.user)]));
         }
         AccountPlace::Public => {
-            let Visibility { repositories, public } = read(call).await?;
+            let NewVisibility { repositories, public } = read(call).await?;
             accounts.set_public(caller, &repositories, public).await?;
         }
         _ => return Err(ApiError::wrong_method("DELETE")),
     }
-    json(&json!({ "changed": true }))
+    json(&Changed { changed: true })
 }
 
 #[cfg(test)]

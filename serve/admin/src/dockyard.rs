@@ -11,8 +11,7 @@ use dockless_common::error::ApiError;
 use dockless_runtime::entropy::hex_id;
 use dockless_volumes::{CreateRequest, Error, Status, User, VolumeName, VolumeService, parse_size};
 use http::{Method, Response};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
 use super::volumes::{read, refusal, service};
 use super::{Node, PAGE_MAX, json};
@@ -30,7 +29,7 @@ struct Description {
     capability: Capability,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Device {
     path: String,
@@ -39,13 +38,12 @@ struct Device {
     paras: String,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Capability {
     whole: Option<String>,
-    /// The node measures it.
-    #[serde(rename = "used")]
-    _used: String,
+    /// Ignored in requests: the node measures it.
+    used: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -53,6 +51,34 @@ struct Capability {
 struct Arguments {
     path: Option<PathBuf>,
     force: bool,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Answer {
+    Done {},
+    Created {
+        #[serde(rename = "ID")]
+        id: VolumeName,
+    },
+    Mounted {
+        #[serde(rename = "ID")]
+        id: VolumeName,
+        path: PathBuf,
+    },
+    One(VolumeRow),
+    List(Vec<VolumeRow>),
+}
+
+#[derive(Serialize)]
+struct VolumeRow {
+    #[serde(rename = "ID")]
+    id: VolumeName,
+    host: String,
+    capability: Capability,
+    device: Device,
+    #[serde(rename = "Status")]
+    status: &'static str,
 }
 
 /// Answers a request for `/volume` followed by `path`. `root` is the directory for mount points.
@@ -64,15 +90,15 @@ pub async fn answer(
 ) -> Result<Response<ResponseBody>, ApiError> {
     call.require_state()?;
     let (service, parts) = (service(node)?, Vec::from_iter(path.split('/').filter(|part| !part.is_empty())));
-    let done = |()| json!({});
+    let done = |()| Answer::Done {};
     let answer = match (call.method, &parts[..]) {
         (&Method::PUT, []) => {
             let name = VolumeName::parse(&hex_id(&*call.runtime.entropy, 8)).map_err(refusal)?;
             let request = request(read(call).await?).map_err(refusal)?;
-            service.create(&name, request).await.map(|_| json!({ "ID": name }))
+            service.create(&name, request).await.map(|_| Answer::Created { id: name })
         }
         (&Method::GET, []) => list(service, call).await,
-        (&Method::GET, [id]) => find(service, id).await.map(|found| described(&found)),
+        (&Method::GET, [id]) => find(service, id).await.map(|found| Answer::One(described(&found))),
         (&Method::POST, ["apply"]) => apply_any(service, root, read(call).await?).await,
         (&Method::POST, ["gc"] | [_, "gc"]) => service.forget_unmounted().await.map(done),
         (&Method::POST, [id]) => update(service, id, read(call).await?).await.map(done),
@@ -130,11 +156,11 @@ async fn find(service: &VolumeService, id: &str) -> Result<Status, Error> {
     if found.volume.labels.contains_key(LABELS[0]) { Ok(found) } else { Err(Error::Unknown(name)) }
 }
 
-async fn list(service: &VolumeService, call: &Call<'_>) -> Result<Value, Error> {
+async fn list(service: &VolumeService, call: &Call<'_>) -> Result<Answer, Error> {
     let number = |name: &str, default: usize| match call.query.get(name).map(str::parse) {
         None => Ok(default),
         Some(Ok(number @ 1..)) => Ok(number),
-        Some(_) => Err(Error::Invalid(format!("`{name}` is a number from 1"))),
+        Some(_) => Err(Error::Invalid(format!("`{name}` must be a positive number"))),
     };
     let (page, size, wanted) =
         (number("page", 1)?, number("pagesize", PAGE_MAX)?.min(PAGE_MAX), call.query.get("status"));
@@ -142,7 +168,8 @@ async fn list(service: &VolumeService, call: &Call<'_>) -> Result<Value, Error> 
         return Err(Error::Invalid("`status` is `free`, `in used` or `locked`".to_owned()));
     }
     let matching = all(service).await?.filter(|one| wanted.is_none_or(|wanted| wanted == state(one)));
-    Ok(matching.skip((page - 1).saturating_mul(size)).take(size).map(|one| described(&one)).collect())
+    let rows = matching.skip((page - 1).saturating_mul(size)).take(size).map(|one| described(&one));
+    Ok(Answer::List(rows.collect()))
 }
 
 async fn apply(
@@ -150,7 +177,7 @@ async fn apply(
     found: &Status,
     root: &Path,
     path: Option<&Path>,
-) -> Result<Value, Error> {
+) -> Result<Answer, Error> {
     let directory = path.map_or_else(|| root.join(found.volume.name.as_str()), Path::to_owned);
     // Below that, the path could lead through a link in another volume.
     if directory.parent() != Some(root) || directory.file_name().is_none() {
@@ -161,14 +188,14 @@ async fn apply(
     }
     let read_only = found.volume.labels.get(LABELS[2]).is_some_and(|paras| paras == "ro");
     let path = service.mount(&found.volume.name, User::Directory { directory, read_only }).await?;
-    Ok(json!({ "ID": found.volume.name, "path": path }))
+    Ok(Answer::Mounted { id: found.volume.name.clone(), path })
 }
 
 async fn apply_any(
     service: &VolumeService,
     root: &Path,
     Arguments { path, .. }: Arguments,
-) -> Result<Value, Error> {
+) -> Result<Answer, Error> {
     // Two callers must not get the same volume. Among hosts, the lease sees to that.
     let _choosing = service.choosing.lock().await;
     for free in all(service).await?.filter(|one| state(one) == "free") {
@@ -189,18 +216,18 @@ fn state(status: &Status) -> &'static str {
     }
 }
 
-fn described(status: &Status) -> Value {
+fn described(status: &Status) -> VolumeRow {
     let volume = &status.volume;
-    let [host, path, paras] = LABELS.map(|label| volume.labels.get(label));
+    let [host, path, paras] = LABELS.map(|label| volume.labels.get(label).cloned().unwrap_or_default());
     let size = |bytes: u64| match bytes.div_ceil(1 << 20) {
         mebibytes if mebibytes.is_multiple_of(1024) => format!("{}G", mebibytes / 1024),
         mebibytes => format!("{mebibytes}M"),
     };
-    json!({
-        "ID": volume.name,
-        "host": host,
-        "capability": { "whole": size(volume.size), "used": size(volume.used) },
-        "device": { "path": path, "type": "ext4", "paras": paras },
-        "Status": state(status),
-    })
+    VolumeRow {
+        id: volume.name.clone(),
+        host,
+        capability: Capability { whole: Some(size(volume.size)), used: size(volume.used) },
+        device: Device { path, kind: "ext4".to_owned(), paras },
+        status: state(status),
+    }
 }

@@ -8,49 +8,11 @@ use dockless_common::body::response::{BlobPart, ResponseBody};
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::reply;
-use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
+use dockless_oci::{ErrorCode, Reference, RepositoryName};
 use dockless_registry::index::{Content, Inode, InodeId, Tree};
 use dockless_registry::{Blob, BlobRead, IfUnindexed, ImageRecord, LazyImage, StoreError};
+use dockless_rest::images::{FileList, FileRow};
 use http::{HeaderValue, Response, StatusCode, header};
-use serde::Serialize;
-
-/// A page of the files at a path.
-#[derive(Debug, Serialize)]
-pub struct FileList {
-    /// The image; for an index, that of the platform.
-    pub digest: Digest,
-    /// What the path itself is, after following links.
-    pub file: FileRow,
-    /// What is in it, if it is a directory.
-    pub files: Vec<FileRow>,
-    /// The `after` of the next page.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub next: Option<String>,
-}
-
-/// A file of any kind.
-#[derive(Debug, Serialize)]
-pub struct FileRow {
-    /// From the root. Bytes that are not UTF-8 are replaced.
-    pub path: String,
-    /// `file`, `directory`, `symlink`, `character`, `block` or `fifo`.
-    pub kind: &'static str,
-    /// Type and permissions as `ls` shows them.
-    pub mode: String,
-    /// The owner.
-    pub uid: u32,
-    /// The group.
-    pub gid: u32,
-    /// In bytes.
-    pub size: u64,
-    /// In milliseconds since 1970.
-    pub modified_ms: u64,
-    /// Of a symbolic link.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub target: Option<String>,
-    /// The last layer that has it.
-    pub layer: Option<Digest>,
-}
 
 /// The file that the parameter `path` names.
 pub struct Found {
@@ -93,8 +55,12 @@ pub async fn find(
 impl Found {
     /// Up to `n` files in the order of their names, each directory before its content if `is_recursive`.
     pub fn list(&self, is_recursive: bool, n: usize, after: Option<&str>) -> Result<FileList, ApiError> {
-        let invalid =
-            || ApiError::bad(ErrorCode::PaginationNumberInvalid, "`after` is not the `next` of a page");
+        let invalid = || {
+            ApiError::bad(
+                ErrorCode::PaginationNumberInvalid,
+                "`after` must be the `next` of the previous page",
+            )
+        };
         let inodes = self.tree.inodes();
         // For each open directory: its inode, its path, and the position of its next entry.
         let mut open = vec![(self.id, self.path.clone(), 0)];
@@ -149,7 +115,7 @@ impl Found {
         let layer = self.record.layers.get(inode.layer).map(|layer| layer.digest.clone());
         FileRow {
             path,
-            kind,
+            kind: kind.to_owned(),
             mode,
             uid: inode.uid,
             gid: inode.gid,
@@ -185,10 +151,11 @@ impl Found {
     fn extent(&self) -> Result<(usize, u64, u64), ApiError> {
         let inode = &self.tree.inodes()[self.id];
         let Content::File { offset, size } = inode.content else {
-            let kind = self.row(String::new(), inode).kind;
+            let (path, kind) =
+                (if self.path.is_empty() { "/" } else { &self.path }, self.row(String::new(), inode).kind);
             return Err(ApiError::bad(
                 ErrorCode::Unsupported,
-                format!("this is not a regular file, but of the kind `{kind}`"),
+                format!("{path:.300?} is not a regular file, but of the kind `{kind}`"),
             ));
         };
         Ok((inode.layer, offset, size))

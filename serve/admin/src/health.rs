@@ -8,10 +8,11 @@ use dockless_common::reply;
 use dockless_common::telemetry::private_labels;
 use dockless_registry::access::{Access, Caller};
 use dockless_registry::{Reason, Registry};
+use dockless_rest::node::{Health, Problem, Readiness};
 use dockless_runtime::{MetricRegistry, Runtime};
 use dockless_tls::Certificates;
 use http::{HeaderValue, Response, StatusCode, header};
-use serde_json::json;
+use serde::Serialize;
 
 /// The content type of `MetricRegistry::encode`.
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -25,10 +26,10 @@ pub(crate) const SOURCES_MAX: Duration = Duration::from_millis(700);
 /// `GET /healthz`: `503` if only a restart helps.
 pub fn healthz(registry: &Registry) -> Response<ResponseBody> {
     let (status, body) = match registry.failure() {
-        None => (StatusCode::OK, json!({ "status": "ok" })),
-        Some(failure) => (StatusCode::SERVICE_UNAVAILABLE, json!({ "status": "failed", "message": failure })),
+        None => (StatusCode::OK, Health::Ok),
+        Some(message) => (StatusCode::SERVICE_UNAVAILABLE, Health::Failed { message }),
     };
-    uncached(reply::json(status, body.to_string().into_bytes()))
+    probe(status, &body)
 }
 
 /// Why the node is not ready for requests; empty if it is.
@@ -54,46 +55,40 @@ pub async fn readyz(
     runtime: &Runtime,
     draining: bool,
     for_pulls: bool,
-    problems: Vec<(&'static str, String)>,
+    problems: Vec<Problem>,
 ) -> Result<Response<ResponseBody>, ApiError> {
     let mut reasons = reasons(registry, runtime, draining).await?;
     if for_pulls && registry.serves_pulls() {
         reasons.retain(|reason| reason.code == STOPPING);
     }
     let ready = reasons.is_empty();
-    let reasons: Vec<_> =
-        reasons.iter().map(|reason| json!({ "code": reason.code, "message": reason.message })).collect();
+    let reasons = reasons.into_iter().map(|reason| Problem::new(reason.code, reason.message)).collect();
     let warnings = warnings(registry, problems).await;
-    let warnings: Vec<_> =
-        warnings.iter().map(|(code, message)| json!({ "code": code, "message": message })).collect();
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let body = json!({ "ready": ready, "reasons": reasons, "warnings": warnings });
-    Ok(uncached(reply::json(status, body.to_string().into_bytes())))
+    let body = Readiness { ready, reasons, warnings };
+    Ok(probe(status, &body))
 }
 
-/// Problems with the password file and the certificates, each as a code and a sentence.
-pub fn problems(access: &Access, tls: Option<&Certificates>) -> Vec<(&'static str, String)> {
-    let access = access.problem().map(|problem| ("access", problem));
-    let certificate = tls.and_then(Certificates::problem).map(|problem| ("certificate", problem));
+/// Problems with the password file and the certificates.
+pub fn problems(access: &Access, tls: Option<&Certificates>) -> Vec<Problem> {
+    let access = access.problem().map(|problem| Problem::new("access", problem));
+    let certificate = tls.and_then(Certificates::problem).map(|problem| Problem::new("certificate", problem));
     access.into_iter().chain(certificate).collect()
 }
 
 /// Problems that the operator should fix although the node is ready: `problems`, and failing sources.
-pub async fn warnings(
-    registry: &Registry,
-    problems: Vec<(&'static str, String)>,
-) -> Vec<(&'static str, String)> {
+pub async fn warnings(registry: &Registry, problems: Vec<Problem>) -> Vec<Problem> {
     let sources = registry.sources_within(SOURCES_MAX).await;
     let failing = sources.into_iter().filter_map(|source| {
         let (problem, label) = (source.status.problem?, source.traits.label);
         // Most problems name the source already.
         let name = label.rsplit(' ').next().unwrap_or_default();
         let named = if problem.contains(name) { problem } else { format!("{label}: {problem}") };
-        Some(("source", named))
+        Some(Problem::new("source", named))
     });
-    let retention = registry.retention_problem().map(|problem| ("retention", problem));
+    let retention = registry.retention_problem().map(|problem| Problem::new("retention", problem));
     let volumes = registry.volumes().into_iter().flat_map(|volumes| volumes.problems());
-    let volumes = volumes.map(|problem| ("volumes", problem));
+    let volumes = volumes.map(|problem| Problem::new("volumes", problem));
     problems.into_iter().chain(retention).chain(volumes).chain(failing).collect()
 }
 
@@ -101,6 +96,10 @@ pub async fn warnings(
 pub fn metrics(metrics: &MetricRegistry, access: &Access, caller: &Caller) -> Response<ResponseBody> {
     let text = private_labels::hide(&metrics.encode(), access, caller);
     uncached(reply::content(StatusCode::OK, METRICS_TYPE, text.into()))
+}
+
+fn probe(status: StatusCode, body: &impl Serialize) -> Response<ResponseBody> {
+    uncached(reply::json(status, serde_json::to_vec(body).expect("strings and booleans always serialise")))
 }
 
 fn uncached(mut response: Response<ResponseBody>) -> Response<ResponseBody> {

@@ -2,48 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use dockless_oci::{Descriptor, Digest, ImageManifest, Platform};
+use dockless_oci::{Descriptor, ImageManifest, Platform};
 use dockless_registry::{Registry, RequestContext};
-use serde::{Deserialize, Serialize};
+use dockless_rest::images::{ImageConfiguration, Step};
+use serde::Deserialize;
 
 /// The largest configuration that is read. Those of images with hundreds of steps have 100 KiB.
 const CONFIGURATION_BYTES_MAX: usize = 1 << 20;
-
-/// How an image runs and how it was made.
-#[derive(Debug, Default, PartialEq, Eq, Serialize)]
-pub struct ImageConfiguration {
-    /// Such as `linux/amd64`.
-    pub platform: Option<String>,
-    /// As the build tool wrote it (RFC 3339).
-    pub created: Option<String>,
-    /// The program and its fixed arguments.
-    pub entrypoint: Vec<String>,
-    /// The default arguments.
-    pub command: Vec<String>,
-    /// The user that the process runs as; empty for root.
-    pub user: String,
-    /// The working directory of the process.
-    pub working_directory: String,
-    /// Variables as `NAME=value`.
-    pub environment: Vec<String>,
-    /// Exposed ports, such as `80/tcp`.
-    pub ports: Vec<String>,
-    /// The labels of the image.
-    pub labels: BTreeMap<String, String>,
-    /// The steps of the build, in order. Some make no layer.
-    pub steps: Vec<Step>,
-}
-
-/// A step of the build.
-#[derive(Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Step {
-    /// The command; empty if the configuration does not tell it.
-    pub command: String,
-    /// The layer that it made.
-    pub layer: Option<Digest>,
-    /// The size of the layer in bytes, compressed.
-    pub size: Option<u64>,
-}
 
 #[derive(Deserialize)]
 struct Written {
@@ -140,6 +105,8 @@ fn readable(command: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use dockless_oci::Digest;
+
     use super::*;
 
     fn manifest(layers: usize) -> ImageManifest {

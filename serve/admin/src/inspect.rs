@@ -7,15 +7,14 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_meta::View;
 use dockless_oci::manifest::{ManifestFacts, ParsedManifest, ReferenceFact, ReferenceKind};
-use dockless_oci::{Descriptor, Digest, Index, Reference, RepositoryName, Tag};
-use dockless_registry::access::Audience;
-use dockless_registry::scans::{ImageScans, ScanSummary};
-use dockless_registry::{Error, Manifest, PullCount, Registry, RequestContext, TrustReport};
-use serde::Serialize;
+use dockless_oci::{Descriptor, Digest, Index, Reference, RepositoryName};
+use dockless_registry::scans::ImageScans;
+use dockless_registry::{Error, Manifest, Registry, RequestContext};
+use dockless_rest::images::{Details, ReferenceRow, ReferrerRow};
 use serde_json::Value;
 
-use crate::about::{About, about};
-use crate::image::{self, ImageConfiguration};
+use crate::about::about;
+use crate::image;
 use crate::image_size::image_size;
 
 /// The most entries of each list. `..._total` has the full number, where it is known.
@@ -29,88 +28,6 @@ struct Shown<'a> {
     facts: ManifestFacts,
     /// The source that has it, if the node does not.
     source: Option<&'a str>,
-}
-
-/// What is known of a manifest.
-#[derive(Serialize)]
-pub struct Details {
-    /// The repository that was asked.
-    pub repository: RepositoryName,
-    /// The digest of the content.
-    pub digest: Digest,
-    /// The source that has it, if the node does not.
-    pub source: Option<String>,
-    /// The media type of the manifest.
-    pub media_type: String,
-    /// The kind of artifact, if it is no image.
-    pub artifact_type: Option<String>,
-    /// Of the manifest itself, in bytes.
-    pub size: usize,
-    /// Of the manifest and everything that it references, in bytes.
-    pub image_size: Option<u64>,
-    /// The manifest to which this one refers.
-    pub subject: Option<Digest>,
-    /// The tags that point to it.
-    pub tags: Vec<Tag>,
-    /// Its configuration and layers, or the manifests of an index.
-    pub references: Vec<ReferenceRow>,
-    pub(crate) references_total: usize,
-    /// Signatures, scan results and other attachments.
-    pub referrers: Vec<ReferrerRow>,
-    /// Its signers, its encryption, and the verdict of the trust policy.
-    pub trust: TrustReport,
-    /// Its kind, and what its labels say.
-    pub about: About,
-    /// What the scans of this node say about it.
-    pub scans: ScanSummary,
-    /// Its pulls from this node.
-    pub pulls: PullCount,
-    /// Who can pull it.
-    pub audience: Audience,
-    /// Absent for an index and for other artifacts than images.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub image: Option<ImageConfiguration>,
-    /// The annotations of the manifest.
-    pub annotations: Value,
-    /// The whole manifest.
-    pub manifest: Value,
-}
-
-/// A blob or manifest that a manifest references.
-#[derive(Serialize)]
-pub struct ReferenceRow {
-    /// The digest of the content.
-    pub digest: Digest,
-    /// In bytes.
-    pub size: u64,
-    /// Whether it is stored elsewhere by design.
-    pub foreign: bool,
-    /// `blob` or `manifest`.
-    pub kind: &'static str,
-    /// Whether the repository has it.
-    pub held: bool,
-    /// Of a manifest in an index, such as `linux/arm/v7`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub platform: Option<String>,
-    /// Of a manifest.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub image_size: Option<u64>,
-}
-
-/// A manifest whose subject is the one that is shown.
-#[derive(Serialize)]
-pub struct ReferrerRow {
-    /// The digest of the content.
-    pub digest: Digest,
-    /// In bytes.
-    pub size: u64,
-    /// The media type of the manifest.
-    pub media_type: String,
-    /// The kind of artifact, if it is no image.
-    pub artifact_type: Option<String>,
-    /// The result of a scan of this node, such as `packages: passed`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub scan: Option<String>,
 }
 
 /// `GET repositories/<name>/inspect/<reference>`
@@ -139,7 +56,7 @@ pub async fn details(
     let manifest: Value = serde_json::from_slice(&shown.bytes).unwrap_or_default();
     let own = call.registry.image_scans(repository, &shown.digest).unwrap_or_default();
     Ok(Details {
-        about: Box::pin(about(call.registry, &context, (&manifest, image.as_ref()), &references)).await,
+        about: Box::pin(about(call.registry, &context, &manifest, image.as_ref(), &references)).await,
         scans: Box::pin(call.registry.scan_summary(&context, &shown.digest)).await?,
         pulls: call.registry.pull_count(repository, Some(&shown.digest)),
         audience: call.access.audience(&call.caller, repository).await,
@@ -218,18 +135,23 @@ fn reference_row(
     platforms: &BTreeMap<Digest, String>,
 ) -> Result<ReferenceRow, ApiError> {
     let digest = fact.digest.clone();
-    let (kind, held, platform, image_size) = match fact.kind {
-        ReferenceKind::Blob => {
-            ("blob", view.blob(repository, &digest).map_err(Error::from)?.is_some(), None, None)
-        }
+    let (held, platform, image_size) = match fact.kind {
+        ReferenceKind::Blob => (view.blob(repository, &digest).map_err(Error::from)?.is_some(), None, None),
         ReferenceKind::Manifest => (
-            "manifest",
             has_manifest(view, repository, &digest)?,
             platforms.get(&digest).cloned(),
             image_size(view, repository, &digest)?,
         ),
     };
-    Ok(ReferenceRow { digest, size: fact.size, foreign: fact.foreign, kind, held, platform, image_size })
+    Ok(ReferenceRow {
+        digest,
+        size: fact.size,
+        foreign: fact.foreign,
+        kind: fact.kind,
+        held,
+        platform,
+        image_size,
+    })
 }
 
 fn has_manifest(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<bool, ApiError> {

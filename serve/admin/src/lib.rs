@@ -1,4 +1,4 @@
-//! The REST API: `/api/v1` for everybody, with the rights of the registry, and `/admin/v1` on a unix socket that only the
+//! The REST API: `/api/v1` for everybody, with the permissions of the registry, and `/admin/v1` on a unix socket that only the
 //! operator can open.
 
 pub mod about;
@@ -9,10 +9,10 @@ pub mod dockyard;
 pub mod files;
 mod gc;
 pub mod health;
-pub mod image;
+mod image;
 mod image_size;
 pub mod inspect;
-mod nodes;
+pub mod nodes;
 mod openapi;
 mod operation;
 pub mod overview;
@@ -42,6 +42,7 @@ use dockless_tls::Certificates;
 use dockless_volumes::{VolumeName, VolumeService};
 use http::{Method, Response, StatusCode, header};
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 pub use accounts::AccountPlace;
 pub use openapi::api_reference;
@@ -139,7 +140,7 @@ pub fn endpoint(path: &str, method: &Method) -> Result<Place, ApiError> {
     item.unwrap_or_else(|| place(path))
 }
 
-/// Answers a request of a caller with the rights for it ([`authorize`]).
+/// Answers a request of a caller with the permission for it ([`authorize`]).
 pub async fn answer(
     node: &Node<'_>,
     call: &mut Call<'_>,
@@ -168,8 +169,7 @@ pub async fn answer(
             json(&Box::pin(scans::scans(call, &repository, &reference, page(&call.query)?.0)).await?)
         }
         (Place::Scans(repository, reference), &Method::POST) => {
-            let (digest, images) = Box::pin(scans::request(call, &repository, &reference)).await?;
-            json(&serde_json::json!({ "repository": repository, "digest": digest, "images": images }))
+            json(&Box::pin(scans::request(call, &repository, &reference)).await?)
         }
         (Place::Scans(..), _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
         (Place::Overview, _) if reading => {
@@ -202,7 +202,7 @@ pub async fn answer(
         (Place::Backup | Place::Settle, _) => Err(ApiError::wrong_method("POST")),
         (Place::Gc, _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
         (Place::Nodes(group, path), _) => {
-            nodes::administer(node.swarm, group, (method, &path), &call.query, call.body).await
+            nodes::administer(node.swarm, group, method, &path, &call.query, call.body).await
         }
         (Place::Accounts(place), _) => accounts::answer(call, place).await,
         (Place::Volumes, _) if reading => json(&volumes::list(node, call).await?),
@@ -303,9 +303,16 @@ fn page(query: &Query) -> Result<(usize, Option<&str>), ApiError> {
     Ok((n, query.get("after").filter(|after| !after.is_empty())))
 }
 
+/// Parses the JSON body of a request.
+fn parse_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
+    serde_json::from_slice(bytes)
+        .map_err(|error| ApiError::bad(ErrorCode::Unsupported, format!("invalid request body: {error}")))
+}
+
 /// A JSON response that must not be cached.
 fn json(answer: &impl Serialize) -> Result<Response<ResponseBody>, ApiError> {
-    let body = serde_json::to_vec(answer).map_err(|error| ApiError::internal(&error.to_string()))?;
+    let body = serde_json::to_vec(answer)
+        .map_err(|error| ApiError::internal(&format!("cannot encode the response: {error}")))?;
     let mut response = reply::json(StatusCode::OK, body);
     reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-store");
     Ok(response)

@@ -9,13 +9,16 @@ use dockless_common::query::Query;
 use dockless_common::swarm::Group;
 use dockless_oci::{ErrorCode, RepositoryName};
 use dockless_registry::access::Action;
+use dockless_rest::{accounts, activity, images, node, nodes, repositories, scans, storage, volumes};
+use dockless_tls::Trust;
 use http::{Method, StatusCode};
 
+use super::openapi::{Describe, schema};
 use super::{Item, Place, repository};
 
-/// The right that an operation needs.
+/// The permission that an operation needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Right {
+pub(super) enum Requirement {
     /// None.
     Nothing,
     /// To list repositories. The answer has those that the caller may see.
@@ -49,12 +52,12 @@ pub(super) struct Operation {
     /// Below `/api/v1`.
     pub(super) path: &'static str,
     pub(super) summary: &'static str,
-    pub(super) right: Right,
+    pub(super) requires: Requirement,
     pub(super) query: &'static [Parameter],
-    /// The schema of the body, in `openapi.rs`.
-    pub(super) body: Option<&'static str>,
-    /// The schema of the answer.
-    pub(super) answer: &'static str,
+    /// The type of the request body.
+    pub(super) body: Option<Describe>,
+    /// The type of the response; `None` for a download and for the OpenAPI document.
+    pub(super) answer: Option<Describe>,
 }
 
 const fn parameter(name: &'static str, meaning: &'static str) -> Parameter {
@@ -67,7 +70,7 @@ const N: Parameter = Parameter {
     kind: "integer",
     required: false,
 };
-const AFTER: Parameter = parameter("after", "The `next` of the page before");
+const AFTER: Parameter = parameter("after", "The `next` of the previous page");
 const PATH: Parameter = parameter("path", "A path in the image; links are followed within it");
 const ARCHITECTURE: Parameter =
     parameter("architecture", "Which image of an index; that for the node's machine if it is missing");
@@ -79,16 +82,16 @@ pub(super) static OPERATIONS: &[Operation] = &[
         method: Method::GET,
         path: "/openapi.json",
         summary: "This description",
-        right: Right::Nothing,
+        requires: Requirement::Nothing,
         query: &[],
         body: None,
-        answer: "Any",
+        answer: None,
     },
     Operation {
         method: Method::GET,
         path: "/repositories",
         summary: "List or search the repositories that the caller may see",
-        right: Right::List,
+        requires: Requirement::List,
         query: &[
             parameter("q", "Words that the names must have, in any order"),
             parameter(
@@ -99,22 +102,22 @@ pub(super) static OPERATIONS: &[Operation] = &[
             AFTER,
         ],
         body: None,
-        answer: "Repositories",
+        answer: Some(schema::<repositories::Repositories>),
     },
     Operation {
         method: Method::DELETE,
         path: "/repositories",
         summary: "Delete a repository with all its tags, manifests and blobs. Ask again until `complete` is true",
-        right: Right::Repository(Action::Delete),
+        requires: Requirement::Repository(Action::Delete),
         query: &[Parameter { required: true, ..parameter("name", "The repository") }],
         body: None,
-        answer: "RemovedRepository",
+        answer: Some(schema::<repositories::RemovedRepository>),
     },
     Operation {
         method: Method::GET,
         path: "/repositories/{repository}/tags",
         summary: "List the tags of a repository",
-        right: Right::Repository(Action::Pull),
+        requires: Requirement::Repository(Action::Pull),
         query: &[
             parameter("sort", "`name`, or `pushed` for the newest first"),
             parameter("q", "Text that the tags must have; needs `sort=pushed`"),
@@ -122,58 +125,58 @@ pub(super) static OPERATIONS: &[Operation] = &[
             AFTER,
         ],
         body: None,
-        answer: "Tags",
+        answer: Some(schema::<repositories::Tags>),
     },
     Operation {
         method: Method::POST,
         path: "/repositories/{repository}/tags",
         summary: "Set a tag to a manifest that the repository, or another one, has",
-        right: Right::Repository(Action::Push),
+        requires: Requirement::Repository(Action::Push),
         query: &[],
-        body: Some("NewTag"),
-        answer: "SetTag",
+        body: Some(schema::<repositories::NewTag>),
+        answer: Some(schema::<repositories::SetTag>),
     },
     Operation {
         method: Method::DELETE,
         path: "/repositories/{repository}/tags/{tag}",
         summary: "Delete a tag. Its manifest stays",
-        right: Right::Repository(Action::Delete),
+        requires: Requirement::Repository(Action::Delete),
         query: &[],
         body: None,
-        answer: "Removed",
+        answer: Some(schema::<repositories::Removed>),
     },
     Operation {
         method: Method::DELETE,
         path: "/repositories/{repository}/manifests/{digest}",
         summary: "Delete a manifest and all tags that point to it",
-        right: Right::Repository(Action::Delete),
+        requires: Requirement::Repository(Action::Delete),
         query: &[],
         body: None,
-        answer: "Removed",
+        answer: Some(schema::<repositories::Removed>),
     },
     Operation {
         method: Method::DELETE,
         path: "/repositories/{repository}/blobs/{digest}",
         summary: "Delete a blob that no manifest of the repository references",
-        right: Right::Repository(Action::Delete),
+        requires: Requirement::Repository(Action::Delete),
         query: &[],
         body: None,
-        answer: "Removed",
+        answer: Some(schema::<repositories::Removed>),
     },
     Operation {
         method: Method::GET,
         path: "/repositories/{repository}/inspect/{reference}",
         summary: "Show a manifest: platforms, layers and the commands that made them, tags and referrers",
-        right: Right::Repository(Action::Pull),
+        requires: Requirement::Repository(Action::Pull),
         query: &[],
         body: None,
-        answer: "Manifest",
+        answer: Some(schema::<images::Details>),
     },
     Operation {
         method: Method::GET,
         path: "/repositories/{repository}/scans/{reference}",
         summary: "Show the scans of an image or of all platforms, and the vulnerabilities or output of one scan",
-        right: Right::Repository(Action::Pull),
+        requires: Requirement::Repository(Action::Pull),
         query: &[
             parameter("scan", "The name of the scan to report on; the worst if it is missing"),
             parameter("image", "The platform or digest to report on; the worst if it is missing"),
@@ -183,31 +186,31 @@ pub(super) static OPERATIONS: &[Operation] = &[
             AFTER,
         ],
         body: None,
-        answer: "Scans",
+        answer: Some(schema::<scans::Scans>),
     },
     Operation {
         method: Method::POST,
         path: "/repositories/{repository}/scans/{reference}",
         summary: "Scan an image, or all platforms, again. `requested` is true in its scans until that is done",
-        right: Right::Repository(Action::Push),
+        requires: Requirement::Repository(Action::Push),
         query: &[],
         body: None,
-        answer: "RequestedScans",
+        answer: Some(schema::<scans::RequestedScans>),
     },
     Operation {
         method: Method::GET,
         path: "/overview",
         summary: "Show a repository: its pulls, who can pull from it, and the manifest of `latest` or the newest tag",
-        right: Right::Repository(Action::Pull),
+        requires: Requirement::Repository(Action::Pull),
         query: &[REPOSITORY],
         body: None,
-        answer: "Overview",
+        answer: Some(schema::<repositories::Overview>),
     },
     Operation {
         method: Method::GET,
         path: "/repositories/{repository}/files/{reference}",
         summary: "List the files of an image",
-        right: Right::Repository(Action::Pull),
+        requires: Requirement::Repository(Action::Pull),
         query: &[
             PATH,
             Parameter {
@@ -219,394 +222,394 @@ pub(super) static OPERATIONS: &[Operation] = &[
             AFTER,
         ],
         body: None,
-        answer: "Files",
+        answer: Some(schema::<images::FileList>),
     },
     Operation {
         method: Method::GET,
         path: "/repositories/{repository}/content/{reference}",
         summary: "Download a file of an image. The answer is its bytes, not JSON",
-        right: Right::Repository(Action::Pull),
+        requires: Requirement::Repository(Action::Pull),
         query: &[Parameter { required: true, ..PATH }, ARCHITECTURE],
         body: None,
-        answer: "Any",
+        answer: None,
     },
     Operation {
         method: Method::GET,
         path: "/digests/{digest}",
         summary: "Show a blob or manifest: its size, the repositories that have it, and the nodes",
-        right: Right::Administrator,
+        requires: Requirement::Administrator,
         query: &[],
         body: None,
-        answer: "Digest",
+        answer: Some(schema::<images::DigestDetails>),
     },
     Operation {
         method: Method::GET,
         path: "/usage",
         summary: "Show how much a repository holds; without one, the whole node, for those who may see its state",
-        right: Right::Repository(Action::Pull),
+        requires: Requirement::Repository(Action::Pull),
         query: &[parameter("repository", "The repository")],
         body: None,
-        answer: "Usage",
+        answer: Some(schema::<repositories::Usage>),
     },
     Operation {
         method: Method::GET,
         path: "/gc/plan",
         summary: "List the manifests of a repository that will be deleted, with the reason",
-        right: Right::Repository(Action::Pull),
+        requires: Requirement::Repository(Action::Pull),
         query: &[REPOSITORY, N, AFTER],
         body: None,
-        answer: "Plan",
+        answer: Some(schema::<storage::Plan>),
     },
     Operation {
         method: Method::POST,
         path: "/prune",
         summary: "Delete old tags of a repository, or list them with `dry_run`",
-        right: Right::InBody(Action::Delete),
+        requires: Requirement::InBody(Action::Delete),
         query: &[],
-        body: Some("Prune"),
-        answer: "Pruned",
+        body: Some(schema::<storage::Prune>),
+        answer: Some(schema::<storage::Pruned>),
     },
     Operation {
         method: Method::GET,
         path: "/gc",
         summary: "Show how much space unused content takes, and when it will be freed",
-        right: Right::State,
+        requires: Requirement::State,
         query: &[],
         body: None,
-        answer: "Any",
+        answer: Some(schema::<storage::Unused>),
     },
     Operation {
         method: Method::POST,
         path: "/gc",
         summary: "Remove unused content. Ask again until `complete` is true",
-        right: Right::Administrator,
+        requires: Requirement::Administrator,
         query: &[],
-        body: Some("Collect"),
-        answer: "Any",
+        body: Some(schema::<storage::Collect>),
+        answer: Some(schema::<storage::Collected>),
     },
     Operation {
         method: Method::GET,
         path: "/status",
         summary: "Show the state of the node",
-        right: Right::Administrator,
+        requires: Requirement::Administrator,
         query: &[],
         body: None,
-        answer: "Any",
+        answer: Some(schema::<node::Status>),
     },
     Operation {
         method: Method::GET,
         path: "/trust",
         summary: "Show the certificate that clients must trust",
-        right: Right::Administrator,
+        requires: Requirement::Administrator,
         query: &[],
         body: None,
-        answer: "Any",
+        answer: Some(schema::<Trust>),
     },
     Operation {
         method: Method::GET,
         path: "/engines",
         summary: "List the container engines whose images the node serves",
-        right: Right::Administrator,
+        requires: Requirement::Administrator,
         query: &[],
         body: None,
-        answer: "Any",
+        answer: Some(schema::<node::Engines>),
     },
     Operation {
         method: Method::GET,
         path: "/pulls",
         summary: "List the latest pulls, newest first",
-        right: Right::State,
+        requires: Requirement::State,
         query: &[N],
         body: None,
-        answer: "Any",
+        answer: Some(schema::<activity::Pulls>),
     },
     Operation {
         method: Method::GET,
         path: "/changes",
         summary: "List the latest pushes and deletions in the repositories that the caller may see, newest first",
-        right: Right::List,
+        requires: Requirement::List,
         query: &[N, AFTER],
         body: None,
-        answer: "Changes",
+        answer: Some(schema::<activity::Changes>),
     },
     Operation {
         method: Method::GET,
         path: "/swarm",
         summary: "Show the node's part in a swarm",
-        right: Right::State,
+        requires: Requirement::State,
         query: &[],
         body: None,
-        answer: "Any",
+        answer: Some(schema::<nodes::SwarmStatus>),
     },
     Operation {
         method: Method::GET,
         path: "/swarm/transfers",
         summary: "List the large layers that the node exchanges with other members now",
-        right: Right::State,
+        requires: Requirement::State,
         query: &[],
         body: None,
-        answer: "Any",
+        answer: Some(schema::<nodes::Transfers>),
     },
     Operation {
         method: Method::GET,
         path: "/cluster",
-        summary: "Show the nodes of the cluster, and what they still have to copy",
-        right: Right::State,
+        summary: "Show the nodes of the cluster, and what they still have to replicate",
+        requires: Requirement::State,
         query: &[],
         body: None,
-        answer: "Any",
+        answer: Some(schema::<nodes::ClusterStatus>),
     },
     Operation {
         method: Method::GET,
         path: "/volumes",
         summary: "List the volumes that the caller may see",
-        right: Right::List,
+        requires: Requirement::List,
         query: &[N, AFTER],
         body: None,
-        answer: "Volumes",
+        answer: Some(schema::<volumes::VolumeList>),
     },
     Operation {
         method: Method::GET,
         path: "/volumes/{volume}",
         summary: "Show a volume. Its repository is `volumes/NAME`",
-        right: Right::Repository(Action::Pull),
+        requires: Requirement::Repository(Action::Pull),
         query: &[],
         body: None,
-        answer: "Volume",
+        answer: Some(schema::<volumes::Status>),
     },
     Operation {
         method: Method::POST,
         path: "/volumes/{volume}",
         summary: "Create a volume: empty, or from an image, a snapshot or a volume that the caller may pull",
-        right: Right::Repository(Action::Push),
+        requires: Requirement::Repository(Action::Push),
         query: &[],
-        body: Some("NewVolume"),
-        answer: "Volume",
+        body: Some(schema::<volumes::NewVolume>),
+        answer: Some(schema::<volumes::Status>),
     },
     Operation {
         method: Method::DELETE,
         path: "/volumes/{volume}",
         summary: "Remove a volume. Its snapshots stay",
-        right: Right::Repository(Action::Delete),
+        requires: Requirement::Repository(Action::Delete),
         query: &[Parameter { kind: "boolean", ..parameter("force", "Even if it is in use") }],
         body: None,
-        answer: "RemovedVolume",
+        answer: Some(schema::<volumes::RemovedVolume>),
     },
     Operation {
         method: Method::POST,
         path: "/volumes/{volume}/resize",
         summary: "Make a volume larger",
-        right: Right::Repository(Action::Push),
+        requires: Requirement::Repository(Action::Push),
         query: &[],
-        body: Some("NewSize"),
-        answer: "Volume",
+        body: Some(schema::<volumes::NewSize>),
+        answer: Some(schema::<volumes::Status>),
     },
     Operation {
         method: Method::GET,
         path: "/volumes/{volume}/snapshots",
         summary: "List the snapshots of a volume, oldest first",
-        right: Right::Repository(Action::Pull),
+        requires: Requirement::Repository(Action::Pull),
         query: &[],
         body: None,
-        answer: "Snapshots",
+        answer: Some(schema::<volumes::Snapshots>),
     },
     Operation {
         method: Method::POST,
         path: "/volumes/{volume}/snapshots",
         summary: "Take a snapshot of a volume",
-        right: Right::Repository(Action::Push),
+        requires: Requirement::Repository(Action::Push),
         query: &[],
-        body: Some("NewSnapshot"),
-        answer: "Snapshot",
+        body: Some(schema::<volumes::NewSnapshot>),
+        answer: Some(schema::<volumes::SnapshotRow>),
     },
     Operation {
         method: Method::POST,
         path: "/volumes/{volume}/restore",
         summary: "Replace the content of a volume by a snapshot that the caller may pull",
-        right: Right::Repository(Action::Delete),
+        requires: Requirement::Repository(Action::Delete),
         query: &[],
-        body: Some("Restore"),
-        answer: "Volume",
+        body: Some(schema::<volumes::Restore>),
+        answer: Some(schema::<volumes::Status>),
     },
     Operation {
         method: Method::GET,
         path: "/user",
         summary: "Show who the caller is",
-        right: Right::Login,
+        requires: Requirement::Login,
         query: &[],
         body: None,
-        answer: "Caller",
+        answer: Some(schema::<accounts::CurrentUser>),
     },
     Operation {
         method: Method::GET,
         path: "/users",
         summary: "List the users: all for an administrator, else the caller",
-        right: Right::Login,
+        requires: Requirement::Login,
         query: &[],
         body: None,
-        answer: "Users",
+        answer: Some(schema::<accounts::Users>),
     },
     Operation {
         method: Method::POST,
         path: "/users",
         summary: "Add a user, as an administrator",
-        right: Right::Login,
+        requires: Requirement::Login,
         query: &[],
-        body: Some("NewUser"),
-        answer: "Changed",
+        body: Some(schema::<accounts::NewUser>),
+        answer: Some(schema::<accounts::Changed>),
     },
     Operation {
         method: Method::POST,
         path: "/users/{user}",
-        summary: "Change a user: the password, or for administrators also the rights",
-        right: Right::Login,
+        summary: "Change a user: the password, or for administrators also the permissions",
+        requires: Requirement::Login,
         query: &[],
-        body: Some("ChangedUser"),
-        answer: "Changed",
+        body: Some(schema::<accounts::ChangedUser>),
+        answer: Some(schema::<accounts::Changed>),
     },
     Operation {
         method: Method::DELETE,
         path: "/users/{user}",
         summary: "Remove a user with all tokens. The repositories stay",
-        right: Right::Login,
+        requires: Requirement::Login,
         query: &[],
         body: None,
-        answer: "RemovedAccount",
+        answer: Some(schema::<accounts::RemovedAccount>),
     },
     Operation {
         method: Method::POST,
         path: "/users/{user}/identity",
         summary: "Let a user of the OpenID provider log in as this user",
-        right: Right::Administrator,
+        requires: Requirement::Administrator,
         query: &[],
-        body: Some("NewIdentity"),
-        answer: "Changed",
+        body: Some(schema::<accounts::NewIdentity>),
+        answer: Some(schema::<accounts::Changed>),
     },
     Operation {
         method: Method::DELETE,
         path: "/users/{user}/identity",
         summary: "Stop the user's logins at the OpenID provider",
-        right: Right::Administrator,
+        requires: Requirement::Administrator,
         query: &[],
         body: None,
-        answer: "RemovedAccount",
+        answer: Some(schema::<accounts::RemovedAccount>),
     },
     Operation {
         method: Method::GET,
         path: "/organisations",
         summary: "List the organisations of the caller with their members and teams",
-        right: Right::Login,
+        requires: Requirement::Login,
         query: &[],
         body: None,
-        answer: "Organisations",
+        answer: Some(schema::<accounts::Organisations>),
     },
     Operation {
         method: Method::POST,
         path: "/organisations",
         summary: "Add an organisation, as an administrator",
-        right: Right::Login,
+        requires: Requirement::Login,
         query: &[],
-        body: Some("NewOrganisation"),
-        answer: "Changed",
+        body: Some(schema::<accounts::NewOrganisation>),
+        answer: Some(schema::<accounts::Changed>),
     },
     Operation {
         method: Method::DELETE,
         path: "/organisations/{organisation}",
         summary: "Remove an organisation with its teams and robots. The repositories stay",
-        right: Right::Login,
+        requires: Requirement::Login,
         query: &[],
         body: None,
-        answer: "RemovedAccount",
+        answer: Some(schema::<accounts::RemovedAccount>),
     },
     Operation {
         method: Method::POST,
         path: "/organisations/{organisation}/members/{user}",
         summary: "Add a member, or change the role",
-        right: Right::Login,
+        requires: Requirement::Login,
         query: &[],
-        body: Some("NewMember"),
-        answer: "Changed",
+        body: Some(schema::<accounts::NewMember>),
+        answer: Some(schema::<accounts::Changed>),
     },
     Operation {
         method: Method::DELETE,
         path: "/organisations/{organisation}/members/{user}",
         summary: "Remove a member, also from all teams",
-        right: Right::Login,
+        requires: Requirement::Login,
         query: &[],
         body: None,
-        answer: "RemovedAccount",
+        answer: Some(schema::<accounts::RemovedAccount>),
     },
     Operation {
         method: Method::POST,
         path: "/organisations/{organisation}/teams/{team}",
         summary: "Add or replace a team",
-        right: Right::Login,
+        requires: Requirement::Login,
         query: &[],
-        body: Some("Team"),
-        answer: "Changed",
+        body: Some(schema::<accounts::NewTeam>),
+        answer: Some(schema::<accounts::Changed>),
     },
     Operation {
         method: Method::DELETE,
         path: "/organisations/{organisation}/teams/{team}",
         summary: "Remove a team",
-        right: Right::Login,
+        requires: Requirement::Login,
         query: &[],
         body: None,
-        answer: "RemovedAccount",
+        answer: Some(schema::<accounts::RemovedAccount>),
     },
     Operation {
         method: Method::GET,
         path: "/tokens",
         summary: "List the tokens of the caller and of the organisations that the caller owns",
-        right: Right::Login,
+        requires: Requirement::Login,
         query: &[],
         body: None,
-        answer: "Tokens",
+        answer: Some(schema::<accounts::Tokens>),
     },
     Operation {
         method: Method::POST,
         path: "/tokens",
         summary: "Make a personal token or a robot. Only this answer has the secret",
-        right: Right::Login,
+        requires: Requirement::Login,
         query: &[],
-        body: Some("NewToken"),
-        answer: "MadeToken",
+        body: Some(schema::<accounts::NewToken>),
+        answer: Some(schema::<accounts::MadeToken>),
     },
     Operation {
         method: Method::DELETE,
         path: "/tokens/{token}",
         summary: "Delete a token. It ends at once",
-        right: Right::Login,
+        requires: Requirement::Login,
         query: &[],
         body: None,
-        answer: "RemovedAccount",
+        answer: Some(schema::<accounts::RemovedAccount>),
     },
     Operation {
         method: Method::GET,
         path: "/issuers",
         summary: "List the issuers whose OIDC tokens a robot can accept as its password",
-        right: Right::Login,
+        requires: Requirement::Login,
         query: &[],
         body: None,
-        answer: "Issuers",
+        answer: Some(schema::<accounts::Issuers>),
     },
     Operation {
         method: Method::GET,
         path: "/public",
         summary: "List the patterns of public repositories that the caller may change",
-        right: Right::Login,
+        requires: Requirement::Login,
         query: &[],
         body: None,
-        answer: "Public",
+        answer: Some(schema::<accounts::PublicRepositories>),
     },
     Operation {
         method: Method::POST,
         path: "/public",
         summary: "Make repositories public, or private again",
-        right: Right::Login,
+        requires: Requirement::Login,
         query: &[],
-        body: Some("Visibility"),
-        answer: "Changed",
+        body: Some(schema::<accounts::NewVisibility>),
+        answer: Some(schema::<accounts::Changed>),
     },
 ];
 
@@ -664,14 +667,15 @@ impl Place {
     }
 }
 
-/// The right that a request needs, and the repository.
+/// The permission that a request needs, and the repository.
 fn needed(
     place: &Place,
     method: &Method,
     query: &Query,
-) -> Result<(Right, Option<RepositoryName>), ApiError> {
+) -> Result<(Requirement, Option<RepositoryName>), ApiError> {
     let template = place.template().ok_or_else(|| {
-        let message = "only `dockless` on the node's own machine can do this";
+        let message =
+            "this operation is served only on the admin socket: run `dockless` on the node's own machine";
         ApiError::new(StatusCode::FORBIDDEN, ErrorCode::Denied, message)
     })?;
     let method = if *method == Method::HEAD { &Method::GET } else { method };
@@ -679,7 +683,7 @@ fn needed(
     let Some(operation) = of_path.find(|operation| operation.method == *method) else {
         return Err(ApiError::wrong_method(allow(template)));
     };
-    let Right::Repository(_) = operation.right else { return Ok((operation.right, None)) };
+    let Requirement::Repository(_) = operation.requires else { return Ok((operation.requires, None)) };
     // Only the parameter that the operation reads: permission for another repository must not count.
     let parameter = if *place == Place::Repositories { "name" } else { "repository" };
     let named = match place.repository() {
@@ -687,8 +691,8 @@ fn needed(
         None => query.get(parameter).map(repository).transpose()?,
     };
     // Without a repository it is about all of them.
-    let of_all = if *method == Method::GET { Right::State } else { Right::Administrator };
-    Ok(if named.is_some() { (operation.right, named) } else { (of_all, None) })
+    let of_all = if *method == Method::GET { Requirement::State } else { Requirement::Administrator };
+    Ok(if named.is_some() { (operation.requires, named) } else { (of_all, None) })
 }
 
 /// The methods of a path, for the `Allow` header.
@@ -708,8 +712,10 @@ fn allow(template: &str) -> &'static str {
 /// The scopes that a challenge for a request asks for.
 pub fn required_scopes(place: &Place, method: &Method, query: &Query) -> Vec<RequiredScope> {
     match needed(place, method, query) {
-        Ok((Right::List, _)) => vec![RequiredScope { repository: None, actions: vec![Action::Catalog] }],
-        Ok((Right::Repository(action), Some(name))) => {
+        Ok((Requirement::List, _)) => {
+            vec![RequiredScope { repository: None, actions: vec![Action::Catalog] }]
+        }
+        Ok((Requirement::Repository(action), Some(name))) => {
             vec![RequiredScope { repository: Some(name), actions: vec![action] }]
         }
         _ => Vec::new(),
@@ -719,12 +725,14 @@ pub fn required_scopes(place: &Place, method: &Method, query: &Query) -> Vec<Req
 /// Checks that the caller of the ordinary port may send this request.
 pub fn authorize(call: &Call<'_>, place: &Place) -> Result<(), ApiError> {
     match needed(place, call.method, &call.query)? {
-        (Right::Nothing | Right::InBody(_), _) => Ok(()),
-        (Right::List, _) => call.require_list(),
-        (Right::Login, _) if call.access.required() && call.caller.user().is_none() => Err(call.challenge()),
-        (Right::Login, _) => Ok(()),
-        (Right::Repository(action), Some(name)) => call.require(&name, action),
-        (Right::State, _) => call.require_state(),
-        (Right::Repository(_) | Right::Administrator, _) => call.require_administrator(),
+        (Requirement::Nothing | Requirement::InBody(_), _) => Ok(()),
+        (Requirement::List, _) => call.require_list(),
+        (Requirement::Login, _) if call.access.required() && call.caller.user().is_none() => {
+            Err(call.challenge())
+        }
+        (Requirement::Login, _) => Ok(()),
+        (Requirement::Repository(action), Some(name)) => call.require(&name, action),
+        (Requirement::State, _) => call.require_state(),
+        (Requirement::Repository(_) | Requirement::Administrator, _) => call.require_administrator(),
     }
 }

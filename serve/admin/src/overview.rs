@@ -3,36 +3,13 @@
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::{Reference, RepositoryName, Tag};
-use dockless_registry::access::Audience;
-use dockless_registry::{Error, PullCount, signature_subject};
-use serde::Serialize;
+use dockless_registry::{Error, signature_subject};
+use dockless_rest::repositories::Overview;
 
-use crate::inspect::{Details, details};
+use crate::inspect::details;
 
 /// The newest tags among which one of an image is sought. The others are signatures.
 const TAGS_MAX: usize = 50;
-
-/// What is known of a repository.
-#[derive(Serialize)]
-pub struct Overview {
-    /// Its name.
-    pub repository: RepositoryName,
-    /// The number of tags on this node.
-    pub tags: u64,
-    /// The number of manifests on this node.
-    pub manifests: u64,
-    /// The size of its content.
-    pub bytes: u64,
-    /// The pulls of its images from this node.
-    pub pulls: PullCount,
-    /// Who can pull from it.
-    pub audience: Audience,
-    /// `latest`, or else the newest tag.
-    pub tag: Option<Tag>,
-    /// The manifest of that tag, if this node has it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub current: Option<Details>,
-}
 
 /// `GET overview?repository=`
 pub async fn overview(call: &Call<'_>, repository: &RepositoryName) -> Result<Overview, ApiError> {

@@ -9,11 +9,12 @@ use dockless_common::query::Query;
 use dockless_meta::{Usage, View};
 use dockless_oci::{Digest, ErrorCode, RepositoryName, Tag};
 use dockless_registry::access::Action;
-use dockless_registry::scans::{Counts, ScanState};
 use dockless_registry::{Error, PullCount, Registry, SearchTerms};
+use dockless_rest::repositories::{
+    AdoptedBlob, NewTag, NodeUsage, Removed, Repositories, RepositoryRow, SetTag, TagRow, Tags, Totals,
+    Usage as DiskUsage,
+};
 use http::Response;
-use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::image_size::image_size;
 use super::{Item, json, page};
@@ -21,95 +22,21 @@ use super::{Item, json, page};
 /// The largest request body: names and digests.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
-/// One repository.
-#[derive(Serialize)]
-pub struct RepositoryRow<'a> {
-    /// The name of the repository.
-    pub name: &'a str,
-    /// Whether this node has content of it. If not, a source offers it, and the numbers are 0.
-    pub held: bool,
-    /// The number of manifests.
-    pub manifests: u64,
-    /// The number of tags.
-    pub tags: u64,
-    /// The number of blobs.
-    pub blobs: u64,
-    /// The size of its content.
-    pub bytes: u64,
+/// Reads the usage of a repository.
+pub fn repository_row(name: &RepositoryName, view: &View) -> Result<RepositoryRow, Error> {
+    let held = view.repository_exists(name)?;
+    let Usage { manifests, tags, blobs, bytes } = view.usage(name)?;
+    Ok(RepositoryRow { name: name.clone(), held, manifests, tags, blobs, bytes })
 }
 
-/// One page of repositories.
-#[derive(Serialize)]
-struct List<'a> {
-    repositories: Vec<RepositoryRow<'a>>,
-    /// If the list continues, the `after` of the next page.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    next: Option<String>,
-}
-
-/// One page of tags.
-#[derive(Serialize)]
-struct TagList<'a> {
-    repository: &'a RepositoryName,
-    tags: Vec<TagRow>,
-    /// If the list continues, the `after` of the next page.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    next: Option<String>,
-}
-
-impl<'a> RepositoryRow<'a> {
-    /// Reads the usage of a repository.
-    pub fn new(name: &'a RepositoryName, view: &View) -> Result<Self, Error> {
-        let held = view.repository_exists(name)?;
-        let Usage { manifests, tags, blobs, bytes } = view.usage(name)?;
-        Ok(Self { name: name.as_str(), held, manifests, tags, blobs, bytes })
-    }
-}
-
-/// One tag in a list. For a tag of a source only the name is set, because the rest may cost an export.
-#[derive(Serialize)]
-pub struct TagRow {
-    /// The name of the tag.
-    pub tag: Tag,
-    /// The manifest that it points to.
-    pub digest: Option<Digest>,
-    /// When the tag was last changed, in milliseconds since 1970. Absent if an older release changed it.
-    pub pushed_ms: Option<u64>,
-    /// The size of the image in bytes.
-    pub size: Option<u64>,
-    /// The pulls of its manifest from this node.
-    pub pulls: PullCount,
-    /// The worst state of its scans.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub scan: Option<ScanState>,
-    /// The numbers of its vulnerabilities.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub vulnerabilities: Option<Counts>,
-    /// Whether a source has an image of the same name, which this tag hides.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    hides: bool,
-}
-
-impl TagRow {
-    fn new(view: &View, repository: &RepositoryName, tag: Tag, hides: bool) -> Result<Self, Error> {
-        let (digest, pushed_ms, size, pulls, scan, vulnerabilities) = Default::default();
-        let row = Self { tag, digest, pushed_ms, size, pulls, scan, vulnerabilities, hides: false };
-        let Some(digest) = view.tag(repository, &row.tag)? else { return Ok(row) };
-        let pushed_ms = view.tagged_since(repository, &row.tag, &digest)?;
-        let size = image_size(view, repository, &digest)?;
-        Ok(Self { digest: Some(digest), pushed_ms, size, hides, ..row })
-    }
-}
-
-/// The body of a `POST`. `from` is an existing tag whose manifest the new tag gets, `from_repository` the repository of
-/// that manifest if it is another one.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewTag {
-    tag: Tag,
-    digest: Option<Digest>,
-    from: Option<Tag>,
-    from_repository: Option<RepositoryName>,
+fn tag_row(view: &View, repository: &RepositoryName, tag: Tag, hides: bool) -> Result<TagRow, Error> {
+    let (digest, pushed_ms, size, scan, vulnerabilities) = Default::default();
+    let pulls = Some(PullCount::default());
+    let row = TagRow { tag, digest, pushed_ms, size, pulls, scan, vulnerabilities, hides: false };
+    let Some(digest) = view.tag(repository, &row.tag)? else { return Ok(row) };
+    let pushed_ms = view.tagged_since(repository, &row.tag, &digest)?;
+    let size = image_size(view, repository, &digest)?;
+    Ok(TagRow { digest: Some(digest), pushed_ms, size, hides, ..row })
 }
 
 /// `GET repositories?q=&sort=&n=&after=`
@@ -123,8 +50,8 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response<ResponseBody>, ApiE
     };
     let view = call.registry.snapshot()?;
     let rows: Vec<_> =
-        found.items.iter().map(|name| RepositoryRow::new(name, &view)).collect::<Result<_, _>>()?;
-    json(&List { repositories: rows, next: found.next })
+        found.items.iter().map(|name| repository_row(name, &view)).collect::<Result<_, _>>()?;
+    json(&Repositories { repositories: rows, next: found.next })
 }
 
 /// `GET repositories/<name>/tags?sort=&q=&n=&after=`
@@ -145,7 +72,7 @@ pub(super) async fn tags(
         }
     };
     let (tags, next) = tag_rows(call, repository, order, n, after).await?;
-    json(&TagList { repository, tags, next })
+    json(&Tags { repository: repository.clone(), tags, next })
 }
 
 /// How tags are listed.
@@ -178,14 +105,14 @@ pub async fn tag_rows(
     let rows = move || {
         let row = |tag: Tag| {
             let hides = elsewhere.contains(&tag);
-            TagRow::new(&view, &name, tag, hides)
+            tag_row(&view, &name, tag, hides)
         };
         page.items.into_iter().map(row).collect::<Result<Vec<_>, _>>()
     };
     let mut rows = call.runtime.blocking("list of tags", rows).await.map_err(Error::from)??;
     for row in &mut rows {
         let Some(digest) = &row.digest else { continue };
-        row.pulls = call.registry.pull_count(repository, Some(digest));
+        row.pulls = Some(call.registry.pull_count(repository, Some(digest)));
         // Other members are not asked for the manifest.
         if call.registry.snapshot()?.manifest_head(repository, digest).map_err(Error::from)?.is_some() {
             match Box::pin(call.registry.scan_summary(&context, digest)).await {
@@ -206,7 +133,8 @@ pub(super) async fn set_tag(
     let bytes = call.body.collect(BODY_BYTES_MAX).await?;
     let registry = call.registry;
     let wrong = |message: String| ApiError::bad(ErrorCode::ManifestInvalid, message);
-    let new: NewTag = serde_json::from_slice(&bytes).map_err(|error| wrong(error.to_string()))?;
+    let new: NewTag =
+        serde_json::from_slice(&bytes).map_err(|error| wrong(format!("invalid request body: {error}")))?;
     registry.check_not_mirrored(repository)?;
     let source = new.from_repository.as_ref().unwrap_or(repository);
     if source != repository {
@@ -228,7 +156,7 @@ pub(super) async fn set_tag(
         registry.copy_manifest(source, repository, &digest).await?;
     }
     registry.set_tag(repository, &new.tag, &digest).await?;
-    json(&json!({ "repository": repository, "tag": new.tag, "digest": digest }))
+    json(&SetTag { repository: repository.clone(), tag: new.tag, digest })
 }
 
 /// `POST repositories/<name>/blobs/<digest>`: takes over the file that the caller put into the store.
@@ -238,7 +166,7 @@ pub(super) async fn take_over(
     digest: &Digest,
 ) -> Result<Response<ResponseBody>, ApiError> {
     let size = registry.take_over(repository, digest).await?.ok_or(Error::BlobUnknown)?;
-    json(&json!({ "repository": repository, "digest": digest, "size": size }))
+    json(&AdoptedBlob { repository: repository.clone(), digest: digest.clone(), size })
 }
 
 /// `DELETE repositories/<name>/{manifests,tags,blobs}/<x>`
@@ -251,7 +179,7 @@ pub(super) async fn remove(
         Item::Named(reference) => call.registry.delete(&call.context(repository), reference, None).await?,
         Item::Blob(digest) => call.registry.delete_blob(repository, digest).await?,
     }
-    json(&json!({ "repository": repository, "removed": true }))
+    json(&Removed { repository: repository.clone(), removed: true })
 }
 
 /// `GET usage[?repository=]`
@@ -262,15 +190,15 @@ pub(super) fn usage(registry: &Registry, query: &Query) -> Result<Response<Respo
         if !view.repository_exists(&repository).map_err(Error::from)? {
             return Err(Error::NameUnknown.into());
         }
-        return json(&RepositoryRow::new(&repository, &view)?);
+        return json(&DiskUsage::Repository(repository_row(&repository, &view)?));
     }
-    let totals = view.totals().map_err(Error::from)?;
-    json(&json!({
-        "repositories": totals.repositories,
-        "manifests": totals.manifests,
-        "tags": totals.tags,
-        "blobs": totals.blobs,
-        "bytes": totals.bytes,
-        "doomed": totals.orphans,
-    }))
+    let all = view.totals().map_err(Error::from)?;
+    let totals = Totals {
+        repositories: all.repositories,
+        manifests: all.manifests,
+        tags: all.tags,
+        blobs: all.blobs,
+        bytes: all.bytes,
+    };
+    json(&DiskUsage::Node(NodeUsage { totals, orphans: all.orphans }))
 }

@@ -3,54 +3,12 @@
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
-use dockless_registry::scans::{ScanResult, ScanRow, ScanState, ScanSummary, Severity, Vulnerability};
+use dockless_registry::scans::{ScanResult, ScanRow, ScanState, Severity};
 use dockless_registry::{Error, RequestContext};
-use serde::Serialize;
+use dockless_rest::scans::{Report, RequestedScans, Scans, VulnerabilityRow};
 
 /// How much of an output is returned. The blob has all of it.
 const TEXT_BYTES_MAX: usize = 1 << 20;
-
-/// The scans of a manifest, with the report of one.
-#[derive(Serialize)]
-pub struct Scans {
-    /// The repository.
-    pub repository: RepositoryName,
-    /// The manifest.
-    pub digest: Digest,
-    /// All scans of all its platforms.
-    #[serde(flatten)]
-    pub summary: ScanSummary,
-    /// That of the chosen scan and platform, or else of the worst; `None` if there are no scans.
-    pub report: Option<Report>,
-}
-
-/// What one scan says about one image.
-#[derive(Serialize)]
-pub struct Report {
-    /// The scan and the image.
-    pub scan: ScanRow,
-    /// One page of those that match, the worst first.
-    pub vulnerabilities: Vec<VulnerabilityRow>,
-    /// If the list continues, the `after` of the next page.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub next: Option<String>,
-    /// The start of the standard output of the newest run, unless it became the list.
-    pub output: String,
-    /// Whether the output is longer.
-    pub truncated: bool,
-    /// The end of its standard error.
-    pub log: String,
-}
-
-/// A vulnerability in a report.
-#[derive(Serialize)]
-pub struct VulnerabilityRow {
-    /// What the scanner found.
-    #[serde(flatten)]
-    pub vulnerability: Vulnerability,
-    /// Whether it violates the trust policy.
-    pub refused: bool,
-}
 
 /// `GET repositories/<name>/scans/<reference>?scan=&image=&severity=&q=&after=`, with pages of `n`.
 pub async fn scans(
@@ -78,7 +36,8 @@ pub async fn scans(
         Some(row) => Some(report(call, &context, row, n).await?),
         None if name.or(image).is_none() => None,
         None => {
-            return Err(ApiError::bad(ErrorCode::Unsupported, "the manifest has no such scan or platform"));
+            let message = format!("{repository}@{digest} has no such scan or platform");
+            return Err(ApiError::bad(ErrorCode::Unsupported, message));
         }
     };
     Ok(Scans { repository: repository.clone(), digest, summary, report })
@@ -95,8 +54,9 @@ async fn report(
     let levels = "`severity` is `critical`, `high`, `medium`, `low`, `negligible` or `unknown`";
     let lowest =
         given("severity").map_or(Some(Severity::Unknown), Severity::parse).ok_or_else(|| wrong(levels))?;
-    let skipped: usize =
-        given("after").map_or(Ok(0), str::parse).map_err(|_| wrong("`after` is not the `next` of a page"))?;
+    let skipped: usize = given("after")
+        .map_or(Ok(0), str::parse)
+        .map_err(|_| wrong("`after` must be the `next` of the previous page"))?;
     let sought = given("q").unwrap_or_default().to_lowercase();
     let mut found = match &scan.result {
         Some(result) => call.registry.vulnerabilities(&context.repository, result).await?,
@@ -141,12 +101,12 @@ async fn text(
     Ok((String::from_utf8_lossy(&bytes).into_owned(), content.size > TEXT_BYTES_MAX as u64))
 }
 
-/// `POST repositories/<name>/scans/<reference>`: returns the manifest, and the number of images that will be scanned.
+/// `POST repositories/<name>/scans/<reference>`
 pub async fn request(
     call: &Call<'_>,
     repository: &RepositoryName,
     reference: &Reference,
-) -> Result<(Digest, usize), ApiError> {
+) -> Result<RequestedScans, ApiError> {
     let refused = |message: String| Err(ApiError::bad(ErrorCode::Unsupported, message));
     if call.registry.settings().scans_of(repository).next().is_none() {
         return refused(format!("no `scan` in the configuration of this node covers {repository}"));
@@ -154,7 +114,7 @@ pub async fn request(
     let context = call.context(repository);
     let digest = call.registry.look_up(&context, reference).await?.0.digest;
     match Box::pin(call.registry.rescan(&context, &digest)).await? {
-        0 => refused("only images are scanned, and this is none".to_owned()),
-        images => Ok((digest, images)),
+        0 => refused(format!("only images are scanned, and {repository}@{digest} is not an image")),
+        images => Ok(RequestedScans { repository: repository.clone(), digest, images }),
     }
 }

@@ -1,7 +1,5 @@
-//! Volumes and their snapshots. The rights are those for the repository of the volume.
+//! Volumes and their snapshots. The permissions are those for the repository of the volume.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use dockless_common::body::response::ResponseBody;
@@ -9,16 +7,17 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::{ErrorCode, RepositoryName, Tag};
 use dockless_registry::access::Action;
+use dockless_rest::volumes::{
+    NewSize, NewSnapshot, NewVolume, RemovedVolume, Restore, SnapshotRow, Snapshots, Unmount, VolumeList,
+};
 use dockless_volumes::{
-    AccessClass, CreateRequest, Error, Snapshot, Source, Status, User, VolumeName, VolumeService,
-    parse_image, parse_snapshot,
+    CreateRequest, Error, Snapshot, Source, Status, User, VolumeName, VolumeService, parse_image,
+    parse_snapshot,
 };
 use http::{Method, Response, StatusCode};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
-use super::{Node, json, page};
+use super::{Node, json, page, parse_body};
 
 /// The largest body: the labels of a volume, escaped.
 const BODY_BYTES_MAX: usize = 64 << 10;
@@ -62,54 +61,6 @@ impl VolumePart {
     }
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewVolume {
-    size: Option<u64>,
-    #[serde(default)]
-    access: AccessClass,
-    #[serde(default)]
-    labels: BTreeMap<String, String>,
-    image: Option<String>,
-    snapshot: Option<String>,
-    volume: Option<VolumeName>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewSize {
-    size: u64,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewSnapshot {
-    tag: Option<Tag>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Restore {
-    snapshot: String,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Unmount {
-    directory: Option<PathBuf>,
-    force: bool,
-}
-
-/// A page of the volumes that the caller may see.
-#[derive(Serialize)]
-pub struct VolumeList {
-    /// The volumes, by name.
-    pub volumes: Vec<Status>,
-    /// The `after` of the next page.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub next: Option<String>,
-}
-
 /// `GET volumes?n=&after=`
 pub async fn list(node: &Node<'_>, call: &Call<'_>) -> Result<VolumeList, ApiError> {
     let (n, after) = page(&call.query)?;
@@ -135,16 +86,16 @@ pub(super) async fn answer(
         (VolumePart::Itself, &Method::POST) => create(service, name, request(call).await?).await,
         (VolumePart::Itself, &Method::DELETE) => {
             service.remove(name, call.query.get("force") == Some("true")).await.map_err(refusal)?;
-            return json(&json!({ "name": name, "removed": true }));
+            return json(&RemovedVolume { name: name.clone(), removed: true });
         }
         (VolumePart::Itself, _) => return Err(ApiError::wrong_method("GET, HEAD, POST, DELETE")),
         (VolumePart::Snapshots, &Method::GET | &Method::HEAD) => {
             let snapshots = service.snapshots(name).await.map_err(refusal)?;
-            return json(&json!({ "snapshots": Vec::from_iter(snapshots.iter().map(described)) }));
+            return json(&Snapshots { snapshots: snapshots.into_iter().map(snapshot_row).collect() });
         }
         (VolumePart::Snapshots, &Method::POST) => {
             let tag = read::<NewSnapshot>(call).await?.tag.map_or_else(|| tag_of_now(call), Ok)?;
-            return json(&described(&service.snapshot(name, &tag).await.map_err(refusal)?));
+            return json(&snapshot_row(service.snapshot(name, &tag).await.map_err(refusal)?));
         }
         (VolumePart::Resize, &Method::POST) => service.resize(name, read::<NewSize>(call).await?.size).await,
         (VolumePart::Restore, &Method::POST) => {
@@ -195,7 +146,7 @@ async fn request(call: &mut Call<'_>) -> Result<CreateRequest, ApiError> {
     Ok(CreateRequest { size, access, source, labels })
 }
 
-/// A challenge then also asks for this repository.
+/// Requires the permission to pull, and adds its scope to the authentication challenge.
 fn require_pull(call: &mut Call<'_>, repository: &RepositoryName) -> Result<(), ApiError> {
     let scope = dockless_common::auth::challenge::RequiredScope {
         repository: Some(repository.clone()),
@@ -230,17 +181,9 @@ fn visible(call: &Call<'_>, status: Status) -> Status {
     if call.may_see_state() { status } else { Status { mounts: [].into(), mountpoint: None, ..status } }
 }
 
-fn described(snapshot: &Snapshot) -> Value {
-    let Snapshot { name, digest, volume, size, used, created_ms } = snapshot;
-    json!({
-        "name": name.to_string(),
-        "tag": name.reference.as_str(),
-        "digest": digest,
-        "volume": volume,
-        "size": size,
-        "used": used,
-        "created_ms": created_ms,
-    })
+fn snapshot_row(Snapshot { name, digest, volume, size, used, created_ms }: Snapshot) -> SnapshotRow {
+    let tag = name.reference.as_str().to_owned();
+    SnapshotRow { name: name.to_string(), tag, digest, volume, size, used, created_ms }
 }
 
 pub(super) fn service<'a>(node: &Node<'a>) -> Result<&'a Arc<VolumeService>, ApiError> {
@@ -250,8 +193,7 @@ pub(super) fn service<'a>(node: &Node<'a>) -> Result<&'a Arc<VolumeService>, Api
 /// Reads a body in JSON. An empty one is an empty object.
 pub(super) async fn read<T: DeserializeOwned>(call: &mut Call<'_>) -> Result<T, ApiError> {
     let bytes = call.body.collect(BODY_BYTES_MAX).await?;
-    serde_json::from_slice(if bytes.is_empty() { b"{}" } else { &bytes })
-        .map_err(|error| ApiError::bad(ErrorCode::Unsupported, format!("the body cannot be read: {error}")))
+    parse_body(if bytes.is_empty() { b"{}" } else { &bytes })
 }
 
 pub(super) fn refusal(error: Error) -> ApiError {

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dockless_admin::image::{ImageConfiguration, Step};
-use dockless_admin::inspect::{Details, details};
+use dockless_admin::inspect::details;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::{count, size};
 use dockless_oci::{Digest, ErrorCode, Reference, Tag};
 use dockless_registry::access::Action;
+use dockless_rest::images::{Details, ImageConfiguration, Step};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 

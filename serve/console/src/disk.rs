@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dockless_admin::repositories::RepositoryRow;
+use dockless_admin::repositories::repository_row;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::{count, date, size};
@@ -28,7 +28,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     let after = call.query.get("after").filter(|after| !after.is_empty());
     let found = call.registry.largest(&call.caller, &SearchTerms::default(), ROWS_MAX, after).await?;
     let view = call.registry.snapshot()?;
-    let rows = found.items.iter().map(|name| Ok((name, RepositoryRow::new(name, &view)?)));
+    let rows = found.items.iter().map(|name| Ok((name, repository_row(name, &view)?)));
     let rows = rows.collect::<Result<Vec<_>, Error>>()?;
     drop(view);
     let node = if after.is_none() && call.may_see_state() { Some(node(visit).await?) } else { None };

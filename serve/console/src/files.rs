@@ -1,10 +1,11 @@
 //! The file browser of an image.
 
-use dockless_admin::files::{FileList, FileRow, find};
+use dockless_admin::files::find;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::{date, size};
 use dockless_registry::access::Action;
+use dockless_rest::images::{FileList, FileRow};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 

@@ -1,14 +1,15 @@
 //! An image: platforms or layers, how it runs, and what refers to it.
 
 use dockless_admin::about::kind_of;
-use dockless_admin::image::ImageConfiguration;
-use dockless_admin::inspect::{Details, ReferenceRow, ReferrerRow, details};
+use dockless_admin::inspect::details;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::size;
 use dockless_oci::Reference;
+use dockless_oci::manifest::ReferenceKind;
 use dockless_registry::access::Action;
 use dockless_registry::scans::{REQUEST_TYPE, RESULT_TYPE};
+use dockless_rest::images::{Details, ImageConfiguration, ReferenceRow, ReferrerRow};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
@@ -27,7 +28,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
     let is_listed =
         |row: &&ReferrerRow| row.scan.is_none() && row.artifact_type.as_deref() != Some(REQUEST_TYPE);
     let referrers: Vec<_> = shown.referrers.iter().filter(is_listed).collect();
-    let is_index = shown.references.iter().any(|row| row.kind == "manifest");
+    let is_index = shown.references.iter().any(|row| row.kind == ReferenceKind::Manifest);
     let content = html! {
         h1 { a href=(repository_path(&name.repository)) { (name.repository) } (rest(name)) }
         p class="facts" {

@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 use std::f64::consts::TAU;
 
-use bytes::Bytes;
+use dockless_admin::nodes::get;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::size;
-use dockless_common::swarm::{Group, SwarmAnswer, SwarmRequest};
-use http::{HeaderValue, Method, Response, StatusCode, header};
+use dockless_common::swarm::Group;
+use dockless_rest::nodes::{
+    ClusterMember, ClusterStatus, Membership, SwarmMember, SwarmStatus, Transfer, Transfers,
+};
+use http::{HeaderValue, Response, StatusCode, header};
 use maud::{Markup, html};
-use serde_json::Value;
 
 use super::frame::{bar, live_script, page};
 use super::{Visit, html as respond};
@@ -50,86 +52,77 @@ struct Member {
     sent: u64,
 }
 
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
-}
-
 impl Member {
-    /// A member of a swarm or cluster, with the bytes that `transfers` say about it.
-    fn new(value: &Value, state: String, transfers: &[Value]) -> Self {
-        let id = text(&value["id"]);
-        // Transfers name a member with the beginning of its id.
-        let short = id.get(..ID_DIGITS).unwrap_or(&id);
-        let moved = |direction: &str| {
-            let by_name = transfers.iter().filter_map(|transfer| transfer[direction].as_object()).flatten();
-            by_name.filter(|(name, _)| name.ends_with(short)).filter_map(|(_, bytes)| bytes.as_u64()).sum()
+    /// A connected node without transfers.
+    fn new(id: &str, name: &str, addresses: &[String], state: String) -> Self {
+        let name = if name.is_empty() { short(id) } else { name };
+        let address = addresses.first().cloned().unwrap_or_default();
+        let (id, name) = (id.to_owned(), name.to_owned());
+        Self { id, name, own: false, connected: true, state, address, received: 0, sent: 0 }
+    }
+
+    fn in_swarm(member: &SwarmMember, transfers: &[Transfer]) -> Self {
+        let state = match (member.connected, member.round_trip_ms) {
+            (true, Some(time)) => format!("connected, {time:.1} ms"),
+            (true, None) => "connected".to_owned(),
+            _ if member.idle => "idle".to_owned(),
+            _ => "away".to_owned(),
         };
-        let name = Some(text(&value["name"])).filter(|name| !name.is_empty());
+        // Transfers name a member with the beginning of its id.
+        let bytes = |by_name: &BTreeMap<String, u64>| -> u64 {
+            by_name.iter().filter(|(name, _)| name.ends_with(short(&member.id))).map(|(_, bytes)| bytes).sum()
+        };
         Self {
-            name: name.unwrap_or_else(|| short.to_owned()),
-            own: value["own"] == true,
-            connected: value["connected"] == true || value["idle"] == true,
-            state,
-            address: text(&value["addresses"][0]),
-            received: moved("received"),
-            sent: moved("sent"),
-            id,
+            connected: member.connected || member.idle,
+            received: transfers.iter().map(|transfer| bytes(&transfer.received)).sum(),
+            sent: transfers.iter().map(|transfer| bytes(&transfer.sent)).sum(),
+            ..Self::new(&member.id, &member.name, &member.addresses, state)
         }
     }
 
-    fn in_swarm(value: &Value, transfers: &[Value]) -> Self {
-        let state = match (&value["connected"], value["round_trip_ms"].as_f64()) {
-            (Value::Bool(true), Some(time)) => format!("connected, {time:.1} ms"),
-            (Value::Bool(true), None) => "connected".to_owned(),
-            _ if value["idle"] == true => "idle".to_owned(),
-            _ => "away".to_owned(),
+    fn in_cluster(member: &ClusterMember) -> Self {
+        let state = match (member.connected, member.missing_blobs) {
+            (true, Some(missing @ 1..)) => format!("{}, {missing} blobs to copy", member.role),
+            (true, _) => member.role.clone(),
+            (false, _) => "away".to_owned(),
         };
-        Self::new(value, state, transfers)
+        Self {
+            own: member.own,
+            connected: member.connected,
+            ..Self::new(&member.id, &member.name, &member.addresses, state)
+        }
     }
+}
 
-    fn in_cluster(value: &Value) -> Self {
-        let state = match (&value["connected"], value["missing_blobs"].as_u64()) {
-            (Value::Bool(true), Some(missing)) if missing > 0 => {
-                format!("{}, {missing} blobs to copy", text(&value["role"]))
-            }
-            (Value::Bool(true), _) => text(&value["role"]),
-            _ => "away".to_owned(),
-        };
-        Self::new(value, state, &[])
-    }
+fn short(id: &str) -> &str {
+    id.get(..ID_DIGITS).unwrap_or(id)
 }
 
 pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     visit.call.require_state()?;
-    let (swarm, cluster) = (ask(visit, Group::Swarm, "").await, ask(visit, Group::Cluster, "").await);
+    let node = &visit.node;
+    let swarm = get(node, Group::Swarm, "").await.and_then(|status: SwarmStatus| status.membership);
+    let live = match swarm {
+        Some(swarm) => {
+            let running: Option<Transfers> = get(node, Group::Swarm, "transfers").await;
+            of_swarm(&swarm, &running.map(|running| running.transfers).unwrap_or_default())
+        }
+        None => {
+            let cluster: Option<ClusterStatus> = get(node, Group::Cluster, "").await;
+            cluster.filter(|cluster| cluster.joined).map_or_else(alone, |cluster| of_cluster(&cluster))
+        }
+    };
     let content = html! {
         div class="row center apart" {
             h1 { "Nodes" }
             span id="refresh" { a class="button" href="/nodes" { "Refresh" } }
         }
-        div id="live" {
-            @if swarm["joined"] == true { (of_swarm(&swarm, &ask(visit, Group::Swarm, "transfers").await)) }
-            @else if cluster["joined"] == true { (of_cluster(&cluster)) }
-            @else { (alone()) }
-        }
+        div id="live" { (live) }
         (live_script())
     };
     let mut response = respond(StatusCode::OK, page(visit, "Nodes", &content));
     response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY);
     Ok(response)
-}
-
-/// What the REST API answers; `null` if the node has no part in it.
-async fn ask(visit: &Visit<'_>, group: Group, path: &str) -> Value {
-    let Some(parts) = visit.node.swarm else { return Value::Null };
-    let request =
-        SwarmRequest { method: Method::GET, path: path.to_owned(), query: Vec::new(), body: Bytes::new() };
-    match parts.administer(group, request).await {
-        SwarmAnswer::Json(status, body) if status.is_success() => {
-            serde_json::from_slice(&body).unwrap_or_default()
-        }
-        _ => Value::Null,
-    }
 }
 
 fn alone() -> Markup {
@@ -140,30 +133,28 @@ fn alone() -> Markup {
     }
 }
 
-fn of_swarm(swarm: &Value, transfers: &Value) -> Markup {
-    let transfers = transfers["transfers"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let own = Member { own: true, connected: true, ..Member::new(swarm, "this node".to_owned(), &[]) };
-    let others = swarm["members"].as_array().into_iter().flatten();
-    let members: Vec<_> =
-        std::iter::once(own).chain(others.map(|one| Member::in_swarm(one, transfers))).collect();
-    let few = swarm["repositories"].as_array().map(Vec::as_slice).unwrap_or_default();
+fn of_swarm(swarm: &Membership, transfers: &[Transfer]) -> Markup {
+    let own =
+        Member { own: true, ..Member::new(&swarm.id, &swarm.name, &swarm.addresses, "this node".to_owned()) };
+    let others = swarm.members.iter().map(|one| Member::in_swarm(one, transfers));
+    let members: Vec<_> = std::iter::once(own).chain(others).collect();
+    let few = &swarm.repositories;
     html! {
         (map(&members))
         (table(&members))
         (exchanged(transfers))
         @if !few.is_empty() {
             h2 { "Too few copies" }
-            p { "Every repository should have " (swarm["copies"]) " copies. So many have fewer: " (swarm["too_few_copies"]) "." }
-            ul { @for one in few { li { (text(&one["name"])) " (" (one["copies"]) ")" } } }
+            p { "Every repository should have " (swarm.copies) " copies. So many have fewer: " (swarm.too_few_copies) "." }
+            ul { @for one in few { li { (one.name) " (" (one.copies) ")" } } }
         }
     }
 }
 
-fn of_cluster(cluster: &Value) -> Markup {
-    let members: Vec<_> =
-        cluster["members"].as_array().into_iter().flatten().map(Member::in_cluster).collect();
+fn of_cluster(cluster: &ClusterStatus) -> Markup {
+    let members: Vec<_> = cluster.members.iter().map(Member::in_cluster).collect();
     html! {
-        @if cluster["writable"] != true {
+        @if !cluster.writable {
             p class="note bad" role="status" { "Most nodes do not answer: pushes are refused, and pulls go on." }
         }
         (map(&members))
@@ -227,7 +218,7 @@ fn table(members: &[Member]) -> Markup {
                         th scope="row" { (member.name) @if member.own { " " span class="badge" { "this node" } } }
                         td { @if !member.own || member.state != "this node" { (member.state) } }
                         td class="wide" { (member.address) }
-                        td class="wide" { code { (member.id.get(..ID_DIGITS).unwrap_or(&member.id)) } }
+                        td class="wide" { code { (short(&member.id)) } }
                     }
                 }
             }
@@ -236,11 +227,7 @@ fn table(members: &[Member]) -> Markup {
 }
 
 /// The large layers that this node sends and receives.
-fn exchanged(transfers: &[Value]) -> Markup {
-    let members = |transfer: &Value, direction: &str| {
-        let by_name = transfer[direction].as_object().into_iter().flatten();
-        by_name.filter_map(|(name, bytes)| Some((name.clone(), bytes.as_u64()?))).collect::<BTreeMap<_, _>>()
-    };
+fn exchanged(transfers: &[Transfer]) -> Markup {
     let cell = |id: String, by_name: &BTreeMap<String, u64>| {
         let bytes: u64 = by_name.values().sum();
         html! {
@@ -262,18 +249,16 @@ fn exchanged(transfers: &[Value]) -> Markup {
                 } }
                 tbody {
                     @for transfer in transfers {
-                        @let digest = text(&transfer["digest"]);
-                        @let digits = digest.split_once(':').map_or(digest.as_str(), |(_, digits)| digits);
-                        @let number = |name: &str| transfer[name].as_u64().unwrap_or_default();
+                        @let digits = transfer.digest.hex();
                         tr {
                             th scope="row" {
-                                (text(&transfer["repository"])) " " code { (digits.get(..LAYER_DIGITS).unwrap_or(digits)) }
+                                (transfer.repository) " " code { (digits.get(..LAYER_DIGITS).unwrap_or(digits)) }
                             }
                             td class="number" {
-                                (size(number("held"))) " of " (size(number("size"))) (bar(number("held"), number("size")))
+                                (size(transfer.held)) " of " (size(transfer.size)) (bar(transfer.held, transfer.size))
                             }
-                            (cell(format!("in-{digits}"), &members(transfer, "received")))
-                            (cell(format!("out-{digits}"), &members(transfer, "sent")))
+                            (cell(format!("in-{digits}"), &transfer.received))
+                            (cell(format!("out-{digits}"), &transfer.sent))
                         }
                     }
                 }
@@ -284,25 +269,29 @@ fn exchanged(transfers: &[Value]) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{from_value, json};
 
     use super::*;
 
     #[test]
     fn a_swarm_is_drawn_with_its_transfers() {
+        let two = SwarmMember {
+            id: "bbbbbbbbbbbb".to_owned(),
+            name: "<b>two</b>".to_owned(),
+            connected: true,
+            round_trip_ms: Some(0.51),
+            ..SwarmMember::default()
+        };
+        let away = SwarmMember { id: "cccccccccccc".to_owned(), ..SwarmMember::default() };
         let swarm = json!({
-            "joined": true, "id": "aaaaaaaaaaaa", "name": "one", "copies": 3, "too_few_copies": 1,
-            "repositories": [{ "name": "you/app", "copies": 1 }],
-            "members": [
-                { "id": "bbbbbbbbbbbb", "name": "<b>two</b>", "connected": true, "round_trip_ms": 0.51, "addresses": ["192.0.2.2:5001"] },
-                { "id": "cccccccccccc", "name": "", "connected": false, "addresses": [] },
-            ],
+            "id": "aaaaaaaaaaaa", "name": "one", "zone": "", "addresses": [], "copies": 3, "too_few_copies": 1,
+            "repositories": [{ "name": "you/app", "copies": 1 }], "members": [two, away],
         });
-        let transfers = json!({ "transfers": [{
-            "digest": "sha256:0123456789abcdef", "repository": "you/app", "size": 4096, "held": 1024,
+        let transfer = json!({
+            "digest": dockless_oci::Digest::sha256(b""), "repository": "you/app", "size": 4096, "held": 1024,
             "received": { "two bbbbbbbb": 1024 }, "sent": {},
-        }] });
-        let text = of_swarm(&swarm, &transfers).into_string();
+        });
+        let text = of_swarm(&from_value(swarm).unwrap(), &[from_value(transfer).unwrap()]).into_string();
         for part in [
             "&lt;b&gt;two",
             "connected, 0.5 ms",
@@ -325,7 +314,7 @@ mod tests {
             { "id": "1", "name": "a", "own": true, "connected": true, "role": "follower", "missing_blobs": 3, "addresses": [] },
             { "id": "2", "name": "b", "own": false, "connected": false, "role": "follower", "missing_blobs": null, "addresses": [] },
         ] });
-        let text = of_cluster(&cluster).into_string();
+        let text = of_cluster(&from_value(cluster).unwrap()).into_string();
         for part in ["pushes are refused", "follower, 3 blobs to copy", "away"] {
             assert!(text.contains(part), "{part}: {text}");
         }

@@ -1,11 +1,10 @@
 //! The top of the pages of a repository and an image: what it is, whether it is signed, vulnerable and used, and who can
 //! see it.
 
-use dockless_admin::about::About;
-use dockless_admin::inspect::Details;
 use dockless_common::readable::{count, date};
 use dockless_registry::PullCount;
 use dockless_registry::access::{Audience, Visibility};
+use dockless_rest::images::{About, Details};
 use maud::{Markup, html};
 
 use super::frame::external;

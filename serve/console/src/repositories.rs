@@ -1,6 +1,6 @@
 //! The start page: repositories, all or those that a search finds.
 
-use dockless_admin::repositories::RepositoryRow;
+use dockless_admin::repositories::repository_row;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::{count, size};
@@ -23,7 +23,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     }
     let found = call.registry.search(&call.caller, &SearchTerms::new(sought), Some(ROWS_MAX), after).await?;
     let view = call.registry.snapshot()?;
-    let rows = found.items.iter().map(|name| Ok((name, RepositoryRow::new(name, &view)?)));
+    let rows = found.items.iter().map(|name| Ok((name, repository_row(name, &view)?)));
     let rows = rows.collect::<Result<Vec<_>, dockless_registry::Error>>()?;
     let content = html! {
         h1 { @if sought.is_empty() { "Repositories" } @else { "Repositories with “" (sought) "”" } }

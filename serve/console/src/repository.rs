@@ -2,13 +2,14 @@
 
 use dockless_admin::about::IMAGE;
 use dockless_admin::overview::overview;
-use dockless_admin::repositories::{TagOrder, TagRow, tag_rows};
+use dockless_admin::repositories::{TagOrder, tag_rows};
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::{count, date, size};
 use dockless_oci::{ErrorCode, RepositoryName};
 use dockless_registry::access::{Action, Audience, Pattern};
 use dockless_registry::scans::ScanState;
+use dockless_rest::repositories::TagRow;
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
@@ -96,7 +97,7 @@ fn tags(name: &RepositoryName, rows: &[TagRow]) -> Markup {
                                 }
                             }
                         }
-                        td class="number wide" { (row.pulls.count) }
+                        td class="number wide" { (row.pulls.unwrap_or_default().count) }
                         td class="number" { @if let Some(bytes) = row.size { (size(bytes)) } }
                         td class="short" { @if let Some(at) = row.pushed_ms { (date(at)) } }
                         td class="wide" {

@@ -1,13 +1,14 @@
 //! The scans of an image: their states, and the vulnerabilities or the output of one.
 
 use dockless_admin::about::IMAGE;
-use dockless_admin::inspect::Details;
-use dockless_admin::scans::{Report, request, scans};
+use dockless_admin::scans::{request, scans};
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::date;
 use dockless_registry::access::Action;
 use dockless_registry::scans::{Counts, ScanRow, ScanState, Severity};
+use dockless_rest::images::Details;
+use dockless_rest::scans::Report;
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 

@@ -1,9 +1,10 @@
 //! The volumes that the caller may see.
 
-use dockless_admin::volumes::{VolumeList, list};
+use dockless_admin::volumes::list;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::{date, size};
+use dockless_rest::volumes::VolumeList;
 use dockless_volumes::{AccessClass, Status};
 use http::{Response, StatusCode};
 use maud::{Markup, html};

@@ -21,6 +21,7 @@ use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use addresses::{is_dns_name, machine_names};
@@ -64,7 +65,7 @@ pub enum TlsError {
 }
 
 /// What a client needs to trust this node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Trust {
     /// The certificate to trust, in PEM: the node's own authority, or the last one of a given chain.
     pub pem: String,

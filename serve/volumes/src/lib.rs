@@ -17,12 +17,12 @@ mod service;
 mod shared;
 mod users;
 
+pub use dockless_rest::volumes::{Status, User};
 pub use dockless_volume::{
     AccessClass, Error, SIZE_MAX, SIZE_MIN, Scope, Snapshot, SnapshotName, Volume, VolumeName,
 };
 pub use request::{CreateRequest, Source, parse_image, parse_size, parse_snapshot};
-pub use service::{Parts, Space, Status, VolumeService};
-pub use users::User;
+pub use service::{Parts, Space, VolumeService};
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dockless_fuse::{Daemon, Errno, Held};
+use dockless_rest::volumes::User;
 use dockless_runtime::{Runtime, timeout};
 use dockless_sharing::Socket;
 use dockless_volume::{AccessClass, Error, Volume, VolumeName, Volumes};
@@ -25,7 +26,7 @@ use crate::metrics::Metrics;
 use crate::mount_table::{self, MountTable};
 use crate::programs::Programs;
 use crate::shared;
-use crate::users::{self, ID_BYTES_MAX, USERS_MAX, User};
+use crate::users::{self, ID_BYTES_MAX, USERS_MAX};
 
 /// The option of a volume that names the image with its first files.
 pub(crate) const IMAGE_OPTION: &str = "from";

@@ -1,6 +1,6 @@
 //! The operations on volumes. Each runs to its end even if its caller goes away.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex, Weak};
@@ -11,13 +11,13 @@ use bytes::Bytes;
 use dockless_fuse::Daemon;
 use dockless_oci::{Reference, Tag};
 use dockless_registry::{Registry, RequestContext};
+use dockless_rest::volumes::{Status, User};
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{MetricRegistry, Runtime, timeout};
 use dockless_sharing::TICK;
 use dockless_volume::{
     Error, HolderService, NewVolume, Scope, Snapshot, SnapshotName, Volume, VolumeName, Volumes,
 };
-use serde::Serialize;
 
 use crate::local::{CONNECTION_PREFIX, Host, IMAGE_OPTION, Local, canonical, on_disk};
 use crate::lock;
@@ -25,7 +25,7 @@ use crate::metrics::Metrics;
 use crate::mount_table::MountTable;
 use crate::programs::Programs;
 use crate::request::{CreateRequest, Source};
-use crate::users::{self, User};
+use crate::users;
 
 /// The ticks between two looks at the mount table, which is long on a host with many containers.
 const TICKS_PER_TABLE: u32 = 3;
@@ -50,22 +50,6 @@ pub struct Parts<'a> {
     pub own_command: Arc<dyn Fn(&str) -> Command + Send + Sync>,
     /// Where the metrics are registered.
     pub metrics: &'a MetricRegistry,
-}
-
-/// A volume, and its state on this host.
-#[derive(Clone, Debug, Serialize)]
-pub struct Status {
-    /// What all nodes know.
-    #[serde(flatten)]
-    pub volume: Volume,
-    /// Which nodes know it.
-    pub scope: Scope,
-    /// Its users on this host.
-    pub mounts: BTreeSet<User>,
-    /// Where its files are while it has users on this host.
-    pub mountpoint: Option<PathBuf>,
-    /// What keeps it from working on this host, with the fix.
-    pub problem: Option<String>,
 }
 
 /// The space in the file system of a volume.

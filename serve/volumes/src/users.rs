@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use dockless_rest::volumes::User;
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::{read_file, write_file_durable};
 use dockless_volume::Error;
-use serde::{Deserialize, Serialize};
 
 use crate::local::on_disk;
 
@@ -18,35 +18,6 @@ pub(crate) const USERS_MAX: usize = 1024;
 
 /// The longest id of a container; docker and podman send 64 bytes.
 pub(crate) const ID_BYTES_MAX: usize = 256;
-
-/// A reason to keep a volume mounted.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(untagged)]
-pub enum User {
-    /// A container engine, which binds the volume's own mount point.
-    Container {
-        /// The id that the engine has chosen.
-        container: String,
-    },
-    /// A directory at which the volume is mounted.
-    Directory {
-        /// Its absolute path.
-        directory: PathBuf,
-        /// Whether writes are refused there.
-        read_only: bool,
-    },
-}
-
-impl User {
-    /// The directory, unless it is a container.
-    #[must_use]
-    pub fn directory(&self) -> Option<&Path> {
-        match self {
-            Self::Container { .. } => None,
-            Self::Directory { directory, .. } => Some(directory),
-        }
-    }
-}
 
 pub(crate) async fn load(runtime: &Runtime, directory: &Path) -> Result<BTreeSet<User>, Error> {
     let (disk, path) = (runtime.disk.clone(), directory.join(FILE));

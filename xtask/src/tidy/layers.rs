@@ -18,6 +18,7 @@ const WITHIN_LAYER: &[(&str, &str)] = &[
     ("base/telemetry", "base/http"),
     ("base/telemetry", "base/runtime"),
     ("core/registry", "*"),
+    ("core/rest", "*"),
     ("core/volume", "*"),
     ("sources/engines", "sources/layers"),
     ("sources/ndn", "sources/upstream"),

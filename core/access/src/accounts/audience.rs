@@ -1,7 +1,8 @@
 //! Who can pull from a repository.
 
 use dockless_oci::RepositoryName;
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use super::record::Role;
 use super::{Directory, namespace_of, require_owner};
@@ -15,7 +16,7 @@ use crate::policy::{ANONYMOUS, AUTHENTICATED, Action};
 const READERS_MAX: usize = 200;
 
 /// How widely a repository can be pulled.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Default)]
 #[serde(rename_all = "lowercase")]
 pub enum Visibility {
     /// By everybody who reaches the node.
@@ -23,20 +24,21 @@ pub enum Visibility {
     /// By all users of the node, or all of its password file.
     Internal,
     /// By those who were granted it.
+    #[default]
     Private,
 }
 
 /// Somebody who can pull from a repository.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Reader {
     /// A user, a robot, or a group of the identity provider.
     pub name: String,
     /// Why: `owner`, `member`, `group`, `robot` or `rule`.
-    pub by: &'static str,
+    pub by: String,
 }
 
 /// Who can pull from a repository, besides administrators.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Default)]
 pub struct Audience {
     /// How widely.
     pub visibility: Visibility,
@@ -91,5 +93,5 @@ fn readers(guard: &Guard, directory: &Directory, repository: &str) -> Vec<Reader
     found.extend(
         named.filter(|user| ![ANONYMOUS, AUTHENTICATED].contains(user)).map(|user| (user.to_owned(), "rule")),
     );
-    found.into_iter().take(READERS_MAX).map(|(name, by)| Reader { name, by }).collect()
+    found.into_iter().take(READERS_MAX).map(|(name, by)| Reader { name, by: by.to_owned() }).collect()
 }

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +20,7 @@ use crate::policy::Action;
 const VERSION: u32 = 1;
 
 /// What somebody may do in repositories. Each level includes the ones before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Permission {
     /// List and pull.
@@ -31,6 +32,15 @@ pub enum Permission {
 }
 
 impl Permission {
+    /// The name in responses and on the command line.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Pull => "pull",
+            Self::Push => "push",
+            Self::Delete => "delete",
+        }
+    }
+
     /// The actions that it allows.
     pub fn actions(self) -> Vec<Action> {
         let mut actions = vec![Action::Catalog, Action::Pull];
@@ -45,7 +55,7 @@ impl Permission {
 }
 
 /// A permission in some repositories.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Grant {
     /// The repositories.
@@ -93,7 +103,7 @@ impl User {
 }
 
 /// A user of an OpenID provider (OpenID Connect Core, section 2).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Identity {
     /// The provider.
     pub issuer: String,
@@ -102,7 +112,7 @@ pub struct Identity {
 }
 
 /// The place of a user in an organisation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// May do everything in the organisation's repositories and manage its members, teams and robots.
@@ -112,7 +122,7 @@ pub enum Role {
 }
 
 /// An organisation. Its repositories begin with its name.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Organisation {
     /// In milliseconds since 1970.
     pub created_ms: u64,
@@ -128,7 +138,7 @@ pub struct Organisation {
 }
 
 /// Members of an organisation with the same permissions.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Team {
     /// The members by name.
@@ -168,7 +178,7 @@ pub struct Token {
 }
 
 /// Workloads, by the OpenID Connect tokens that their platform gives them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Workload {
     /// The name of the issuer in the configuration.

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use dockless_oci::{Digest, Reference};
 use dockless_trust::signatures::{Format, Trust};
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use super::attachments::{Layers, key_schemes};
 use super::{Finding, PolicyMode, Wanted};
@@ -16,7 +17,7 @@ use crate::source::RequestContext;
 const ENTRIES_MAX: usize = 200;
 
 /// What a pull of an image results in.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Default)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
     /// No rule applies to the repository.
@@ -28,11 +29,12 @@ pub enum Verdict {
     /// It does not, and is refused.
     Refused,
     /// A source that may have a signature does not answer.
+    #[default]
     Unknown,
 }
 
 /// The trust in one manifest.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema, Default)]
 pub struct TrustReport {
     /// The pattern of the rule that applies.
     pub policy: Option<String>,
@@ -47,7 +49,7 @@ pub struct TrustReport {
 }
 
 /// One signature.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SignatureReport {
     /// The manifest that it is attached to.
     pub digest: Digest,
@@ -62,7 +64,7 @@ pub struct SignatureReport {
 }
 
 /// How many layers are encrypted.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Encryption {
     /// All layers.
     pub layers: usize,

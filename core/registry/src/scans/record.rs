@@ -6,6 +6,7 @@ use bytes::Bytes;
 use dockless_meta::{AccountChange, Command, View};
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, media_type};
 use dockless_runtime::entropy::hex_id;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -37,7 +38,7 @@ const KEY_BYTES: usize = 32;
 const TABLE_BYTES_MAX: usize = 64 << 20;
 
 /// What a scan says about an image, the worst last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ScanState {
     /// The program accepted the image.
@@ -64,7 +65,7 @@ impl ScanState {
 }
 
 /// The result of one run of a scan. Stored: only optional fields may be added.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ScanResult {
     /// The name of the scan.
     pub name: String,

@@ -3,7 +3,8 @@
 use std::collections::{BTreeSet, HashSet, VecDeque};
 
 use dockless_oci::{Descriptor, Digest, Index, Reference, media_type};
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use super::record::{ImageScans, ScanResult, ScanState};
 use super::vulnerability::Counts;
@@ -20,7 +21,7 @@ const MANIFESTS_MAX: usize = 200;
 const NO_PLATFORM: &str = "unknown/unknown";
 
 /// One scan of one image.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ScanRow {
     /// The name of the scan.
     pub name: String,
@@ -41,7 +42,7 @@ pub struct ScanRow {
 }
 
 /// The scans of a manifest.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ScanSummary {
     /// The worst state of all; `None` if nothing in it can run, or no scan applies.
     pub state: Option<ScanState>,

@@ -192,10 +192,21 @@ fn check(document: &Value, schema: &Value, value: &Value, place: &str) {
         let name = name.rsplit('/').next().unwrap();
         return check(document, &document["components"]["schemas"][name], value, name);
     }
+    // Of several forms, the first applies whose required fields the value has.
+    if let Some(forms) = schema["anyOf"].as_array() {
+        let fits = |form: &&Value| {
+            let mut required = form["required"].as_array().into_iter().flatten();
+            (form["type"] == "null") == value.is_null()
+                && required.all(|name| value.get(name.as_str().unwrap()).is_some())
+        };
+        let form =
+            forms.iter().find(fits).unwrap_or_else(|| panic!("{place} has none of its forms: {value}"));
+        return check(document, form, value, place);
+    }
     // Whether it may be null is checked with its type.
     if let Some(properties) = schema["properties"].as_object().filter(|_| !value.is_null()) {
         let object = value.as_object().unwrap_or_else(|| panic!("{place}: {value}"));
-        for required in schema["required"].as_array().unwrap() {
+        for required in schema["required"].as_array().into_iter().flatten() {
             assert!(object.contains_key(required.as_str().unwrap()), "{place} lacks {required}: {value}");
         }
         for (name, value) in object {
@@ -212,6 +223,7 @@ fn check(document: &Value, schema: &Value, value: &Value, place: &str) {
     let kind = match value {
         Value::Null => "null",
         Value::Bool(_) => "boolean",
+        Value::Number(number) if number.is_f64() => "number",
         Value::Number(_) => "integer",
         Value::String(_) => "string",
         Value::Array(_) => "array",

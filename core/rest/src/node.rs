@@ -1,0 +1,168 @@
+//! The state of one node: health, readiness, status and container engines.
+
+use std::path::PathBuf;
+
+use dockless_oci::Digest;
+use dockless_registry::access::Pattern;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The response of `/healthz`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "status", rename_all = "lowercase")]
+pub enum Health {
+    /// The node runs.
+    Ok,
+    /// Only a restart helps.
+    Failed {
+        /// The cause.
+        message: String,
+    },
+}
+
+/// The response of `/readyz`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Readiness {
+    /// Whether the node can handle requests.
+    pub ready: bool,
+    /// Why it cannot.
+    pub reasons: Vec<Problem>,
+    /// What the operator should fix in either case.
+    pub warnings: Vec<Problem>,
+}
+
+/// A problem of the node.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Problem {
+    /// A word for programs, such as `disk`.
+    pub code: String,
+    /// A sentence for people.
+    pub message: String,
+}
+
+impl Problem {
+    /// A problem with this code.
+    #[must_use]
+    pub fn new(code: &str, message: String) -> Self {
+        Self { code: code.to_owned(), message }
+    }
+}
+
+/// The state of the node.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Status {
+    /// The version of the program.
+    pub version: String,
+    /// The data directory.
+    pub data: PathBuf,
+    /// The addresses on which it listens.
+    pub listeners: Vec<String>,
+    /// Further `HOST:PORT` that the operator has declared to be this node's.
+    #[serde(default)]
+    pub names: Vec<String>,
+    /// The time since its start.
+    pub uptime_ms: u64,
+    /// Whether it can handle requests.
+    pub ready: bool,
+    /// Why it cannot.
+    pub reasons: Vec<String>,
+    /// What the operator should fix in either case.
+    pub warnings: Vec<String>,
+    /// Whether clients must log in.
+    pub login: bool,
+    /// Whether it refuses all changes.
+    pub read_only: bool,
+    /// The number of open connections.
+    pub connections: i64,
+    /// The registries that it mirrors.
+    pub upstreams: Vec<UpstreamStatus>,
+    /// The disk of the data directory; null if its free space is unknown.
+    pub disk: Option<DiskStatus>,
+    /// The quotas and their use.
+    pub quotas: Vec<QuotaStatus>,
+    /// The latest verification of all blobs.
+    pub scrub: ScrubProgress,
+}
+
+/// A mirrored registry.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct UpstreamStatus {
+    /// Its name.
+    pub name: String,
+    /// What it is.
+    pub description: String,
+    /// Why it is unavailable.
+    pub problem: Option<String>,
+    /// Further information, such as its rate limit.
+    pub note: Option<String>,
+}
+
+/// The space on a disk.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct DiskStatus {
+    /// The free bytes.
+    pub free: u64,
+    /// The bytes that the node keeps free.
+    pub reserve: u64,
+}
+
+/// A quota and its use.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct QuotaStatus {
+    /// The repositories to which it applies.
+    pub repositories: Pattern,
+    /// Whether it applies to each of them, instead of their sum.
+    pub each: bool,
+    /// The limit.
+    pub bytes: u64,
+    /// The bytes in use; with `each`, those of the fullest.
+    pub used: u64,
+}
+
+/// The progress of a scrub.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ScrubProgress {
+    /// When it began, in milliseconds since 1970; 0 before the first.
+    pub began_ms: u64,
+    /// When it ended; null while it runs.
+    pub finished_ms: Option<u64>,
+    /// The number of blobs that it has read.
+    pub blobs: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// Damaged or missing blobs without a replacement so far.
+    pub damaged: Vec<Digest>,
+}
+
+/// The container engines whose images the node serves.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Engines {
+    /// In the order of the configuration.
+    pub engines: Vec<Engine>,
+}
+
+/// A container engine.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Engine {
+    /// `engine` and its address.
+    pub label: String,
+    /// Its kind, version and storage driver.
+    pub description: String,
+    /// Whether it answered last time and is in use.
+    pub answers: bool,
+    /// The number of its images; null if they cannot be listed.
+    pub images: Option<u64>,
+    /// Why it is unavailable.
+    pub problem: Option<String>,
+    /// Further information.
+    pub note: Option<String>,
+    /// The number of consecutive failures.
+    pub failures: u32,
+    /// The latest failure.
+    pub last_problem: Option<String>,
+    /// Whether the node backs off from it after repeated failures.
+    #[serde(rename = "rests")]
+    pub backs_off: bool,
+    /// The 95th percentile of its latest response times.
+    pub answers_within_ms: Option<f64>,
+}

@@ -1,0 +1,257 @@
+//! The swarm and the cluster of a node.
+
+use std::collections::BTreeMap;
+
+use dockless_oci::{Digest, RepositoryName};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The token of a swarm or cluster, and the request to join with it.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct JoinToken {
+    /// The secret, with addresses of members.
+    pub token: String,
+}
+
+/// The nodes that have a repository, manifest or blob.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Providers {
+    /// Without those that do not answer.
+    pub providers: Vec<Provider>,
+}
+
+/// A node that has the content.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(untagged)]
+pub enum Provider {
+    /// This node, or a member of its cluster.
+    Node {
+        /// Its id.
+        id: String,
+        /// Its name.
+        name: String,
+        /// Whether it is the node that was asked.
+        own: bool,
+    },
+    /// Another member of its swarm.
+    Member(SwarmMember),
+}
+
+/// The state of a cluster, as one node sees it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct ClusterStatus {
+    /// Whether this node is in a cluster.
+    pub joined: bool,
+    /// Whether the cluster takes changes.
+    pub writable: bool,
+    /// Its nodes.
+    pub members: Vec<ClusterMember>,
+    /// What the operator should correct, as sentences.
+    #[serde(default)]
+    pub problems: Vec<String>,
+}
+
+/// A member of a cluster.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct ClusterMember {
+    /// Its id.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// Whether it is the node that was asked.
+    pub own: bool,
+    /// Whether it answers.
+    pub connected: bool,
+    /// `leader`, `follower`, or `joining` until it has the state of the cluster.
+    pub role: String,
+    /// The number of the last change that it has.
+    pub applied: Option<u64>,
+    /// Blobs that it still has to replicate.
+    pub missing_blobs: Option<u64>,
+    /// Whether it keeps up with a leader. Earlier releases do not send it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub following: Option<bool>,
+    /// Its release, if it answers and announces one.
+    pub release: Option<String>,
+    /// Where it listens.
+    pub addresses: Vec<String>,
+}
+
+/// A request to remove a member from the cluster.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RemoveNode {
+    /// Its name, or a prefix of its id.
+    pub node: String,
+    /// Even if some images have no replica on the other members.
+    #[serde(default)]
+    pub force: bool,
+}
+
+/// The state of a swarm, as one node sees it.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SwarmStatus {
+    /// Whether this node is in a swarm. Otherwise there are no other fields.
+    pub joined: bool,
+    /// Its part in the swarm.
+    #[serde(flatten)]
+    pub membership: Option<Membership>,
+}
+
+/// The part of a node in its swarm.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Membership {
+    /// The version of its protocol between members.
+    #[serde(default)]
+    pub protocol: u32,
+    /// Its id.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// `storage` or `cache`.
+    #[serde(default)]
+    pub role: String,
+    /// Whether the directories of the swarm list everything that it has.
+    #[serde(default)]
+    pub established: bool,
+    /// Whether it is short of disk space.
+    #[serde(default)]
+    pub crowded: bool,
+    /// Its zone; empty if it has none.
+    pub zone: String,
+    /// Where it listens.
+    pub addresses: Vec<String>,
+    /// The other members that it knows.
+    pub members: Vec<SwarmMember>,
+    /// The number of replicas that each repository should have.
+    pub copies: usize,
+    /// The number of under-replicated repositories.
+    pub too_few_copies: usize,
+    /// The number of repositories that are private or not shared, and so are never replicated.
+    #[serde(default)]
+    pub unshared: usize,
+    /// The number of repositories that rely on replicas on members that are away.
+    #[serde(default)]
+    pub copies_away: usize,
+    /// The first hundred under-replicated repositories.
+    pub repositories: Vec<UnderReplicated>,
+}
+
+/// The other members that a node knows.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SwarmMembers {
+    /// Empty outside a swarm.
+    pub members: Vec<SwarmMember>,
+}
+
+/// Another member of the swarm.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct SwarmMember {
+    /// Its id.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// Whether users log in to it.
+    pub accounts: bool,
+    /// `storage` or `cache`.
+    #[serde(default)]
+    pub role: String,
+    /// Its zone; empty if it has none.
+    pub zone: String,
+    /// The version of its protocol, if that is known.
+    pub protocol: Option<u32>,
+    /// Where it listens.
+    pub addresses: Vec<String>,
+    /// Whether there is a connection to it.
+    pub connected: bool,
+    /// Whether it counts as running, although there is no connection.
+    #[serde(default)]
+    pub idle: bool,
+    /// Whether the connection passes a relay.
+    pub relayed: bool,
+    /// When it was last seen, in milliseconds since 1970.
+    pub seen_ms: u64,
+    /// The latest round-trip time.
+    pub round_trip_ms: Option<f64>,
+}
+
+/// A repository with too few replicas.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct UnderReplicated {
+    /// Its name.
+    pub name: RepositoryName,
+    /// The number of its replicas.
+    pub copies: usize,
+    /// Why replication fails.
+    pub problem: Option<String>,
+}
+
+/// The repositories of all reachable members.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SwarmRepositories {
+    /// Sorted by name.
+    pub repositories: Vec<RepositoryName>,
+}
+
+/// The large layers that the node exchanges with other members now.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Transfers {
+    /// One for each layer.
+    pub transfers: Vec<Transfer>,
+}
+
+/// A layer that is exchanged in pieces.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Transfer {
+    /// The layer.
+    pub digest: Digest,
+    /// The repository.
+    pub repository: RepositoryName,
+    /// In bytes.
+    pub size: u64,
+    /// The bytes that this node has.
+    pub held: u64,
+    /// Bytes by the member that sent them: its name and the beginning of its id.
+    pub received: BTreeMap<String, u64>,
+    /// Bytes by the member that received them.
+    pub sent: BTreeMap<String, u64>,
+}
+
+/// A request to leave the swarm.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Leave {
+    /// Even if some content has no replica on other members.
+    pub force: bool,
+}
+
+/// The confirmation that the node has left the swarm.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Left {
+    /// Always true.
+    pub left: bool,
+    /// The number of its repositories that were never replicated.
+    #[serde(default)]
+    pub unshared: usize,
+}
+
+/// A request to remove a lost member from all member lists.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Forget {
+    /// Its name, or a prefix of its id.
+    pub member: String,
+}
+
+/// The confirmation that a member was removed.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Forgotten {
+    /// Its id.
+    pub forgotten: String,
+}
+
+/// A request to replace the secret of the swarm.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Rotate {
+    /// Members that do not get the new one, by name or a prefix of the id.
+    pub without: Vec<String>,
+}

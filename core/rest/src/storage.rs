@@ -1,0 +1,181 @@
+//! Garbage collection, pruning, backups, and moving blobs to another backend.
+
+use std::path::PathBuf;
+
+use dockless_oci::{Digest, RepositoryName, Tag};
+use dockless_registry::access::Pattern;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Content that will be deleted unless it is used again.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Unused {
+    /// Its size.
+    pub bytes: u64,
+    /// The number of its files.
+    pub files: u64,
+    /// The bytes by the time of their deletion.
+    pub freed: Vec<Freed>,
+}
+
+/// Bytes that will be deleted at the same time.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Freed {
+    /// When, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// How many.
+    pub bytes: u64,
+}
+
+/// A request to collect garbage.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Collect {
+    /// Do not wait for `gc.grace`.
+    pub now: bool,
+}
+
+/// The progress of a garbage collection.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Collected {
+    /// What this request deleted.
+    #[serde(flatten)]
+    pub deleted: Deleted,
+    /// Whether it is done. Otherwise the request must be repeated.
+    pub complete: bool,
+    /// Why content that may have expired was kept.
+    pub warning: Option<String>,
+}
+
+/// What a garbage collection deleted.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Deleted {
+    /// The number of tags.
+    pub tags: u64,
+    /// The number of manifests.
+    pub manifests: u64,
+    /// The number of links from repositories to blobs.
+    pub blobs: u64,
+    /// The number of blob files.
+    pub files: u64,
+    /// The size of these files.
+    pub bytes: u64,
+}
+
+/// What garbage collection will do in a repository.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Plan {
+    /// The retention rule that applies.
+    pub rule: Option<RetentionRule>,
+    /// A page, sorted by digest. The last digest is the `after` of the next page.
+    pub manifests: Vec<PlannedManifest>,
+}
+
+/// A rule of `gc.retention`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RetentionRule {
+    /// The repositories to which it applies.
+    pub repositories: Pattern,
+    /// The number of most recently pushed tags that are kept.
+    pub keep_newest: usize,
+    /// Tags that were pushed within this time are kept.
+    pub keep_pushed_within_ms: Option<u64>,
+    /// Tags that were pulled within this time are kept.
+    pub keep_pulled_within_ms: Option<u64>,
+    /// Tags that are always kept.
+    pub keep_tags: Vec<Pattern>,
+}
+
+/// What will happen to a manifest.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct PlannedManifest {
+    /// The repository.
+    pub repository: RepositoryName,
+    /// The manifest.
+    pub digest: Digest,
+    /// The first hundred of its tags.
+    pub tags: Vec<Tag>,
+    /// The time of its deletion, in milliseconds since 1970; null if it is kept.
+    pub goes_at_ms: Option<u64>,
+    /// Why.
+    pub reason: String,
+}
+
+/// A request to delete all tags that none of its fields keeps.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Prune {
+    /// The repository.
+    pub repository: RepositoryName,
+    /// The number of most recently pushed tags that are kept.
+    #[serde(default)]
+    pub keep: usize,
+    /// Tags that were pushed within this time are kept as well.
+    pub older_than_ms: Option<u64>,
+    /// Only list the tags.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// The result of pruning.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Pruned {
+    /// The repository.
+    pub repository: RepositoryName,
+    /// The tags that were deleted, or would be.
+    pub removed: Vec<Tag>,
+    /// The number of tags that are kept.
+    pub kept: u64,
+}
+
+/// A request to move blobs to the backend that `storage.driver` selects.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Move {
+    /// The `after` of the previous response.
+    pub after: Option<Digest>,
+}
+
+/// The progress of moving blobs.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Moved {
+    /// What this request moved.
+    #[serde(flatten)]
+    pub moved: MovedBlobs,
+    /// The `after` of the next request.
+    pub after: Option<Digest>,
+    /// Whether all blobs were visited.
+    pub complete: bool,
+}
+
+/// Blobs that were moved.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct MovedBlobs {
+    /// Their number.
+    pub blobs: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// The number of damaged blobs that could not be moved.
+    pub damaged: u64,
+}
+
+/// A snapshot of the ledger for a backup. The caller copies it, and the blobs, from the data directory.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct BackupSnapshot {
+    /// Where it is.
+    pub directory: PathBuf,
+    /// The index of its last change.
+    pub snapshot: u64,
+    /// Absent if the node has no volumes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<BackupVolumes>,
+}
+
+/// The volumes for a backup.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct BackupVolumes {
+    /// Where they are.
+    pub directory: PathBuf,
+    /// The volumes that are not there, each with the reason.
+    pub left_out: Vec<(String, String)>,
+}
