@@ -1,6 +1,7 @@
 //! The command line: the commands, what they share, and how they end.
 
 mod about;
+mod accounts;
 mod addresses;
 pub(crate) mod admin_client;
 mod backup;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use clap::{Arg, ArgMatches, Command, FromArgMatches as _};
 use dockless_oci::target::without_host;
+use dockless_rest::node::Status;
 use dockless_runtime::disk::RealDisk;
 use dockless_runtime::{Disk as _, Runtime, timeout};
-use serde::Deserialize;
 
 use super::NodeArgs;
 use super::admin_client::remote::Remote;
@@ -23,14 +23,6 @@ const IMAGE_ARGUMENTS: [&str; 8] =
 
 /// The time limit for resolving a host name. A user waits for it.
 const RESOLVED_WITHIN: Duration = Duration::from_secs(5);
-
-/// The addresses in the status of a node.
-#[derive(Default, Deserialize)]
-struct NodeAddresses {
-    listeners: Vec<String>,
-    #[serde(default)]
-    names: Vec<String>,
-}
 
 /// Checks the arguments of the command that `matches` selects.
 ///
@@ -93,10 +85,13 @@ async fn is_address_of(node: &NodeArgs, address: &str) -> Result<bool, Failure> 
     if node.remote.as_ref().is_some_and(|remote| remote.address().eq_ignore_ascii_case(address)) {
         return Ok(true);
     }
-    let status = node.connect().await?.get::<NodeAddresses>("status").await;
+    let status = node.connect().await?.get::<Status>("status").await;
     // On another machine only administrators get the status; the others have the address in `--host`.
-    let status = if node.remote.is_some() { status.unwrap_or_default() } else { status? };
-    if status.names.iter().any(|name| name.eq_ignore_ascii_case(address)) {
+    let (names, listeners) = match status {
+        Err(_) if node.remote.is_some() => (Vec::new(), Vec::new()),
+        status => status.map(|status| (status.names, status.listeners))?,
+    };
+    if names.iter().any(|name| name.eq_ignore_ascii_case(address)) {
         return Ok(true);
     }
     let typed = resolve(address).await;
@@ -106,7 +101,7 @@ async fn is_address_of(node: &NodeArgs, address: &str) -> Result<bool, Failure> 
     let machine = dockless_tls::machine_names(&RealDisk, &[]);
     let is_local = |typed: &SocketAddr| typed.ip().is_loopback() || machine.contains(&typed.ip().to_string());
     let mut listeners =
-        status.listeners.iter().filter_map(|url| url.split_once("://")?.1.parse::<SocketAddr>().ok());
+        listeners.iter().filter_map(|url| url.split_once("://")?.1.parse::<SocketAddr>().ok());
     Ok(listeners.any(|own| {
         let takes_all = |typed: &SocketAddr| own.ip().is_unspecified() && own.port() == typed.port();
         typed.iter().any(|typed| *typed == own || (takes_all(typed) && is_local(typed)))

@@ -2,13 +2,11 @@
 
 use clap::{Args, Subcommand};
 use dockless_registry::access::Role;
-use dockless_rest::accounts::{
-    Changed, NewMember, NewOrganisation, NewTeam, OrganisationRow, Organisations, RemovedAccount,
-};
+use dockless_rest::accounts::{NewMember, NewOrganisation, NewTeam, OrganisationRow, Organisations};
 
-use super::NodeArgs;
 use super::admin_client::Received;
 use super::token::GrantArg;
+use super::{NodeArgs, accounts};
 use crate::failure::Failure;
 use crate::output::{self, Table};
 
@@ -119,50 +117,33 @@ impl Org {
             }
             Action::Add(Add { name, owner, node }) => {
                 let body = NewOrganisation { name: name.clone(), owner: owner.clone() };
-                change(node, "organisations", &body, &format!("added {name}")).await
+                accounts::change(node, "organisations", &body, &format!("added {name}")).await
             }
             Action::Rm(Named { name, node }) => {
-                remove(node, &format!("organisations/{name}"), &format!("removed {name}")).await
+                accounts::remove(node, &format!("organisations/{name}"), &format!("removed {name}")).await
             }
             Action::Member(Member { organisation, user, owner, rm, node }) => {
                 let path = format!("organisations/{organisation}/members/{user}");
                 if *rm {
-                    return remove(node, &path, &format!("removed {user}")).await;
+                    return accounts::remove(node, &path, &format!("removed {user}")).await;
                 }
                 let (role, word) = if *owner { (Role::Owner, "owner") } else { (Role::Member, "member") };
-                change(node, &path, &NewMember { role }, &format!("{user} is {word}")).await
+                accounts::change(node, &path, &NewMember { role }, &format!("{user} is {word}")).await
             }
             Action::Team(Team { organisation, team, member, group, grant, rm, node }) => {
                 let path = format!("organisations/{organisation}/teams/{team}");
                 if *rm {
-                    return remove(node, &path, &format!("removed {team}")).await;
+                    return accounts::remove(node, &path, &format!("removed {team}")).await;
                 }
                 let body = NewTeam {
                     members: member.iter().cloned().collect(),
                     groups: group.iter().cloned().collect(),
                     grants: grant.iter().map(GrantArg::grant).collect(),
                 };
-                change(node, &path, &body, &format!("set {team}")).await
+                accounts::change(node, &path, &body, &format!("set {team}")).await
             }
         }
     }
-}
-
-/// Sends a change of accounts, and prints the line `done` or the response.
-pub(super) async fn change(
-    node: &NodeArgs,
-    path: &str,
-    body: &impl serde::Serialize,
-    done: &str,
-) -> Result<(), Failure> {
-    let answer: Changed = node.connect().await?.post(path, body).await?;
-    if node.json { output::json(&answer) } else { output::line(done) }
-}
-
-/// Removes an item of accounts, and prints the line `done` or the response.
-pub(super) async fn remove(node: &NodeArgs, path: &str, done: &str) -> Result<(), Failure> {
-    let answer: RemovedAccount = node.connect().await?.delete(path).await?;
-    if node.json { output::json(&answer) } else { output::line(done) }
 }
 
 fn table(answer: &Organisations) -> Table {

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use dockless_registry::access::Pattern;
 use dockless_rest::accounts::{NewVisibility, PublicRepositories};
 
-use super::{NodeArgs, org};
+use super::{NodeArgs, accounts};
 use crate::failure::Failure;
 use crate::output;
 
@@ -58,7 +58,7 @@ impl Public {
             Action::Rm(named) => (named, false),
         };
         let done = format!("{repositories} is {}", if public { "public" } else { "private" });
-        org::change(node, "public", &NewVisibility { repositories: repositories.clone(), public }, &done)
+        accounts::change(node, "public", &NewVisibility { repositories: repositories.clone(), public }, &done)
             .await
     }
 }

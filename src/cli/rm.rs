@@ -2,7 +2,8 @@
 
 use clap::Args;
 use dockless_oci::Reference;
-use serde_json::{Value, json};
+use dockless_rest::repositories::{Removed, RemovedRepository};
+use serde_json::json;
 
 use super::admin_client::AdminClient;
 use super::target::Target;
@@ -89,7 +90,7 @@ impl Rm {
             }
             Some(_) => {}
         }
-        client.delete::<Value>(path).await.map(drop)
+        client.delete::<Removed>(path).await.map(drop)
     }
 
     /// The result of the command: the error of a single target, or the number of errors if there are several targets.
@@ -134,6 +135,6 @@ impl Rm {
 
 /// Removes a complete repository, without a time limit.
 async fn remove_all(client: &mut AdminClient, path: &str) -> Result<(), Failure> {
-    while client.delete::<Value>(path).await?["complete"] == Value::Bool(false) {}
+    while !client.delete::<RemovedRepository>(path).await?.complete {}
     Ok(())
 }

@@ -8,7 +8,7 @@ use dockless_rest::accounts::{Issuer, Issuers, MadeToken, NewToken, TokenRow, To
 use dockless_runtime::Runtime;
 
 use super::admin_client::Received;
-use super::{NodeArgs, org};
+use super::{NodeArgs, accounts};
 use crate::config::units::Period;
 use crate::failure::Failure;
 use crate::output::{self, Table};
@@ -141,7 +141,7 @@ impl Token {
             }
             Action::Add(add) => add.run().await,
             Action::Rm(Named { id, node }) => {
-                org::remove(node, &format!("tokens/{id}"), &format!("removed {id}")).await
+                accounts::remove(node, &format!("tokens/{id}"), &format!("removed {id}")).await
             }
         }
     }

@@ -4,11 +4,13 @@ use std::io::{BufRead as _, Read as _};
 
 use clap::{Args, Subcommand};
 use dockless_registry::access::decode_text;
+use dockless_rest::accounts::{Changed, ChangedUser, NewIdentity, NewUser, Users};
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::NodeArgs;
+use super::admin_client::Received;
+use super::{NodeArgs, accounts};
 use crate::failure::Failure;
 use crate::output::{self, Table};
 
@@ -122,10 +124,19 @@ struct Link {
     node: NodeArgs,
 }
 
-/// The new password, and whether it was generated and must be shown.
-fn password(from_input: bool) -> Result<(String, bool), Failure> {
+struct NewPassword {
+    text: String,
+    /// Then it must be shown.
+    is_generated: bool,
+}
+
+/// Reads the new password from standard input, or generates one.
+fn password(from_input: bool) -> Result<NewPassword, Failure> {
     if !from_input {
-        return Ok((hex_id(&*Runtime::real().entropy, PASSWORD_BYTES), true));
+        return Ok(NewPassword {
+            text: hex_id(&*Runtime::real().entropy, PASSWORD_BYTES),
+            is_generated: true,
+        });
     }
     let unreadable = |error| Failure::failed(format!("cannot read the password: {error}"));
     let (mut input, mut bytes) = (std::io::stdin().lock().take(LINE_BYTES_MAX), Vec::new());
@@ -135,18 +146,19 @@ fn password(from_input: bool) -> Result<(String, bool), Failure> {
         input.read_to_end(&mut bytes).map_err(unreadable)?;
     }
     let text = decode_text(&bytes).map_err(|error| unreadable(std::io::Error::other(error)))?;
-    Ok((text.split(['\r', '\n']).next().unwrap_or_default().to_owned(), false))
+    let line = text.split(['\r', '\n']).next().unwrap_or_default();
+    Ok(NewPassword { text: line.to_owned(), is_generated: false })
 }
 
 /// Prints a generated password, or that the password was set.
-fn tell(node: &NodeArgs, name: &str, (password, made): &(String, bool)) -> Result<(), Failure> {
+fn tell(node: &NodeArgs, name: &str, password: &NewPassword) -> Result<(), Failure> {
     if node.json {
-        let shown = made.then_some(password);
+        let shown = password.is_generated.then_some(&password.text);
         return output::json(&json!({ "user": name, "password": shown }));
     }
-    if *made {
+    if password.is_generated {
         output::note(&format!("the password of {name}, shown only now:"));
-        return output::line(password);
+        return output::line(&password.text);
     }
     output::line(&format!("{name} has the new password"))
 }
@@ -156,24 +168,27 @@ impl User {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         match &self.action {
             Action::Ls(Plain { node }) => {
-                let answer: Value = node.connect().await?.get("users").await?;
+                let answer: Received<Users> = node.connect().await?.get("users").await?;
                 if node.json { output::json(&answer) } else { output::text(&table(&answer).render()) }
             }
             Action::Add(Add { name, administrator, openid: true, node, .. }) => {
-                let body = json!({ "name": name, "administrator": administrator });
-                let answer: Value = node.connect().await?.post("users", &body).await?;
-                if node.json { output::json(&answer) } else { output::line(&format!("added {name}")) }
+                let body = NewUser { name: name.clone(), password: None, administrator: *administrator };
+                accounts::change(node, "users", &body, &format!("added {name}")).await
             }
             Action::Add(Add { name, administrator, password_stdin, node, .. }) => {
                 let password = password(*password_stdin)?;
-                let body = json!({ "name": name, "password": password.0, "administrator": administrator });
-                node.connect().await?.post::<Value>("users", &body).await?;
+                let body = NewUser {
+                    name: name.clone(),
+                    password: Some(password.text.clone()),
+                    administrator: *administrator,
+                };
+                node.connect().await?.post::<Changed>("users", &body).await?;
                 tell(node, name, &password)
             }
             Action::Password(Password { name, password_stdin, node }) => {
                 let password = password(*password_stdin)?;
-                let body = json!({ "password": password.0 });
-                node.connect().await?.post::<Value>(&format!("users/{name}"), &body).await?;
+                let body = ChangedUser { password: Some(password.text.clone()), ..ChangedUser::default() };
+                node.connect().await?.post::<Changed>(&format!("users/{name}"), &body).await?;
                 tell(node, name, &password)
             }
             Action::Set(Set { name, administrator, disabled, node }) => {
@@ -181,43 +196,34 @@ impl User {
                     return Err(Failure::usage("there is nothing to change")
                         .hint("give `--administrator` or `--disabled`, with `true` or `false`"));
                 }
-                let body = json!({ "administrator": administrator, "disabled": disabled });
-                let answer: Value = node.connect().await?.post(&format!("users/{name}"), &body).await?;
-                if node.json { output::json(&answer) } else { output::line(&format!("changed {name}")) }
+                let body = ChangedUser { password: None, administrator: *administrator, disabled: *disabled };
+                accounts::change(node, &format!("users/{name}"), &body, &format!("changed {name}")).await
             }
             Action::Link(Link { name, subject, node }) => {
-                let body = json!({ "subject": subject });
-                let answer: Value =
-                    node.connect().await?.post(&format!("users/{name}/identity"), &body).await?;
-                if node.json { output::json(&answer) } else { output::line(&format!("linked {name}")) }
+                let body = NewIdentity { subject: subject.clone() };
+                accounts::change(node, &format!("users/{name}/identity"), &body, &format!("linked {name}"))
+                    .await
             }
             Action::Unlink(Named { name, node }) => {
-                let answer: Value = node.connect().await?.delete(&format!("users/{name}/identity")).await?;
-                if node.json { output::json(&answer) } else { output::line(&format!("unlinked {name}")) }
+                accounts::remove(node, &format!("users/{name}/identity"), &format!("unlinked {name}")).await
             }
             Action::Rm(Named { name, node }) => {
-                let answer: Value = node.connect().await?.delete(&format!("users/{name}")).await?;
-                if node.json { output::json(&answer) } else { output::line(&format!("removed {name}")) }
+                accounts::remove(node, &format!("users/{name}"), &format!("removed {name}")).await
             }
         }
     }
 }
 
-fn table(answer: &Value) -> Table {
+fn table(answer: &Users) -> Table {
     let mut table = Table::new(&["USER", "SINCE", "RIGHTS"]);
-    for user in answer["users"].as_array().into_iter().flatten() {
-        let holds = |name: &str| user[name] == Value::Bool(true);
-        let rights = match (holds("disabled"), holds("administrator")) {
+    for user in &answer.users {
+        let state = match (user.disabled, user.administrator) {
             (true, _) => "disabled",
             (false, true) => "administrator",
-            (false, false) if holds("administrator_by_group") => "administrator by group",
+            (false, false) if user.administrator_by_group => "administrator by group",
             (false, false) => "",
         };
-        table.row(vec![
-            user["name"].as_str().unwrap_or_default().to_owned(),
-            output::date(user["created_ms"].as_u64().unwrap_or_default()),
-            rights.to_owned(),
-        ]);
+        table.row(vec![user.name.clone(), output::date(user.created_ms), state.to_owned()]);
     }
     table
 }

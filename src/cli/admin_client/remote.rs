@@ -18,7 +18,7 @@ use tokio_rustls::TlsConnector;
 use super::{AdminClient, unreachable};
 use crate::cli::trust::host::Host;
 use crate::config;
-use crate::failure::Failure;
+use crate::failure::{Failure, InvalidArgument};
 
 /// The time limit for connecting, including the TLS handshake. Short, because a user waits for it.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
@@ -42,9 +42,9 @@ impl Remote {
 }
 
 impl FromStr for Remote {
-    type Err = String;
+    type Err = InvalidArgument;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidArgument> {
         let (host, tls) = match text.strip_prefix("http://") {
             Some(host) => (host, Some(false)),
             None => (text, text.starts_with("https://").then_some(true)),

@@ -4,8 +4,10 @@ use std::fmt;
 use std::str::FromStr;
 
 use dockless_oci::RepositoryName;
+use dockless_oci::name::NameError;
 
 use crate::cli::admin_client::remote::Remote;
+use crate::failure::InvalidArgument;
 
 /// The two kinds of files: the word in addresses, and the begin of the path.
 const KINDS: [(&str, &str); 2] = [("appv1", "/app/v1"), ("imagev1", "/image/v1")];
@@ -37,19 +39,28 @@ impl fmt::Display for Address {
     }
 }
 
-impl FromStr for Address {
-    type Err = String;
+/// The text is not an [`Address`].
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InvalidAddress {
+    #[error("the form is appv1#http://HOST:PORT/NAMESPACE/REPOSITORY")]
+    Form,
+    #[error(transparent)]
+    Host(#[from] InvalidArgument),
+    #[error(transparent)]
+    Repository(#[from] NameError),
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let form = || "the form is appv1#http://HOST:PORT/NAMESPACE/REPOSITORY".to_owned();
-        let (kind, url) = text.split_once('#').ok_or_else(form)?;
-        let kind = KINDS.into_iter().find(|(word, _)| *word == kind).ok_or_else(form)?;
-        let (scheme, rest) = url.split_once("://").ok_or_else(form)?;
-        let (host, name) = rest.split_once('/').ok_or_else(form)?;
-        let repository =
-            RepositoryName::parse(name.trim_end_matches('/')).map_err(|error| error.to_string())?;
+impl FromStr for Address {
+    type Err = InvalidAddress;
+
+    fn from_str(text: &str) -> Result<Self, InvalidAddress> {
+        let (kind, url) = text.split_once('#').ok_or(InvalidAddress::Form)?;
+        let kind = KINDS.into_iter().find(|(word, _)| *word == kind).ok_or(InvalidAddress::Form)?;
+        let (scheme, rest) = url.split_once("://").ok_or(InvalidAddress::Form)?;
+        let (host, name) = rest.split_once('/').ok_or(InvalidAddress::Form)?;
+        let repository = RepositoryName::parse(name.trim_end_matches('/'))?;
         if repository.as_str().split('/').count() != 2 {
-            return Err(form());
+            return Err(InvalidAddress::Form);
         }
         Ok(Self { kind, remote: format!("{scheme}://{host}").parse()?, repository })
     }

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use crate::failure::InvalidArgument;
+
 /// The default port of nodes.
 const PORT_DEFAULT: u16 = 5000;
 
@@ -38,10 +40,10 @@ impl Host {
 }
 
 impl FromStr for Host {
-    type Err = String;
+    type Err = InvalidArgument;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = || format!("`{text}` is not HOST or HOST:PORT");
+    fn from_str(text: &str) -> Result<Self, InvalidArgument> {
+        let invalid = || InvalidArgument::new(text, "HOST or HOST:PORT");
         let bare = text.strip_prefix("https://").unwrap_or(text).trim_end_matches('/');
         let (name, port) = match bare.strip_prefix('[') {
             Some(rest) => {
