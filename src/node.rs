@@ -35,7 +35,7 @@ use std::sync::Arc;
 use dockless_api::{BoundListener, Handler, HandlerParts, ListenerSocket, NodeFacts, ObjectApi, Telemetry};
 use dockless_cluster::{Cluster, ClusterSource, ClusterStore};
 use dockless_registry::access::{Access, OpenError, open_or_create_key};
-use dockless_registry::{LedgerAccounts, Parts, Registry, Source};
+use dockless_registry::{InternalRegistry, LedgerAccounts, Parts, Source};
 use dockless_runtime::disk::CountedDisk;
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::metric::Counter;
@@ -119,7 +119,7 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
     }
     let members = ListenerSocket::Members(members);
     let groups = (&swarm, cluster.clone());
-    let _serving_ndn = ndn::serve(&runtime, settings, (&registry, engines.clone()), &access).await?;
+    let _serving_ndn = ndn::serve(&runtime, settings, (&*registry, engines.clone()), &access).await?;
     let joined = swarm::start(groups, &runtime, settings, &registry, engines, beside).await?;
     let listening = Listening::new(&bound, &for_objects, settings).await;
     listening.warn(settings, access.required(), tls.as_deref());
@@ -129,7 +129,7 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
     listeners.extend(for_objects.into_iter().map(|bound| listener(bound, Some(&objects), settings)));
     let audit = audit::open(&runtime, settings).await?;
     let parts = HandlerParts {
-        registry: registry.clone(),
+        registry: registry.for_clients(),
         access,
         runtime: runtime.clone(),
         settings: dockless_api::Settings { via: Some(via), ..settings.http() },
@@ -151,7 +151,7 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
     let daemon = mounts::start_daemon(&runtime, &data).await?;
     mounts::serve_images(&runtime, &registry, parts.access.clone(), daemon.clone(), &data).await?;
     let volumes =
-        volume_service::start(&runtime, settings, &data, (volumes, &registry, &daemon), &metrics).await?;
+        volume_service::start(&runtime, settings, &data, (volumes, &*registry, &daemon), &metrics).await?;
     let handler = Handler::new(parts).map_err(|error| Failure::usage(error.to_string()))?;
     handler.add_volumes(volumes.service.clone(), settings.volumes.dockyard.clone());
     if let Some(agent) = &agent {
@@ -309,7 +309,7 @@ async fn open_registry(
     (swarm, others): (&Arc<Swarm>, Vec<Arc<dyn Source>>),
     metrics: &MetricRegistry,
     own_hosts: &[String],
-) -> Result<(Registry, Vec<Arc<dyn Source>>, Arc<Cluster>), Failure> {
+) -> Result<(InternalRegistry, Vec<Arc<dyn Source>>, Arc<Cluster>), Failure> {
     let (within, rules) = (runtime.clone(), settings.decryption.clone());
     let load = move || rules.iter().map(|rule| rule.load(&within)).collect::<Result<Vec<_>, Failure>>();
     let decryption = runtime.blocking("read keys", load).await.map_err(failed("cannot read the keys"))??;
@@ -326,7 +326,7 @@ async fn open_registry(
     let of_engines = if settings.agent.is_on() { Arc::new(Access::anonymous()) } else { access.clone() };
     let engines = engines::open(runtime, settings, directory, &of_engines, metrics, own_hosts);
     let sources: Vec<_> = engines.iter().map(|engine| engine.clone() as Arc<dyn Source>).collect();
-    let registry = Registry::new(Parts {
+    let registry = InternalRegistry::new(Parts {
         ledger: ledger.clone(),
         blobs: blobs.clone(),
         runtime: runtime.clone(),
@@ -343,18 +343,23 @@ async fn open_registry(
     if settings.engine.load {
         for engine in &engines {
             let (ledger, blobs, engine) = (ledger.clone(), blobs.clone(), engine.clone());
-            let loader =
-                load::Loader { registry: registry.clone(), ledger, blobs, runtime: runtime.clone(), engine };
+            let loader = load::Loader {
+                registry: registry.for_clients(),
+                ledger,
+                blobs,
+                runtime: runtime.clone(),
+                engine,
+            };
             runtime.spawn("load into an engine", loader.run());
         }
     }
-    cluster.attach(registry.unverified(), own_blobs);
+    cluster.attach(registry.clone(), own_blobs);
     cluster.register(metrics);
     registry.share_uses_with(&[swarm.clone(), cluster.clone()]);
     cluster::share_logins(settings, &cluster, access.clone());
     workers::start_webhooks(runtime, settings, &cluster)?;
     if !engines.is_empty() {
-        let (registry, clock) = (registry.clone(), runtime.clock.clone());
+        let (registry, clock) = (registry.for_clients(), runtime.clock.clone());
         let comparison = comparison::Comparison { registry, ledger, blobs, clock, engines };
         runtime.spawn("compare pulls with engines", comparison.run());
     }

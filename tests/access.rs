@@ -4,6 +4,7 @@ mod credentials;
 mod decryption;
 mod groups;
 mod matrix;
+mod policies;
 mod routes;
 mod signature;
 mod site;

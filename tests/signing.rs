@@ -284,6 +284,77 @@ async fn only_those_who_may_push_read_an_unsigned_image() {
     }
 }
 
+#[tokio::test]
+async fn a_pusher_reads_back_its_image_but_cannot_pull_it() {
+    let node = start(&rule("**", "enforce"));
+    let (client, image) = (node.client(), ImageBuilder::new(1).build());
+    for blob in image.blobs() {
+        client.push_blob("app", blob).await;
+    }
+    let put = client.put("/v2/app/manifests/1").header("content-type", media_type::OCI_MANIFEST);
+    put.header("user-agent", "docker/26.1.5").body(image.manifest.bytes.clone()).send().await.expect(201);
+    // An SBOM must not supply the config that an engine lacks.
+    let sbom = ImageBuilder::new(2).artifact("application/spdx+json").subject(&image.manifest);
+    client.push_image("app", None, &sbom.with_layers(vec![image.config.clone()]).build()).await;
+    let paths = [
+        "manifests/1".to_owned(),
+        format!("blobs/{}", image.config.digest),
+        format!("blobs/{}", image.layers[0].digest),
+    ];
+    for (agent, statuses) in [
+        ("docker/26.1.5", [200, 403, 403]),
+        ("docker/28.2.2", [403, 403, 403]),
+        ("containerd/1.7.24", [403, 403, 403]),
+        ("containerd/2.0.5+unknown", [200, 403, 403]),
+        ("skopeo/1.18.0", [200, 200, 403]),
+    ] {
+        for (path, status) in paths.iter().zip(statuses) {
+            let response = client.get(&format!("/v2/app/{path}")).header("user-agent", agent).send().await;
+            assert_eq!(response.status, status, "{agent} {path}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_layer_shared_with_many_unsigned_images_is_served_after_a_restart() {
+    let node = start(&rule("**", "enforce"));
+    let (client, base) = (node.client(), ImageBuilder::new(1).build());
+    client.push_image("app", None, &base).await;
+    let build = |number: u32| {
+        ImageBuilder::new(1).member("annotations", json!({ "build": number.to_string() })).build()
+    };
+    let builds: Vec<_> = (0..520).map(build).collect();
+    for some in builds.chunks(20) {
+        join_all(
+            some.iter().map(|one| client.push_manifest("app", one.manifest.digest.as_str(), &one.manifest)),
+        )
+        .await;
+    }
+    assert_refused(layer(&client, "app", &base).await, "it has no signature");
+    let last = builds.iter().map(|one| one.manifest.digest.as_str()).max().unwrap();
+    sign(&node.data(), &format!("app@{last}"));
+    let node = start_in(node.kill(), &rule("**", "enforce"));
+    layer(&node.client(), "app", &base).await.expect(200);
+}
+
+#[tokio::test]
+async fn a_decrypted_layer_is_served_if_any_of_its_images_is_signed() {
+    let decryption = format!("[[decryption]]\nrepositories = 'secret/**'\nkeys = ['{}']\n", key("rsa.key"));
+    let settings = format!("{decryption}{}", rule("secret/**", "enforce"));
+    let mut node = start(&settings);
+    let (plain, recipient) =
+        (pushed(&node.client(), "open", Some("1"), 1).await, format!("jwe:{}", key("rsa.pub")));
+    for name in ["secret/app:build", "secret/app:release"] {
+        on(&node.data(), &["encrypt", "open:1", name, "--recipient", &recipient]).expect(0);
+    }
+    sign(&node.data(), "secret/app:release");
+    node = start_in(node.kill(), &settings);
+    assert_eq!(
+        layer(&node.client(), "decrypted/secret/app", &plain).await.expect(200).body,
+        plain.layers[0].bytes
+    );
+}
+
 /// The output of `htpasswd -nbB -C 4 you secret`.
 const USERS: &str = "you:$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW\n";
 

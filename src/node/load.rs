@@ -106,11 +106,14 @@ impl Loader {
             return Ok(());
         }
         let context = RequestContext::by_owner(repository);
-        self.registry.admit_manifest(&context, &Reference::Tag(tag.clone()), digest).await?;
+        self.registry.owner_gate().admit_manifest(&context, &Reference::Tag(tag.clone()), digest).await?;
         let listed = image(&*self.ledger, &self.blobs, repository, tag, digest).map(|load| load.listed);
         for entry in listed.unwrap_or_default() {
             let digest = entry.manifest.digest;
-            self.registry.admit_manifest(&context, &Reference::Digest(digest.clone()), &digest).await?;
+            self.registry
+                .owner_gate()
+                .admit_manifest(&context, &Reference::Digest(digest.clone()), &digest)
+                .await?;
         }
         Ok(())
     }

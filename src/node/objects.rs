@@ -53,13 +53,8 @@ pub(super) fn open(
         return Err(ConfigError::Contradiction(text.to_owned()).into());
     }
     let domains = settings.s3.domains.clone();
-    let parts = Parts {
-        registry: registry.unverified(),
-        access: access.clone(),
-        runtime: runtime.clone(),
-        keys,
-        domains,
-    };
+    let parts =
+        Parts { registry: registry.clone(), access: access.clone(), runtime: runtime.clone(), keys, domains };
     let objects = Arc::new(Objects(S3Service::new(parts)));
     if !settings.s3.listen.is_empty() && !settings.read_only {
         let (runtime, objects) = (runtime.clone(), objects.clone());

@@ -9,7 +9,7 @@ use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::access::{Access, Pattern};
 use dockless_registry::{
-    Manifest, Principal, Registry, RequestContext, Source, SourceBlob, SourceError, SourceStatus,
+    InternalRegistry, Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceStatus,
     SourceTraits,
 };
 use dockless_runtime::{MetricRegistry, Runtime};
@@ -64,7 +64,7 @@ pub(super) async fn start(
     (swarm, cluster): (&Arc<Swarm>, Arc<Cluster>),
     runtime: &Runtime,
     settings: &Settings,
-    registry: &Registry,
+    registry: &InternalRegistry,
     engines: Vec<Arc<dyn Source>>,
     beside: Option<Arc<dyn Source>>,
 ) -> Result<SwarmParts, Failure> {
@@ -76,9 +76,7 @@ pub(super) async fn start(
         }
     };
     offered.extend(beside);
-    // Members replicate images before they are signed. Each applies the trust policy to its own clients.
-    let registry = &registry.unverified();
-    let shared = registry.with_sources(offered.clone());
+    let shared = registry.for_members(offered.clone());
     swarm.attach(registry.clone(), offered);
     let token = settings.swarm_token(&*runtime.disk)?;
     if !cluster.is_joined() {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dockless_cluster::Cluster;
-use dockless_registry::Registry;
+use dockless_registry::InternalRegistry;
 use dockless_runtime::{MetricRegistry, Runtime};
 use dockless_store::DataDirectory;
 use dockless_swarm::Swarm;
@@ -18,7 +18,7 @@ pub(super) async fn open(
     runtime: &Runtime,
     settings: &Settings,
     directory: &DataDirectory,
-    (registry, swarm, cluster): (&Registry, &Arc<Swarm>, &Arc<Cluster>),
+    (registry, swarm, cluster): (&InternalRegistry, &Arc<Swarm>, &Arc<Cluster>),
     metrics: &MetricRegistry,
 ) -> Result<Arc<dyn Volumes>, Failure> {
     let settings = settings.volume_storage(&directory.path().join(dockless_volume::DIRECTORY));

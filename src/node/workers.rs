@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use dockless_cluster::Cluster;
-use dockless_registry::{Registry, Selection};
+use dockless_registry::{InternalRegistry, Selection};
 use dockless_runtime::Runtime;
 use dockless_scan::Scanner;
 use dockless_webhooks::Webhook;
@@ -32,20 +32,21 @@ pub(super) fn start_webhooks(
 pub(super) fn start(
     runtime: &Runtime,
     settings: &Settings,
-    registry: &Registry,
+    registry: &InternalRegistry,
     cluster: Arc<Cluster>,
     data: &Path,
 ) {
     for sync in &settings.sync {
         let selection = Selection { platforms: sync.platforms.clone(), referrers: sync.referrers };
         let images = sync.patterns().unwrap_or_default();
-        let syncing = dockless_sync::run(registry.clone(), runtime.clone(), images, selection, sync.every.0);
+        let syncing =
+            dockless_sync::run(registry.for_clients(), runtime.clone(), images, selection, sync.every.0);
         runtime.spawn("sync images", syncing);
     }
     if !settings.scan.is_empty() && !settings.read_only {
         let scans = settings.scan.iter().cloned().map(Into::into).collect();
         // The trust policy depends on the scans.
-        let scanner = Scanner::new(runtime.clone(), registry.unverified(), scans, data.join("scan"));
+        let scanner = Scanner::new(runtime.clone(), registry.clone(), scans, data.join("scan"));
         runtime.spawn("scan pushed images", async move {
             scanner.run(|| cluster.delivers(), || cluster.is_joined()).await
         });

@@ -1,4 +1,5 @@
-//! Every route, with every kind of credential, before and after every kind of revocation.
+//! Every route, with every kind of credential, before and after every kind of revocation, and under every
+//! kind of trust policy.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -17,6 +18,7 @@ use super::credentials::Origin::{
     PullToken, Token, UserRobot,
 };
 use super::credentials::{Credential, Form, Origin};
+use super::policies::Policy;
 use super::routes::{self, Level, Request, Route};
 use super::signature::sign;
 use super::site::{PASSWORD, Site, text};
@@ -48,14 +50,19 @@ pub(super) async fn sweep(
             // These robots have no buckets.
             let limit = if protocol == "oss" && credential.name.contains('+') { Level::Login } else { limit };
             for (index, route) in routes.iter().filter(|route| route.protocol == protocol).enumerate() {
-                let is_sampled = index == 0 || (index + number).is_multiple_of(stride);
+                // Signed files are no images, so no scan is required of them.
+                let is_refused =
+                    site.policy.is_some_and(|policy| policy != Policy::Scans || protocol != "files");
+                let needs_if_refused = route.needs_if_refused.filter(|_| is_refused);
+                let is_sampled =
+                    index == 0 || needs_if_refused.is_some() || (index + number).is_multiple_of(stride);
                 if !is_sampled || (route.needs == Level::Nothing && *form != Form::None) {
                     continue;
                 }
                 // No robot has volumes.
                 let is_foreign = route.template.contains("/volume") && credential.name.contains('+');
                 let limit = if is_foreign { Level::Login } else { limit };
-                let expected = route.needs <= level(credential).min(limit)
+                let expected = needs_if_refused.unwrap_or(route.needs) <= level(credential).min(limit)
                     && (route.needs != Level::Login || *origin != Anonymous);
                 sent += 1;
                 let (allowed, status) = ask(site, route, &shown, sent).await;
@@ -164,6 +171,27 @@ impl Matrix {
 async fn each_credential_allows_exactly_what_was_granted() {
     let Matrix(site, credentials) = Matrix::new().await;
     sweep(&site, &credentials, 1, |credential| credential.origin.level()).await;
+}
+
+async fn sweep_under(policy: Policy) {
+    let site = Site::start().await.with_policy(policy);
+    sweep(&site, &site.credentials("1d").await, tier::count(16, 1), |credential| credential.origin.level())
+        .await;
+}
+
+#[tokio::test]
+async fn no_credential_pulls_an_unsigned_image() {
+    sweep_under(Policy::Signatures).await;
+}
+
+#[tokio::test]
+async fn no_credential_pulls_a_plain_image_where_encryption_is_required() {
+    sweep_under(Policy::Encryption).await;
+}
+
+#[tokio::test]
+async fn no_credential_pulls_an_image_that_fails_its_scan() {
+    sweep_under(Policy::Scans).await;
 }
 
 #[tokio::test]

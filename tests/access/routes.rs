@@ -24,6 +24,8 @@ pub(super) enum Level {
 pub(super) struct Route {
     pub(super) protocol: String,
     pub(super) needs: Level,
+    /// What it needs if the trust policy refuses the image, where that differs.
+    pub(super) needs_if_refused: Option<Level>,
     /// What the code calls it.
     names: String,
     /// The request with placeholders.
@@ -75,10 +77,13 @@ pub(super) fn all() -> Vec<Route> {
             continue;
         };
         let levels = [Nothing, Login, Pull, Push, Delete, Own, Administer, Socket];
-        let needs = levels.into_iter().find(|level| format!("{level:?}") == needs.trim()).unwrap();
+        let level =
+            |name: &str| levels.into_iter().find(|level| format!("{level:?}") == name.trim()).unwrap();
+        let mut needs = needs.split('/').map(level);
         routes.push(Route {
             protocol: protocol.into(),
-            needs,
+            needs: needs.next().unwrap(),
+            needs_if_refused: needs.next(),
             names: names.into(),
             template: template.into(),
         });

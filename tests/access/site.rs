@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
+use super::policies::Policy;
 use crate::cli::on;
 
 /// The password of all users, and the content of the secret file.
@@ -29,6 +30,8 @@ pub(super) struct Site {
     pub(super) image: Image,
     /// All requests to the provider, which is also the node's webhook.
     pub(super) received: Arc<Mutex<String>>,
+    /// The rule that refuses all images, if any.
+    pub(super) policy: Option<Policy>,
     options: Options,
 }
 
@@ -69,7 +72,7 @@ impl Site {
         let node = Process::start_binary(binary, directory, &Options { environment, ..options.clone() });
         let objects = Client::new(([127, 0, 0, 1], s3_port).into());
         let image = ImageBuilder::new(1).layers(1, 100).build();
-        let site = Self { node, objects, ndn_port, image, received, options };
+        let site = Self { node, objects, ndn_port, image, received, policy: None, options };
         site.fill().await;
         if is_current { site.with_volume() } else { site }
     }
@@ -105,6 +108,12 @@ impl Site {
     /// Kills the node and starts the current binary with its data.
     pub(super) fn restart(self) -> Self {
         Self { node: Process::start_in(self.node.kill(), &self.options), ..self }.with_volume()
+    }
+
+    /// Restarts the node with a rule that refuses the images it has.
+    pub(super) fn with_policy(self, policy: Policy) -> Self {
+        self.write("node.toml", format!("{}\n{}", self.read("node.toml"), policy.settings("**")).as_bytes());
+        Self { policy: Some(policy), ..self }.restart()
     }
 
     pub(super) fn client(&self, user: &str, password: &str) -> Client {

@@ -66,6 +66,34 @@ async fn a_mirror_verifies_offline_and_does_not_take_an_outage_for_unsigned() {
 }
 
 #[tokio::test]
+async fn a_push_does_not_take_the_layers_of_a_refused_mirrored_image() {
+    let upstream = start("");
+    let image = pushed(&upstream.client(), "library/app", Some("1"), 1).await;
+    let directory = std::sync::Arc::new(tempfile::tempdir().unwrap());
+    super::write_file_durable(
+        &super::RealDisk,
+        &directory.path().join("users"),
+        super::USERS.as_bytes(),
+        true,
+    )
+    .unwrap();
+    let rules = "[access]\nhtpasswd = 'users'\n\
+                 [[access.rules]]\nusers = ['you']\nrepositories = ['library/**']\nactions = ['pull', 'push']\n\
+                 [[access.rules]]\nusers = ['you']\nrepositories = ['docker.io/**']\nactions = ['pull']\n";
+    let mirror = super::start_in(directory, &format!("{rules}{}", mirror_of(&upstream, "enforce")));
+    let (client, path) = (
+        mirror.client().with_basic("you", "secret"),
+        format!("/v2/library/app/blobs/{}", image.layers[0].digest),
+    );
+    assert_refused(manifest(&client, "docker.io/library/app", 1).await, "no signature");
+    let unverified = client.get("/v2/library/app/manifests/1").header("dockless-unverified", "true");
+    assert_refused(unverified.send().await, "no signature");
+    client.head(&path).send().await.expect(404);
+    client.push_manifest("library/app", "mine", &image.manifest).await;
+    client.get(&path).send().await.expect(404);
+}
+
+#[tokio::test]
 async fn a_mirror_follows_a_signature_that_is_deleted_upstream() {
     let upstream = start("");
     let image = pushed(&upstream.client(), "library/app", Some("1"), 1).await;

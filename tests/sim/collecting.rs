@@ -16,7 +16,7 @@ use bytes::Bytes;
 use dockless_meta::{Ledger as _, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag, media_type};
-use dockless_registry::{Caller, Error, PutRequest, Registry, RequestContext, Settings};
+use dockless_registry::{Caller, Error, InternalRegistry, PutRequest, RequestContext, Settings};
 use dockless_runtime::simulation::{Random, SimDisk};
 use dockless_runtime::{Clock, timeout};
 use futures_util::future::join_all;
@@ -118,7 +118,7 @@ struct Known {
 
 struct Client<'a> {
     number: usize,
-    registry: &'a Registry,
+    registry: &'a InternalRegistry,
     clock: Arc<dyn Clock>,
     random: RefCell<Random>,
     known: Rc<RefCell<Known>>,
@@ -201,7 +201,7 @@ impl Client<'_> {
             let digest = Digest::sha256(&bytes);
             let here = self.registry.want(to, &digest).is_ok()
                 && self.registry.blob_size(&RequestContext::anonymous(to), &digest).await.is_ok();
-            if here || self.below(2) == 0 && self.registry.mount(&caller, to, &digest, None).await? {
+            if here || self.below(2) == 0 && self.registry.gate(&caller).mount(to, &digest, None).await? {
                 continue;
             }
             let upload = self.registry.begin_upload(&caller, to, None).await?.id;

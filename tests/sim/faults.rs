@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use dockless_oci::Reference;
-use dockless_registry::{Error, Registry};
+use dockless_registry::{Error, InternalRegistry};
 use dockless_runtime::simulation::{Fault, Operation, OperationKind, SimDisk};
 use dockless_runtime::{Disk as _, OpenMode};
 
@@ -191,7 +191,7 @@ fn a_failed_journal_sync_stops_writes_until_the_next_start() {
     }
 }
 
-async fn can_pull(registry: &Registry) -> bool {
+async fn can_pull(registry: &InternalRegistry) -> bool {
     registry.manifest(&context("a/b"), &Reference::Tag("latest".parse().unwrap())).await.is_ok()
 }
 

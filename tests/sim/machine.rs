@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::{LocalLedger, Settings as LedgerSettings};
-use dockless_registry::{Parts, Registry, Settings};
+use dockless_registry::{InternalRegistry, Parts, Settings};
 use dockless_runtime::MetricRegistry;
 use dockless_runtime::simulation::{SimDisk, Simulation};
 use dockless_store::{DataDirectory, FilesystemStore, Settings as StoreSettings};
@@ -19,7 +19,7 @@ pub(crate) struct Machine {
     // Declared first, so that the tasks are dropped before the fields that they use.
     pub(crate) simulation: Simulation,
     pub(crate) disk: Arc<SimDisk>,
-    pub(crate) registry: Registry,
+    pub(crate) registry: InternalRegistry,
     pub(crate) ledger: Arc<LocalLedger>,
     pub(crate) store: Arc<FilesystemStore>,
     _directory: DataDirectory,
@@ -59,7 +59,7 @@ impl Machine {
             let store = store.await.map_err(|error| format!("the store does not open: {error}"))?;
             let ledger = LocalLedger::open(runtime.clone(), directory.ledger(), ledger_settings());
             let ledger = ledger.await.map_err(|error| format!("the ledger does not open: {error}"))?;
-            let registry = Registry::new(Parts {
+            let registry = InternalRegistry::new(Parts {
                 ledger: ledger.clone(),
                 blobs: store.clone(),
                 runtime: runtime.clone(),

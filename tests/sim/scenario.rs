@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dockless_oci::{Algorithm, Digest, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::gc::Wait;
-use dockless_registry::{Caller, Error, PutRequest, Registry, RequestContext, UploadId};
+use dockless_registry::{Caller, Error, InternalRegistry, PutRequest, RequestContext, UploadId};
 use dockless_runtime::{Disk as _, OpenMode};
 use dockless_store::BlobStore as _;
 use futures_util::FutureExt;
@@ -232,7 +232,7 @@ impl<'a> Clients<'a> {
         }
     }
 
-    fn registry(&self) -> &Registry {
+    fn registry(&self) -> &InternalRegistry {
         &self.machine.registry
     }
 
@@ -337,7 +337,7 @@ impl<'a> Clients<'a> {
         let caller = Caller::anonymous();
         let change = vec![(Fact::Blob(to.clone(), digest.clone()), Some(digest.clone()))];
         let mounted =
-            self.request(change, self.registry().mount(&caller, &to, &digest, from.as_ref())).await?;
+            self.request(change, self.registry().gate(&caller).mount(&to, &digest, from.as_ref())).await?;
         assert!(mounted, "the blob to mount exists");
         Ok(())
     }

@@ -199,6 +199,13 @@ impl Caller {
         self.is_entitled_by_name(repository.as_str(), action)
     }
 
+    /// As [`Caller::is_entitled`], where no new token is demanded as proof. Of a caller with the token of another server,
+    /// only the scopes of that token are known.
+    pub fn has_permission(&self, repository: &RepositoryName, action: Action) -> bool {
+        let has_foreign_token = self.token.is_some() && Arc::ptr_eq(&self.policy, &OPEN);
+        if has_foreign_token { self.may(repository, action) } else { self.is_entitled(repository, action) }
+    }
+
     /// As [`Caller::is_entitled`], for a name that was not parsed.
     pub fn is_entitled_by_name(&self, repository: &str, action: Action) -> bool {
         let granted = |policy: &Policy| policy.allows(self.user(), repository, action);

@@ -4,9 +4,9 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use dockless_meta::snapshot;
-use dockless_runtime::Runtime;
 use dockless_runtime::disk::write_file_durable;
 use dockless_runtime::entropy::hex_id;
+use dockless_runtime::{BoxFuture, Runtime};
 
 use crate::error::Error;
 use crate::registry::Registry;
@@ -19,24 +19,27 @@ impl Registry {
     ///
     /// # Errors
     /// If the disk fails.
-    pub async fn write_snapshot(&self, directory: PathBuf) -> Result<u64, Error> {
-        if let Some(data) = self.settings().data_directory.clone() {
-            let runtime = self.local.runtime.clone();
-            let created =
-                self.local.runtime.blocking("create an id", move || create_id(&runtime, &data)).await?;
-            created
-                .map_err(|error| Error::Internal(format!("cannot write the id of the registry: {error}")))?;
-        }
-        let (runtime, view) = (self.local.runtime.clone(), self.local.view()?);
-        let write = move || {
-            let index = view.index();
-            snapshot::write(&runtime.disk, &directory, runtime.clock.unix_ms(), &view)?;
-            snapshot::prune(&*runtime.disk, &directory, 1).map(|_| index)
-        };
-        let written = self.local.runtime.blocking("write a snapshot", write).await;
-        written
-            .map_err(|error| Error::Internal(error.to_string()))?
-            .map_err(|error| Error::Internal(error.to_string()))
+    pub fn write_snapshot(&self, directory: PathBuf) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move {
+            if let Some(data) = self.settings().data_directory.clone() {
+                let runtime = self.local.runtime.clone();
+                let created =
+                    self.local.runtime.blocking("create an id", move || create_id(&runtime, &data)).await?;
+                created.map_err(|error| {
+                    Error::Internal(format!("cannot write the id of the registry: {error}"))
+                })?;
+            }
+            let (runtime, view) = (self.local.runtime.clone(), self.local.view()?);
+            let write = move || {
+                let index = view.index();
+                snapshot::write(&runtime.disk, &directory, runtime.clock.unix_ms(), &view)?;
+                snapshot::prune(&*runtime.disk, &directory, 1).map(|_| index)
+            };
+            let written = self.local.runtime.blocking("write a snapshot", write).await;
+            written
+                .map_err(|error| Error::Internal(error.to_string()))?
+                .map_err(|error| Error::Internal(error.to_string()))
+        })
     }
 }
 

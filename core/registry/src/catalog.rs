@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use dockless_meta::Usage;
 use dockless_meta::view::View;
 use dockless_oci::RepositoryName;
+use dockless_runtime::BoxFuture;
 
 use crate::access::Caller;
 use crate::error::Error;
@@ -26,112 +27,129 @@ impl Registry {
     /// One page of the repositories that have a manifest and that the caller may see, in byte order, after `last`
     /// (which need not exist). It has at most `n` items, and at most [`PAGE_ITEMS_MAX`]. A page can be shorter or even
     /// empty although the list continues. Repositories of sources are included.
-    pub async fn catalog(
-        &self,
-        caller: &Caller,
+    pub fn catalog<'a>(
+        &'a self,
+        caller: &'a Caller,
         n: Option<usize>,
-        last: Option<&str>,
-    ) -> Result<Page<RepositoryName>, Error> {
-        self.search(caller, &SearchTerms::default(), n, last).await
+        last: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Page<RepositoryName>, Error>> {
+        Box::pin(async move { self.search(caller, &SearchTerms::default(), n, last).await })
     }
 
     /// As [`Registry::catalog`], for the repositories whose names have all of these terms.
-    pub async fn search(
-        &self,
-        caller: &Caller,
-        terms: &SearchTerms,
+    pub fn search<'a>(
+        &'a self,
+        caller: &'a Caller,
+        terms: &'a SearchTerms,
         n: Option<usize>,
-        last: Option<&str>,
-    ) -> Result<Page<RepositoryName>, Error> {
-        if !caller.may_list() {
-            return Err(Error::Denied(format!("{} may not list repositories", caller.subject())));
-        }
-        let limit = n.unwrap_or(PAGE_ITEMS_MAX).min(PAGE_ITEMS_MAX);
-        if limit == 0 {
-            return Ok(Page::default());
-        }
-        let view = self.local.view()?;
-        let here = if !terms.0.is_empty() && name_cache::REPOSITORIES.contains(&view.totals()?.repositories) {
-            let (cache, caller, terms) = (self.name_cache.clone(), caller.clone(), terms.clone());
-            let last = last.unwrap_or_default().to_owned();
-            let wanted = move |name: &RepositoryName| terms.are_in(name.as_str()) && caller.sees(name);
-            self.local.runtime.blocking("search", move || cache.search(&view, wanted, limit, &last)).await??
-        } else {
-            drop(view);
-            self.catalog_page((caller, terms), limit, last, NAMES_LOOKED_AT_MAX)?
-        };
-        if self.mirror.is_empty() {
-            return Ok(here);
-        }
-        let mut elsewhere = self.mirror.repositories(&caller.principal()).await;
-        elsewhere.retain(|name| terms.are_in(name.as_str()) && caller.sees(name));
-        Ok(here.merged(elsewhere, last, limit))
+        last: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Page<RepositoryName>, Error>> {
+        Box::pin(async move {
+            if !caller.may_list() {
+                return Err(Error::Denied(format!("{} may not list repositories", caller.subject())));
+            }
+            let limit = n.unwrap_or(PAGE_ITEMS_MAX).min(PAGE_ITEMS_MAX);
+            if limit == 0 {
+                return Ok(Page::default());
+            }
+            let view = self.local.view()?;
+            let here = if !terms.0.is_empty()
+                && name_cache::REPOSITORIES.contains(&view.totals()?.repositories)
+            {
+                let (cache, caller, terms) = (self.name_cache.clone(), caller.clone(), terms.clone());
+                let last = last.unwrap_or_default().to_owned();
+                let wanted = move |name: &RepositoryName| terms.are_in(name.as_str()) && caller.sees(name);
+                self.local
+                    .runtime
+                    .blocking("search", move || cache.search(&view, wanted, limit, &last))
+                    .await??
+            } else {
+                drop(view);
+                self.catalog_page(caller, terms, limit, last, NAMES_LOOKED_AT_MAX)?
+            };
+            if self.mirror.is_empty() {
+                return Ok(here);
+            }
+            let mut elsewhere = self.mirror.repositories(&caller.principal()).await;
+            elsewhere.retain(|name| terms.are_in(name.as_str()) && caller.sees(name));
+            Ok(here.merged(elsewhere, last, limit))
+        })
     }
 
     /// One page of the repositories that [`Registry::search`] finds on this node, the largest first, after `last`: the
     /// `next` of the page before. Reads what each repository holds; 100,000 take about 50 ms.
-    pub async fn largest(
-        &self,
-        caller: &Caller,
-        terms: &SearchTerms,
+    pub fn largest<'a>(
+        &'a self,
+        caller: &'a Caller,
+        terms: &'a SearchTerms,
         n: usize,
-        last: Option<&str>,
-    ) -> Result<Page<RepositoryName>, Error> {
-        if !caller.may_list() {
-            return Err(Error::Denied(format!("{} may not list repositories", caller.subject())));
-        }
-        let limit = n.clamp(1, PAGE_ITEMS_MAX);
-        let last = last.and_then(|last| last.split_once(':'));
-        let last =
-            last.and_then(|(bytes, name)| Some((Reverse(bytes.parse::<u64>().ok()?), name.to_owned())));
-        let (view, caller, terms) = (self.local.view()?, caller.clone(), terms.clone());
-        let read = move || {
-            // The worst of the best is at the top.
-            let mut best: BinaryHeap<(Reverse<u64>, String)> = BinaryHeap::with_capacity(limit + 2);
-            let mut visit = |name: &RepositoryName, usage: Usage| {
-                let place = (Reverse(usage.bytes), name.as_str());
-                let is_before = |other: &(Reverse<u64>, String)| place < (other.0, other.1.as_str());
-                let wanted = last.as_ref().is_none_or(|last| place > (last.0, last.1.as_str()))
-                    && (best.len() <= limit || best.peek().is_some_and(is_before));
-                if wanted && terms.are_in(name.as_str()) && caller.sees(name) {
-                    best.push((Reverse(usage.bytes), name.to_string()));
-                    if best.len() > limit + 1 {
-                        best.pop();
-                    }
-                }
-                ControlFlow::Continue(())
-            };
-            for prefix in prefixes(&caller) {
-                view.usages(&prefix, &mut visit)?;
+        last: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Page<RepositoryName>, Error>> {
+        Box::pin(async move {
+            if !caller.may_list() {
+                return Err(Error::Denied(format!("{} may not list repositories", caller.subject())));
             }
-            let mut best = best.into_sorted_vec();
-            let more = best.len() > limit;
-            best.truncate(limit);
-            let next = best.last().filter(|_| more).map(|(Reverse(bytes), name)| format!("{bytes}:{name}"));
-            let names = best.iter().map(|(_, name)| RepositoryName::parse(name));
-            let items = names.collect::<Result<_, _>>().map_err(|_| Error::NameUnknown)?;
-            Ok(Page { items, next })
-        };
-        self.local.runtime.blocking("largest repositories", read).await?
+            let limit = n.clamp(1, PAGE_ITEMS_MAX);
+            let last = last.and_then(|last| last.split_once(':'));
+            let last =
+                last.and_then(|(bytes, name)| Some((Reverse(bytes.parse::<u64>().ok()?), name.to_owned())));
+            let (view, caller, terms) = (self.local.view()?, caller.clone(), terms.clone());
+            let read = move || {
+                // The worst of the best is at the top.
+                let mut best: BinaryHeap<(Reverse<u64>, String)> = BinaryHeap::with_capacity(limit + 2);
+                let mut visit = |name: &RepositoryName, usage: Usage| {
+                    let place = (Reverse(usage.bytes), name.as_str());
+                    let is_before = |other: &(Reverse<u64>, String)| place < (other.0, other.1.as_str());
+                    let wanted = last.as_ref().is_none_or(|last| place > (last.0, last.1.as_str()))
+                        && (best.len() <= limit || best.peek().is_some_and(is_before));
+                    if wanted && terms.are_in(name.as_str()) && caller.sees(name) {
+                        best.push((Reverse(usage.bytes), name.to_string()));
+                        if best.len() > limit + 1 {
+                            best.pop();
+                        }
+                    }
+                    ControlFlow::Continue(())
+                };
+                for prefix in prefixes(&caller) {
+                    view.usages(&prefix, &mut visit)?;
+                }
+                let mut best = best.into_sorted_vec();
+                let more = best.len() > limit;
+                best.truncate(limit);
+                let next =
+                    best.last().filter(|_| more).map(|(Reverse(bytes), name)| format!("{bytes}:{name}"));
+                let names = best.iter().map(|(_, name)| RepositoryName::parse(name));
+                let items = names.collect::<Result<_, _>>().map_err(|_| Error::NameUnknown)?;
+                Ok(Page { items, next })
+            };
+            self.local.runtime.blocking("largest repositories", read).await?
+        })
     }
 
     /// Like [`Registry::catalog`], but for the owner of the node: all repositories that are not empty, and those that
     /// sources offer to the owner.
-    pub async fn repositories(&self, n: usize, last: Option<&str>) -> Result<Page<RepositoryName>, Error> {
-        let limit = n.min(PAGE_ITEMS_MAX);
-        if limit == 0 {
-            return Ok(Page::default());
-        }
-        let items = self.local.view()?.repositories(last, limit)?;
-        let next = items.last().filter(|_| items.len() == limit).map(RepositoryName::to_string);
-        let here = Page { items, next };
-        Ok(here.merged(self.mirror.repositories(&Principal::Owner).await, last, limit))
+    pub fn repositories<'a>(
+        &'a self,
+        n: usize,
+        last: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Page<RepositoryName>, Error>> {
+        Box::pin(async move {
+            let limit = n.min(PAGE_ITEMS_MAX);
+            if limit == 0 {
+                return Ok(Page::default());
+            }
+            let items = self.local.view()?.repositories(last, limit)?;
+            let next = items.last().filter(|_| items.len() == limit).map(RepositoryName::to_string);
+            let here = Page { items, next };
+            Ok(here.merged(self.mirror.repositories(&Principal::Owner).await, last, limit))
+        })
     }
 
     /// One page of at most `limit` items (not 0) from the ledger.
     pub(crate) fn catalog_page(
         &self,
-        (caller, terms): (&Caller, &SearchTerms),
+        caller: &Caller,
+        terms: &SearchTerms,
         limit: usize,
         last: Option<&str>,
         looked_at_max: usize,

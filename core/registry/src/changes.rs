@@ -1,6 +1,7 @@
 //! The latest pushes and deletions that a caller may see.
 
 use dockless_meta::{ImageChange, PastCommand, image_changes};
+use dockless_runtime::BoxFuture;
 
 use crate::access::Caller;
 use crate::error::Error;
@@ -35,37 +36,40 @@ pub struct ChangesPage {
 impl Registry {
     /// The latest changes before command `before` in repositories that the caller sees, about `n` of them: those of one
     /// command are never separated. A page can be short or empty although older changes follow.
-    pub async fn changes(
-        &self,
-        caller: &Caller,
+    pub fn changes<'a>(
+        &'a self,
+        caller: &'a Caller,
         n: usize,
         before: Option<u64>,
-    ) -> Result<ChangesPage, Error> {
-        if !caller.may_list() {
-            return Err(Error::Denied(format!("{} may not list repositories", caller.subject())));
-        }
-        let (view, caller, n) = (self.local.view()?, caller.clone(), n.min(PAGE_MAX));
-        let read = move || {
-            let (mut page, mut looked_at) = (ChangesPage { changes: Vec::new(), next: before }, 0);
-            while looked_at < COMMANDS_MAX {
-                let past = view.past_commands(page.next, COMMANDS_AT_ONCE)?;
-                looked_at += COMMANDS_AT_ONCE;
-                for PastCommand { index, time_ms, events } in past.commands {
-                    if page.changes.len() >= n {
-                        return Ok(page);
-                    }
-                    let seen =
-                        image_changes(events).into_iter().filter(|change| caller.sees(&change.repository));
-                    page.changes.extend(seen.map(|change| PastChange { at_ms: time_ms, change }));
-                    page.next = Some(index);
-                }
-                page.next = past.before;
-                if page.next.is_none() {
-                    break;
-                }
+    ) -> BoxFuture<'a, Result<ChangesPage, Error>> {
+        Box::pin(async move {
+            if !caller.may_list() {
+                return Err(Error::Denied(format!("{} may not list repositories", caller.subject())));
             }
-            Ok(page)
-        };
-        self.local.runtime.blocking("latest changes", read).await?
+            let (view, caller, n) = (self.local.view()?, caller.clone(), n.min(PAGE_MAX));
+            let read = move || {
+                let (mut page, mut looked_at) = (ChangesPage { changes: Vec::new(), next: before }, 0);
+                while looked_at < COMMANDS_MAX {
+                    let past = view.past_commands(page.next, COMMANDS_AT_ONCE)?;
+                    looked_at += COMMANDS_AT_ONCE;
+                    for PastCommand { index, time_ms, events } in past.commands {
+                        if page.changes.len() >= n {
+                            return Ok(page);
+                        }
+                        let seen = image_changes(events)
+                            .into_iter()
+                            .filter(|change| caller.sees(&change.repository));
+                        page.changes.extend(seen.map(|change| PastChange { at_ms: time_ms, change }));
+                        page.next = Some(index);
+                    }
+                    page.next = past.before;
+                    if page.next.is_none() {
+                        break;
+                    }
+                }
+                Ok(page)
+            };
+            self.local.runtime.blocking("latest changes", read).await?
+        })
     }
 }

@@ -38,6 +38,15 @@ pub struct BlobContent {
 }
 
 impl BlobContent {
+    /// Its bytes as a [`Blob`], wherever they are.
+    #[must_use]
+    pub fn into_blob(self) -> Blob {
+        match self.body {
+            BlobBody::Cached(bytes) => bytes.into(),
+            BlobBody::File(blob) => blob,
+        }
+    }
+
     /// The next bytes from `offset`, which must be before the end.
     pub async fn read(&self, offset: u64) -> Result<Bytes, Error> {
         let bytes = match &self.body {

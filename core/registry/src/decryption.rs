@@ -7,17 +7,19 @@
 mod layer;
 mod manifest;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_runtime::{Lru, SingleFlight};
+use dockless_runtime::{BoxFuture, Lru, SingleFlight};
 use dockless_trust::encryption::{DecryptionKeys, EncryptionError};
 
 use self::layer::{Layer, LayerId};
 use self::manifest::Image;
 use crate::content::{BlobContent, Manifest};
 use crate::error::Error;
+use crate::gate::Gate;
 use crate::pulls::{ClientInfo, Delivery};
 use crate::registry::Registry;
 use crate::settings::DecryptionRule;
@@ -78,7 +80,7 @@ impl From<EncryptionError> for Error {
     fn from(error: EncryptionError) -> Self {
         match error {
             EncryptionError::Provider { ref name, .. } => {
-                tracing::warn!(%error, "a layer cannot be decrypted");
+                tracing::warn!(%error, "a key provider failed to unwrap the key of a layer; the pull fails");
                 Self::Unavailable(format!(
                     "the key provider `{name}` failed; the log of the registry says why"
                 ))
@@ -88,7 +90,7 @@ impl From<EncryptionError> for Error {
     }
 }
 
-/// What a client wants to know about a digest.
+/// What a client requests by a digest.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wanted {
     Manifest,
@@ -105,8 +107,20 @@ struct Found {
     layer: Option<Arc<Layer>>,
 }
 
-/// The decrypted form of a repository. It does not check access.
+/// Why the manifests that lead to a digest have not served it so far.
+#[derive(Default)]
+struct Rejected {
+    tried: HashSet<Digest>,
+    /// The first refusal by the trust policy.
+    refusal: Option<String>,
+    /// The first error, such as a layer that fails its verification.
+    failure: Option<Error>,
+}
+
+/// The decrypted form of a repository. Its content passes the gate of the encrypted one; the caller checks that the
+/// user may see plain text.
 pub struct Decrypted<'a> {
+    gate: Gate<'a>,
     registry: &'a Registry,
     /// With the name of the encrypted repository.
     context: RequestContext,
@@ -119,17 +133,27 @@ impl Registry {
         self.decryption_rule(name).map(|(repository, _)| repository)
     }
 
-    /// The decrypted repository that a request names, if any.
-    pub fn decrypted(&self, context: &RequestContext) -> Option<Decrypted<'_>> {
-        let (repository, rule) = self.decryption_rule(&context.repository)?;
-        let context = RequestContext { repository, namespace: None, ..context.clone() };
-        Some(Decrypted { registry: self, context, keys: rule.keys.clone() })
-    }
-
     fn decryption_rule(&self, name: &RepositoryName) -> Option<(RepositoryName, &DecryptionRule)> {
-        let encrypted = name.as_str().strip_prefix(DECRYPTED_PREFIX).filter(|_| self.serves_clients)?;
+        let encrypted = name.as_str().strip_prefix(DECRYPTED_PREFIX)?;
         let rule = self.settings().decryption.iter().find(|rule| rule.repositories.matches(encrypted))?;
         Some((RepositoryName::parse(encrypted).ok()?, rule))
+    }
+}
+
+impl<'a> Gate<'a> {
+    /// As [`Registry::encrypted_repository`]. Nothing is decrypted for other members.
+    #[must_use]
+    pub fn encrypted_repository(self, name: &RepositoryName) -> Option<RepositoryName> {
+        self.registry.encrypted_repository(name).filter(|_| !self.is_for_member())
+    }
+
+    /// The decrypted repository that a request names, if any.
+    #[must_use]
+    pub fn decrypted(self, context: &RequestContext) -> Option<Decrypted<'a>> {
+        let (repository, rule) =
+            self.registry.decryption_rule(&context.repository).filter(|_| !self.is_for_member())?;
+        let context = RequestContext { repository, namespace: None, ..context.clone() };
+        Some(Decrypted { gate: self, registry: self.registry, context, keys: rule.keys.clone() })
     }
 }
 
@@ -142,14 +166,16 @@ impl Decrypted<'_> {
     /// A decrypted manifest, by tag or by its own digest. Counts as a pull of the encrypted one.
     ///
     /// [`Error::Denied`] with the cause if it cannot be decrypted.
-    pub async fn manifest(
-        &self,
-        reference: &Reference,
+    pub fn manifest<'a>(
+        &'a self,
+        reference: &'a Reference,
         client: ClientInfo,
-    ) -> Result<(Manifest, Delivery), Error> {
-        let encrypted = self.encrypted_reference(reference).await?;
-        let (encrypted, delivery) = self.registry.pull_manifest(&self.context, &encrypted, client).await?;
-        Ok((self.decrypt(encrypted, 0).await?, delivery))
+    ) -> BoxFuture<'a, Result<(Manifest, Delivery), Error>> {
+        Box::pin(async move {
+            let encrypted = self.encrypted_reference(reference).await?;
+            let (encrypted, delivery) = self.gate.manifest(&self.context, &encrypted, client).await?;
+            Ok((self.decrypt(encrypted, 0).await?, delivery))
+        })
     }
 
     /// The tag or digest in the encrypted repository.
@@ -161,63 +187,101 @@ impl Decrypted<'_> {
     }
 
     /// The size of a blob of a decrypted image.
-    pub async fn blob_size(&self, digest: &Digest) -> Result<u64, Error> {
-        let layer = self.find(digest, Wanted::Size).await?.ok_or(Error::BlobUnknown)?.layer;
-        self.registry
-            .blob_size(&self.context, layer.as_ref().map_or(digest, |layer| layer.encrypted_digest()))
-            .await
+    pub fn blob_size<'a>(&'a self, digest: &'a Digest) -> BoxFuture<'a, Result<u64, Error>> {
+        Box::pin(async move {
+            let layer = self.find(digest, Wanted::Size).await?.ok_or(Error::BlobUnknown)?.layer;
+            self.registry
+                .blob_size(&self.context, layer.as_ref().map_or(digest, |layer| layer.encrypted_digest()))
+                .await
+        })
     }
 
     /// A blob of a decrypted image. A layer is verified as a whole before its first byte is returned.
-    pub async fn blob(&self, digest: &Digest, client: ClientInfo) -> Result<(BlobContent, Delivery), Error> {
-        let Some(layer) = self.find(digest, Wanted::Blob).await?.ok_or(Error::BlobUnknown)?.layer else {
-            return self.registry.pull_blob(&self.context, digest, client).await;
-        };
-        let (content, delivery) =
-            self.registry.pull_blob(&self.context, layer.encrypted_digest(), client).await?;
-        Ok((layer.decrypt(content), delivery))
+    pub fn blob<'a>(
+        &'a self,
+        digest: &'a Digest,
+        client: ClientInfo,
+    ) -> BoxFuture<'a, Result<(BlobContent, Delivery), Error>> {
+        Box::pin(async move {
+            let Some(layer) = self.find(digest, Wanted::Blob).await?.ok_or(Error::BlobUnknown)?.layer else {
+                return self.gate.blob(&self.context, digest, client).await;
+            };
+            let (content, delivery) = self.gate.blob(&self.context, layer.encrypted_digest(), client).await?;
+            Ok((layer.decrypt(content), delivery))
+        })
     }
 
-    /// Looks for a digest in the decrypted form of one manifest.
-    async fn find_in(&self, origin: Digest, digest: &Digest, wanted: Wanted) -> Result<Option<Found>, Error> {
+    /// Looks for a digest in the decrypted form of one manifest. The inner error is a refusal by the trust policy.
+    async fn find_in(
+        &self,
+        origin: Digest,
+        digest: &Digest,
+        wanted: Wanted,
+    ) -> Result<Option<Result<Found, String>>, Error> {
         let encrypted = self.encrypted(&origin).await?;
         if wanted == Wanted::Manifest {
-            let decrypted = self.decrypt(encrypted, 0).await?;
-            return Ok((decrypted.digest == *digest).then_some(Found { origin, layer: None }));
+            if self.decrypt(encrypted, 0).await?.digest != *digest {
+                return Ok(None);
+            }
+            let refusal = self.registry.manifest_refusal(&self.context, &origin).await?;
+            return Ok(Some(refusal.map_or(Ok(Found { origin, layer: None }), Err)));
         }
         let Some(layer) = self.image(&encrypted).await?.blobs.get(digest).cloned() else { return Ok(None) };
-        if let (Wanted::Blob, Some(layer)) = (wanted, &layer) {
-            self.verify(layer).await?;
+        if wanted == Wanted::Blob {
+            let stored = layer.as_ref().map_or(digest, |layer| layer.encrypted_digest());
+            if let Some(refusal) = self.gate.blob_refusal(&self.context, stored).await? {
+                return Ok(Some(Err(refusal)));
+            }
+            if let Some(layer) = &layer {
+                self.verify(layer).await?;
+            }
         }
-        Ok(Some(Found { origin, layer }))
+        Ok(Some(Ok(Found { origin, layer })))
+    }
+
+    /// Tries the manifests that are known to lead to a digest. Images share layers, and the policy may serve only one.
+    async fn try_origins(&self, digest: &Digest, wanted: Wanted, rejected: &mut Rejected) -> Option<Found> {
+        for origin in self.cache().origins(&self.context.repository, digest) {
+            if !rejected.tried.insert(origin.clone()) {
+                continue;
+            }
+            match self.find_in(origin, digest, wanted).await {
+                Ok(Some(Ok(found))) => {
+                    self.cache().note_origin(&self.context.repository, digest, &found.origin);
+                    return Some(found);
+                }
+                Ok(Some(Err(refusal))) => drop(rejected.refusal.get_or_insert(refusal)),
+                Ok(None) | Err(Error::ManifestUnknown) => {}
+                Err(error) => drop(rejected.failure.get_or_insert(error)),
+            }
+        }
+        None
     }
 
     /// Looks for a digest in the manifests that are known to lead to it, and then in all others.
     async fn find(&self, digest: &Digest, wanted: Wanted) -> Result<Option<Found>, Error> {
-        let mut refusal = None;
-        for is_searched in [false, true] {
-            if is_searched {
-                self.search(digest).await?;
-            }
-            for origin in self.cache().origins(&self.context.repository, digest) {
-                match self.find_in(origin, digest, wanted).await {
-                    Ok(Some(found)) => return Ok(Some(found)),
-                    Ok(None) | Err(Error::ManifestUnknown) => {}
-                    Err(error) => refusal = refusal.or(Some(error)),
-                }
-            }
-            if let Some(refusal) = refusal.take() {
-                return Err(refusal);
-            }
+        let mut rejected = Rejected::default();
+        if let Some(found) = self.try_origins(digest, wanted, &mut rejected).await {
+            return Ok(Some(found));
         }
-        Ok(None)
+        match (self.search(digest, wanted, &mut rejected).await, rejected.failure, rejected.refusal) {
+            (Ok(Some(found)), ..) => Ok(Some(found)),
+            (_, Some(error), _) | (Err(error), None, _) => Err(error),
+            (Ok(None), None, Some(refusal)) => Err(self.registry.refuse(refusal)),
+            (Ok(None), None, None) => Ok(None),
+        }
     }
 
-    /// Decrypts the manifests of the repository until one leads to `digest`. Clients ask for digests that this node has
+    /// Decrypts the manifests of the repository until one serves `digest`. Clients ask for digests that this node has
     /// not seen after a restart, behind a load balancer, or if they have pinned one.
-    async fn search(&self, digest: &Digest) -> Result<(), Error> {
+    async fn search(
+        &self,
+        digest: &Digest,
+        wanted: Wanted,
+        rejected: &mut Rejected,
+    ) -> Result<Option<Found>, Error> {
         let (repository, clock) = (&self.context.repository, &self.registry.local.runtime.clock);
-        let (began, known, mut failure) = (clock.monotonic(), self.cache().origins(repository, digest), None);
+        let (began, mut failure) = (clock.monotonic(), None);
         let (mut last_tag, mut last_manifest) = (None::<String>, None);
         loop {
             // A tag that another member set can point to a manifest that is not here yet.
@@ -230,7 +294,7 @@ impl Decrypted<'_> {
                 tags.into_iter().map(|(_, digest)| digest).chain(manifests).collect()
             };
             if page.is_empty() {
-                return failure.map_or(Ok(()), Err);
+                return failure.map_or(Ok(None), Err);
             }
             for candidate in page {
                 if clock.monotonic().saturating_sub(began) > SEARCH_MAX {
@@ -242,10 +306,11 @@ impl Decrypted<'_> {
                     Ok(encrypted) => self.decrypt(encrypted, 0).await,
                     Err(error) => Err(error),
                 };
-                match decrypted {
-                    Ok(_) if self.cache().origins(repository, digest) != known => return Ok(()),
-                    Err(error @ Error::Unavailable(_)) => failure = Some(error),
-                    _ => {}
+                if let Err(error @ Error::Unavailable(_)) = decrypted {
+                    failure = Some(error);
+                }
+                if let Some(found) = self.try_origins(digest, wanted, rejected).await {
+                    return Ok(Some(found));
                 }
             }
         }
@@ -253,7 +318,7 @@ impl Decrypted<'_> {
 
     /// A manifest of the encrypted repository.
     async fn encrypted(&self, digest: &Digest) -> Result<Manifest, Error> {
-        Ok(self.registry.look_up(&self.context, &Reference::Digest(digest.clone())).await?.0)
+        self.registry.find_manifest(&self.context, &Reference::Digest(digest.clone())).await
     }
 
     fn cache(&self) -> &DecryptionCache {

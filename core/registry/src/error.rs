@@ -10,7 +10,7 @@ use dockless_store::{StoreError, UploadStatus};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The repository does not have the blob.
-    #[error("the repository holds no such blob")]
+    #[error("the repository has no such blob")]
     BlobUnknown,
     /// The upload does not exist, or belongs to another user.
     #[error("no such upload: it was finished, cancelled, or expired; begin a new one")]
@@ -22,10 +22,10 @@ pub enum Error {
     #[error("{0}")]
     DigestInvalid(String),
     /// The repository does not have the manifest or tag.
-    #[error("the repository holds no such manifest")]
+    #[error("the repository has no such manifest")]
     ManifestUnknown,
     /// The repository lacks blobs or manifests that the manifest references (with `manifests.require_blobs`).
-    #[error("the manifest references {} blobs or manifests that the repository does not hold: push them first", .0.len())]
+    #[error("the manifest references {} blobs or manifests that the repository does not have: push them first", .0.len())]
     ManifestBlobUnknown(Vec<Digest>),
     /// The body is not a valid manifest.
     #[error("{0}")]
@@ -40,7 +40,7 @@ pub enum Error {
     #[error("{0}")]
     SizeInvalid(String),
     /// The bytes do not begin at the end of the upload.
-    #[error("the upload holds {} bytes: go on from there", status.offset)]
+    #[error("the upload has {} bytes: resume at that offset", status.offset)]
     RangeInvalid {
         /// The state of the upload.
         status: UploadStatus,
@@ -49,7 +49,7 @@ pub enum Error {
     #[error("{0}")]
     Denied(String),
     /// The condition `If-Match` or `If-None-Match` is not met.
-    #[error("the tag is not what the request expects: someone else changed it, or it exists already")]
+    #[error("the precondition on the tag failed: another client changed it, or it exists already")]
     TagChanged,
     /// The tag is immutable (`tags.immutable`).
     #[error("the tag is immutable: push under another tag")]
@@ -68,7 +68,7 @@ pub enum Error {
     },
     /// Only a source has the content that should be deleted.
     #[error(
-        "{by} holds this, not the registry itself: remove it there (from a container engine with `docker rmi`, \
+        "the image is stored in {by}, not in the registry: remove it there (from a container engine with `docker rmi`, \
          `podman rmi` or `ctr image rm`)"
     )]
     HeldElsewhere {
@@ -83,10 +83,10 @@ pub enum Error {
     QuotaExceeded(String),
     /// The disk is full.
     #[error(
-        "the disk of the registry is full: delete images that are not needed, or ask its operator for room"
+        "the disk of the registry is full: delete images that are not needed, or ask its operator for more space"
     )]
     DiskFull,
-    /// There are too many open uploads (`uploads.count_max`).
+    /// There are too many open uploads (`uploads.open_max`).
     #[error("too many uploads are open: finish or cancel some, or wait until abandoned ones expire")]
     TooManyUploads,
     /// The registry is read-only (`read_only`).
@@ -108,22 +108,22 @@ impl From<LedgerError> for Error {
             }
             LedgerError::Full => Self::DiskFull,
             LedgerError::Delayed => Self::Unavailable(
-                "the disk of the registry became full: what was asked may take effect once it has room"
+                "the disk of the registry became full: the change may take effect once space is free"
                     .to_owned(),
             ),
             LedgerError::Failed(reason) => {
-                tracing::error!(%reason, "the ledger takes no writes");
-                Self::Unavailable("the registry takes no changes until its operator restarts it".to_owned())
+                tracing::error!(%reason, "writing to the ledger failed; all changes are refused until the node restarts");
+                Self::Unavailable("the registry refuses changes until its operator restarts it".to_owned())
             }
             LedgerError::Unavailable(reason) => Self::Unavailable(reason),
             LedgerError::Damaged(reason) => {
-                tracing::error!(%reason, "the ledger cannot be read");
+                tracing::error!(%reason, "reading the ledger failed; requests fail until `dockless fsck` or a restore repairs it");
                 Self::Unavailable(
                     "the registry cannot read its ledger: its operator must repair it".to_owned(),
                 )
             }
             LedgerError::Trimmed { .. } => {
-                Self::Internal("the events asked for are no longer kept".to_owned())
+                Self::Internal("the requested events are older than the event log".to_owned())
             }
         }
     }
@@ -134,13 +134,14 @@ impl From<StoreError> for Error {
         match error {
             StoreError::UploadUnknown => Self::BlobUploadUnknown,
             StoreError::Fenced => Self::BlobUploadInvalid(
-                "another request has taken this upload over: ask where it stands".to_owned(),
+                "another request has taken over this upload: get its status, and resume at that offset"
+                    .to_owned(),
             ),
             StoreError::OffsetMismatch { held } => {
-                Self::BlobUploadInvalid(format!("the upload holds {held} bytes: go on from there"))
+                Self::BlobUploadInvalid(format!("the upload has {held} bytes: resume at that offset"))
             }
             StoreError::DigestMismatch { computed } => Self::DigestInvalid(format!(
-                "the bytes received have the digest {computed}: the upload was dropped"
+                "the uploaded bytes have the digest {computed}, not the stated one: the upload was discarded"
             )),
             StoreError::TooLarge { .. } => Self::TooLarge,
             StoreError::Refused(reason) => Self::QuotaExceeded(reason),
@@ -154,7 +155,7 @@ impl From<StoreError> for Error {
                 "another request changed this upload while it was being finished".to_owned(),
             ),
             StoreError::Io(reason) => {
-                tracing::error!(%reason, "the blob store failed");
+                tracing::error!(%reason, "an operation of the blob store failed; the request fails with an internal error");
                 Self::Internal("the blob store failed; the log of the registry says why".to_owned())
             }
         }
@@ -176,13 +177,13 @@ impl From<Rejection> for Error {
             Rejection::BlobUnknown | Rejection::SourceUnknown => Self::BlobUnknown,
             Rejection::ReferencesMissing { digests } => Self::ManifestBlobUnknown(digests),
             Rejection::BlobReferenced { by } => Self::BlobReferenced { by },
-            Rejection::SizeConflict { digest, stored, stated } => {
-                Self::SizeInvalid(format!("{digest} has {stored} bytes here, but is said to have {stated}"))
-            }
-            // Only accounts are changed so, and they are tried again.
+            Rejection::SizeConflict { digest, stored, stated } => Self::SizeInvalid(format!(
+                "{digest} has {stored} bytes here, but the request states {stated}"
+            )),
+            // Only changes of accounts get this rejection, and they are retried.
             Rejection::AccountChanged { .. } => Self::Unavailable(rejection.to_string()),
             Rejection::TooLarge { limit } => {
-                Self::ManifestInvalid(format!("the request is over a limit: {limit}"))
+                Self::ManifestInvalid(format!("the request exceeds a limit: {limit}"))
             }
         }
     }

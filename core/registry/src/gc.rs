@@ -235,7 +235,7 @@ impl GarbageCollector {
         }
         run.remove_unused(ReferenceKind::Blob).await?;
         run.remove_files().await?;
-        self.layers.trim(&self.local).await?;
+        self.layers.trim(&*self.local).await?;
         run.done.complete = !run.is_over();
         self.local.statistics.collected(run.done.manifests, run.done.blobs, run.done.files, run.done.bytes);
         run.inquiry.report(&self.uses);

@@ -1,212 +1,150 @@
-//! Reads any part of a layer without the rest.
-//!
-//! [`indexes`] builds the index of each layer that this node stores, and [`open`] gets the others from sources. An
-//! open [`layer`] fetches spans into its directory of the span [`cache`]. An [`image`] combines open layers, and
-//! [`parts`] answers other nodes.
+//! Connects the crate `dockless-spans` to the registry: gives it blobs, keys and sources, and has new images indexed.
 
 mod background;
-mod cache;
-mod image;
-mod indexes;
-mod layer;
-mod open;
-mod order;
-mod parts;
-mod ranges;
-mod secret;
 mod soci;
-mod trim;
 
-use std::collections::HashMap;
-use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::sync::Arc;
 
-use bytes::Bytes;
-use dockless_index::{IndexError, Tree};
-use dockless_oci::{Digest, RepositoryName};
-use dockless_runtime::metric::{Counter, Family};
-use dockless_runtime::{Disk, Lru, MetricRegistry, Runtime, SingleFlight};
-use tokio::sync::{RwLock, Semaphore};
+use async_trait::async_trait;
+use dockless_oci::{Descriptor, Digest, RepositoryName, media_type};
+use dockless_runtime::BoxFuture;
+pub(crate) use dockless_spans::{IndexSettings, Layers, PartRequest};
+use dockless_spans::{IsReferenced, PartCheck, ReceivedPart, Repository, SpanError};
+use dockless_store::Blob;
+use dockless_trust::encryption::{EncryptedLayer, LayerKey};
 
-pub use self::image::{ImageProgress, ImageRecord, LazyImage};
-use self::layer::Layer;
-pub use self::open::IfUnindexed;
-pub use self::parts::{LayerPart, PART_MEDIA_TYPE, PartRequest};
-pub use self::ranges::SPAN_RANGE_BYTES_MAX;
-use crate::access::Pattern;
 use crate::error::Error;
+use crate::local::LocalStorage;
+use crate::registry::Registry;
 use crate::source::RequestContext;
 
-/// Decompressed spans in memory. The kernel caches what it has read, so this only spans one burst of reads.
-const DECOMPRESSED_BYTES_MAX: u64 = 24 << 20;
-/// Trees in memory for listing files, and their inodes together, some 200 bytes each.
-const TREES_MAX: usize = 8;
-const TREE_INODES_MAX: u64 = 200_000;
-/// Indexes and trees that are built at once. Each keeps a core busy, and takes up to some hundred MiB at the limits.
-const BUILDS_MAX: usize = 2;
-/// Spans that are downloaded at once in the background. On a slow link, a reader's request waits behind them.
-const DOWNLOADS_MAX: usize = 4;
-/// Remembered refusals, and images that were only pulled.
-const REMEMBERED_MAX: usize = 10_000;
-/// Layers that stay open after their last use, for the next range or file.
-const RECENT_MAX: usize = 64;
-
-/// The section `index` of the settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IndexSettings {
-    /// Whether layers are indexed after a push, a replication or a mirrored pull.
-    pub background: bool,
-    /// The size of the span cache, without the layers of mounted images.
-    pub cache_bytes_max: u64,
-    /// How long a read waits for a span.
-    pub read_timeout: Duration,
-    /// The repositories whose images get a SOCI index as a referrer.
-    pub soci: Vec<Pattern>,
+/// A repository, read on behalf of one user.
+struct LayerSource {
+    registry: Registry,
+    context: RequestContext,
 }
 
-impl Default for IndexSettings {
-    fn default() -> Self {
-        Self {
-            background: true,
-            cache_bytes_max: 10 << 30,
-            read_timeout: Duration::from_secs(30),
-            soci: Vec::new(),
-        }
+impl Registry {
+    /// Where the span cache gets the layers of a repository. No check is applied to them.
+    pub(crate) fn layer_source(&self, context: &RequestContext) -> Arc<dyn Repository> {
+        Arc::new(LayerSource { registry: self.clone(), context: context.clone() })
+    }
+
+    /// Keeps directories of the span cache until the result is dropped, for a mount whose image is not open yet.
+    pub fn keep_span_directories(&self, directories: &[PathBuf]) -> impl Send + use<> {
+        self.layers.keep_directories(directories)
     }
 }
 
-/// What the layers of a node share.
-pub(crate) struct Layers {
-    runtime: Runtime,
-    /// The data directory; `None` for a registry in memory.
-    data: Option<PathBuf>,
-    settings: IndexSettings,
-    /// Spans are not cached while the disk has fewer free bytes.
-    disk_free_min: u64,
-    /// By their directory in the span cache.
-    open: Mutex<HashMap<PathBuf, Weak<Layer>>>,
-    /// Directories of mounts whose images are not open yet.
-    kept: Mutex<Vec<Weak<[PathBuf]>>>,
-    recent: Lru<PathBuf, Arc<Layer>>,
-    opening: SingleFlight<(PathBuf, RequestContext, bool), Result<Arc<Layer>, Error>>,
-    /// Taken for writing while a directory of the span cache is created or removed, and for reading while one is opened.
-    directories: RwLock<()>,
-    building: SingleFlight<PathBuf, Result<Bytes, Error>>,
-    builds: Semaphore,
-    downloads: Semaphore,
-    refusals: Lru<PathBuf, Error>,
-    trees: Lru<Vec<u64>, Arc<Tree>>,
-    /// Images that this node pulled from another member, which has their indexes.
-    pub(crate) pulled: Lru<(RepositoryName, Digest), ()>,
-    /// Whether the mounts of the previous node have opened their layers, so that the others may be removed.
-    may_trim: AtomicBool,
-    shared: Arc<Shared>,
-}
+#[async_trait]
+impl Repository for LayerSource {
+    fn name(&self) -> &RepositoryName {
+        &self.context.repository
+    }
 
-/// What open layers need of [`Layers`].
-struct Shared {
-    decompressed: Lru<(u64, usize), Bytes>,
-    /// When a reader last had to wait for a source, in monotonic milliseconds.
-    last_miss_ms: AtomicU64,
-    /// The bytes that were cached since the cache was last trimmed.
-    written: AtomicU64,
-    next_serial: AtomicU64,
-    /// Bytes of indexes and spans, by where they came from.
-    received: Family<[(&'static str, String); 1], Counter>,
-}
+    fn reader_id(&self) -> String {
+        format!("{:?}", self.context)
+    }
 
-impl Layers {
-    pub(crate) fn new(
-        runtime: Runtime,
-        data: Option<PathBuf>,
-        settings: IndexSettings,
-        disk_free_min: u64,
-    ) -> Self {
-        Self {
-            runtime,
-            data,
-            settings,
-            disk_free_min,
-            open: Mutex::default(),
-            kept: Mutex::default(),
-            recent: Lru::new(RECENT_MAX),
-            opening: SingleFlight::default(),
-            directories: RwLock::default(),
-            building: SingleFlight::default(),
-            builds: Semaphore::new(BUILDS_MAX),
-            downloads: Semaphore::new(DOWNLOADS_MAX),
-            refusals: Lru::new(REMEMBERED_MAX),
-            trees: Lru::with_cost(TREES_MAX, TREE_INODES_MAX),
-            pulled: Lru::new(REMEMBERED_MAX),
-            may_trim: AtomicBool::new(false),
-            shared: Arc::new(Shared {
-                decompressed: Lru::with_cost(1024, DECOMPRESSED_BYTES_MAX),
-                last_miss_ms: AtomicU64::new(0),
-                written: AtomicU64::new(0),
-                next_serial: AtomicU64::new(0),
-                received: Family::default(),
-            }),
+    fn is_mirrored(&self) -> bool {
+        self.registry.is_mirrored(self.name())
+    }
+
+    fn has_private_sources(&self) -> bool {
+        self.registry.mirror.private
+    }
+
+    fn references(&self, layer: &Digest) -> Result<bool, SpanError> {
+        self.registry.local.is_referenced(self.name(), layer)
+    }
+
+    async fn key_of(&self, layer: &Descriptor) -> Result<Option<LayerKey>, SpanError> {
+        let Some(encrypted) = EncryptedLayer::parse(layer).map_err(Error::from)? else { return Ok(None) };
+        let name = self.name().as_str();
+        let rule = self.registry.settings().decryption.iter().find(|rule| rule.repositories.matches(name));
+        let keys = rule.map(|rule| rule.keys.clone()).ok_or_else(|| {
+            Error::Denied(format!(
+                "the image is encrypted, and this node has no key for {name}: add a `[[decryption]]` rule"
+            ))
+        })?;
+        let key =
+            self.registry.local.runtime.blocking("unwrap a key", move || keys.unwrap(&encrypted)).await?;
+        Ok(Some(key.map_err(Error::from)?))
+    }
+
+    async fn stored_blob(&self, layer: &Digest) -> Result<Option<Blob>, SpanError> {
+        match self.registry.local.blob(self.name(), layer).await {
+            Err(Error::BlobUnknown) => Ok(None),
+            found => Ok(Some(found?.0.into_blob())),
         }
     }
 
-    pub(crate) fn register(&self, metrics: &MetricRegistry) {
-        let help = "Bytes of indexes and spans that were received, by source";
-        metrics.register("span_received_bytes", help, self.shared.received.clone());
+    async fn blob(&self, layer: &Digest) -> Result<Blob, SpanError> {
+        Ok(self.registry.mirror.open_blob(&self.context, layer).await?.into_blob())
     }
 
-    /// A directory of the data directory.
-    fn directory(&self, name: &str) -> Result<PathBuf, Error> {
-        let data = self
-            .data
-            .as_ref()
-            .ok_or_else(|| Error::Unavailable("this registry has no data directory".to_owned()))?;
-        Ok(data.join(name))
-    }
-
-    /// Runs `work` on a thread that may block.
-    async fn on_disk<T: Send + 'static>(
+    async fn ask_sources(
         &self,
-        work: impl FnOnce(&dyn Disk) -> io::Result<T> + Send + 'static,
-    ) -> Result<T, Error> {
-        let disk = self.runtime.disk.clone();
-        self.runtime.blocking("files of indexes", move || work(&*disk)).await?.map_err(disk_error)
+        request: &PartRequest,
+        is_valid: PartCheck<'_>,
+    ) -> Result<Option<ReceivedPart>, SpanError> {
+        let mut failure = None;
+        for source in self.registry.mirror.sources_of(&request.repository) {
+            let label = &source.traits().label;
+            match source.layer_part(request, is_valid).await {
+                Ok(None) => {}
+                Ok(Some(bytes)) => return Ok(Some(ReceivedPart { source: label.clone(), bytes })),
+                Err(error) => failure = Some(Error::Unavailable(format!("{label}: {error}"))),
+            }
+        }
+        failure.map_or(Ok(None), |error| Err(error.into()))
+    }
+
+    async fn while_stored(&self, layer: &Digest, work: BoxFuture<'_, ()>) -> Result<(), SpanError> {
+        let _staying = self.registry.local.file_lock(layer).read().await;
+        if self.registry.local.has_file(layer).await? {
+            work.await;
+        }
+        Ok(())
     }
 }
 
-/// The name of a layer's directories.
-fn directory_name(digest: &Digest) -> String {
-    format!("{}-{}", digest.algorithm(), digest.hex())
-}
-
-/// Why a layer cannot be read in parts.
-fn refusal(digest: &Digest, error: &IndexError) -> Error {
-    match error {
-        IndexError::Damaged => Error::Unavailable(format!("the layer {digest} {error}: try again")),
-        _ => Error::ManifestInvalid(format!(
-            "the layer {digest} {error}; the image can only be pulled as a whole"
-        )),
+impl IsReferenced for LocalStorage {
+    fn is_referenced(&self, repository: &RepositoryName, layer: &Digest) -> Result<bool, SpanError> {
+        Ok(self.view()?.referenced_by(repository, layer).map_err(Error::from)?.is_some())
     }
 }
 
-fn disk_error(error: io::Error) -> Error {
-    if error.kind() == io::ErrorKind::StorageFull {
-        return Error::DiskFull;
-    }
-    tracing::error!(%error, "the files of an index cannot be used");
-    Error::Internal("the files of an index cannot be used; the log of the registry says why".to_owned())
-}
-
-/// Turns `NotFound` into `None`.
-fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        other => other.map(Some),
+impl From<Error> for SpanError {
+    fn from(error: Error) -> Self {
+        Self::Repository(Arc::new(error))
     }
 }
 
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
+impl From<SpanError> for Error {
+    fn from(error: SpanError) -> Self {
+        let message = error.to_string();
+        match error {
+            SpanError::Repository(source) => {
+                source.downcast_ref::<Self>().cloned().unwrap_or(Self::Internal(message))
+            }
+            SpanError::Store(error) => error.into(),
+            SpanError::Unindexed(_) => Self::BlobUnknown,
+            SpanError::Unsupported { .. } | SpanError::WrongDiffId { .. } => Self::ManifestInvalid(message),
+            SpanError::DiskFull => Self::DiskFull,
+            SpanError::WrongIndex(_) | SpanError::Disk(_) => Self::Internal(message),
+            SpanError::Damaged(_)
+            | SpanError::Unreachable { .. }
+            | SpanError::Timeout
+            | SpanError::Offline
+            | SpanError::NotCached(_)
+            | SpanError::NoDataDirectory
+            | SpanError::Stopping => Self::Unavailable(message),
+        }
+    }
+}
+
+pub(crate) fn is_image_config(config: &Descriptor) -> bool {
+    matches!(config.media_type.as_str(), media_type::OCI_CONFIG | media_type::DOCKER_CONFIG)
 }

@@ -6,10 +6,13 @@ use bytes::Bytes;
 use dockless_oci::layout::{Layout, blob_path};
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Descriptor, Digest, Reference};
+use dockless_runtime::BoxFuture;
 
 use crate::content::Manifest;
 use crate::error::Error;
-use crate::registry::Registry;
+use crate::gate::Gate;
+use crate::internal::InternalRegistry;
+use crate::pulls::ClientInfo;
 use crate::source::RequestContext;
 
 /// The most files of a layout. Images for many platforms have some hundred.
@@ -35,42 +38,69 @@ impl LayoutFile {
     }
 }
 
-impl Registry {
+impl<'a> Gate<'a> {
     /// The files of an image by path. The same image always gives the same files.
-    pub async fn layout(
-        &self,
-        context: &RequestContext,
+    pub fn layout(
+        self,
+        context: &'a RequestContext,
         manifest: Manifest,
-    ) -> Result<BTreeMap<String, LayoutFile>, Error> {
-        let Manifest { digest, media_type, bytes } = &manifest;
-        // The info hashes of published torrents depend on these bytes.
-        let mut layout = Layout::without_media_type();
-        layout.add(&Descriptor::new(media_type.clone(), digest.clone(), bytes.len() as u64));
-        let mut files = BTreeMap::from(
-            layout.files().map(|(name, text)| (name.to_owned(), LayoutFile::Memory(text.into()))),
-        );
-        let mut waiting = vec![manifest];
-        while let Some(manifest) = waiting.pop() {
-            let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
-                .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
-            files.insert(blob_path(&manifest.digest), LayoutFile::Memory(manifest.bytes));
-            for used in parsed.facts.references {
-                if files.contains_key(&blob_path(&used.digest)) || used.foreign {
-                    continue;
+    ) -> BoxFuture<'a, Result<BTreeMap<String, LayoutFile>, Error>> {
+        Box::pin(async move {
+            list_files(manifest, |entry| {
+                Box::pin(async move { Ok(self.manifest(context, &entry, ClientInfo::default()).await?.0) })
+            })
+            .await
+        })
+    }
+}
+
+impl InternalRegistry {
+    /// See [`Gate::layout`].
+    pub fn layout<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        manifest: Manifest,
+    ) -> BoxFuture<'a, Result<BTreeMap<String, LayoutFile>, Error>> {
+        Box::pin(async move {
+            list_files(manifest, |entry| Box::pin(async move { self.manifest(context, &entry).await })).await
+        })
+    }
+}
+
+/// `read` gets the entries of an index.
+async fn list_files<'a>(
+    manifest: Manifest,
+    read: impl Fn(Reference) -> BoxFuture<'a, Result<Manifest, Error>>,
+) -> Result<BTreeMap<String, LayoutFile>, Error> {
+    let Manifest { digest, media_type, bytes } = &manifest;
+    // The info hashes of published torrents depend on these bytes.
+    let mut layout = Layout::without_media_type();
+    layout.add(&Descriptor::new(media_type.clone(), digest.clone(), bytes.len() as u64));
+    let mut files =
+        BTreeMap::from(layout.files().map(|(name, text)| (name.to_owned(), LayoutFile::Memory(text.into()))));
+    let mut waiting = vec![manifest];
+    while let Some(manifest) = waiting.pop() {
+        let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
+            .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
+        files.insert(blob_path(&manifest.digest), LayoutFile::Memory(manifest.bytes));
+        for used in parsed.facts.references {
+            if files.contains_key(&blob_path(&used.digest)) || used.foreign {
+                continue;
+            }
+            if files.len() >= FILES_MAX {
+                return Err(Error::ManifestInvalid(format!(
+                    "the image has more than {FILES_MAX} manifests and blobs"
+                )));
+            }
+            match used.kind {
+                ReferenceKind::Blob => {
+                    files.insert(blob_path(&used.digest), LayoutFile::Blob(used.digest, used.size));
                 }
-                if files.len() >= FILES_MAX {
-                    return Err(Error::ManifestInvalid("the image has too many parts".to_owned()));
-                }
-                match used.kind {
-                    ReferenceKind::Blob => {
-                        files.insert(blob_path(&used.digest), LayoutFile::Blob(used.digest, used.size));
-                    }
-                    ReferenceKind::Manifest => {
-                        waiting.push(self.manifest(context, &Reference::Digest(used.digest)).await?);
-                    }
+                ReferenceKind::Manifest => {
+                    waiting.push(read(Reference::Digest(used.digest)).await?);
                 }
             }
         }
-        Ok(files)
     }
+    Ok(files)
 }

@@ -4,6 +4,8 @@
 //! [`BlobStore`](dockless_store::BlobStore) and with sources such as container engines. [`access`] identifies callers
 //! and decides what they may do.
 //!
+//! Clients get content through a [`Gate`], the node's own work through an [`InternalRegistry`].
+//!
 //! Its parts own their state, and each uses only those before it: `LocalStorage`, `Quotas`, `Mirror`, then `Scrubber` and
 //! `GarbageCollector`. The other files implement the operations of [`Registry`] with them.
 
@@ -15,17 +17,17 @@ mod changes;
 #[cfg(any(test, feature = "conformance"))]
 pub mod conformance;
 mod content;
-mod copy;
 mod decryption;
 mod delete;
 mod error;
+mod gate;
 pub mod gc;
+mod internal;
 mod layers;
 mod layout;
 mod local;
 mod maintenance;
 mod mirror;
-mod mount;
 mod name_cache;
 mod names;
 mod objects;
@@ -65,10 +67,8 @@ pub use content::{BlobBody, BlobContent, Manifest, ManifestHead};
 pub use decryption::{DECRYPTED_PREFIX, Decrypted};
 pub use delete::Removed;
 pub use error::Error;
-pub use layers::{
-    IfUnindexed, ImageProgress, ImageRecord, IndexSettings, LayerPart, LazyImage, PART_MEDIA_TYPE,
-    PartRequest, SPAN_RANGE_BYTES_MAX,
-};
+pub use gate::{Gate, MemberRegistry, ReadBack};
+pub use internal::InternalRegistry;
 pub use layout::LayoutFile;
 pub use local::Membership;
 pub use maintenance::Settled;
@@ -104,5 +104,9 @@ pub use dockless_access::{
 };
 pub use dockless_index::{self as index, INDEX_BYTES_MAX};
 pub use dockless_meta::command::TagCondition;
+pub use dockless_spans::{
+    IfUnindexed, ImageProgress, ImageRecord, IndexSettings, LayerPart, LazyImage, PART_MEDIA_TYPE,
+    PartRequest, SPAN_RANGE_BYTES_MAX, SpanError,
+};
 pub use dockless_store::{Blob, BlobRead, StoreError, UploadId, UploadStatus, UploadWriter};
 pub use dockless_trust::signatures::SIGNATURE_BYTES_MAX;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::BoxFuture;
 use dockless_store::StoreError;
 use futures_util::{StreamExt as _, stream};
 
@@ -46,50 +47,54 @@ impl Registry {
     }
 
     /// Like [`Registry::want`], also for the other nodes of a cluster, whose garbage collection does not know of the push.
-    pub async fn want_everywhere(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
-        self.gc.want_everywhere(repository, digest).await
+    pub fn want_everywhere<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move { self.gc.want_everywhere(repository, digest).await })
     }
 
     /// Runs garbage collection; stops after about `limit`.
-    pub async fn collect(&self, wait: Wait, limit: Duration) -> Result<Collected, Error> {
-        self.gc.collect(&self.mirror, wait, limit).await
+    pub fn collect(&self, wait: Wait, limit: Duration) -> BoxFuture<'_, Result<Collected, Error>> {
+        Box::pin(async move { self.gc.collect(&self.mirror, wait, limit).await })
     }
 
     /// When and why manifests of a repository will be removed or kept, for up to `limit` of them after `after`.
-    pub async fn plan(
-        &self,
-        repository: &RepositoryName,
-        after: Option<&Digest>,
+    pub fn plan<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        after: Option<&'a Digest>,
         limit: usize,
-    ) -> Result<Vec<Planned>, Error> {
-        self.gc.plan(&self.mirror, repository, after, limit).await
+    ) -> BoxFuture<'a, Result<Vec<Planned>, Error>> {
+        Box::pin(async move { self.gc.plan(&self.mirror, repository, after, limit).await })
     }
 
     /// The disk space that will become free, and when.
-    pub async fn space(&self) -> Result<Space, Error> {
-        self.gc.space().await
+    pub fn space(&self) -> BoxFuture<'_, Result<Space, Error>> {
+        Box::pin(async move { self.gc.space().await })
     }
 
     /// As [`Registry::space`], at most a minute old. Waits for a new calculation no longer than `wait`, and then returns an
     /// older one, or `None`: after a large import it can take seconds.
-    pub async fn recent_space(&self, wait: Duration) -> Result<Option<Space>, Error> {
-        self.gc.recent_space(wait).await
+    pub fn recent_space(&self, wait: Duration) -> BoxFuture<'_, Result<Option<Space>, Error>> {
+        Box::pin(async move { self.gc.recent_space(wait).await })
     }
 
     /// Evicts copies until they have at most `bytes_max` bytes and at least `wanted` bytes less than now; returns the
     /// freed bytes. Pushed images are never evicted.
-    pub async fn evict_copies(&self, bytes_max: u64, wanted: u64) -> Result<u64, Error> {
-        self.gc.evict_copies(&self.mirror, bytes_max, wanted).await
+    pub fn evict_copies(&self, bytes_max: u64, wanted: u64) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move { self.gc.evict_copies(&self.mirror, bytes_max, wanted).await })
     }
 
     /// Removes the tags of a repository that do not meet `keep`; with `dry_run` only lists them.
-    pub async fn prune(
-        &self,
-        repository: &RepositoryName,
+    pub fn prune<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
         keep: Keep,
         dry_run: bool,
-    ) -> Result<Pruned, Error> {
-        self.gc.pruner(&self.mirror).prune(repository, keep, dry_run).await
+    ) -> BoxFuture<'a, Result<Pruned, Error>> {
+        Box::pin(async move { self.gc.pruner(&self.mirror).prune(repository, keep, dry_run).await })
     }
 
     /// The retention rule of a repository. A mirror follows only rules that name its upstream registry.
@@ -109,51 +114,61 @@ impl Registry {
     }
 
     /// The uses in a repository that this node knows.
-    pub async fn uses(&self, repository: &RepositoryName) -> Result<Uses, Error> {
-        self.gc.uses.list(repository).await
+    pub fn uses<'a>(&'a self, repository: &'a RepositoryName) -> BoxFuture<'a, Result<Uses, Error>> {
+        Box::pin(async move { self.gc.uses.list(repository).await })
     }
 
     /// Records the uses that another member knows.
-    pub async fn merge_uses(&self, repository: &RepositoryName, uses: Uses) -> Result<(), Error> {
-        self.gc.uses.merge(repository, uses).await
+    pub fn merge_uses<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        uses: Uses,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move { self.gc.uses.merge(repository, uses).await })
     }
 
     /// Lets all images count as used now, because a member was removed without passing on what it knew.
-    pub async fn note_lost_uses(&self) -> Result<(), Error> {
-        self.gc.uses.note_lost().await
+    pub fn note_lost_uses(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { self.gc.uses.note_lost().await })
     }
 
     /// The progress of scrubbing, and the damaged blobs.
-    pub async fn scrub_status(&self) -> Result<ScrubStatus, Error> {
-        self.scrubber.status().await
+    pub fn scrub_status(&self) -> BoxFuture<'_, Result<ScrubStatus, Error>> {
+        Box::pin(async move { self.scrubber.status().await })
     }
 
     /// Moves the blobs after `after` to where new ones are kept; stops after about `limit`.
-    pub async fn settle_blobs(&self, after: Option<Digest>, limit: Duration) -> Result<Settled, Error> {
-        let until = self.local.runtime.clock.monotonic() + limit;
-        let mut settled = Settled { after, ..Settled::default() };
-        while self.local.runtime.clock.monotonic() < until {
-            let page = self.local.view()?.blobs(settled.after.as_ref(), PAGE)?;
-            let Some((last, _)) = page.last().cloned() else {
-                settled.complete = true;
-                break;
-            };
-            let moving = page.into_iter().map(|(digest, _)| self.settle_blob(digest));
-            let mut moving = stream::iter(moving).buffer_unordered(AT_ONCE);
-            while let Some(moved) = moving.next().await {
-                match moved {
-                    Ok(Some(bytes)) => {
-                        settled.blobs += 1;
-                        settled.bytes += bytes;
+    pub fn settle_blobs(
+        &self,
+        after: Option<Digest>,
+        limit: Duration,
+    ) -> BoxFuture<'_, Result<Settled, Error>> {
+        Box::pin(async move {
+            let until = self.local.runtime.clock.monotonic() + limit;
+            let mut settled = Settled { after, ..Settled::default() };
+            while self.local.runtime.clock.monotonic() < until {
+                let page = self.local.view()?.blobs(settled.after.as_ref(), PAGE)?;
+                let Some((last, _)) = page.last().cloned() else {
+                    settled.complete = true;
+                    break;
+                };
+                let moving = page.into_iter().map(|(digest, _)| self.settle_blob(digest));
+                let mut moving = stream::iter(moving).buffer_unordered(AT_ONCE);
+                while let Some(moved) = moving.next().await {
+                    match moved {
+                        Ok(Some(bytes)) => {
+                            settled.blobs += 1;
+                            settled.bytes += bytes;
+                        }
+                        Ok(None) => {}
+                        Err(StoreError::Damaged(_)) => settled.damaged += 1,
+                        Err(error) => return Err(error.into()),
                     }
-                    Ok(None) => {}
-                    Err(StoreError::Damaged(_)) => settled.damaged += 1,
-                    Err(error) => return Err(error.into()),
                 }
+                settled.after = Some(last);
             }
-            settled.after = Some(last);
-        }
-        Ok(settled)
+            Ok(settled)
+        })
     }
 
     async fn settle_blob(&self, digest: Digest) -> Result<Option<u64>, StoreError> {

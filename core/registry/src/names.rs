@@ -94,7 +94,7 @@ impl NameSync {
     /// Tells other nodes of a deletion. Too few copies are no error, because a client cannot repeat it.
     pub(crate) async fn deleted(&self, repository: &RepositoryName) {
         if let Err(error) = self.replicated(repository).await {
-            tracing::warn!(%repository, %error, "a deletion has not reached enough members yet");
+            tracing::warn!(%repository, %error, "replicating a deletion failed; some members may serve the content until it reaches them");
         }
     }
 }

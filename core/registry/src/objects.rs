@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use dockless_meta::is_object_tag;
 use dockless_meta::view::View;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_runtime::BoxFuture;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
 use crate::error::Error;
@@ -20,46 +21,50 @@ const AT_ONCE: usize = 32;
 
 impl Registry {
     /// The repositories that other members of the swarm share, unsorted and possibly with duplicates.
-    pub async fn repositories_of_members(&self) -> Vec<RepositoryName> {
-        if self.mirror.names.0.is_none() {
-            return Vec::new();
-        }
-        self.mirror.repositories_of_members().await
+    pub fn repositories_of_members(&self) -> BoxFuture<'_, Vec<RepositoryName>> {
+        Box::pin(async move {
+            if self.mirror.names.0.is_none() {
+                return Vec::new();
+            }
+            self.mirror.repositories_of_members().await
+        })
     }
 
     /// Updates the list of the objects in a repository from other nodes.
     ///
     /// [`Error::Unavailable`] if unreachable nodes may have objects that the list would lack.
-    pub async fn gather_objects(&self, repository: &RepositoryName) -> Result<(), Error> {
-        let Some(names) = &self.mirror.names.0 else { return Ok(()) };
-        names.refresh(repository, None).await;
-        self.confirm_absent(repository, None).await?;
-        let view = self.local.view()?;
-        let complete_until = self.gathered.get(repository);
-        let missing = match complete_until {
-            Some(index) if index == view.index() => return Ok(()),
-            Some(index) => match missing_since(&view, repository, index)? {
-                Some(missing) => missing,
+    pub fn gather_objects<'a>(&'a self, repository: &'a RepositoryName) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let Some(names) = &self.mirror.names.0 else { return Ok(()) };
+            names.refresh(repository, None).await;
+            self.confirm_absent(repository, None).await?;
+            let view = self.local.view()?;
+            let complete_until = self.gathered.get(repository);
+            let missing = match complete_until {
+                Some(index) if index == view.index() => return Ok(()),
+                Some(index) => match missing_since(&view, repository, index)? {
+                    Some(missing) => missing,
+                    None => missing_objects(&view, repository)?,
+                },
                 None => missing_objects(&view, repository)?,
-            },
-            None => missing_objects(&view, repository)?,
-        };
-        let context = RequestContext::by_owner(repository);
-        let copying = missing.into_iter().map(|digest| async {
-            let reference = Reference::Digest(digest);
-            let found = self.mirror.manifest_elsewhere(&context, &reference).await;
-            match self.mirror.unless_unreachable(repository, Some(&reference), found).await {
-                Ok(_) => Ok(true),
-                // It was deleted meanwhile.
-                Err(Error::ManifestUnknown) => Ok(false),
-                Err(error) => Err(error),
+            };
+            let context = RequestContext::by_owner(repository);
+            let copying = missing.into_iter().map(|digest| async {
+                let reference = Reference::Digest(digest);
+                let found = self.mirror.manifest_elsewhere(&context, &reference).await;
+                match self.mirror.unless_unreachable(repository, Some(&reference), found).await {
+                    Ok(_) => Ok(true),
+                    // It was deleted meanwhile.
+                    Err(Error::ManifestUnknown) => Ok(false),
+                    Err(error) => Err(error),
+                }
+            });
+            let copied: Vec<bool> = stream::iter(copying).buffer_unordered(AT_ONCE).try_collect().await?;
+            if copied.into_iter().all(|copied| copied) {
+                self.gathered.insert(repository.clone(), view.index());
             }
-        });
-        let copied: Vec<bool> = stream::iter(copying).buffer_unordered(AT_ONCE).try_collect().await?;
-        if copied.into_iter().all(|copied| copied) {
-            self.gathered.insert(repository.clone(), view.index());
-        }
-        Ok(())
+            Ok(())
+        })
     }
 }
 

@@ -1,10 +1,11 @@
-//! The trust policy: which images a repository serves. Every pull of a manifest or blob passes through here.
+//! The trust policy: which images a repository serves. The [`Gate`](crate::Gate) applies it to every read.
 //!
 //! A manifest is served if it has a trusted signature, an index that lists it has one, it is an index with a signed
-//! entry, or it is an [attachment](attachments). A blob is served if such a manifest uses it. A rule can also require
-//! [results of scans](scanned).
+//! entry, or it is an [attachment](attachments). A rule can also require encryption, and [results of scans](scanned). A
+//! [blob](blobs) is served if a manifest that is served references it.
 
 mod attachments;
+mod blobs;
 mod evidence;
 mod report;
 mod runnable;
@@ -37,7 +38,7 @@ const REFUSED_FOR: Duration = Duration::from_secs(1);
 /// The entries of each cache, some 400 bytes each: the manifests and layers of a few thousand images.
 const REMEMBERED_MAX: usize = 20_000;
 
-/// What is asked for.
+/// How a manifest is requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Wanted {
     /// A manifest by a tag of an image. It cannot be an attachment.
@@ -46,7 +47,8 @@ enum Wanted {
     Digest,
     /// A manifest by a tag such as `sha256-HEX.sig`.
     SignatureTag,
-    Blob,
+    /// As the user of a requested blob. An index that lists blobs is not covered by the signature of an entry.
+    ForBlob,
 }
 
 impl Wanted {
@@ -59,10 +61,21 @@ impl Wanted {
     }
 }
 
-/// The result of applying a rule to a manifest or blob.
+/// Where signatures are searched.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    /// Among those that the ledger lists.
+    Ledger,
+    /// Also at the sources.
+    Sources,
+}
+
+/// The result of applying a rule to a manifest.
 #[derive(Clone, Debug)]
 enum Finding {
-    /// It needs no signature.
+    /// A signature, attestation or SBOM, which needs no signature.
+    Attachment,
+    /// The rule asks for no signature.
     Exempt,
     Signed(Proof),
     /// With the reason.
@@ -84,12 +97,14 @@ type InRepository<T> = (RepositoryName, T);
 /// The results for the signatures in a manifest, and until when they hold.
 type Verification = (Arc<[Checked]>, Duration);
 
-/// What the policy remembers. Nothing here is needed after a restart.
+/// Caches of the policy. They only save work: a node without them reaches the same verdicts.
 pub(crate) struct PolicyCaches {
     decisions: Lru<InRepository<(Digest, Wanted)>, Arc<Decision>>,
+    /// Why a blob is refused, with the newest command of the ledger then, and until when that holds.
+    refused_blobs: Lru<InRepository<Digest>, (Arc<str>, u64, Duration)>,
     /// By the image and the manifest of its signatures.
     verifications: Lru<InRepository<(Digest, Digest)>, Verification>,
-    /// A manifest that references a blob or manifest. The ledger does not know those of engines.
+    /// The manifest that is tried first for a blob or manifest that it references.
     parents: Lru<InRepository<Digest>, Digest>,
     /// Whether a blob is text.
     texts: Lru<Digest, bool>,
@@ -105,6 +120,7 @@ impl Default for PolicyCaches {
     fn default() -> Self {
         Self {
             decisions: Lru::new(REMEMBERED_MAX),
+            refused_blobs: Lru::new(REMEMBERED_MAX),
             verifications: Lru::with_cost(REMEMBERED_MAX, REMEMBERED_MAX as u64),
             parents: Lru::new(REMEMBERED_MAX),
             texts: Lru::new(REMEMBERED_MAX),
@@ -116,107 +132,96 @@ impl Default for PolicyCaches {
 }
 
 impl Registry {
-    /// The same registry without the trust policy: for replication, scans and signing, which handle images before they
-    /// are signed, and for content that is no image.
-    #[must_use]
-    pub fn unverified(&self) -> Self {
-        Self { applies_policy: false, ..self.clone() }
-    }
-
     /// The rule of the trust policy for a repository, unless it is off.
     pub fn policy_rule(&self, repository: &RepositoryName) -> Option<&PolicyRule> {
         let first = self.settings().policy.iter().find(|rule| rule.repositories.matches(repository.as_str()));
         first.filter(|rule| rule.mode != PolicyMode::Off)
     }
 
-    fn rule_in_force(&self, repository: &RepositoryName) -> Option<&PolicyRule> {
-        if self.applies_policy { self.policy_rule(repository) } else { None }
-    }
-
-    /// Applies the trust policy to the manifest `digest`, which a client asked for as `reference`. Returns the warning
-    /// of a rule that only warns.
+    /// Applies a rule to the manifest `digest`, which a client asked for as `reference`. Returns the warning of a rule
+    /// that only warns.
     ///
     /// [`Error::Denied`] with the reason, or [`Error::Unavailable`] if a source that may have a signature is down.
-    pub async fn admit_manifest(
+    pub(crate) async fn apply_to_manifest(
         &self,
+        rule: &PolicyRule,
         context: &RequestContext,
         reference: &Reference,
         digest: &Digest,
     ) -> Result<Option<Arc<str>>, Error> {
-        let Some(rule) = self.rule_in_force(&context.repository) else { return Ok(None) };
-        let finding = self.judge(rule, context, digest, Wanted::of(reference)).await;
+        let finding = self.evaluate(rule, context, digest, Wanted::of(reference), Reach::Sources).await;
         let name = || match reference {
             Reference::Tag(tag) => format!("{}:{tag}", context.repository),
             Reference::Digest(digest) => format!("{}@{digest}", context.repository),
         };
         match (finding.as_ref().map(|decision| &decision.finding), rule.mode) {
-            (Ok(Finding::Exempt | Finding::Signed(_)), _) => Ok(None),
+            (Ok(Finding::Attachment | Finding::Exempt | Finding::Signed(_)), _) => Ok(None),
             (Ok(Finding::Violation(reason)), _) => self.violated(rule, &name(), reason),
             (Err(error), PolicyMode::Warn) => self.violated(rule, &name(), &error.to_string()),
             (Err(error), _) => Err(error.clone()),
         }
     }
 
-    /// Applies the trust policy to a blob. The errors are those of [`Registry::admit_manifest`].
-    pub async fn admit_blob(&self, context: &RequestContext, digest: &Digest) -> Result<(), Error> {
+    /// Why an enforced rule refuses a manifest, if it does. Unlike [`Registry::apply_to_manifest`], counts no violation.
+    pub(crate) async fn manifest_refusal(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+    ) -> Result<Option<String>, Error> {
         let Some(rule) =
-            self.rule_in_force(&context.repository).filter(|rule| rule.mode == PolicyMode::Enforce)
+            self.policy_rule(&context.repository).filter(|rule| rule.mode == PolicyMode::Enforce)
         else {
-            return Ok(());
+            return Ok(None);
         };
-        if let Some(policy) = &rule.scans
-            && let Some(reason) = Box::pin(self.scan_violation_of_blob(policy, context, digest)).await?
-        {
-            return self.violated(rule, &format!("the image of the blob {digest}"), &reason).map(drop);
-        }
-        if rule.trust.is_empty() {
-            return Ok(());
-        }
-        let Finding::Violation(reason) = &self.decide(rule, context, digest, Wanted::Blob).await?.finding
-        else {
-            return Ok(());
-        };
-        // What does not exist is unknown, not refused.
-        Box::pin(self.blob_size(context, digest)).await?;
-        self.violated(rule, &format!("the blob {digest} of {}", context.repository), reason).map(drop)
+        let decision = Box::pin(self.evaluate(rule, context, digest, Wanted::Digest, Reach::Sources)).await?;
+        let Finding::Violation(reason) = &decision.finding else { return Ok(None) };
+        Ok(Some(refusal(rule, &format!("{}@{digest}", context.repository), reason)))
     }
 
-    /// Refuses to store a manifest with a plain layer where encryption is required. `context` is where its blobs are.
-    pub(crate) async fn admit_push(
+    /// Refuses to store a manifest with a plain layer in `repository` if its rule requires encryption. `context` is where
+    /// the blobs are.
+    pub(crate) async fn apply_to_push(
         &self,
-        (context, manifest): (&RequestContext, &Manifest),
+        rule: &PolicyRule,
+        context: &RequestContext,
+        manifest: &Manifest,
         repository: &RepositoryName,
         reference: &Reference,
     ) -> Result<(), Error> {
-        let Some(rule) = self.rule_in_force(repository).filter(|rule| rule.require_encryption) else {
-            return Ok(());
-        };
-        let Some(reason) = Layers::of(manifest).plain_layer() else { return Ok(()) };
+        let reason = rule.require_encryption.then(|| Layers::of(manifest).plain_layer());
+        let Some(reason) = reason.flatten() else { return Ok(()) };
         if Box::pin(self.is_attachment(context, manifest, Wanted::of(reference))).await? {
             return Ok(());
         }
         self.violated(rule, &format!("{repository}@{}", manifest.digest), &reason).map(drop)
     }
 
+    /// Counts a refusal, and returns its error.
+    pub(crate) fn refuse(&self, message: String) -> Error {
+        self.local.statistics.policy_violation(true);
+        Error::Denied(message)
+    }
+
     fn violated(&self, rule: &PolicyRule, name: &str, reason: &str) -> Result<Option<Arc<str>>, Error> {
-        let (pattern, is_enforced) = (rule.repositories.as_str(), rule.mode == PolicyMode::Enforce);
-        self.local.statistics.policy_violation(is_enforced);
-        if is_enforced {
-            return Err(Error::Denied(format!("the trust policy for `{pattern}` refuses {name}: {reason}")));
+        if rule.mode == PolicyMode::Enforce {
+            return Err(self.refuse(refusal(rule, name, reason)));
         }
-        tracing::warn!(%name, %reason, "an image does not meet the trust policy");
+        self.local.statistics.policy_violation(false);
+        let pattern = rule.repositories.as_str();
+        tracing::warn!(%name, %reason, "an image does not meet the trust policy; allowing it because the rule only warns");
         Ok(Some(format!("{name} does not meet the trust policy for `{pattern}`: {reason}").into()))
     }
 
     /// The decision about a manifest by its signatures and encryption, and then by its scans.
-    async fn judge(
+    async fn evaluate(
         &self,
         rule: &PolicyRule,
         context: &RequestContext,
         digest: &Digest,
         wanted: Wanted,
+        reach: Reach,
     ) -> Result<Arc<Decision>, Error> {
-        let decision = self.decide(rule, context, digest, wanted).await?;
+        let decision = self.decide(rule, context, digest, wanted, reach).await?;
         let policy = rule.scans.as_ref().filter(|_| !matches!(decision.finding, Finding::Violation(_)));
         let Some(policy) = policy else { return Ok(decision) };
         Ok(match self.scan_violation(policy, context, digest).await? {
@@ -234,6 +239,7 @@ impl Registry {
         context: &RequestContext,
         digest: &Digest,
         wanted: Wanted,
+        reach: Reach,
     ) -> Result<Arc<Decision>, Error> {
         let (key, clock) =
             ((context.repository.clone(), (digest.clone(), wanted)), &self.local.runtime.clock);
@@ -248,12 +254,14 @@ impl Registry {
             }
             view.index()
         };
-        let finding = Box::pin(self.examine(rule, context, digest, wanted)).await?;
+        let finding = Box::pin(self.examine(rule, context, digest, wanted, reach)).await?;
         let holds_until = match &finding {
-            Finding::Exempt => clock.monotonic() + VALID_FOR,
+            Finding::Attachment | Finding::Exempt => clock.monotonic() + VALID_FOR,
             Finding::Signed(proof) => proof.holds_until,
-            // A handle with fewer sources may have missed a signature.
-            Finding::Violation(_) if !self.serves_clients => Duration::ZERO,
+            // A source may have a signature.
+            Finding::Violation(_) if reach == Reach::Ledger => {
+                return Ok(Arc::new(Decision { finding, ledger_index, holds_until: Duration::ZERO }));
+            }
             Finding::Violation(_) => clock.monotonic() + REFUSED_FOR,
         };
         let decision = Arc::new(Decision { finding, ledger_index, holds_until });
@@ -267,54 +275,38 @@ impl Registry {
         context: &RequestContext,
         digest: &Digest,
         wanted: Wanted,
+        reach: Reach,
     ) -> Result<Finding, Error> {
-        if wanted == Wanted::Blob {
-            return self.examine_blob(rule, context, digest).await;
-        }
         let manifest = self.read_manifest(context, digest).await?;
         let layers = Layers::of(&manifest);
         let finding = if self.is_attachment(context, &manifest, wanted).await? {
-            Finding::Exempt
+            Finding::Attachment
         } else if let Some(reason) = layers.plain_layer().filter(|_| rule.require_encryption) {
             Finding::Violation(reason)
         } else if rule.trust.is_empty() {
             Finding::Exempt
         } else {
-            let entries =
-                if media_type::is_index(&manifest.media_type) { layers.entries() } else { Vec::new() };
-            match self.find_proof(rule, context, (digest, wanted), &entries).await? {
+            let entries = if media_type::is_index(&manifest.media_type) && wanted != Wanted::ForBlob {
+                layers.entries()
+            } else {
+                Vec::new()
+            };
+            match self.find_proof(rule, context, digest, wanted, reach, &entries).await? {
                 Ok(proof) => Finding::Signed(proof),
                 Err(signatures) => Finding::Violation(explain(&signatures)),
             }
         };
-        self.note_references(&context.repository, &manifest, !matches!(finding, Finding::Violation(_)));
+        if wanted != Wanted::ForBlob {
+            self.note_references(&context.repository, &manifest, !matches!(finding, Finding::Violation(_)));
+        }
         Ok(finding)
     }
 
-    async fn examine_blob(
-        &self,
-        rule: &PolicyRule,
-        context: &RequestContext,
-        digest: &Digest,
-    ) -> Result<Finding, Error> {
-        /// The manifests that are read to find an attachment. Those that share a blob with it are attachments too.
-        const READ_MAX: usize = 8;
-        for user in self.parents_of(&context.repository, digest)?.iter().take(READ_MAX) {
-            match self.read_manifest(context, user).await {
-                Ok(user) if self.is_attachment(context, &user, Wanted::Digest).await? => {
-                    return Ok(Finding::Exempt);
-                }
-                Ok(_) | Err(Error::ManifestUnknown) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(match self.find_proof(rule, context, (digest, Wanted::Blob), &[]).await? {
-            Ok(proof) => Finding::Signed(proof),
-            Err(_) => Finding::Violation("no image with a trusted signature uses it".to_owned()),
-        })
-    }
-
     async fn read_manifest(&self, context: &RequestContext, digest: &Digest) -> Result<Manifest, Error> {
-        Ok(self.mirror.find_manifest(context, &Reference::Digest(digest.clone())).await?.0)
+        self.find_manifest(context, &Reference::Digest(digest.clone())).await
     }
+}
+
+fn refusal(rule: &PolicyRule, name: &str, reason: &str) -> String {
+    format!("the trust policy for `{}` refuses {name}: {reason}", rule.repositories.as_str())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, Index, Platform, Reference, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, timeout};
-use dockless_store::{Blob, ChainList};
+use dockless_store::ChainList;
 use futures_util::FutureExt as _;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
@@ -103,7 +103,7 @@ impl Registry {
 
     async fn fetch_manifest(&self, context: &RequestContext, reference: &Reference) -> Result<Digest, Error> {
         self.refresh(&context.repository, reference).await?;
-        Ok(self.unverified().manifest(context, reference).await?.digest)
+        Ok(self.use_manifest(context, reference).await?.digest)
     }
 
     fn walk_image<'a>(
@@ -118,7 +118,7 @@ impl Registry {
             if walk.manifests.len() >= MANIFESTS_MAX || !walk.manifests.insert(digest.clone()) {
                 return Ok(());
             }
-            let manifest = self.unverified().manifest(context, &Reference::Digest(digest.clone())).await?;
+            let manifest = self.use_manifest(context, &Reference::Digest(digest.clone())).await?;
             let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
                 .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
             let index: Index = serde_json::from_slice(&manifest.bytes).unwrap_or_default();
@@ -156,13 +156,7 @@ impl Registry {
         .boxed()
     }
 
-    /// A blob that is being received, to be read meanwhile. Its last 64 KiB can be read after it was verified.
-    #[must_use]
-    pub fn arriving_blob(&self, repository: &RepositoryName, digest: &Digest) -> Option<Blob> {
-        self.mirror.downloads.find(repository, digest).map(|download| download.read())
-    }
-
-    /// The chain list of such a blob so far. It lags up to 2 MiB behind what can be read, except at the end.
+    /// The chain list of a blob that is being received. It lags up to 2 MiB behind what can be read, except at the end.
     pub async fn arriving_chain_list(
         &self,
         repository: &RepositoryName,

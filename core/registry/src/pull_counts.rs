@@ -107,7 +107,7 @@ impl PullCounts {
         if self.path.is_some() {
             let (this, disk) = (self.clone(), runtime.disk.clone());
             if let Ok(Err(error)) = runtime.blocking("pull counts", move || this.exchange(&*disk)).await {
-                tracing::warn!(%error, "cannot read or write `{FILE}`, which has the counts of pulls");
+                tracing::warn!(%error, "reading or writing `{FILE}` failed; pull counts may be lost at a restart");
             }
         }
     }

@@ -48,6 +48,20 @@ pub struct Pull {
     pub ended_ms: Option<u64>,
 }
 
+/// A pull whose response is ready to be sent.
+pub(crate) struct NewPull<'a> {
+    pub(crate) context: &'a RequestContext,
+    pub(crate) client: ClientInfo,
+    /// When the request arrived, on the monotonic clock.
+    pub(crate) began: Duration,
+    pub(crate) origin: Origin,
+    /// The node that sent the bytes, if the source has several.
+    pub(crate) sender: Option<Arc<str>>,
+    pub(crate) content: PulledContent,
+    pub(crate) digest: &'a Digest,
+    pub(crate) bytes: u64,
+}
+
 /// A client program, as far as it is known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientInfo {
@@ -151,16 +165,9 @@ impl Pulls {
         latest.iter().rev().map(now).collect()
     }
 
-    /// Records a pull by `client` that was requested at `began` (on the clock of `runtime`). `sender` is the node that
-    /// sent the bytes, if the source has several.
-    pub(crate) fn record(
-        &self,
-        runtime: &Runtime,
-        began: Duration,
-        (origin, sender): (Origin, Option<Arc<str>>),
-        (context, client): (&RequestContext, ClientInfo),
-        (content, digest, bytes): (PulledContent, &Digest, u64),
-    ) -> Delivery {
+    /// Records a pull.
+    pub(crate) fn record(&self, runtime: &Runtime, pull: NewPull<'_>) -> Delivery {
+        let NewPull { context, client, began, origin, sender, content, digest, bytes } = pull;
         let place = self.place(origin);
         place.pulls.inc();
         place.bytes.inc_by(bytes);
@@ -185,7 +192,7 @@ impl Pulls {
             sent: 0,
             ended_ms: None,
         };
-        self.push((pull, progress.clone()));
+        self.push(pull, progress.clone());
         Delivery { warning: None, progress, clock: runtime.clock.clone() }
     }
 
@@ -202,10 +209,10 @@ impl Pulls {
         }
     }
 
-    fn push(&self, pull: (Pull, Arc<Progress>)) {
+    fn push(&self, pull: Pull, progress: Arc<Progress>) {
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         let oldest = if latest.len() == PULLS_MAX { latest.pop_front() } else { None };
-        latest.push_back(pull);
+        latest.push_back((pull, progress));
         drop(latest);
         drop(oldest);
     }

@@ -6,10 +6,12 @@ use dockless_meta::is_object_tag;
 use dockless_oci::digest::Algorithm;
 use dockless_oci::manifest::{MANIFEST_BYTES_MAX, ManifestError, ManifestFacts, ParsedManifest};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_runtime::BoxFuture;
 
 use crate::content::Manifest;
 use crate::error::Error;
 use crate::registry::Registry;
+use crate::settings::PolicyRule;
 use crate::signature_tag::is_cosign_tag;
 use crate::source::RequestContext;
 use crate::statistics::Content;
@@ -63,38 +65,44 @@ struct Prepared {
 impl Registry {
     /// Stores a manifest and its tags. Referenced content that only a source has is copied first. Missing content is
     /// logged and counted, or refused if the settings say so. Pushing an existing manifest is no error.
-    pub async fn put_manifest(
-        &self,
-        context: &RequestContext,
+    pub fn put_manifest<'a>(
+        &'a self,
+        context: &'a RequestContext,
         request: PutRequest,
-    ) -> Result<PutDone, Error> {
-        self.put_manifest_at(context, request, None).await
+    ) -> BoxFuture<'a, Result<PutDone, Error>> {
+        Box::pin(async move { self.put_manifest_at(context, request, None).await })
     }
 
     /// Like [`Registry::put_manifest`]. For an import, `pushed_ms` is when the image was first pushed elsewhere, in
     /// milliseconds since 1970. New tags get that time.
-    pub async fn put_manifest_at(
-        &self,
-        context: &RequestContext,
+    pub fn put_manifest_at<'a>(
+        &'a self,
+        context: &'a RequestContext,
         request: PutRequest,
         pushed_ms: Option<u64>,
-    ) -> Result<PutDone, Error> {
-        match &request.reference {
-            Reference::Tag(tag)
-                if is_cosign_tag(tag) && request.if_match.is_none() && pushed_ms.is_none() =>
-            {
-                Box::pin(self.put_cosign_signatures(context, tag, &request)).await
+    ) -> BoxFuture<'a, Result<PutDone, Error>> {
+        Box::pin(async move {
+            match &request.reference {
+                Reference::Tag(tag)
+                    if is_cosign_tag(tag) && request.if_match.is_none() && pushed_ms.is_none() =>
+                {
+                    Box::pin(self.put_cosign_signatures(context, tag, &request)).await
+                }
+                _ => {
+                    self.store_manifest(context, request, pushed_ms, self.policy_rule(&context.repository))
+                        .await
+                }
             }
-            _ => self.store_manifest(context, request, pushed_ms).await,
-        }
+        })
     }
 
-    /// Stores a manifest exactly as requested.
+    /// Stores a manifest exactly as requested, unless `rule` refuses it.
     pub(crate) async fn store_manifest(
         &self,
         context: &RequestContext,
         request: PutRequest,
         pushed_ms: Option<u64>,
+        rule: Option<&PolicyRule>,
     ) -> Result<PutDone, Error> {
         let repository = &context.repository;
         self.local.writable()?;
@@ -109,7 +117,9 @@ impl Registry {
             media_type: parsed.media_type.clone(),
             bytes: request.bytes.clone(),
         };
-        self.admit_push((context, &manifest), repository, &request.reference).await?;
+        if let Some(rule) = rule {
+            self.apply_to_push(rule, context, &manifest, repository, &request.reference).await?;
+        }
         let is_new = self.local.view()?.manifest_head(repository, &digest)?.is_none();
         if is_new {
             self.quotas.check(repository, size, size).await?;
@@ -218,7 +228,7 @@ impl Registry {
         self.local.statistics.references_missing.inc_by(missing.len() as u64);
         let first: Vec<&str> =
             missing.iter().take(MISSING_LOGGED_MAX).map(|(digest, _)| digest.as_str()).collect();
-        tracing::info!(%repository, %digest, count = missing.len(), ?first, "a manifest references missing content");
+        tracing::info!(%repository, %digest, count = missing.len(), ?first, "a pushed manifest references missing content; pulls fail until that is pushed");
         Ok(missing.len())
     }
 }

@@ -70,7 +70,7 @@ impl Registry {
             Ok(free) => {
                 format!("the disk of {} has {free} bytes free, less than {limit}", directory.display())
             }
-            Err(error) => format!("the disk of {} cannot be asked: {error}", directory.display()),
+            Err(error) => format!("reading the free space of {} failed: {error}", directory.display()),
         };
         Some(Reason { code: "disk", message })
     }

@@ -7,6 +7,7 @@
 use std::io;
 
 use dockless_oci::{Descriptor, Digest, RepositoryName};
+use dockless_runtime::BoxFuture;
 
 use crate::error::Error;
 use crate::registry::Registry;
@@ -40,14 +41,20 @@ impl Registry {
     /// them.
     ///
     /// [`Error::Unavailable`] if some may be missing afterwards.
-    pub async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest) -> Result<(), Error> {
-        let of_members = match &self.mirror.names.0 {
-            Some(names) => names.gather_referrers(repository, subject).await.map_err(Error::Unavailable),
-            None => Ok(()),
-        };
-        let context = &RequestContext::by_owner(repository);
-        let pull = |referrer| async move { Ok(self.mirror.find_manifest(context, &referrer).await?.0) };
-        self.mirror.gather_referrers(repository, subject, pull).await.and(of_members)
+    pub fn gather_referrers<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        subject: &'a Digest,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let of_members = match &self.mirror.names.0 {
+                Some(names) => names.gather_referrers(repository, subject).await.map_err(Error::Unavailable),
+                None => Ok(()),
+            };
+            let context = &RequestContext::by_owner(repository);
+            let pull = |referrer| async move { Ok(self.mirror.find_manifest(context, &referrer).await?.0) };
+            self.mirror.gather_referrers(repository, subject, pull).await.and(of_members)
+        })
     }
 
     /// One page of the referrers of a digest; neither it nor the repository needs to exist. `artifact_types` filters by

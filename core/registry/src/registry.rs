@@ -6,11 +6,12 @@ use std::time::Duration;
 use dockless_meta::Ledger;
 use dockless_meta::view::View;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_runtime::{Lru, MetricRegistry, Runtime};
+use dockless_runtime::{BoxFuture, Lru, MetricRegistry, Runtime};
 use dockless_store::BlobStore;
 
 use crate::decryption::DecryptionCache;
 use crate::error::Error;
+use crate::gate::RecentPushes;
 use crate::gc::{self, GarbageCollector};
 use crate::layers::Layers;
 use crate::local::LocalStorage;
@@ -35,6 +36,9 @@ const PROMISED_MAX: usize = 20_000;
 /// The number of repositories whose objects are remembered as complete. Those of the others are looked at again.
 const GATHERED_MAX: usize = 10_000;
 
+/// The number of images that are remembered as pulled from a source.
+const PULLED_MAX: usize = 10_000;
+
 /// The parts of a registry.
 pub struct Parts<'a> {
     /// Repositories, tags and manifests.
@@ -56,6 +60,7 @@ pub struct Parts<'a> {
 
 /// The registry of a node. Clones share its state.
 ///
+/// It gives out content only through a [`Gate`](crate::Gate).
 /// Methods without a [`Caller`](crate::Caller) do not check access; use [`Caller::may`](crate::Caller::may) before.
 /// Futures can be dropped: a change then takes effect completely or not at all.
 #[derive(Clone)]
@@ -75,11 +80,10 @@ pub struct Registry {
     pub(crate) promised: Arc<Lru<(RepositoryName, Digest), ()>>,
     /// For each repository, the number of the newest command up to which its objects are complete.
     pub(crate) gathered: Arc<Lru<RepositoryName, u64>>,
-    /// False for the requests of other nodes: replication is no use of an image.
-    pub(crate) serves_clients: bool,
+    /// Images that this node pulled from an engine or another member. They are not indexed in the background.
+    pub(crate) pulled_from_sources: Arc<Lru<(RepositoryName, Digest), ()>>,
     pub(crate) policy: Arc<PolicyCaches>,
-    /// False after [`Registry::unverified`].
-    pub(crate) applies_policy: bool,
+    pub(crate) recent_pushes: Arc<RecentPushes>,
 }
 
 impl std::fmt::Debug for Registry {
@@ -130,9 +134,9 @@ impl Registry {
             decryption: Arc::default(),
             promised,
             gathered,
-            serves_clients: true,
+            pulled_from_sources: Arc::new(Lru::new(PULLED_MAX)),
             policy: Arc::default(),
-            applies_policy: true,
+            recent_pushes: Arc::default(),
         }
     }
 
@@ -144,7 +148,8 @@ impl Registry {
         let metrics = MetricRegistry::new();
         let mirror = Arc::new(self.mirror.with_sources(sources, &metrics));
         let pulls = Arc::new(Pulls::new(mirror.labels(), &metrics));
-        Self { mirror, pulls, serves_clients: false, ..self.clone() }
+        // With fewer sources it may miss a signature, so it keeps its verdicts to itself.
+        Self { mirror, pulls, policy: Arc::default(), ..self.clone() }
     }
 
     /// A view of the whole ledger, without access checks.
@@ -159,24 +164,26 @@ impl Registry {
 
     /// Ends the background tasks, then the ledger. Submitted changes are completed, later ones are refused. Call it
     /// after the servers have stopped; it can be called again.
-    pub async fn stop(&self) -> Result<(), Error> {
-        self.local.begin_stop();
-        self.pull_counts.synchronize(&self.local.runtime).await;
-        if let Err(error) = self.gc.uses.note_pulls().await {
-            tracing::debug!(%error, "the latest pulls are not stored");
-        }
-        Ok(self.local.ledger.stop().await?)
+    pub fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.local.begin_stop();
+            self.pull_counts.synchronize(&self.local.runtime).await;
+            if let Err(error) = self.gc.uses.note_pulls().await {
+                tracing::debug!(%error, "storing the latest pull times at shutdown failed; garbage collection will not see them");
+            }
+            Ok(self.local.ledger.stop().await?)
+        })
     }
 
     /// The status of all sources. Asks them concurrently, with a timeout of ten seconds. The result is not cached.
-    pub async fn sources(&self) -> Vec<SourceReport> {
-        self.mirror.report(STATUS_MAX).await
+    pub fn sources(&self) -> BoxFuture<'_, Vec<SourceReport>> {
+        Box::pin(async move { self.mirror.report(STATUS_MAX).await })
     }
 
     /// Like [`Registry::sources`], with the timeout `limit`. For a source that takes longer, the timeout is its
     /// problem.
-    pub async fn sources_within(&self, limit: Duration) -> Vec<SourceReport> {
-        self.mirror.report(limit).await
+    pub fn sources_within(&self, limit: Duration) -> BoxFuture<'_, Vec<SourceReport>> {
+        Box::pin(async move { self.mirror.report(limit).await })
     }
 
     /// The latest [`PULLS_MAX`](crate::PULLS_MAX) pulls, newest first. HEAD requests do not count.

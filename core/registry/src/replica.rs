@@ -7,9 +7,11 @@ use std::collections::BTreeSet;
 use dockless_meta::{CHANGES_MAX, Command, Member, NameChange, NodeId, View};
 use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_runtime::BoxFuture;
 
 use crate::content::Manifest;
 use crate::error::Error;
+use crate::internal::InternalRegistry;
 use crate::registry::Registry;
 use crate::source::RequestContext;
 
@@ -18,17 +20,29 @@ const MISSING_MAX: usize = 1_000;
 
 impl Registry {
     /// Whether the repository links a blob and its file is in the store of this node.
-    pub async fn stores_blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
-        let is_linked = self.local.view()?.blob(repository, digest)?.is_some();
-        Ok(is_linked && self.local.has_file(digest).await?)
+    pub fn stores_blob<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            let is_linked = self.local.view()?.blob(repository, digest)?.is_some();
+            Ok(is_linked && self.local.has_file(digest).await?)
+        })
     }
 
     /// Copies a blob from a source unless this node [stores](Registry::stores_blob) it.
-    pub async fn replicate_blob(&self, context: &RequestContext, digest: &Digest) -> Result<(), Error> {
-        if !self.stores_blob(&context.repository, digest).await? {
-            self.mirror.copy(context, digest).await?;
-        }
-        Ok(())
+    pub fn replicate_blob<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            if !self.stores_blob(&context.repository, digest).await? {
+                self.mirror.copy(context, digest).await?;
+            }
+            Ok(())
+        })
     }
 
     /// Before a member of a swarm accepts a manifest, stores the layers that the client did not upload, also those of
@@ -71,28 +85,16 @@ impl Registry {
         Ok(())
     }
 
-    /// Copies an image or index from other nodes, with everything that it references, but without a tag.
-    ///
-    /// [`Error::ManifestUnknown`] if no node has it, or it is known to be deleted.
-    pub async fn copy_image(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
-        self.mirror.copy_image(repository, digest).await
-    }
-
-    /// Copies a manifest from another node, without what it references. The caller has verified its digest.
-    pub async fn keep_copy(&self, repository: &RepositoryName, manifest: &Manifest) -> Result<(), Error> {
-        self.mirror.keep_copy(repository, manifest).await
-    }
-
     /// Confirms that a tag or digest that was not found does not exist; without a name, that the lists of the
     /// repository are complete.
     ///
     /// [`Error::Unavailable`] if members of the swarm that may have it are unreachable.
-    pub async fn confirm_absent(
-        &self,
-        repository: &RepositoryName,
-        name: Option<&Reference>,
-    ) -> Result<(), Error> {
-        self.mirror.confirm_absent(repository, name).await
+    pub fn confirm_absent<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        name: Option<&'a Reference>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move { self.mirror.confirm_absent(repository, name).await })
     }
 
     /// Whether a repository may have content that its upstream registry hides from anonymous callers. If that is
@@ -103,41 +105,14 @@ impl Registry {
 
     /// Updates [`Registry::is_private_upstream`] on a member of a swarm: if it is unknown, or before a `new` manifest
     /// is stored, because the repository may have become private.
-    pub async fn check_visibility(&self, repository: &RepositoryName, new: Option<&Digest>) {
-        self.mirror.check_visibility(repository, new).await;
-    }
-
-    /// From now on, changes of this registry are stamped as those of `member`, or not stamped if it is `None`.
-    pub async fn set_member(&self, member: Option<Member>) -> Result<(), Error> {
-        if self.local.view()?.member()? != member {
-            self.local.submit(Command::SetMember { member }).await??;
-        }
-        Ok(())
-    }
-
-    /// Applies changes of other nodes that are newer than what is known here. The caller has to verify their
-    /// signatures.
-    pub async fn merge_changes(&self, changes: Vec<NameChange>) -> Result<(), Error> {
-        let view = self.local.view()?;
-        let mut newer = Vec::new();
-        for change in changes {
-            let known = view.change(&change.repository, &change.name)?;
-            if known.is_none_or(|known| known.stamp < change.stamp)
-                && self.upstream_permits(&view, &change)?
-            {
-                newer.push(change);
-            }
-        }
-        for changes in newer.chunks(CHANGES_MAX) {
-            self.local.submit(Command::MergeChanges { changes: changes.to_vec() }).await??;
-        }
-        Ok(())
-    }
-
-    /// Forgets deletions from before a time (milliseconds since 1970), which all nodes must have received by now.
-    pub async fn forget_deletions(&self, before_ms: u64) -> Result<(), Error> {
-        self.local.submit(Command::ForgetDeletions { before_ms }).await??;
-        Ok(())
+    pub fn check_visibility<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        new: Option<&'a Digest>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            self.mirror.check_visibility(repository, new).await;
+        })
     }
 
     /// The names of the registries that this node mirrors.
@@ -155,12 +130,10 @@ impl Registry {
         }
         let place = match self.other_mirrors(repository).first() {
             _ if self.is_mirrored(repository) => String::new(),
-            Some(member) => format!(", mirrored by the member {:.8}", member.to_string()),
+            Some(member) => format!(" on the member {:.8}", member.to_string()),
             None => return Ok(()),
         };
-        Err(Error::Denied(format!(
-            "{repository} is a copy of what another registry holds{place}: push it there"
-        )))
+        Err(Error::Denied(format!("{repository} mirrors another registry{place}: push to that registry")))
     }
 
     /// Whether the change of another member may be merged. A mirror takes only tags of other mirrors for which it has no
@@ -178,5 +151,66 @@ impl Registry {
 
     fn other_mirrors(&self, repository: &RepositoryName) -> Vec<NodeId> {
         self.mirror.names.0.as_ref().map(|names| names.mirrors_of(repository)).unwrap_or_default()
+    }
+}
+
+impl InternalRegistry {
+    /// Copies an image or index from other nodes, with everything that it references, but without a tag.
+    ///
+    /// [`Error::ManifestUnknown`] if no node has it, or it is known to be deleted.
+    pub fn copy_image<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move { self.mirror.copy_image(repository, digest).await })
+    }
+
+    /// Copies a manifest from another node, without what it references. The caller has verified its digest.
+    pub fn keep_copy<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        manifest: &'a Manifest,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move { self.mirror.keep_copy(repository, manifest).await })
+    }
+
+    /// From now on, changes of this registry are stamped as those of `member`, or not stamped if it is `None`.
+    pub fn set_member(&self, member: Option<Member>) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            if self.local.view()?.member()? != member {
+                self.local.submit(Command::SetMember { member }).await??;
+            }
+            Ok(())
+        })
+    }
+
+    /// Applies changes of other nodes that are newer than what is known here. The caller has to verify their
+    /// signatures.
+    pub fn merge_changes(&self, changes: Vec<NameChange>) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let view = self.local.view()?;
+            let mut newer = Vec::new();
+            for change in changes {
+                let known = view.change(&change.repository, &change.name)?;
+                if known.is_none_or(|known| known.stamp < change.stamp)
+                    && self.upstream_permits(&view, &change)?
+                {
+                    newer.push(change);
+                }
+            }
+            for changes in newer.chunks(CHANGES_MAX) {
+                self.local.submit(Command::MergeChanges { changes: changes.to_vec() }).await??;
+            }
+            Ok(())
+        })
+    }
+
+    /// Forgets deletions from before a time (milliseconds since 1970), which all nodes must have received by now.
+    pub fn forget_deletions(&self, before_ms: u64) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.local.submit(Command::ForgetDeletions { before_ms }).await??;
+            Ok(())
+        })
     }
 }

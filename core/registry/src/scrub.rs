@@ -70,7 +70,7 @@ pub(crate) async fn run(
         let stopped = std::pin::pin!(stopping.requested());
         let ended = futures_util::future::select(scrubbing, stopped).await;
         if let futures_util::future::Either::Left((Err(error), _)) = ended {
-            tracing::warn!(%error, "the stored blobs were not all read again");
+            tracing::warn!(%error, "the scrub of stored blobs failed; it resumes later");
         }
     }
 }
@@ -129,7 +129,7 @@ impl Scrubber {
             blobs = status.blobs,
             bytes = status.bytes,
             damaged = status.damaged.len(),
-            "read all blobs again"
+            "the scrub has verified all stored blobs"
         );
         self.write_status(&status).await
     }
@@ -158,7 +158,7 @@ impl Scrubber {
         self.local.note_missing(digest);
         for repository in holders {
             if mirror.copy(&RequestContext::by_owner(&repository), digest).await.is_ok() {
-                tracing::info!(%digest, "a damaged blob was replaced from elsewhere");
+                tracing::info!(%digest, "replaced a damaged blob with a copy from a source");
                 return Ok(());
             }
         }
@@ -191,6 +191,7 @@ impl Scrubber {
         let disk = self.local.runtime.disk.clone();
         let write = move || write_file_durable(&*disk, &file, &bytes, true);
         let written = self.local.runtime.blocking("scrub status", write).await?;
-        written.map_err(|error| Error::Unavailable(format!("the progress cannot be noted: {error}")))
+        written
+            .map_err(|error| Error::Unavailable(format!("saving the progress of the scrub failed: {error}")))
     }
 }

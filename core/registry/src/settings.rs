@@ -131,6 +131,11 @@ pub(crate) fn is_bucket(repository: &RepositoryName) -> bool {
     repository.as_str().starts_with(Namespace::Buckets.prefix())
 }
 
+/// Whether a repository is a bucket or an AppC keyring.
+pub(crate) fn holds_data(repository: &RepositoryName) -> bool {
+    is_bucket(repository) || repository.as_str().rsplit('/').next() == Some("pubkeys")
+}
+
 /// A limit on the bytes of repositories.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quota {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use dockless_meta::Event;
 use dockless_meta::command::TagCondition;
 use dockless_oci::{Descriptor, Digest, Reference, Tag};
+use dockless_runtime::BoxFuture;
 use dockless_trust::signatures::{self, Artifact, Format, SIGNATURE_BYTES_MAX, merge_cosign_manifests};
 use futures_util::future::select;
 
@@ -37,6 +38,7 @@ impl Registry {
         request: &PutRequest,
     ) -> Result<PutDone, Error> {
         let (repository, clock) = (&context.repository, &self.local.runtime.clock);
+        let rule = self.policy_rule(repository);
         for _ in 0..ATTEMPTS_MAX {
             self.mirror.names.before_change(repository, vec![request.reference.clone()], None).await?;
             let current = self.local.view()?.tag(repository, tag)?;
@@ -44,9 +46,9 @@ impl Registry {
             if let Some(current) = &current {
                 let since_ms = self.local.view()?.tagged_since(repository, tag, current)?;
                 if since_ms.is_some_and(|since_ms| clock.unix_ms() < since_ms + CONCURRENT_WITHIN_MS) {
-                    merged = match self.look_up(context, &Reference::Digest(current.clone())).await {
+                    merged = match self.find_manifest(context, &Reference::Digest(current.clone())).await {
                         Err(Error::ManifestUnknown) => None,
-                        found => merge_cosign_manifests(&found?.0.bytes, &request.bytes),
+                        found => merge_cosign_manifests(&found?.bytes, &request.bytes),
                     };
                 }
             }
@@ -54,7 +56,7 @@ impl Registry {
                 Some(current.map_or(TagCondition::Absent, |digest| TagCondition::MatchOneOf(vec![digest])));
             let bytes = merged.clone().unwrap_or_else(|| request.bytes.clone());
             let done = match self
-                .store_manifest(context, PutRequest { if_match, bytes, ..request.clone() }, None)
+                .store_manifest(context, PutRequest { if_match, bytes, ..request.clone() }, None, rule)
                 .await
             {
                 Err(Error::TagChanged) => continue,
@@ -68,7 +70,7 @@ impl Registry {
                 reference: Reference::Digest(Digest::sha256(&request.bytes)),
                 ..request.clone()
             };
-            return self.store_manifest(context, own, None).await;
+            return self.store_manifest(context, own, None, rule).await;
         }
         Err(Error::Unavailable("too many signers sign this image at once: try again".to_owned()))
     }
@@ -99,7 +101,7 @@ impl Registry {
                     Ok(()) | Err(Error::TagChanged) => {}
                     // Somebody deleted the tag.
                     Err(Error::ManifestUnknown) => return,
-                    Err(error) => tracing::debug!(%tag, %error, "concurrent signatures were not compared"),
+                    Err(error) => tracing::debug!(repository = %context.repository, %tag, %error, "checking a cosign tag for concurrent writes failed; a signature may be lost"),
                 }
             }
         });
@@ -115,7 +117,7 @@ impl Registry {
         mut written: u64,
     ) -> Result<(), Error> {
         self.refresh(&context.repository, &own.reference).await?;
-        let (current, _) = self.look_up(context, &own.reference).await?;
+        let current = self.find_manifest(context, &own.reference).await?;
         let Some(bytes) = merge_cosign_manifests(&own.bytes, &current.bytes) else { return Ok(()) };
         let is_deletion = |(_, event): &(u64, Event)| {
             matches!(event, Event::TagDeleted { repository, tag, .. }
@@ -130,13 +132,20 @@ impl Registry {
             written = *last;
         }
         let if_match = Some(TagCondition::MatchOneOf(vec![current.digest]));
-        self.store_manifest(context, PutRequest { if_match, bytes, ..own.clone() }, None).await.map(drop)
+        self.store_manifest(
+            context,
+            PutRequest { if_match, bytes, ..own.clone() },
+            None,
+            self.policy_rule(&context.repository),
+        )
+        .await
+        .map(drop)
     }
 
     /// The GPG signatures of a manifest.
     ///
     /// [`Error::Unavailable`] if none is here and one that another node lists cannot be copied.
-    pub async fn gpg_signatures(
+    pub(crate) async fn read_gpg_signatures(
         &self,
         context: &RequestContext,
         image: &Digest,
@@ -144,12 +153,14 @@ impl Registry {
         let gathered = self.gather_referrers(&context.repository, image).await;
         let mut found = Vec::new();
         for (holder, _) in self.signature_holders(&context.repository, image)? {
-            let layers = match self.look_up(context, &Reference::Digest(holder)).await {
+            let layers = match self.find_manifest(context, &Reference::Digest(holder)).await {
                 Err(Error::ManifestUnknown) => continue,
-                manifest => signatures::layers(&manifest?.0.bytes),
+                manifest => signatures::layers(&manifest?.bytes),
             };
             if let Some(layer) = layers.first().filter(|layer| layer.format == Format::Gpg) {
-                found.extend(self.read_blob(context, &layer.descriptor.digest, SIGNATURE_BYTES_MAX).await?);
+                found.extend(
+                    self.mirror.read_blob(context, &layer.descriptor.digest, SIGNATURE_BYTES_MAX).await?,
+                );
             }
         }
         // An outage upstream must not stop podman, which asks here on every pull, from using the copies of a mirror.
@@ -160,22 +171,29 @@ impl Registry {
     }
 
     /// Stores a GPG signature as a referrer of the manifest `image`.
-    pub async fn add_gpg_signature(
-        &self,
-        caller: &Caller,
-        context: &RequestContext,
-        image: &Digest,
+    pub fn add_gpg_signature<'a>(
+        &'a self,
+        caller: &'a Caller,
+        context: &'a RequestContext,
+        image: &'a Digest,
         signature: Vec<u8>,
-    ) -> Result<(), Error> {
-        let (subject, _) = self.look_up(context, &Reference::Digest(image.clone())).await?;
-        let subject = Descriptor::new(subject.media_type, subject.digest, subject.bytes.len() as u64);
-        let Artifact { manifest, blobs } = Artifact::simple_signing(&subject, signature);
-        for blob in blobs {
-            self.store_blob(caller, &context.repository, blob).await?;
-        }
-        let reference = Reference::Digest(Digest::sha256(&manifest));
-        let request =
-            PutRequest { reference, tags: Vec::new(), content_type: None, bytes: manifest, if_match: None };
-        self.put_manifest(context, request).await.map(drop)
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let subject = self.find_manifest(context, &Reference::Digest(image.clone())).await?;
+            let subject = Descriptor::new(subject.media_type, subject.digest, subject.bytes.len() as u64);
+            let Artifact { manifest, blobs } = Artifact::simple_signing(&subject, signature);
+            for blob in blobs {
+                self.store_blob(caller, &context.repository, blob).await?;
+            }
+            let reference = Reference::Digest(Digest::sha256(&manifest));
+            let request = PutRequest {
+                reference,
+                tags: Vec::new(),
+                content_type: None,
+                bytes: manifest,
+                if_match: None,
+            };
+            self.put_manifest(context, request).await.map(drop)
+        })
     }
 }

@@ -29,8 +29,10 @@ pub(crate) async fn run(
         let interval = (local.settings.upload_expires_after / 4).clamp(INTERVAL_MIN, INTERVAL_MAX);
         match sweep_uploads(&local, &quotas).await {
             Ok(0) => {}
-            Ok(dropped) => tracing::info!(dropped, "uploads expired"),
-            Err(error) => tracing::warn!(%error, "expired uploads were not all dropped"),
+            Ok(dropped) => tracing::info!(dropped, "deleted expired uploads"),
+            Err(error) => {
+                tracing::warn!(%error, "deleting expired uploads failed; retrying at the next sweep")
+            }
         }
         drop((local, quotas));
         let pause = runtime.clock.sleep(interval);
@@ -58,7 +60,7 @@ pub(crate) async fn sweep_uploads(local: &LocalStorage, quotas: &Quotas) -> Resu
                 dropped += 1;
                 quotas.release(&upload.id, false);
                 local.statistics.upload(UploadStep::Expired);
-                tracing::debug!(id = %upload.id, repository = %upload.repository, "an upload expired");
+                tracing::debug!(id = %upload.id, repository = %upload.repository, "deleting an expired upload");
             }
             // It was finished or cancelled meanwhile.
             Err(StoreError::UploadUnknown) => {}

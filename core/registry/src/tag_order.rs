@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use dockless_meta::View;
 use dockless_oci::{Reference, RepositoryName, Tag};
-use dockless_runtime::Lru;
+use dockless_runtime::{BoxFuture, Lru};
 
 use crate::error::Error;
 use crate::page::Page;
@@ -56,58 +56,64 @@ impl TagOrders {
 impl Registry {
     /// One page of at most `limit` tags that contain `filter` in any case, newest first, after `last`: the `next` of the
     /// page before. Tags of unknown age and those that only sources have come last.
-    pub async fn newest_tags(
-        &self,
-        context: &RequestContext,
-        filter: &str,
+    pub fn newest_tags<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        filter: &'a str,
         limit: usize,
-        last: Option<&str>,
-    ) -> Result<Page<Tag>, Error> {
-        let repository = context.repository.clone();
-        self.mirror.names.refresh(&repository, None).await;
-        let elsewhere = if self.mirror.is_empty() {
-            Err(Error::NameUnknown)
-        } else {
-            self.mirror.available_tags(context).await
-        };
-        let view = self.local.view()?;
-        let elsewhere = if view.repository_exists(&repository)? {
-            elsewhere.unwrap_or_default()
-        } else {
-            self.mirror.unless_unreachable(&repository, None, elsewhere).await?
-        };
-        let last = last.and_then(|last| last.split_once(':'));
-        let last: Option<Dated> = last.and_then(|(ms, tag)| Some((ms.parse().ok()?, Tag::parse(tag).ok()?)));
-        let (orders, filter) = (self.tag_orders.clone(), filter.trim().to_ascii_lowercase());
-        let read = move || {
-            let (sorted, changed) = orders.get(&view, &repository)?;
-            let mut lower = String::new();
-            let mut matches = |tag: &Tag| {
-                tag.as_str().clone_into(&mut lower);
-                lower.make_ascii_lowercase();
-                lower.contains(&filter)
+        last: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Page<Tag>, Error>> {
+        Box::pin(async move {
+            let repository = context.repository.clone();
+            self.mirror.names.refresh(&repository, None).await;
+            let elsewhere = if self.mirror.is_empty() {
+                Err(Error::NameUnknown)
+            } else {
+                self.mirror.available_tags(context).await
             };
-            let is_later = |dated: &Dated| last.as_ref().is_none_or(|last| dated < last);
-            let rest = sorted[sorted.partition_point(|dated| !is_later(dated))..].iter();
-            let unchanged = rest.filter(|(_, tag)| matches(tag) && !changed.contains(tag));
-            let mut found: BTreeSet<Dated> = unchanged.take(limit + 1).cloned().collect();
-            for tag in changed.iter().filter(|tag| matches(tag)) {
-                if let Some(digest) = view.tag(&repository, tag)? {
-                    found.insert((view.tagged_since(&repository, tag, &digest)?.unwrap_or(0), tag.clone()));
-                }
-            }
-            found.retain(is_later);
-            if found.iter().filter(|(ms, _)| *ms > 0).count() <= limit {
-                for dated in elsewhere.into_iter().filter(|tag| matches(tag)).map(|tag| (0, tag)) {
-                    if is_later(&dated) && view.tag(&repository, &dated.1)?.is_none() {
-                        found.insert(dated);
+            let view = self.local.view()?;
+            let elsewhere = if view.repository_exists(&repository)? {
+                elsewhere.unwrap_or_default()
+            } else {
+                self.mirror.unless_unreachable(&repository, None, elsewhere).await?
+            };
+            let last = last.and_then(|last| last.split_once(':'));
+            let last: Option<Dated> =
+                last.and_then(|(ms, tag)| Some((ms.parse().ok()?, Tag::parse(tag).ok()?)));
+            let (orders, filter) = (self.tag_orders.clone(), filter.trim().to_ascii_lowercase());
+            let read = move || {
+                let (sorted, changed) = orders.get(&view, &repository)?;
+                let mut lower = String::new();
+                let mut matches = |tag: &Tag| {
+                    tag.as_str().clone_into(&mut lower);
+                    lower.make_ascii_lowercase();
+                    lower.contains(&filter)
+                };
+                let is_later = |dated: &Dated| last.as_ref().is_none_or(|last| dated < last);
+                let rest = sorted[sorted.partition_point(|dated| !is_later(dated))..].iter();
+                let unchanged = rest.filter(|(_, tag)| matches(tag) && !changed.contains(tag));
+                let mut found: BTreeSet<Dated> = unchanged.take(limit + 1).cloned().collect();
+                for tag in changed.iter().filter(|tag| matches(tag)) {
+                    if let Some(digest) = view.tag(&repository, tag)? {
+                        found.insert((
+                            view.tagged_since(&repository, tag, &digest)?.unwrap_or(0),
+                            tag.clone(),
+                        ));
                     }
                 }
-            }
-            let page: Vec<_> = found.iter().rev().take(limit).collect();
-            let next = page.last().filter(|_| found.len() > limit).map(|(ms, tag)| format!("{ms}:{tag}"));
-            Ok(Page { items: page.into_iter().map(|(_, tag)| tag.clone()).collect(), next })
-        };
-        self.local.runtime.blocking("newest tags", read).await?
+                found.retain(is_later);
+                if found.iter().filter(|(ms, _)| *ms > 0).count() <= limit {
+                    for dated in elsewhere.into_iter().filter(|tag| matches(tag)).map(|tag| (0, tag)) {
+                        if is_later(&dated) && view.tag(&repository, &dated.1)?.is_none() {
+                            found.insert(dated);
+                        }
+                    }
+                }
+                let page: Vec<_> = found.iter().rev().take(limit).collect();
+                let next = page.last().filter(|_| found.len() > limit).map(|(ms, tag)| format!("{ms}:{tag}"));
+                Ok(Page { items: page.into_iter().map(|(_, tag)| tag.clone()).collect(), next })
+            };
+            self.local.runtime.blocking("newest tags", read).await?
+        })
     }
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use dockless_meta::command::Command;
 use dockless_oci::digest::Algorithm;
 use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::BoxFuture;
 use dockless_store::{NewUpload, StoreError, UploadId, UploadStatus, UploadWriter};
 
 use crate::access::{Action, Caller};
@@ -16,73 +17,79 @@ pub const SMALL_BYTES_MAX: usize = 64 << 10;
 
 impl Registry {
     /// Begins an upload. `hint` is the digest algorithm, if the client stated it.
-    pub async fn begin_upload(
-        &self,
-        caller: &Caller,
-        repository: &RepositoryName,
+    pub fn begin_upload<'a>(
+        &'a self,
+        caller: &'a Caller,
+        repository: &'a RepositoryName,
         hint: Option<Algorithm>,
-    ) -> Result<UploadStatus, Error> {
-        self.local.writable()?;
-        self.require_push(caller, repository)?;
-        self.quotas.check(repository, 1, 1).await?;
-        let upload = NewUpload {
-            repository: repository.clone(),
-            subject: caller.subject().to_owned(),
-            hint,
-            resumable: true,
-        };
-        let id = self.local.blobs.begin(upload).await?;
-        self.local.statistics.upload(UploadStep::Begun);
-        Ok(self.local.blobs.upload(&id).await?)
+    ) -> BoxFuture<'a, Result<UploadStatus, Error>> {
+        Box::pin(async move {
+            self.local.writable()?;
+            self.require_push(caller, repository)?;
+            self.quotas.check(repository, 1, 1).await?;
+            let upload = NewUpload {
+                repository: repository.clone(),
+                subject: caller.subject().to_owned(),
+                hint,
+                resumable: true,
+            };
+            let id = self.local.blobs.begin(upload).await?;
+            self.local.statistics.upload(UploadStep::Begun);
+            Ok(self.local.blobs.upload(&id).await?)
+        })
     }
 
     /// The state of an upload. Uploads of other users or repositories count as unknown. [`Error::Denied`] if the token
     /// has expired and is no longer valid for this upload.
-    pub async fn upload(
-        &self,
-        caller: &Caller,
-        repository: &RepositoryName,
-        id: &UploadId,
-    ) -> Result<UploadStatus, Error> {
-        let unknown = || match caller.is_expired() {
-            true => Error::Denied("the token has expired: ask for a new one".to_owned()),
-            false => Error::BlobUploadUnknown,
-        };
-        match self.local.blobs.upload(id).await {
-            Ok(status)
-                if status.repository == *repository
-                    && caller.may_continue(repository, &status.subject, status.begun_ms) =>
-            {
+    pub fn upload<'a>(
+        &'a self,
+        caller: &'a Caller,
+        repository: &'a RepositoryName,
+        id: &'a UploadId,
+    ) -> BoxFuture<'a, Result<UploadStatus, Error>> {
+        Box::pin(async move {
+            let unknown = || match caller.is_expired() {
+                true => Error::Denied("the token has expired: ask for a new one".to_owned()),
+                false => Error::BlobUploadUnknown,
+            };
+            match self.local.blobs.upload(id).await {
                 Ok(status)
+                    if status.repository == *repository
+                        && caller.may_continue(repository, &status.subject, status.begun_ms) =>
+                {
+                    Ok(status)
+                }
+                Ok(_) | Err(StoreError::UploadUnknown) => Err(unknown()),
+                Err(error) => Err(error.into()),
             }
-            Ok(_) | Err(StoreError::UploadUnknown) => Err(unknown()),
-            Err(error) => Err(error.into()),
-        }
+        })
     }
 
     /// Returns a writer that continues an upload at offset `at`. Older writers of the upload fail from now on.
     ///
     /// [`Error::RangeInvalid`] with the right offset if `at` is wrong.
-    pub async fn append(
-        &self,
-        caller: &Caller,
-        repository: &RepositoryName,
-        id: &UploadId,
+    pub fn append<'a>(
+        &'a self,
+        caller: &'a Caller,
+        repository: &'a RepositoryName,
+        id: &'a UploadId,
         at: Option<u64>,
-    ) -> Result<Box<dyn UploadWriter>, Error> {
-        self.local.writable()?;
-        self.upload(caller, repository, id).await?;
-        match self.local.blobs.append(id, at).await {
-            Ok(writer) => {
-                let upload = self.local.blobs.upload(id).await?;
-                self.quotas.limited(&upload, writer).await
+    ) -> BoxFuture<'a, Result<Box<dyn UploadWriter>, Error>> {
+        Box::pin(async move {
+            self.local.writable()?;
+            self.upload(caller, repository, id).await?;
+            match self.local.blobs.append(id, at).await {
+                Ok(writer) => {
+                    let upload = self.local.blobs.upload(id).await?;
+                    self.quotas.limited(&upload, writer).await
+                }
+                Err(StoreError::OffsetMismatch { held }) => {
+                    let status = self.local.blobs.upload(id).await?;
+                    Err(Error::RangeInvalid { status: UploadStatus { offset: held, ..status } })
+                }
+                Err(error) => Err(error.into()),
             }
-            Err(StoreError::OffsetMismatch { held }) => {
-                let status = self.local.blobs.upload(id).await?;
-                Err(Error::RangeInvalid { status: UploadStatus { offset: held, ..status } })
-            }
-            Err(error) => Err(error.into()),
-        }
+        })
     }
 
     /// Turns an upload into a blob of its repository; returns the size. Everything is durable afterwards. Several
@@ -92,46 +99,50 @@ impl Registry {
     /// synced meanwhile.
     ///
     /// [`Error::DigestInvalid`] if the bytes have another digest; the upload is then deleted.
-    pub async fn finish(
-        &self,
-        caller: &Caller,
-        repository: &RepositoryName,
-        id: &UploadId,
-        digest: &Digest,
-    ) -> Result<u64, Error> {
-        self.local.writable()?;
-        let upload = self.upload(caller, repository, id).await?;
-        let began_ms = upload.begun_ms;
-        let size = match self.local.store_upload(id, digest, Some(repository)).await {
-            Ok(size) => size,
-            Err(error) => return Err(self.refuse_seal(id, error).await),
-        };
-        self.quotas.release(id, true);
-        self.gc.upload_finished(repository, began_ms)?;
-        self.local.statistics.upload(UploadStep::Finished);
-        self.local.statistics.push(Content::Blob);
-        Ok(size)
+    pub fn finish<'a>(
+        &'a self,
+        caller: &'a Caller,
+        repository: &'a RepositoryName,
+        id: &'a UploadId,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<u64, Error>> {
+        Box::pin(async move {
+            self.local.writable()?;
+            let upload = self.upload(caller, repository, id).await?;
+            let began_ms = upload.begun_ms;
+            let size = match self.local.store_upload(id, digest, Some(repository)).await {
+                Ok(size) => size,
+                Err(error) => return Err(self.refuse_seal(id, error).await),
+            };
+            self.quotas.release(id, true);
+            self.gc.upload_finished(repository, began_ms)?;
+            self.local.statistics.upload(UploadStep::Finished);
+            self.local.statistics.push(Content::Blob);
+            Ok(size)
+        })
     }
 
     /// Stores bytes as a blob of a repository, durably; returns their SHA-256 digest.
-    pub async fn store_blob(
-        &self,
-        caller: &Caller,
-        repository: &RepositoryName,
+    pub fn store_blob<'a>(
+        &'a self,
+        caller: &'a Caller,
+        repository: &'a RepositoryName,
         bytes: Bytes,
-    ) -> Result<Digest, Error> {
-        let digest = Digest::sha256(&bytes);
-        // What is being received counts for quotas, so that several pushes cannot exceed one together.
-        if bytes.len() <= SMALL_BYTES_MAX && !self.quotas.apply_to(repository) {
-            self.store_small(caller, repository, &digest, bytes).await?;
-            return Ok(digest);
-        }
-        let upload = self.begin_upload(caller, repository, None).await?;
-        let mut writer = self.append(caller, repository, &upload.id, Some(0)).await?;
-        writer.write(bytes).await?;
-        writer.close().await?;
-        self.finish(caller, repository, &upload.id, &digest).await?;
-        Ok(digest)
+    ) -> BoxFuture<'a, Result<Digest, Error>> {
+        Box::pin(async move {
+            let digest = Digest::sha256(&bytes);
+            // What is being received counts for quotas, so that several pushes cannot exceed one together.
+            if bytes.len() <= SMALL_BYTES_MAX && !self.quotas.apply_to(repository) {
+                self.store_small(caller, repository, &digest, bytes).await?;
+                return Ok(digest);
+            }
+            let upload = self.begin_upload(caller, repository, None).await?;
+            let mut writer = self.append(caller, repository, &upload.id, Some(0)).await?;
+            writer.write(bytes).await?;
+            writer.close().await?;
+            self.finish(caller, repository, &upload.id, &digest).await?;
+            Ok(digest)
+        })
     }
 
     /// Stores a blob without an upload.
@@ -165,42 +176,46 @@ impl Registry {
     /// when there is no such file. No byte is copied. For the owner of the node.
     ///
     /// [`Error::DigestInvalid`] when the file has other bytes; it is then removed.
-    pub async fn take_over(
-        &self,
-        repository: &RepositoryName,
-        digest: &Digest,
-    ) -> Result<Option<u64>, Error> {
-        self.local.writable()?;
-        let (local, quotas) = (self.local.clone(), self.quotas.clone());
-        let (repository, digest) = (repository.clone(), digest.clone());
-        let work = async move {
-            let _bringing = local.file_lock(&digest).read().await;
-            local.submit(Command::ExpectBlob { digest: digest.clone() }).await??;
-            let Some(size) = local.blobs.take_over(&digest).await? else { return Ok(None) };
-            local.note_present(&digest);
-            // Without a link, the garbage collector removes the file again.
-            quotas.check(&repository, size, size).await?;
-            local.submit(Command::LinkBlob { repository: repository.clone(), digest, size }).await??;
-            quotas.added(&repository, size);
-            local.statistics.push(Content::Blob);
-            Ok(Some(size))
-        };
-        self.local.detached("take over a blob", work).await
+    pub fn take_over<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<Option<u64>, Error>> {
+        Box::pin(async move {
+            self.local.writable()?;
+            let (local, quotas) = (self.local.clone(), self.quotas.clone());
+            let (repository, digest) = (repository.clone(), digest.clone());
+            let work = async move {
+                let _bringing = local.file_lock(&digest).read().await;
+                local.submit(Command::ExpectBlob { digest: digest.clone() }).await??;
+                let Some(size) = local.blobs.take_over(&digest).await? else { return Ok(None) };
+                local.note_present(&digest);
+                // Without a link, the garbage collector removes the file again.
+                quotas.check(&repository, size, size).await?;
+                local.submit(Command::LinkBlob { repository: repository.clone(), digest, size }).await??;
+                quotas.added(&repository, size);
+                local.statistics.push(Content::Blob);
+                Ok(Some(size))
+            };
+            self.local.detached("take over a blob", work).await
+        })
     }
 
     /// Deletes an upload.
-    pub async fn cancel_upload(
-        &self,
-        caller: &Caller,
-        repository: &RepositoryName,
-        id: &UploadId,
-    ) -> Result<(), Error> {
-        self.local.writable()?;
-        self.upload(caller, repository, id).await?;
-        self.local.blobs.cancel(id).await?;
-        self.quotas.release(id, false);
-        self.local.statistics.upload(UploadStep::Cancelled);
-        Ok(())
+    pub fn cancel_upload<'a>(
+        &'a self,
+        caller: &'a Caller,
+        repository: &'a RepositoryName,
+        id: &'a UploadId,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            self.local.writable()?;
+            self.upload(caller, repository, id).await?;
+            self.local.blobs.cancel(id).await?;
+            self.quotas.release(id, false);
+            self.local.statistics.upload(UploadStep::Cancelled);
+            Ok(())
+        })
     }
 
     /// Deletes an upload with wrong bytes.
@@ -209,7 +224,7 @@ impl Registry {
             self.local.statistics.upload(UploadStep::Mismatched);
             self.quotas.release(id, false);
             if let Err(cause) = self.local.blobs.cancel(id).await {
-                tracing::debug!(%id, %cause, "an upload with the wrong bytes was not dropped; it will expire");
+                tracing::debug!(%id, %cause, "deleting an upload with a wrong digest failed; it will expire");
             }
         }
         error

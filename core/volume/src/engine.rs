@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::Tag;
-use dockless_registry::Registry;
+use dockless_registry::InternalRegistry;
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{Runtime, timeout};
 use tokio::sync::OwnedMutexGuard;
@@ -37,7 +37,7 @@ pub struct Engine {
     pub(crate) storage: Arc<Storage>,
     pub(crate) service: Mutex<Option<Arc<dyn HolderService>>>,
     /// Has the snapshots and the quotas.
-    registry: OnceLock<Registry>,
+    registry: OnceLock<InternalRegistry>,
     pub(crate) swarm: OnceLock<Arc<dyn SwarmKeys>>,
     /// Serialises what this node does to the lease of each volume.
     busy: Mutex<BTreeMap<VolumeName, Weak<tokio::sync::Mutex<()>>>>,
@@ -86,13 +86,13 @@ impl Engine {
     }
 
     /// Connects the registry, which gets the snapshots and counts volumes for its quotas and backups, and the swarm.
-    pub fn attach(self: &Arc<Self>, registry: &Registry, swarm: Arc<dyn SwarmKeys>) {
+    pub fn attach(self: &Arc<Self>, registry: &InternalRegistry, swarm: Arc<dyn SwarmKeys>) {
         registry.set_volumes(Arc::<Self>::downgrade(self));
         // A second call has no effect.
-        let _ = (self.registry.set(registry.unverified()), self.swarm.set(swarm));
+        let _ = (self.registry.set(registry.clone()), self.swarm.set(swarm));
     }
 
-    pub(crate) fn registry(&self) -> Result<&Registry, Error> {
+    pub(crate) fn registry(&self) -> Result<&InternalRegistry, Error> {
         self.registry.get().ok_or_else(|| Error::Unavailable("the node is starting: try again".to_owned()))
     }
 

@@ -208,7 +208,7 @@ impl Engine {
             let (registry, digest) = (self.registry().ok()?, file.digest());
             let repository = registry.snapshot().ok()?.blob_holders(&digest, None, 1).ok()?.pop()?;
             let context = RequestContext::by_owner(&repository);
-            let bytes = registry.read_blob(&context, &digest, FILE_BYTES_MAX).await.ok()??;
+            let bytes = registry.blob_bytes(&context, &digest, FILE_BYTES_MAX).await.ok()??;
             let store =
                 move |store: &Store| Ok(ChunkId::of(&bytes) == file && store.put(file, &bytes).is_ok());
             self.storage.with_files(store).await.ok()

@@ -148,7 +148,7 @@ impl Engine {
             bytes,
             if_match: matches!(name.reference, Reference::Tag(_)).then_some(TagCondition::Absent),
         };
-        match self.registry()?.put_manifest(&RequestContext::by_owner(&name.repository), request).await {
+        match self.registry()?.put_own_manifest(&RequestContext::by_owner(&name.repository), request).await {
             Ok(done) if done.missing == 0 => Ok(done.digest),
             Ok(_) => Err(Error::Unavailable(format!(
                 "parts of {name} were deleted while it was made: remove it and try again"
@@ -164,7 +164,7 @@ impl Engine {
         let registry = self.registry()?;
         let found = async {
             registry.refresh(&name.repository, &name.reference).await?;
-            Ok(registry.look_up(&RequestContext::by_owner(&name.repository), &name.reference).await?.0)
+            registry.look_up(&RequestContext::by_owner(&name.repository), &name.reference).await
         };
         found.await.map_err(|error| match error {
             RegistryError::ManifestUnknown | RegistryError::NameUnknown => {
@@ -270,7 +270,7 @@ impl Engine {
         {
             return Ok(());
         }
-        let bytes = match registry.read_blob(&context, &digest, FILE_BYTES_MAX).await {
+        let bytes = match registry.blob_bytes(&context, &digest, FILE_BYTES_MAX).await {
             Ok(None) | Err(RegistryError::BlobUnknown) => return Err(incomplete()),
             read => read?.unwrap_or_default(),
         };

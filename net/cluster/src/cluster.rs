@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use dockless_meta::{Ledger as _, LedgerError, LocalLedger, OpenError, Replica, View};
-use dockless_registry::Registry;
+use dockless_registry::InternalRegistry;
 use dockless_rest::nodes::{ClusterMember, ClusterStatus};
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::remove_tree;
@@ -256,7 +256,7 @@ impl Cluster {
     }
 
     /// Sets the content of this node, from which the others copy. Until then it gives them none.
-    pub fn attach(self: &Arc<Self>, registry: Registry, blobs: Arc<dyn BlobStore>) {
+    pub fn attach(self: &Arc<Self>, registry: InternalRegistry, blobs: Arc<dyn BlobStore>) {
         registry.set_membership(Arc::<Self>::downgrade(self));
         // A second call has no effect.
         let _ = self.content.set(Content { registry, blobs });

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use dockless_meta::{LedgerError, Replica, record};
-use dockless_registry::Registry;
+use dockless_registry::InternalRegistry;
 use dockless_runtime::{Runtime, Shutdown, ShutdownTrigger, shutdown};
 use dockless_store::BlobStore;
 use futures_util::FutureExt as _;
@@ -72,7 +72,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 
 /// The content of this node, once its registry has started.
 pub(crate) struct Content {
-    pub(crate) registry: Registry,
+    pub(crate) registry: InternalRegistry,
     pub(crate) blobs: Arc<dyn BlobStore>,
 }
 

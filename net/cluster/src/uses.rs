@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dockless_meta::{Command, Ledger as _};
 use dockless_oci::RepositoryName;
-use dockless_registry::Registry;
+use dockless_registry::InternalRegistry;
 use dockless_registry::gc::uses::{UsePeers, Uses};
 use futures_util::future::try_join_all;
 
@@ -59,7 +59,7 @@ impl Member {
         Err(format!("the member {}", node.label(id)))
     }
 
-    fn attached_registry(&self) -> Option<&Registry> {
+    fn attached_registry(&self) -> Option<&InternalRegistry> {
         self.content.get().map(|content| &content.registry)
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use dockless_meta::{Member as Identity, NodeId};
 use dockless_oci::RepositoryName;
 use dockless_overlay::{Directory, Position};
-use dockless_registry::{Access, Registry, Source};
+use dockless_registry::{Access, InternalRegistry, Source};
 use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{Backoff, Lru, MetricRegistry, Runtime, Shutdown, ShutdownTrigger, shutdown, timeout};
 use dockless_transport::{
@@ -116,7 +116,7 @@ pub struct Swarm {
     lookups: LookupCounters,
     /// Receives the connections of other members.
     connections: mpsc::Sender<IncomingStream>,
-    registry: OnceLock<(Registry, Vec<Arc<dyn Source>>)>,
+    registry: OnceLock<(InternalRegistry, Vec<Arc<dyn Source>>)>,
     running: RwLock<Option<(Arc<Running>, ShutdownTrigger)>>,
     /// Held while the membership changes.
     changing: tokio::sync::Mutex<()>,
@@ -160,7 +160,7 @@ pub(crate) struct Running {
     pub(crate) discovery: Discovery,
     pub(crate) client: MemberClient,
     pub(crate) sharing: Sharing,
-    pub(crate) registry: Registry,
+    pub(crate) registry: InternalRegistry,
     /// Engines of this machine whose images other members may pull.
     pub(crate) engines: Vec<Arc<dyn Source>>,
     pub(crate) asked: RecentQueries,
@@ -290,7 +290,7 @@ impl Swarm {
 
     /// Sets the registry whose content is shared, and the engines whose images are offered. Must be called once before
     /// the node joins a swarm.
-    pub fn attach(&self, registry: Registry, engines: Vec<Arc<dyn Source>>) {
+    pub fn attach(&self, registry: InternalRegistry, engines: Vec<Arc<dyn Source>>) {
         // A second call has no effect.
         let _ = self.registry.set((registry, engines));
     }
@@ -440,7 +440,7 @@ impl Swarm {
         let sharing = Sharing {
             settings: self.settings.clone(),
             access: self.access.clone(),
-            registry: registry.clone(),
+            registry: registry.for_clients(),
         };
         let settings = dockless_transport::Settings {
             secret: token.secret.clone(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, media_type};
-use dockless_registry::{Registry, RequestContext};
+use dockless_registry::{Gate, RequestContext};
 use dockless_rest::images::{About, ImageConfiguration, ReferenceRow};
 use serde_json::Value;
 
@@ -69,7 +69,7 @@ pub fn kind(manifest: &Value) -> String {
 
 /// Describes a manifest. An index is completed from its first platform that this node has.
 pub(super) async fn about(
-    registry: &Registry,
+    gate: Gate<'_>,
     context: &RequestContext,
     manifest: &Value,
     image: Option<&ImageConfiguration>,
@@ -81,20 +81,16 @@ pub(super) async fn about(
         row.kind == ReferenceKind::Manifest && row.held && row.platform.as_deref() != Some("unknown/unknown")
     };
     if let Some(row) = references.iter().find(is_platform)
-        && let Ok((first, _)) = registry.look_up(context, &Reference::Digest(row.digest.clone())).await
+        && let Ok((first, _)) = gate.look_up(context, &Reference::Digest(row.digest.clone())).await
     {
         let parsed = serde_json::from_slice(&first.bytes).unwrap_or_default();
         if kind == IMAGE {
             kind = self::kind(&parsed);
         }
-        add_labels(
-            &mut labels,
-            &parsed,
-            image::configuration(registry, context, &first.bytes).await.as_ref(),
-        );
+        add_labels(&mut labels, &parsed, image::configuration(gate, context, &first.bytes).await.as_ref());
     }
     let chart = if kind == HELM_CHART {
-        chart(registry, context, manifest).await.unwrap_or_default()
+        chart(gate, context, manifest).await.unwrap_or_default()
     } else {
         Value::Null
     };
@@ -127,7 +123,7 @@ fn add_labels(labels: &mut BTreeMap<String, String>, manifest: &Value, image: Op
 }
 
 /// The `Chart.yaml` of a Helm chart, which is its config.
-async fn chart(registry: &Registry, context: &RequestContext, manifest: &Value) -> Option<Value> {
+async fn chart(gate: Gate<'_>, context: &RequestContext, manifest: &Value) -> Option<Value> {
     let digest = Digest::parse(manifest["config"]["digest"].as_str()?).ok()?;
-    serde_json::from_slice(&registry.read_blob(context, &digest, CHART_BYTES_MAX).await.ok()??).ok()
+    serde_json::from_slice(&gate.blob_bytes(context, &digest, CHART_BYTES_MAX).await.ok()??).ok()
 }

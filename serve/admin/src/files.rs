@@ -33,11 +33,11 @@ pub async fn find(
     if let Some(encrypted) = registry.encrypted_repository(repository) {
         call.require_plain_text(&encrypted)?;
     }
-    let record = registry.resolve_image(&context, reference, call.query.get("architecture")).await?;
+    let record = call.gate().resolve_image(&context, reference, call.query.get("architecture")).await?;
     if record.is_encrypted() {
         call.require_plain_text(&record.repository)?;
     }
-    let image = registry.open_image(&context, &record, IfUnindexed::Download).await?;
+    let image = call.gate().open_image(&context, &record, IfUnindexed::Download).await?;
     let (tree, path) = (image.cached_tree().await?, call.query.get("path").unwrap_or_default());
     let path: String =
         path.split('/').filter(|name| !matches!(*name, "" | ".")).flat_map(|name| ["/", name]).collect();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dockless_oci::{Descriptor, ImageManifest, Platform};
-use dockless_registry::{Registry, RequestContext};
+use dockless_registry::{Gate, RequestContext};
 use dockless_rest::images::{ImageConfiguration, Step};
 use serde::Deserialize;
 
@@ -46,13 +46,12 @@ struct History {
 /// The configuration of an image; `None` if the manifest is not that of an image, or if the configuration is not at
 /// hand.
 pub(super) async fn configuration(
-    registry: &Registry,
+    gate: Gate<'_>,
     context: &RequestContext,
     manifest: &[u8],
 ) -> Option<ImageConfiguration> {
     let manifest: ImageManifest = serde_json::from_slice(manifest).ok()?;
-    let written =
-        registry.read_blob(context, &manifest.config.digest, CONFIGURATION_BYTES_MAX).await.ok()??;
+    let written = gate.blob_bytes(context, &manifest.config.digest, CONFIGURATION_BYTES_MAX).await.ok()??;
     read(&manifest, &written)
 }
 

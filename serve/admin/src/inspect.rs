@@ -9,7 +9,7 @@ use dockless_meta::View;
 use dockless_oci::manifest::{ManifestFacts, ParsedManifest, ReferenceFact, ReferenceKind};
 use dockless_oci::{Descriptor, Digest, Index, Reference, RepositoryName};
 use dockless_registry::scans::ImageScans;
-use dockless_registry::{Error, Manifest, Registry, RequestContext};
+use dockless_registry::{Error, Manifest, RequestContext};
 use dockless_rest::images::{Details, ReferenceRow, ReferrerRow};
 use serde_json::Value;
 
@@ -37,11 +37,8 @@ pub async fn details(
     reference: &Reference,
 ) -> Result<Details, ApiError> {
     let context = call.context(repository);
+    let (gate, shown) = (call.gate().for_report(), read(call, &context, reference).await?);
     let view = call.registry.snapshot()?;
-    let shown = match from_store(&view, repository, reference)? {
-        Some(shown) => shown,
-        None => from_source(call.registry, &context, reference).await?,
-    };
     let tags = view.tags_of(repository, &shown.digest, ROWS_MAX).map_err(Error::from)?;
     let referrers = view.referrers(repository, &shown.digest, None, ROWS_MAX).map_err(Error::from)?;
     let platforms = platforms(&shown.bytes);
@@ -51,12 +48,12 @@ pub async fn details(
     let image_size = image_size(&view, repository, &shown.digest)?;
     // Open views keep disk space from being used again, and a configuration may come from afar.
     drop(view);
-    let image = image::configuration(call.registry, &context, &shown.bytes).await;
+    let image = image::configuration(gate, &context, &shown.bytes).await;
     let trust = call.registry.trust_report(&context, &shown.digest).await?;
     let manifest: Value = serde_json::from_slice(&shown.bytes).unwrap_or_default();
     let own = call.registry.image_scans(repository, &shown.digest).unwrap_or_default();
     Ok(Details {
-        about: Box::pin(about(call.registry, &context, &manifest, image.as_ref(), &references)).await,
+        about: Box::pin(about(gate, &context, &manifest, image.as_ref(), &references)).await,
         scans: Box::pin(call.registry.scan_summary(&context, &shown.digest)).await?,
         pulls: call.registry.pull_count(repository, Some(&shown.digest)),
         audience: call.access.audience(&call.caller, repository).await,
@@ -79,38 +76,25 @@ pub async fn details(
     })
 }
 
-/// Reads a manifest that the node has.
-fn from_store(
-    view: &View,
-    repository: &RepositoryName,
-    reference: &Reference,
-) -> Result<Option<Shown<'static>>, Error> {
-    let digest = match reference {
-        Reference::Digest(digest) => Some(digest.clone()),
-        Reference::Tag(tag) => view.tag(repository, tag)?,
-    };
-    let Some(digest) = digest else { return Ok(None) };
-    let record = view.manifest(repository, &digest)?;
-    Ok(record.map(|record| Shown {
-        digest,
-        media_type: record.media_type,
-        bytes: record.bytes,
-        facts: record.facts,
-        source: None,
-    }))
-}
-
-/// Reads a manifest that a source has.
-async fn from_source<'a>(
-    registry: &'a Registry,
+/// Reads a manifest from the node or from a source.
+async fn read<'a>(
+    call: &'a Call<'_>,
     context: &RequestContext,
     reference: &Reference,
 ) -> Result<Shown<'a>, Error> {
-    let (manifest, source) = registry.look_up(context, reference).await?;
+    let is_stored = {
+        let view = call.registry.snapshot()?;
+        let digest = match reference {
+            Reference::Digest(digest) => Some(digest.clone()),
+            Reference::Tag(tag) => view.tag(&context.repository, tag)?,
+        };
+        digest.map(|digest| view.manifest_head(&context.repository, &digest)).transpose()?.flatten().is_some()
+    };
+    let (manifest, source) = call.gate().for_report().look_up(context, reference).await?;
     let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
         .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
     let Manifest { digest, media_type, bytes } = manifest;
-    Ok(Shown { digest, media_type, bytes, facts: parsed.facts, source: Some(source) })
+    Ok(Shown { digest, media_type, bytes, facts: parsed.facts, source: (!is_stored).then_some(source) })
 }
 
 fn referrer_row(descriptor: Descriptor, own: &ImageScans) -> ReferrerRow {

@@ -153,7 +153,7 @@ pub(super) async fn set_tag(
         }
     };
     if source != repository {
-        registry.copy_manifest(source, repository, &digest).await?;
+        call.gate().copy_manifest(&call.context(source), repository, &digest).await?;
     }
     registry.set_tag(repository, &new.tag, &digest).await?;
     json(&SetTag { repository: repository.clone(), tag: new.tag, digest })

@@ -3,6 +3,7 @@
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
+use dockless_registry::access::Action;
 use dockless_registry::scans::{ScanResult, ScanRow, ScanState, Severity};
 use dockless_registry::{Error, RequestContext};
 use dockless_rest::scans::{Report, RequestedScans, Scans, VulnerabilityRow};
@@ -18,7 +19,7 @@ pub async fn scans(
     n: usize,
 ) -> Result<Scans, ApiError> {
     let context = call.context(repository);
-    let digest = call.registry.look_up(&context, reference).await?.0.digest;
+    let digest = call.gate().for_report().look_up(&context, reference).await?.0.digest;
     let summary = call.registry.scan_summary(&context, &digest).await?;
     let given = |name: &str| call.query.get(name).map(str::trim).filter(|value| !value.is_empty());
     let (name, image) = (given("scan"), given("image"));
@@ -92,13 +93,8 @@ async fn text(
     blob: Option<&Digest>,
 ) -> Result<(String, bool), Error> {
     let Some(blob) = blob else { return Ok((String::new(), false)) };
-    let (content, mut bytes) = (call.registry.open_blob(context, blob).await?, Vec::new());
-    while (bytes.len() as u64) < content.size && bytes.len() < TEXT_BYTES_MAX {
-        let part = content.read(bytes.len() as u64).await?;
-        bytes.extend_from_slice(&part);
-    }
-    bytes.truncate(TEXT_BYTES_MAX);
-    Ok((String::from_utf8_lossy(&bytes).into_owned(), content.size > TEXT_BYTES_MAX as u64))
+    let (bytes, is_longer) = call.gate().blob_prefix(context, blob, TEXT_BYTES_MAX).await?;
+    Ok((String::from_utf8_lossy(&bytes).into_owned(), is_longer))
 }
 
 /// `POST repositories/<name>/scans/<reference>`
@@ -112,7 +108,8 @@ pub async fn request(
         return refused(format!("no `scan` in the configuration of this node covers {repository}"));
     }
     let context = call.context(repository);
-    let digest = call.registry.look_up(&context, reference).await?.0.digest;
+    let digest =
+        call.gate().with_permission(Action::Push).for_report().look_up(&context, reference).await?.0.digest;
     match Box::pin(call.registry.rescan(&context, &digest)).await? {
         0 => refused(format!("only images are scanned, and {repository}@{digest} is not an image")),
         images => Ok(RequestedScans { repository: repository.clone(), digest, images }),

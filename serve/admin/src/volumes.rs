@@ -125,7 +125,7 @@ async fn request(call: &mut Call<'_>) -> Result<CreateRequest, ApiError> {
         (Some(image), None, None) => {
             let (repository, reference) = parse_image(&image).map_err(refusal)?;
             require_pull(call, &repository)?;
-            Source::Image(call.context(&repository), reference)
+            Source::Image(Box::new(call.caller.clone()), call.context(&repository), reference)
         }
         (None, Some(snapshot), None) => {
             let snapshot = parse_snapshot(&snapshot).map_err(refusal)?;

@@ -1,12 +1,10 @@
 //! A `/v2` request with an authenticated caller.
 
-use std::borrow::Cow;
 use std::net::IpAddr;
 
-use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{ErrorCode, RepositoryName};
 use dockless_registry::access::{Access, Action, Caller};
-use dockless_registry::{ClientInfo, Registry, RequestContext};
+use dockless_registry::{ClientInfo, Gate, MemberRegistry, ReadBack, Registry, RequestContext};
 use dockless_runtime::Runtime;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 
@@ -29,6 +27,8 @@ const AGENT_BYTES_MAX: usize = 64;
 pub struct Call<'a> {
     /// The registry of this node.
     pub registry: &'a Registry,
+    /// Set if another member of the swarm or cluster sent the request.
+    pub member: Option<&'a MemberRegistry>,
     /// Authentication and authorisation.
     pub access: &'a Access,
     /// Clock, tasks and disk.
@@ -77,25 +77,59 @@ impl Call<'_> {
         ClientInfo { address: self.address, agent }
     }
 
-    /// The registry that answers a read. The trust policy does not apply to a caller who may push and needs the content
-    /// for that: a check before a push, a signing tool, a tool that reads a manifest to tag or list it, or a request with
-    /// `Dockless-Unverified: true`.
-    pub fn registry_for_read(&self, repository: &RepositoryName, kind: ReferenceKind) -> Cow<'_, Registry> {
-        let needs_content = || {
-            let agent = self.header(http::header::USER_AGENT).unwrap_or_default();
-            let is_any = |programs: &[&str]| programs.iter().any(|program| agent.starts_with(program));
-            // An engine that has the manifest already pulls with one `HEAD`.
-            let is_pull = is_any(&["docker/", "containerd/", "buildkit/"]) && !self.accepts_one_type();
-            (*self.method == Method::HEAD && !is_pull)
-                || is_any(&["cosign/", "notation/"])
-                // They keep no layers, so their pulls still fail at the first blob.
-                || (kind == ReferenceKind::Manifest && is_any(&["oras/", "crane/", "regclient/"]))
-                || self.header(UNVERIFIED) == Some("true")
-        };
-        let is_exempt = !self.registry.settings().policy.is_empty()
-            && needs_content()
-            && self.caller.is_entitled(repository, Action::Push);
-        if is_exempt { Cow::Owned(self.registry.unverified()) } else { Cow::Borrowed(self.registry) }
+    /// The content that the caller may pull.
+    pub fn gate(&self) -> Gate<'_> {
+        match self.member {
+            Some(members) => members.gate(&self.caller),
+            None => self.registry.gate(&self.caller),
+        }
+    }
+
+    /// As [`Call::gate`], for a `GET` or `HEAD` below `/v2`, which may come from a tool that handles unsigned images.
+    pub fn gate_for_tools(&self) -> Gate<'_> {
+        self.read_back().map_or(self.gate(), |parts| self.gate().for_read_back(parts))
+    }
+
+    /// The parts of a refused image that the client program needs. They are served only to a caller who may push.
+    fn read_back(&self) -> Option<ReadBack> {
+        if self.registry.settings().policy.is_empty() {
+            return None;
+        }
+        let agent = self.header(http::header::USER_AGENT).unwrap_or_default();
+        let is_any = |programs: &[&str]| programs.iter().any(|program| agent.starts_with(program));
+        // An engine that has the manifest already pulls with one `HEAD`.
+        let is_pull = is_any(&["docker/", "containerd/", "buildkit/"]) && !self.accepts_one_type();
+        // `buildx imagetools` sends the default of containerd's library, which has no release number of its own.
+        let is_imagetools = is_any(&["containerd/"]) && agent.ends_with("+unknown");
+        if is_any(&["cosign/", "notation/"]) || self.header(UNVERIFIED) == Some("true") {
+            Some(ReadBack::Everything)
+        } else if is_any(&["skopeo/"]) {
+            Some(ReadBack::Configs)
+        } else if (*self.method == Method::HEAD && !is_pull)
+            || is_imagetools
+            || is_any(&["oras/", "crane/", "regclient/"])
+        {
+            Some(ReadBack::Manifests)
+        } else {
+            None
+        }
+    }
+
+    /// Turns the refusal of a read into a challenge for `push` if that may lift it. Signing tools read with a token for
+    /// `pull`, and a token of another server does not tell whether its user may push.
+    pub fn challenge_to_read_back(&self, repository: &RepositoryName, error: ApiError) -> ApiError {
+        let may_help = error.status == StatusCode::FORBIDDEN
+            && self.read_back().is_some()
+            && self.caller.is_entitled(repository, Action::Push)
+            && !self.caller.has_permission(repository, Action::Push);
+        if !may_help {
+            return error;
+        }
+        let scope =
+            RequiredScope { repository: Some(repository.clone()), actions: vec![Action::Pull, Action::Push] };
+        let mut challenge = self.challenge_for(&[scope]);
+        challenge.body = error.body;
+        challenge
     }
 
     /// containerd and BuildKit name the one type that they are about to push; for a pull they name all types.

@@ -190,6 +190,12 @@ impl ApiError {
     }
 }
 
+impl From<dockless_registry::SpanError> for ApiError {
+    fn from(error: dockless_registry::SpanError) -> Self {
+        Error::from(error).into()
+    }
+}
+
 impl From<StoreError> for ApiError {
     fn from(error: StoreError) -> Self {
         Error::from(error).into()

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, ErrorCode, RepositoryName};
-use dockless_registry::Registry;
+use dockless_registry::MemberRegistry;
 use http::{Method, StatusCode};
 
 use crate::body::request::{RequestBody, RequestBodyError};
@@ -82,7 +82,7 @@ pub struct SwarmParts {
     /// Answers requests about the swarm.
     pub api: Arc<dyn SwarmApi>,
     /// The registry that members read. It never asks other members for content.
-    pub registry: Registry,
+    pub registry: MemberRegistry,
 }
 
 impl SwarmParts {

@@ -4,7 +4,7 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::{Digest, ErrorCode, Platform, Reference, RepositoryName, media_type};
 use dockless_registry::access::Action;
-use dockless_registry::{Error, Manifest, Registry, RequestContext};
+use dockless_registry::{ClientInfo, Error, Gate, Manifest, RequestContext};
 use dockless_runtime::BoxFuture;
 use dockless_v2::meant;
 use http::StatusCode;
@@ -37,17 +37,17 @@ pub(super) async fn find(
     let read = |context: RequestContext| -> BoxFuture<'_, _> {
         Box::pin(async move {
             registry.refresh(&context.repository, reference).await?;
-            let manifest = registry.pull_manifest(&context, reference, call.client()).await?.0;
+            let manifest = call.gate().manifest(&context, reference, call.client()).await?.0;
             Ok((manifest, context))
         })
     };
     let (manifest, context) = meant::read(call, repository, Some(reference), read).await?;
-    read_image(registry, context, manifest, platform).await
+    read_image(call.gate(), context, manifest, platform).await
 }
 
 /// Reads the image of a manifest.
 pub(super) async fn read_image(
-    registry: &Registry,
+    gate: Gate<'_>,
     context: RequestContext,
     manifest: Manifest,
     platform: &Platform,
@@ -58,12 +58,12 @@ pub(super) async fn read_image(
             let message = format!("the image has no version for {os}/{architecture}");
             ApiError::new(StatusCode::NOT_FOUND, ErrorCode::ManifestUnknown, message)
         })?;
-        registry.manifest(&context, &Reference::Digest(digest)).await?
+        gate.manifest(&context, &Reference::Digest(digest), ClientInfo::default()).await?.0
     } else {
         manifest
     };
     let configuration = configuration_of(&manifest.bytes)?;
-    let bytes = registry.read_blob(&context, &configuration.digest, CONFIGURATION_BYTES_MAX).await?;
+    let bytes = gate.blob_bytes(&context, &configuration.digest, CONFIGURATION_BYTES_MAX).await?;
     let bytes = bytes.ok_or_else(|| NotAnImage("its configuration is too large".to_owned()))?;
     let image = Image::read(&manifest.bytes, &bytes)?;
     Ok(StoredImage { digest: manifest.digest, context, image })

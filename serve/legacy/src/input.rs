@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dockless_oci::Digest;
-use dockless_registry::{BlobContent, Error, Registry, RequestContext};
+use dockless_registry::{BlobContent, ClientInfo, Error, Gate, RequestContext};
 
 /// A stored blob that is read from its begin.
 pub(super) struct LayerInput {
@@ -12,11 +12,11 @@ pub(super) struct LayerInput {
 
 impl LayerInput {
     pub(super) async fn open(
-        registry: &Registry,
+        gate: Gate<'_>,
         context: &RequestContext,
         layer: &Digest,
     ) -> Result<Self, Error> {
-        Ok(Self { content: registry.blob(context, layer).await?, at: 0 })
+        Ok(Self { content: gate.blob(context, layer, ClientInfo::default()).await?.0, at: 0 })
     }
 
     /// The next bytes; `None` at the end.

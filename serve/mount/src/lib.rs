@@ -41,6 +41,12 @@ impl From<dockless_registry::Error> for Error {
     }
 }
 
+impl From<dockless_registry::SpanError> for Error {
+    fn from(error: dockless_registry::SpanError) -> Self {
+        dockless_registry::Error::from(error).into()
+    }
+}
+
 impl From<dockless_runtime::TaskLost> for Error {
     fn from(error: dockless_runtime::TaskLost) -> Self {
         Self::Failed(error.to_string())

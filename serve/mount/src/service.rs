@@ -137,7 +137,8 @@ impl Service {
             Request::Open { image, architecture } => {
                 let record = resolve(&self.registry, &image, architecture.as_deref()).await?;
                 let owner = RequestContext::by_owner(&record.repository);
-                let image = self.registry.open_image(&owner, &record, IfUnindexed::Download).await?;
+                let image =
+                    self.registry.owner_gate().open_image(&owner, &record, IfUnindexed::Download).await?;
                 let (name, tree) = (image_name(&record), Arc::new(image.tree().await?));
                 *opened = Some(Opened {
                     pieces: vec![Piece { directories: image.directories(), record }],
@@ -294,7 +295,7 @@ async fn filesystem(
 async fn reopen(registry: &Registry, pieces: &[Piece]) -> Result<LazyImage, Error> {
     let mut whole = None::<LazyImage>;
     for Piece { record, directories } in pieces {
-        let image = registry.reopen_image(record, directories).await?;
+        let image = registry.owner_gate().reopen_image(record, directories).await?;
         whole = Some(whole.map_or_else(|| image.clone(), |lower| lower.with(&image)));
     }
     whole.ok_or_else(|| Error::Failed("no layer was named".to_owned()))
@@ -312,7 +313,12 @@ async fn resolve(registry: &Registry, image: &str, architecture: Option<&str>) -
     };
     let mut failure = None;
     for context in meant {
-        match registry.resolve_image(&context, &reference, architecture).await.map_err(Error::from) {
+        match registry
+            .owner_gate()
+            .resolve_image(&context, &reference, architecture)
+            .await
+            .map_err(Error::from)
+        {
             Ok(record) => return Ok(record),
             Err(error @ Error::NotFound(_)) => failure = failure.or(Some(error)),
             Err(error) => failure = Some(error),

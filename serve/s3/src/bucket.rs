@@ -57,6 +57,7 @@ impl ObjectStore {
         }
         let caller = caller.clone();
         let place = Place {
+            action: Action::Push,
             caller,
             repository,
             versioning: Versioning::Never,

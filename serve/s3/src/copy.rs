@@ -45,7 +45,7 @@ impl ObjectStore {
 
     /// Makes a blob of one bucket available in another. One that only other nodes have is read from them.
     async fn share(&self, from: &Place, to: &Place, piece: &Piece) -> S3Result<()> {
-        let mounted = self.registry.mount(&to.caller, &to.repository, &piece.digest, Some(&from.repository));
+        let mounted = to.gate(&self.registry).mount(&to.repository, &piece.digest, Some(&from.repository));
         if mounted.await.map_err(of_registry)? {
             return Ok(());
         }

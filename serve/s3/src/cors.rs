@@ -1,6 +1,6 @@
 //! CORS rules of buckets: which web sites may use a bucket from a browser.
 
-use dockless_registry::{Action, RequestContext};
+use dockless_registry::Action;
 use http::{HeaderMap, HeaderName, Response};
 use s3s::dto::{
     CORSRule, DeleteBucketCorsInput, DeleteBucketCorsOutput, GetBucketCorsInput, GetBucketCorsOutput,
@@ -106,8 +106,7 @@ fn matches_any(patterns: &[String], text: &str) -> bool {
 impl ObjectStore {
     /// The rules of a bucket, whoever asks: a preflight request has no credentials.
     async fn cors_rules(&self, bucket: &str) -> S3Result<Vec<CorsRule>> {
-        let context = RequestContext::by_owner(&name::repository(bucket)?);
-        let found = self.read_record(&context, &name::tag(BUCKET, bucket, "")).await?;
+        let found = self.bucket_record(&name::repository(bucket)?, &name::tag(BUCKET, bucket, "")).await?;
         Ok(found.map(|found| found.record.head.cors).unwrap_or_default())
     }
 

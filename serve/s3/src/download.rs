@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use dockless_registry::{Action, Blob, BlobBody, Error, Registry, RequestContext};
+use dockless_registry::{Action, Blob, ClientInfo, Error, Registry};
 use dockless_store::READ_BYTES_MAX;
 use futures_util::stream;
 use http::{HeaderName, HeaderValue, StatusCode};
@@ -151,12 +151,12 @@ impl ObjectStore {
         if spans.len() <= OPENED_AT_ONCE {
             let mut ranges = Vec::with_capacity(spans.len());
             for Span { piece, first, end } in spans {
-                let blob = open(&self.registry, &place.context(), &piece).await.map_err(of_registry)?;
+                let blob = open(&self.registry, &place, &piece).await.map_err(of_registry)?;
                 ranges.push((blob, first, end));
             }
             response.extensions.insert(BlobRanges(ranges));
         } else {
-            response.output.body = Some(read(self.registry.clone(), place.context(), spans));
+            response.output.body = Some(read(self.registry.clone(), place.clone(), spans));
         }
         Ok(response)
     }
@@ -198,7 +198,7 @@ impl ObjectStore {
         range: Option<&Range>,
     ) -> S3Result<(u64, StreamingBlob)> {
         let wanted = Wanted::new(record, range, None)?;
-        let stream = read(self.registry.clone(), place.context(), wanted.spans(&record.pieces));
+        let stream = read(self.registry.clone(), place.clone(), wanted.spans(&record.pieces));
         Ok((wanted.end - wanted.first, stream))
     }
 }
@@ -209,23 +209,19 @@ fn expires(record: &Record, asked: Option<&Timestamp>) -> Option<(HeaderName, He
 }
 
 /// Opens a blob of an object, on this node or on another one.
-async fn open(registry: &Registry, context: &RequestContext, piece: &Piece) -> Result<Blob, Error> {
-    let content = registry.blob(context, &piece.digest).await?;
-    Ok(match content.body {
-        BlobBody::Cached(bytes) => bytes.into(),
-        BlobBody::File(blob) => blob,
-    })
+async fn open(registry: &Registry, place: &Place, piece: &Piece) -> Result<Blob, Error> {
+    Ok(place.gate(registry).blob(&place.context(), &piece.digest, ClientInfo::default()).await?.0.into_blob())
 }
 
 /// Reads blobs one after another.
-fn read(registry: Registry, context: RequestContext, spans: VecDeque<Span>) -> StreamingBlob {
-    let state = (registry, context, spans, None::<(Blob, u64, u64)>);
-    let stream = stream::try_unfold(state, |(registry, context, mut spans, mut current)| async move {
+fn read(registry: Registry, place: Place, spans: VecDeque<Span>) -> StreamingBlob {
+    let state = (registry, place, spans, None::<(Blob, u64, u64)>);
+    let stream = stream::try_unfold(state, |(registry, place, mut spans, mut current)| async move {
         let (blob, at, end) = match current.take() {
             Some(current) => current,
             None => {
                 let Some(Span { piece, first, end }) = spans.pop_front() else { return Ok(None) };
-                let blob = open(&registry, &context, &piece).await?;
+                let blob = open(&registry, &place, &piece).await?;
                 blob.will_read(first..end);
                 (blob, first, end)
             }
@@ -237,7 +233,7 @@ fn read(registry: Registry, context: RequestContext, spans: VecDeque<Span>) -> S
         }
         let at = at + bytes.len() as u64;
         let current = (at < end).then_some((blob, at, end));
-        Ok::<_, Error>(Some((http_body::Frame::data(bytes), (registry, context, spans, current))))
+        Ok::<_, Error>(Some((http_body::Frame::data(bytes), (registry, place, spans, current))))
     });
     s3s::Body::http_body_unsync(StreamBody::new(stream)).into()
 }

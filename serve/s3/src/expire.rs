@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dockless_meta::{ObjectEntry, TagCondition};
 use dockless_oci::Reference;
-use dockless_registry::{Action, Caller, Error};
+use dockless_registry::{Action, Caller, ClientInfo, Error};
 use s3s::{S3ErrorCode, S3Result};
 
 use crate::error::of_registry;
@@ -188,8 +188,12 @@ impl ObjectStore {
             return Ok(!rules.is_empty());
         }
         let reference = Reference::Digest(object.digest.clone());
-        let manifest = match self.registry.manifest(&place.context(), &reference).await {
-            Ok(manifest) => manifest,
+        let manifest = match place
+            .gate(&self.registry)
+            .manifest(&place.context(), &reference, ClientInfo::default())
+            .await
+        {
+            Ok((manifest, _)) => manifest,
             Err(Error::ManifestUnknown) => return Ok(false),
             Err(error) => return Err(of_registry(error)),
         };

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use dockless_meta::TagCondition;
 use dockless_meta::view::View;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_registry::{Access, Action, Caller, Error, PutRequest, Registry, RequestContext};
+use dockless_registry::{
+    Access, Action, Caller, ClientInfo, Error, Gate, PutRequest, Registry, RequestContext,
+};
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
 use futures_util::lock::{Mutex, MutexGuard};
@@ -69,6 +71,8 @@ impl Locks {
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
     pub(crate) caller: Caller,
+    /// The permission that the caller's request needs.
+    pub(crate) action: Action,
     pub(crate) repository: RepositoryName,
     pub(crate) versioning: Versioning,
     /// Whether the bucket has lifecycle rules.
@@ -80,6 +84,10 @@ pub(crate) struct Place {
 impl Place {
     pub(crate) fn keeps_versions(&self) -> bool {
         self.versioning != Versioning::Never
+    }
+
+    pub(crate) fn gate<'a>(&'a self, registry: &'a Registry) -> Gate<'a> {
+        registry.gate(&self.caller).with_permission(self.action).for_data()
     }
 
     pub(crate) fn context(&self) -> RequestContext {
@@ -129,7 +137,7 @@ impl ObjectStore {
         let found = found.ok_or_else(|| s3_error!(NoSuchBucket, "there is no bucket {bucket}"))?;
         let (versioning, has_rules) = (Versioning::parse(&found.versioning), found.has_rules);
         let gathered = Arc::default();
-        Ok(Place { caller: caller.clone(), repository, versioning, has_rules, gathered })
+        Ok(Place { caller: caller.clone(), action, repository, versioning, has_rules, gathered })
     }
 
     /// The bucket of a repository; `None` for one of images.
@@ -144,7 +152,7 @@ impl ObjectStore {
         if let Some(entry) = listed.first() {
             return Ok(Some(Summary::parse(&entry.summary)?));
         }
-        let found = self.read_record(&RequestContext::by_owner(repository), &tag).await?;
+        let found = self.bucket_record(repository, &tag).await?;
         Ok(found.map(|found| found.record.summary))
     }
 
@@ -156,11 +164,26 @@ impl ObjectStore {
         name: &str,
         version: &str,
     ) -> S3Result<Option<Found>> {
-        self.read_record(&place.context(), &name::tag(class, name, version)).await
+        self.read_record(place.gate(&self.registry), &place.context(), &name::tag(class, name, version)).await
+    }
+
+    /// The record with the settings of a bucket. The node needs them for every request, whoever sent it.
+    pub(crate) async fn bucket_record(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+    ) -> S3Result<Option<Found>> {
+        self.read_record(self.registry.owner_gate().for_data(), &RequestContext::by_owner(repository), tag)
+            .await
     }
 
     /// The record of a tag, from this node or from another one.
-    pub(crate) async fn read_record(&self, context: &RequestContext, tag: &Tag) -> S3Result<Option<Found>> {
+    async fn read_record(
+        &self,
+        gate: Gate<'_>,
+        context: &RequestContext,
+        tag: &Tag,
+    ) -> S3Result<Option<Found>> {
         let reference = Reference::Tag(tag.clone());
         let mut before = None;
         loop {
@@ -175,8 +198,8 @@ impl ObjectStore {
                 return Ok(None);
             }
             // By its tag, because the manifest that it pointed to a moment ago may have been replaced and deleted.
-            match self.registry.manifest(context, &reference).await {
-                Ok(manifest) => {
+            match gate.manifest(context, &reference, ClientInfo::default()).await {
+                Ok((manifest, _)) => {
                     let record = Record::parse(&manifest.bytes)?;
                     return Ok(Some(Found { digest: manifest.digest, record }));
                 }
@@ -205,7 +228,7 @@ impl ObjectStore {
             bytes: record.to_manifest(),
             if_match: only_if,
         };
-        self.registry.put_manifest(&place.context(), request).await.map_err(of_registry)?;
+        place.gate(&self.registry).put_record(&place.context(), request).await.map_err(of_registry)?;
         if let Some(before) = before {
             // If this fails, garbage collection removes it later.
             if let Err(error) = self.registry.delete_manifest(&place.repository, &before).await {

@@ -248,7 +248,8 @@ impl ObjectStore {
             bytes: record.to_manifest(),
             if_match: only_if,
         };
-        let put = self.registry.put_manifest(&place.context(), request).await.map_err(of_registry)?;
+        let put =
+            place.gate(&self.registry).put_record(&place.context(), request).await.map_err(of_registry)?;
         Ok(put.digest)
     }
 

@@ -4,12 +4,11 @@ use dockless_common::body::response::{BlobPart, Part, ResponseBody};
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::reply;
-use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::range::{Range, RangeError, parse_range};
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
 use dockless_registry::access::Action;
 use dockless_registry::{
-    BlobBody, BlobContent, LayerPart, PART_MEDIA_TYPE, RequestContext, SPAN_RANGE_BYTES_MAX,
+    BlobBody, BlobContent, Gate, LayerPart, PART_MEDIA_TYPE, RequestContext, SPAN_RANGE_BYTES_MAX,
 };
 use dockless_runtime::BoxFuture;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
@@ -20,14 +19,19 @@ use super::{Answer, conditions, meant, multipart};
 const CONTENT_TYPE: &str = "application/octet-stream";
 
 /// `GET` and `HEAD /v2/<name>/blobs/<digest>`
-pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, digest: &str) -> Answer {
+pub(super) async fn get(
+    call: &Call<'_>,
+    gate: Gate<'_>,
+    repository: &RepositoryName,
+    digest: &str,
+) -> Answer {
     call.require_read(repository)?;
     if let Some((digest, part)) = LayerPart::from_path(digest) {
         return Box::pin(layer_part(call, repository, &digest, &part)).await;
     }
     let digest = super::digest(digest)?;
     let reference = Reference::Digest(digest.clone());
-    let (registry, wanted) = (&*call.registry_for_read(repository, ReferenceKind::Blob), &digest);
+    let (registry, wanted) = (call.registry, &digest);
     if *call.method == Method::HEAD {
         if call.caller.may(repository, Action::Push) {
             call.registry.want_everywhere(repository, &digest).await?;
@@ -41,12 +45,10 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, digest: &s
     let is_small_range = wants_small_range(call, &digest);
     let read = |context: RequestContext| -> BoxFuture<'_, _> {
         Box::pin(async move {
-            if is_small_range
-                && let Some(content) = Box::pin(registry.blob_in_spans(&context, wanted)).await?
-            {
+            if is_small_range && let Some(content) = gate.blob_in_spans(&context, wanted).await? {
                 return Ok((content, None));
             }
-            let (content, delivery) = registry.pull_blob(&context, wanted, call.client()).await?;
+            let (content, delivery) = gate.blob(&context, wanted, call.client()).await?;
             Ok((content, Some(delivery)))
         })
     };
@@ -75,7 +77,7 @@ async fn layer_part(
 ) -> Answer {
     call.require(repository, Action::Pull)?;
     let read = |context: RequestContext| -> BoxFuture<'_, _> {
-        Box::pin(async move { call.registry.pull_layer_part(&context, digest, part.clone()).await })
+        Box::pin(async move { call.gate().layer_part(&context, digest, part.clone()).await })
     };
     let bytes = meant::read(call, repository, Some(&Reference::Digest(digest.clone())), read).await?;
     let mut response = reply::content(StatusCode::OK, PART_MEDIA_TYPE, bytes);

@@ -15,7 +15,7 @@ use super::{Answer, blobs, conditions, lists, manifests};
 
 /// Answers `GET` and `HEAD` for the decrypted repository `name`.
 pub(super) async fn answer(call: &Call<'_>, endpoint: &Endpoint, name: &RepositoryName) -> Answer {
-    let decrypted = &call.registry.decrypted(&call.context(name)).ok_or(Error::NameUnknown)?;
+    let decrypted = &call.gate().decrypted(&call.context(name)).ok_or(Error::NameUnknown)?;
     call.require_plain_text(&decrypted.context().repository)?;
     let mut response = match endpoint {
         Endpoint::Manifest { reference, .. } => manifest(call, decrypted, reference).await?,

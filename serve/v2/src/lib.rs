@@ -92,7 +92,7 @@ pub async fn answer(call: &mut Call<'_>, endpoint: &Endpoint) -> Answer {
     if !reading && matches!(endpoint, Endpoint::Uploads { .. } | Endpoint::Upload { .. }) {
         conditions::check_match(call, None)?;
     }
-    let decrypted = endpoint.repository().filter(|name| call.registry.encrypted_repository(name).is_some());
+    let decrypted = endpoint.repository().filter(|name| call.gate().encrypted_repository(name).is_some());
     if !reading
         && (*call.method != Method::DELETE || decrypted.is_some())
         && let Some(repository) = endpoint.repository()
@@ -121,7 +121,7 @@ pub fn send(call: &Call<'_>, digest: &Digest, content: &BlobContent) -> Answer {
 
 /// Answers a request for a blob, as older protocols need it, too.
 pub async fn blob(call: &Call<'_>, repository: &RepositoryName, digest: &str) -> Answer {
-    blobs::get(call, repository, digest).await
+    blobs::get(call, call.gate(), repository, digest).await
 }
 
 async fn dispatch(call: &mut Call<'_>, endpoint: &Endpoint, reading: bool) -> Answer {
@@ -141,7 +141,9 @@ async fn dispatch(call: &mut Call<'_>, endpoint: &Endpoint, reading: bool) -> An
         (Endpoint::Manifest { repository, reference }, &Method::DELETE) => {
             manifests::delete(call, repository, reference).await
         }
-        (Endpoint::Blob { repository, digest }, _) if reading => blobs::get(call, repository, digest).await,
+        (Endpoint::Blob { repository, digest }, _) if reading => {
+            blobs::get(call, call.gate_for_tools(), repository, digest).await
+        }
         (Endpoint::Blob { repository, digest }, &Method::DELETE) => {
             blobs::delete(call, repository, digest).await
         }

@@ -6,7 +6,6 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::reply;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
-use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::reference::ReferenceError;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
@@ -26,7 +25,7 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
         // No such tag can exist. The conformance suite 1.1.1 asks for `.INVALID_MANIFEST_NAME` and expects `404`.
         Err(ReferenceError::Tag(_)) => return Err(Error::ManifestUnknown.into()),
     };
-    let (registry, wanted) = (&*call.registry_for_read(repository, ReferenceKind::Manifest), &reference);
+    let (registry, gate, wanted) = (call.registry, call.gate_for_tools(), &reference);
     if *call.method == Method::HEAD {
         if let Reference::Digest(digest) = &reference
             && call.caller.may(repository, Action::Push)
@@ -36,7 +35,7 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
         let read = |context: RequestContext| -> BoxFuture<'_, _> {
             Box::pin(async move {
                 let freshness = registry.refresh(&context.repository, wanted).await?;
-                Ok((registry.manifest_head(&context, wanted).await?, freshness))
+                Ok((gate.manifest_head(&context, wanted, &call.client()).await?, freshness))
             })
         };
         let (head, freshness) = match meant::read(call, repository, Some(wanted), read).await {
@@ -46,7 +45,7 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
             {
                 return Err(Error::ManifestUnknown.into());
             }
-            found => found?,
+            found => found.map_err(|error| call.challenge_to_read_back(repository, error))?,
         };
         if let Some(response) = conditions::not_modified(call, &head.digest) {
             return Ok(with_headers(call, response, &reference, &head.digest));
@@ -59,10 +58,12 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
     let read = |context: RequestContext| -> BoxFuture<'_, _> {
         Box::pin(async move {
             let freshness = registry.refresh(&context.repository, wanted).await?;
-            Ok((registry.pull_manifest(&context, wanted, call.client()).await?, freshness))
+            Ok((gate.manifest(&context, wanted, call.client()).await?, freshness))
         })
     };
-    let ((manifest, delivery), freshness) = meant::read(call, repository, Some(wanted), read).await?;
+    let found = meant::read(call, repository, Some(wanted), read).await;
+    let ((manifest, delivery), freshness) =
+        found.map_err(|error| call.challenge_to_read_back(repository, error))?;
     if let Some(response) = conditions::not_modified(call, &manifest.digest) {
         return Ok(with_headers(call, response, &reference, &manifest.digest));
     }
@@ -135,11 +136,14 @@ pub(super) async fn put(call: &mut Call<'_>, repository: &RepositoryName, refere
         }
         other @ RequestBodyError::Idle => other.into(),
     })?;
-    let may_read = |from: &RepositoryName| call.caller.is_entitled(from, Action::Pull);
     let context = call.context(repository);
-    call.registry.mount_meant(&context, (&bytes, content_type.as_deref()), may_read).await?;
     let request = PutRequest { reference, tags, content_type, bytes, if_match };
+    call.gate().mount_meant(&context, &request).await?;
     let done: PutDone = call.registry.put_manifest_at(&context, request, pushed_ms).await?;
+    // After `docker build --push`, buildx has the engine read the manifest to learn its digest.
+    if call.header(header::USER_AGENT).is_some_and(|agent| agent.starts_with("docker/")) {
+        call.gate().allow_read_back(&context, &done.digest, &call.client());
+    }
     let mut response = reply::empty(StatusCode::CREATED);
     let headers = response.headers_mut();
     reply::set(headers, header::LOCATION, &format!("/v2/{repository}/manifests/{}", done.digest));

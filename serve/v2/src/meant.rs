@@ -27,7 +27,7 @@ pub(super) async fn look_for<'a, T>(
     digest: &Digest,
     read: impl Fn(RequestContext) -> BoxFuture<'a, Result<T, Error>>,
 ) -> Result<T, ApiError> {
-    let meant = call.registry.meant_by_pusher(&call.context(repository), digest)?;
+    let meant = call.gate().meant_by_pusher(&call.context(repository), digest).await?;
     read_first(call, repository, meant, read).await
 }
 

@@ -57,13 +57,10 @@ impl Signatures {
 
     async fn list(&self, call: &Call<'_>) -> Answer {
         call.require(&self.repository, Action::Pull)?;
-        let (registry, digest) = (call.registry, &self.digest);
+        let (gate, digest) = (call.gate(), &self.digest);
         let reference = &Reference::Digest(digest.clone());
         let read = |context: RequestContext| -> BoxFuture<'_, _> {
-            Box::pin(async move {
-                registry.look_up(&context, reference).await?;
-                registry.gpg_signatures(&context, digest).await
-            })
+            Box::pin(async move { gate.gpg_signatures(&context, digest).await })
         };
         let row = |signature: &bytes::Bytes| {
             let name = format!("{digest}@{}", &Digest::sha256(signature).hex()[..32]);

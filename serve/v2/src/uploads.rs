@@ -47,7 +47,7 @@ async fn mounted(
     digest: &Digest,
     from: Option<&RepositoryName>,
 ) -> Result<bool, ApiError> {
-    match call.registry.mount(&call.caller, repository, digest, from).await {
+    match call.gate().mount(repository, digest, from).await {
         Ok(mounted) => Ok(mounted),
         Err(Error::Denied(_) | Error::BlobUnknown | Error::NameUnknown) => Ok(false),
         Err(error) => Err(error.into()),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_registry::RequestContext;
+use dockless_registry::{Caller, RequestContext};
 use dockless_volume::{AccessClass, Error, SnapshotName, Volume, VolumeName};
 
 /// What a new volume contains.
@@ -12,8 +12,8 @@ pub enum Source {
     /// Nothing.
     #[default]
     Empty,
-    /// The files of an image, which is read with the rights of this request.
-    Image(RequestContext, Reference),
+    /// The files of an image, which is read with the permissions of this caller.
+    Image(Box<Caller>, RequestContext, Reference),
     /// What a snapshot has.
     Snapshot(SnapshotName),
     /// What another volume has now.
@@ -57,7 +57,11 @@ impl CreateRequest {
                 }
                 ("from", _) => {
                     let (repository, reference) = parse_image(value)?;
-                    request.source = Source::Image(RequestContext::by_owner(&repository), reference);
+                    request.source = Source::Image(
+                        Box::new(Caller::administrator()),
+                        RequestContext::by_owner(&repository),
+                        reference,
+                    );
                 }
                 ("snapshot", _) => request.source = Source::Snapshot(parse_snapshot(value)?),
                 _ => return invalid(format!("unknown option {name:?}: use size, access, from or snapshot")),

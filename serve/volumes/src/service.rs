@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_fuse::Daemon;
 use dockless_oci::{Reference, Tag};
-use dockless_registry::{Registry, RequestContext};
+use dockless_registry::{Caller, Registry, RequestContext};
 use dockless_rest::volumes::{Status, User};
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{MetricRegistry, Runtime, timeout};
@@ -173,8 +173,9 @@ impl VolumeService {
             match source {
                 Source::Empty => {}
                 Source::Snapshot(snapshot) => new.from = Some(snapshot),
-                Source::Image(context, reference) => {
-                    new.options.insert(IMAGE_OPTION.to_owned(), service.pin(&context, &reference).await?);
+                Source::Image(caller, context, reference) => {
+                    new.options
+                        .insert(IMAGE_OPTION.to_owned(), service.pin(&caller, &context, &reference).await?);
                 }
                 Source::Volume(original) => {
                     let tag = format!("clone-{}", hex_id(&*service.host.runtime.entropy, 8));
@@ -194,10 +195,15 @@ impl VolumeService {
     }
 
     /// The name of an image with its digest.
-    async fn pin(&self, context: &RequestContext, reference: &Reference) -> Result<String, Error> {
+    async fn pin(
+        &self,
+        caller: &Caller,
+        context: &RequestContext,
+        reference: &Reference,
+    ) -> Result<String, Error> {
         may_mount()?;
         let repository = &context.repository;
-        match self.registry.resolve_image(context, reference, None).await {
+        match self.registry.gate(caller).resolve_image(context, reference, None).await {
             Ok(image) if image.is_encrypted() => Err(Error::Invalid(format!(
                 "{repository} is encrypted, and a volume would store its files in plain text: decrypt the image first"
             ))),

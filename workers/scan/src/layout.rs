@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dockless_oci::manifest::ParsedManifest;
-use dockless_registry::{Error, LayoutFile, Manifest, Registry, RequestContext};
+use dockless_registry::{Error, InternalRegistry, LayoutFile, Manifest, RequestContext};
 use dockless_runtime::disk::{OpenMode, create_dir_durable, remove_tree, write_all_at};
 use dockless_runtime::{DiskFile, Runtime};
 
@@ -23,7 +23,7 @@ pub(crate) async fn clear(runtime: &Runtime, directory: &Path) -> Result<(), Err
 /// Replaces the content of the directory. Reading the image is no pull, so it does not extend its retention.
 pub(crate) async fn write(
     runtime: &Runtime,
-    registry: &Registry,
+    registry: &InternalRegistry,
     context: &RequestContext,
     image: Manifest,
     directory: &Path,
@@ -49,7 +49,7 @@ pub(crate) async fn write(
                 append(runtime, &open, bytes, &mut at).await?;
                 continue;
             }
-            LayoutFile::Blob(digest, _) => registry.open_blob(context, &digest).await?,
+            LayoutFile::Blob(digest, _) => registry.blob(context, &digest).await?,
         };
         while at < content.size {
             let bytes = content.read(at).await?;

@@ -15,7 +15,7 @@ use dockless_meta::event::Event;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName};
 use dockless_registry::access::Pattern;
 use dockless_registry::scans::{ImageScans, NewResult, REQUEST_TYPE, RESULT_TYPE, ScanState};
-use dockless_registry::{Error, Manifest, Registry, RequestContext};
+use dockless_registry::{Error, InternalRegistry, Manifest, RequestContext};
 use dockless_runtime::{Lru, Runtime};
 
 /// How often new pushes are looked for. It costs microseconds.
@@ -59,7 +59,7 @@ pub struct Scan {
 /// Runs scans one after another.
 pub struct Scanner {
     runtime: Runtime,
-    registry: Registry,
+    registry: InternalRegistry,
     scans: Vec<Scan>,
     directory: PathBuf,
     /// The results that this scanner stored, until their events arrive. Another one with its seal is an old one that somebody pushed again.
@@ -89,7 +89,7 @@ struct Sweep {
 impl Scanner {
     /// `directory` is for the files of the image that is being scanned.
     #[must_use]
-    pub fn new(runtime: Runtime, registry: Registry, scans: Vec<Scan>, directory: PathBuf) -> Self {
+    pub fn new(runtime: Runtime, registry: InternalRegistry, scans: Vec<Scan>, directory: PathBuf) -> Self {
         Self { runtime, registry, scans, directory, stored: Lru::default() }
     }
 
@@ -271,7 +271,7 @@ impl Scanner {
             return Ok(false);
         }
         let context = RequestContext::by_owner(repository);
-        let (manifest, _) = self.registry.look_up(&context, &Reference::Digest(digest.clone())).await?;
+        let manifest = self.registry.look_up(&context, &Reference::Digest(digest.clone())).await?;
         let is_runnable = self.registry.is_runnable(&context, &manifest).await;
         if is_runnable {
             let scanned = self.scan(&context, manifest, &due).await;

@@ -81,6 +81,27 @@ const USES: &[(&str, &[&str], &str)] = &[
         "only the crates in sources/ and net/ and the command line connect to others",
     ),
     (
+        "InternalRegistry",
+        &["core/", "net/", "workers/", "src/node"],
+        "code that serves clients reads through a Gate",
+    ),
+    (
+        "for_read_back",
+        &["core/registry/", "serve/common/src/call.rs"],
+        "only Call::gate_for_tools exempts a client from the trust policy",
+    ),
+    (
+        "owner_gate",
+        &[
+            "core/registry/",
+            "serve/legacy/src/appc/keys.rs",
+            "serve/mount/",
+            "serve/s3/src/store.rs",
+            "src/node",
+        ],
+        "use the gate of the request's caller",
+    ),
+    (
         "std::env::var",
         &["src/config/", "base/http/src/proxy", "xtask/", "testkit/"],
         "only src/config reads the environment",

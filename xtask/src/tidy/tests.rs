@@ -211,6 +211,18 @@ fn only_some_crates_may_use_servers_and_clients() {
 }
 
 #[test]
+fn serving_code_cannot_leave_the_gate() {
+    for (code, rule) in [
+        ("use dockless_registry::InternalRegistry;", "Gate"),
+        ("fn a() { b.for_read_back(c); }", "gate_for_tools"),
+        ("fn a() { b.owner_gate(); }", "request's caller"),
+    ] {
+        let (path, text) = ("serve/api/src/lib.rs", format!("//! A.\n{code}\n"));
+        refused(&[(path, &text)], &format!("{path}:2"), rule);
+    }
+}
+
+#[test]
 fn the_first_line_of_a_file_must_describe_it() {
     refused(&[("core/meta/src/lib.rs", "#![deny(x)]\n//! Late.\n")], "core/meta/src/lib.rs", "//!");
     refused(&[("core/meta/src/lib.rs", "//!\n//! Late.\n")], "core/meta/src/lib.rs", "//!");

@@ -1,7 +1,6 @@
 //! Indexes the layers of new images, one at a time, and trims the span cache.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dockless_meta::LedgerError;
@@ -9,7 +8,7 @@ use dockless_meta::event::Event;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, media_type};
 use dockless_trust::encryption;
 
-use super::image::is_image_config;
+use super::is_image_config;
 use crate::error::Error;
 use crate::registry::Registry;
 use crate::source::RequestContext;
@@ -22,9 +21,6 @@ const EVENTS_MAX: usize = 1_000;
 /// they are needed.
 const LAYERS_WITHIN: Duration = Duration::from_secs(30 * 60);
 const WAITING_MAX: usize = 1_000;
-/// The span cache is trimmed at this interval, and when it has grown by this share of its size.
-const TRIM_INTERVAL: Duration = Duration::from_secs(60);
-const TRIM_SHARE: u64 = 16;
 
 /// An image with layers that are not indexed yet.
 struct Waiting {
@@ -37,41 +33,26 @@ struct Waiting {
 impl Registry {
     /// Starts indexing and trimming. The mounts of the previous node must keep their directories before.
     pub fn start_indexing(&self) {
-        self.layers.may_trim.store(true, Ordering::Relaxed);
-        let (registry, stopping) = (self.unverified(), self.local.stopping());
+        self.layers.allow_trimming();
+        let (registry, stopping) = (self.clone(), self.local.stopping());
         let after = self.local.view().map_or(0, |view| view.index());
         self.local.runtime.spawn("index layers", async move {
             tokio::select! {
                 () = stopping.requested() => {}
-                _ = futures_util::future::join(registry.keep_indexing(after), registry.keep_trimming()) => {}
+                _ = futures_util::future::join(registry.keep_indexing(after), registry.layers.keep_trimming(&*registry.local)) => {}
             }
         });
     }
 
-    async fn keep_trimming(&self) {
-        let (layers, clock, mut due) = (&self.layers, &self.local.runtime.clock, Duration::ZERO);
-        loop {
-            let has_grown =
-                layers.shared.written.load(Ordering::Relaxed) > layers.settings.cache_bytes_max / TRIM_SHARE;
-            if has_grown || clock.monotonic() >= due {
-                if let Err(error) = layers.trim(&self.local).await {
-                    tracing::warn!(%error, "the span cache cannot be trimmed");
-                }
-                due = clock.monotonic() + TRIM_INTERVAL;
-            }
-            clock.sleep(2 * POLL).await;
-        }
-    }
-
     async fn keep_indexing(&self, mut after: u64) {
         if let Err(error) = self.publish_all_soci_indexes().await {
-            tracing::warn!(%error, "some images have no SOCI index");
+            tracing::warn!(%error, "listing the images that need a SOCI index failed; older images get none until the next start");
         }
         let mut waiting = VecDeque::new();
-        while self.layers.settings.background || !self.layers.settings.soci.is_empty() {
+        while self.settings().index.background || !self.settings().index.soci.is_empty() {
             self.local.runtime.clock.sleep(POLL).await;
             if let Err(error) = self.find_new_images(&mut after, &mut waiting).await {
-                tracing::debug!(%error, "new images cannot be listed");
+                tracing::debug!(%error, "listing new images to index failed; retrying");
             }
             for mut image in std::mem::take(&mut waiting) {
                 self.index_image(&mut image).await;
@@ -120,25 +101,22 @@ impl Registry {
     /// Indexes the layers that are here, and leaves the others in the list.
     async fn index_image(&self, image: &mut Waiting) {
         let (repository, layers) = (&image.repository, std::mem::take(&mut image.layers));
-        let is_wanted = self.layers.settings.background || self.has_soci_view(repository);
-        if !is_wanted || self.layers.pulled.get(&(repository.clone(), image.digest.clone())).is_some() {
+        let is_wanted = self.settings().index.background || self.has_soci_view(repository);
+        if !is_wanted || self.pulled_from_sources.get(&(repository.clone(), image.digest.clone())).is_some() {
             return;
         }
-        let context = RequestContext::by_owner(repository);
+        let source = self.layer_source(&RequestContext::by_owner(repository));
         for layer in layers {
             if self.local.blob_size(repository, &layer.digest).is_err() {
                 image.layers.push(layer);
                 continue;
             }
-            // Without the key there is nothing to index.
-            let Ok(cipher) = self.cipher_of(&context, &layer).await else { continue };
-            if self.layers.has_index(&layer.digest, &cipher).await {
-                continue;
-            }
-            match self.own_index(repository, &layer.digest, &cipher).await {
-                Ok(Some(_)) => tracing::debug!(%repository, layer = %layer.digest, "a layer was indexed"),
-                Ok(None) => image.layers.push(layer),
-                Err(error) => tracing::debug!(%repository, %error, "a layer has no index"),
+            match self.layers.index_layer(&source, &layer).await {
+                Ok(true) => {}
+                Ok(false) => image.layers.push(layer),
+                Err(error) => {
+                    tracing::debug!(%repository, layer = %layer.digest, %error, "indexing a layer failed; it stays without an index");
+                }
             }
         }
         if image.layers.is_empty() {

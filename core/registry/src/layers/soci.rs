@@ -4,13 +4,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use dockless_index::{LayerIndex, soci};
+use dockless_index::soci;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, media_type};
 use serde::Serialize;
 
-use super::layer::read_range;
-use super::refusal;
-use super::secret::Cipher;
 use crate::access::Caller;
 use crate::error::Error;
 use crate::push::PutRequest;
@@ -38,7 +35,7 @@ struct SociIndex {
 impl Registry {
     /// A mirror shows what its upstream registry has, and nothing else.
     pub(super) fn has_soci_view(&self, repository: &RepositoryName) -> bool {
-        self.layers.settings.soci.iter().any(|pattern| pattern.matches(repository.as_str()))
+        self.settings().index.soci.iter().any(|pattern| pattern.matches(repository.as_str()))
             && !self.is_mirrored(repository)
             && !self.settings().read_only
     }
@@ -46,7 +43,7 @@ impl Registry {
     /// For the images from before the view was switched on.
     pub(super) async fn publish_all_soci_indexes(&self) -> Result<(), Error> {
         let mut last = None::<RepositoryName>;
-        while !self.layers.settings.soci.is_empty() {
+        while !self.settings().index.soci.is_empty() {
             let page = self.local.view()?.repositories(last.as_ref().map(RepositoryName::as_str), PAGE)?;
             let Some(end) = page.last().cloned() else { break };
             for repository in page.iter().filter(|repository| self.has_soci_view(repository)) {
@@ -70,7 +67,7 @@ impl Registry {
         if self.has_soci_view(repository)
             && let Err(error) = self.try_to_publish(repository, image).await
         {
-            tracing::info!(%repository, %image, %error, "an image gets no SOCI index");
+            tracing::info!(%repository, %image, %error, "writing the SOCI index of an image failed; soci-snapshotter pulls it whole");
         }
     }
 
@@ -79,12 +76,14 @@ impl Registry {
         if !self.referrers(repository, image, &[ARTIFACT_TYPE.to_owned()], None)?.descriptors.is_empty() {
             return Ok(());
         }
+        let context = RequestContext::by_owner(repository);
+        let source = self.layer_source(&context);
         let (caller, mut ztocs) = (Caller::administrator(), Vec::new());
         let is_gzip = |layer: &&Descriptor| {
             matches!(layer.media_type.as_str(), media_type::OCI_LAYER_GZIP | media_type::DOCKER_LAYER)
         };
         for layer in layers.iter().filter(is_gzip).filter(|layer| layer.size >= LAYER_BYTES_MIN) {
-            let Some(ztoc) = self.ztoc(repository, &layer.digest).await? else { continue };
+            let Some(ztoc) = self.layers.ztoc(&source, &layer.digest).await? else { continue };
             let (size, digest) =
                 (ztoc.len() as u64, self.store_blob(&caller, repository, ztoc.into()).await?);
             let annotations = [
@@ -118,23 +117,6 @@ impl Registry {
             bytes,
             if_match: None,
         };
-        self.put_manifest(&RequestContext::by_owner(repository), request).await.map(drop)
-    }
-
-    /// `None` for a layer that SOCI cannot read, and therefore pulls.
-    async fn ztoc(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<Vec<u8>>, Error> {
-        let file = self.own_index(repository, digest, &Cipher(None)).await?.ok_or(Error::BlobUnknown)?;
-        let index = LayerIndex::decode_head(&file).map_err(|error| refusal(digest, &error))?;
-        if !soci::is_supported(&index) {
-            return Ok(None);
-        }
-        let ((content, _), runtime) = (self.local.blob(repository, digest).await?, &self.local.runtime);
-        let mut digests = Vec::new();
-        for range in soci::span_ranges(&index) {
-            let bytes = read_range(&content, range).await?;
-            digests.push(runtime.blocking("hash a span", move || Digest::sha256(&bytes)).await?);
-        }
-        let ztoc = runtime.blocking("write a ztoc", move || soci::ztoc(&file, &digests)).await?;
-        ztoc.map(Some).map_err(|error| refusal(digest, &error))
+        self.store_manifest(&context, request, None, None).await.map(drop)
     }
 }

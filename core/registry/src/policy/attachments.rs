@@ -70,6 +70,10 @@ impl Layers {
         self.layers.as_deref().unwrap_or_default()
     }
 
+    pub(super) fn has_config(&self, blob: &Digest) -> bool {
+        self.config.as_ref().is_some_and(|config| config.digest == *blob)
+    }
+
     /// The manifests that an index lists.
     pub(super) fn entries(&self) -> Vec<Digest> {
         let manifests = self.manifests.iter().flatten().filter(|entry| is_manifest(entry));
@@ -104,6 +108,10 @@ pub(crate) fn is_attached(manifest: &Manifest) -> bool {
         || parts.layers().iter().any(|layer| STATEMENTS.contains(&layer.media_type.as_str()))
 }
 
+pub(super) fn is_empty_config(blob: &Digest) -> bool {
+    [&b"{}"[..], b""].map(Digest::sha256).contains(blob)
+}
+
 fn is_manifest(entry: &Descriptor) -> bool {
     media_type::is_manifest(&entry.media_type) || media_type::is_index(&entry.media_type)
 }
@@ -134,8 +142,7 @@ impl Registry {
             return Ok(false);
         }
         // No engine unpacks layers that the config does not list. Its media type proves nothing: some engines ignore it.
-        let is_empty = |config: &Config| [&b"{}"[..], b""].map(Digest::sha256).contains(&config.digest);
-        if parts.config.as_ref().is_some_and(is_empty) {
+        if parts.config.as_ref().is_some_and(|config| is_empty_config(&config.digest)) {
             return Ok(true);
         }
         // An index has no layers, and its entries are checked when they are pulled.

@@ -1,15 +1,15 @@
-//! Finds and verifies the signatures that cover a manifest or blob: first those on this node, then those of sources.
+//! Finds and verifies the signatures that cover a manifest: first those on this node, then those of sources.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::view::View;
-use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
+use dockless_oci::manifest::{ParsedManifest, ReferenceFact, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag, media_type};
 use dockless_trust::signatures::{self, Checked, SIGNATURE_BYTES_MAX, SIGNATURES_MAX, Trust};
 
-use super::{PolicyMode, PolicyRule, VALID_FOR, Verification, Wanted};
+use super::{PolicyMode, PolicyRule, Reach, VALID_FOR, Verification, Wanted};
 use crate::content::{Manifest, Origin};
 use crate::error::Error;
 use crate::names::Freshness;
@@ -17,11 +17,14 @@ use crate::registry::Registry;
 use crate::signature_tag::signature_subject;
 use crate::source::RequestContext;
 
-/// The most manifests whose signatures are read on this node for one decision.
+/// The most entries of an index whose signatures are read for one decision.
 const CANDIDATES_MAX: usize = 1_000;
 
+/// The most manifests that are examined because they reference one digest. Their list takes about 10 MB.
+const PARENTS_MAX: usize = 100_000;
+
 /// The most manifests whose signatures are requested from sources: an index of all platforms with attestations.
-const ASKED_MAX: usize = 40;
+pub(super) const ASKED_MAX: usize = 40;
 
 /// The most manifests that are fetched in search of one that references a digest.
 const DISCOVERED_MAX: usize = 200;
@@ -66,13 +69,14 @@ impl Registry {
         &self,
         rule: &PolicyRule,
         context: &RequestContext,
-        (digest, wanted): (&Digest, Wanted),
+        digest: &Digest,
+        wanted: Wanted,
+        reach: Reach,
         entries: &[Digest],
     ) -> Result<Result<Proof, Vec<Checked>>, Error> {
         let repository = &context.repository;
         let candidates = || -> Result<Vec<Digest>, Error> {
             let mut all = self.with_ancestors(repository, digest)?;
-            all.retain(|one| wanted != Wanted::Blob || one != digest);
             all.extend(entries.iter().take(CANDIDATES_MAX).cloned());
             Ok(all)
         };
@@ -88,10 +92,15 @@ impl Registry {
                 return Ok(Ok(proof));
             }
         }
+        if reach == Reach::Ledger {
+            return search.failure.map_or(Ok(Err(search.refused)), Err);
+        }
         if !self.mirror.is_empty() {
             let mut asked = HashSet::new();
-            // The search is too slow for a mere warning, and a client that has an index does not ask by tag.
-            let discovers = rule.mode == PolicyMode::Enforce && wanted != Wanted::Image;
+            // The search is too slow for a mere warning, and a client that has an index does not ask by tag. For a
+            // blob it has been done.
+            let discovers =
+                rule.mode == PolicyMode::Enforce && !matches!(wanted, Wanted::Image | Wanted::ForBlob);
             for is_last_round in [false, true] {
                 if is_last_round
                     && discovers
@@ -103,7 +112,7 @@ impl Registry {
                     if !asked.insert(image.clone()) {
                         continue;
                     }
-                    // A source that is down would let each further question wait for its timeout.
+                    // A source that is down would let each further request wait for its timeout.
                     if search.failure.is_none() {
                         search.failure = self.gather_signatures(repository, &image).await.err();
                     }
@@ -251,14 +260,14 @@ impl Registry {
         digest: &Digest,
     ) -> Result<Vec<Digest>, Error> {
         let mut parents = Vec::from_iter(self.policy.parents.get(&(repository.clone(), digest.clone())));
-        parents.extend(self.local.view()?.referencing(repository, digest, CANDIDATES_MAX / 2)?);
+        parents.extend(self.local.view()?.referencing(repository, digest, PARENTS_MAX)?);
         Ok(parents)
     }
 
     /// `digest`, then the manifests that reference it directly or through others, each followed by its own.
     fn with_ancestors(&self, repository: &RepositoryName, digest: &Digest) -> Result<Vec<Digest>, Error> {
         let (mut all, mut seen, mut open) = (Vec::new(), HashSet::new(), vec![digest.clone()]);
-        while let Some(next) = open.pop().filter(|_| all.len() < CANDIDATES_MAX) {
+        while let Some(next) = open.pop().filter(|_| all.len() < PARENTS_MAX) {
             if seen.insert(next.clone()) {
                 open.extend(self.parents_of(repository, &next)?.into_iter().rev());
                 all.push(next);
@@ -267,36 +276,39 @@ impl Registry {
         Ok(all)
     }
 
-    /// Remembers what a manifest references; returns the manifests among that. A manifest that is served takes the place
+    /// Remembers what a manifest references, and returns it. A manifest that is served takes the place
     /// of one that was remembered before.
     pub(super) fn note_references(
         &self,
         repository: &RepositoryName,
         manifest: &Manifest,
         is_served: bool,
-    ) -> Vec<Digest> {
+    ) -> Vec<ReferenceFact> {
         let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type));
-        let mut manifests = Vec::new();
-        for used in parsed.into_iter().flat_map(|parsed| parsed.facts.references).take(REFERENCES_MAX) {
+        let references = parsed.map(|parsed| parsed.facts.references).unwrap_or_default();
+        for used in references.iter().take(REFERENCES_MAX) {
             let key = (repository.clone(), used.digest.clone());
             if is_served || self.policy.parents.get(&key).is_none() {
                 self.policy.parents.insert(key, manifest.digest.clone());
             }
-            manifests.extend((used.kind == ReferenceKind::Manifest).then_some(used.digest));
         }
-        manifests
+        references
     }
 
     /// Reads the tagged images that only engines or other nodes have. A client may have got the index from another
-    /// node, or from this one before a restart.
-    async fn discover_parents(&self, context: &RequestContext, digest: &Digest) -> Result<(), Error> {
+    /// node, or from this one before a restart. Returns those that reference `digest`.
+    pub(super) async fn discover_parents(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+    ) -> Result<Vec<Digest>, Error> {
         let repository = &context.repository;
         // An upstream registry may have thousands of tags, and counts each request.
         if self.is_mirrored(repository) {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let mut open: Vec<_> = match self.tags(context, None, None).await {
-            Err(Error::NameUnknown) => return Ok(()),
+            Err(Error::NameUnknown) => return Ok(Vec::new()),
             tags => tags?
                 .items
                 .into_iter()
@@ -304,7 +316,7 @@ impl Registry {
                 .map(Reference::Tag)
                 .collect(),
         };
-        let (mut fetched, mut read) = (0, 0);
+        let (mut parents, mut fetched, mut read) = (Vec::new(), 0, 0);
         while let Some(reference) =
             open.pop().filter(|_| fetched < DISCOVERED_MAX && read < 2 * CANDIDATES_MAX)
         {
@@ -321,9 +333,14 @@ impl Registry {
                     manifest
                 }
             };
-            let entries = self.note_references(repository, &manifest, false);
-            open.extend(entries.into_iter().filter(|entry| entry != digest).map(Reference::Digest));
+            for used in self.note_references(repository, &manifest, false) {
+                if used.digest == *digest {
+                    parents.push(manifest.digest.clone());
+                } else if used.kind == ReferenceKind::Manifest {
+                    open.push(Reference::Digest(used.digest));
+                }
+            }
         }
-        Ok(())
+        Ok(parents)
     }
 }

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use dockless_oci::{Digest, Reference};
+use dockless_runtime::BoxFuture;
 use dockless_trust::signatures::{Format, Trust};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::attachments::{Layers, key_schemes};
-use super::{Finding, PolicyMode, Wanted};
+use super::{Finding, PolicyMode, Reach, Wanted};
 use crate::error::Error;
 use crate::registry::Registry;
 use crate::source::RequestContext;
@@ -76,55 +77,61 @@ pub struct Encryption {
 
 impl Registry {
     /// Reports on a manifest. Sources are asked for signatures only if a rule needs one.
-    pub async fn trust_report(
-        &self,
-        context: &RequestContext,
-        digest: &Digest,
-    ) -> Result<TrustReport, Error> {
-        let (repository, nobody) = (&context.repository, Trust::default());
-        let rule = self.policy_rule(repository);
-        let mut images = vec![digest.clone()];
-        let (verdict, reason) = match rule {
-            None => (Verdict::Unchecked, None),
-            Some(rule) => {
-                match self.judge(rule, context, digest, Wanted::Digest).await.map(|one| one.finding.clone()) {
-                    Ok(Finding::Exempt) => (Verdict::Allowed, None),
-                    Ok(Finding::Signed(proof)) => {
-                        images.extend((proof.image != *digest).then_some(proof.image));
-                        (Verdict::Allowed, None)
+    pub fn trust_report<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<TrustReport, Error>> {
+        Box::pin(async move {
+            let (repository, nobody) = (&context.repository, Trust::default());
+            let rule = self.policy_rule(repository);
+            let mut images = vec![digest.clone()];
+            let (verdict, reason) = match rule {
+                None => (Verdict::Unchecked, None),
+                Some(rule) => {
+                    match self
+                        .evaluate(rule, context, digest, Wanted::Digest, Reach::Sources)
+                        .await
+                        .map(|one| one.finding.clone())
+                    {
+                        Ok(Finding::Attachment | Finding::Exempt) => (Verdict::Allowed, None),
+                        Ok(Finding::Signed(proof)) => {
+                            images.extend((proof.image != *digest).then_some(proof.image));
+                            (Verdict::Allowed, None)
+                        }
+                        Ok(Finding::Violation(reason)) if rule.mode == PolicyMode::Warn => {
+                            (Verdict::Warned, Some(reason))
+                        }
+                        Ok(Finding::Violation(reason)) => (Verdict::Refused, Some(reason)),
+                        Err(error) => (Verdict::Unknown, Some(error.to_string())),
                     }
-                    Ok(Finding::Violation(reason)) if rule.mode == PolicyMode::Warn => {
-                        (Verdict::Warned, Some(reason))
-                    }
-                    Ok(Finding::Violation(reason)) => (Verdict::Refused, Some(reason)),
-                    Err(error) => (Verdict::Unknown, Some(error.to_string())),
+                }
+            };
+            let trust = rule.map_or(&nobody, |rule| &rule.trust);
+            let mut signatures = Vec::new();
+            for image in &images {
+                for (holder, _) in self.signature_holders(repository, image)? {
+                    // The verdict names a source that fails.
+                    let Ok((checked, _)) = self.verify_holder(trust, context, image, &holder).await else {
+                        continue;
+                    };
+                    signatures.extend(checked.iter().map(|one| SignatureReport {
+                        digest: image.clone(),
+                        format: one.format,
+                        signer: one.signer.clone(),
+                        trusted: one.is_valid(),
+                        problem: one.problem.clone().filter(|_| !trust.is_empty()),
+                    }));
                 }
             }
-        };
-        let trust = rule.map_or(&nobody, |rule| &rule.trust);
-        let mut signatures = Vec::new();
-        for image in &images {
-            for (holder, _) in self.signature_holders(repository, image)? {
-                // The verdict names a source that fails.
-                let Ok((checked, _)) = self.verify_holder(trust, context, image, &holder).await else {
-                    continue;
-                };
-                signatures.extend(checked.iter().map(|one| SignatureReport {
-                    digest: image.clone(),
-                    format: one.format,
-                    signer: one.signer.clone(),
-                    trusted: one.is_valid(),
-                    problem: one.problem.clone().filter(|_| !trust.is_empty()),
-                }));
-            }
-        }
-        let policy = rule.map(|rule| rule.repositories.as_str().to_owned());
-        Ok(TrustReport {
-            policy,
-            verdict,
-            reason,
-            signatures,
-            encryption: self.encryption(context, digest).await?,
+            let policy = rule.map(|rule| rule.repositories.as_str().to_owned());
+            Ok(TrustReport {
+                policy,
+                verdict,
+                reason,
+                signatures,
+                encryption: self.encryption(context, digest).await?,
+            })
         })
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use dockless_oci::media_type;
+use dockless_runtime::BoxFuture;
 use serde::de::IgnoredAny;
 
 use super::attachments::{Layers, TEXT_BYTES_MAX};
@@ -16,18 +17,24 @@ const CONFIG_BYTES_MAX: usize = 4 << 20;
 
 impl Registry {
     /// Whether a manifest is an image that an engine could run, or that cannot be told. An index is none.
-    pub async fn is_runnable(&self, context: &RequestContext, manifest: &Manifest) -> bool {
-        if media_type::is_index(&manifest.media_type) {
-            return false;
-        }
-        let key = (context.repository.clone(), manifest.digest.clone());
-        if let Some(known) = self.policy.runnable.get(&key) {
-            return known;
-        }
-        // The missing blob may arrive later.
-        let Ok(runs) = Box::pin(self.examine_content(context, manifest)).await else { return true };
-        self.policy.runnable.insert(key, runs);
-        runs
+    pub fn is_runnable<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        manifest: &'a Manifest,
+    ) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            if media_type::is_index(&manifest.media_type) {
+                return false;
+            }
+            let key = (context.repository.clone(), manifest.digest.clone());
+            if let Some(known) = self.policy.runnable.get(&key) {
+                return known;
+            }
+            // The missing blob may arrive later.
+            let Ok(runs) = Box::pin(self.examine_content(context, manifest)).await else { return true };
+            self.policy.runnable.insert(key, runs);
+            runs
+        })
     }
 
     async fn examine_content(&self, context: &RequestContext, manifest: &Manifest) -> Result<bool, Error> {

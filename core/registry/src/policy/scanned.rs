@@ -14,9 +14,6 @@ use crate::source::RequestContext;
 /// The vulnerabilities that a refusal names.
 const NAMED_MAX: usize = 3;
 
-/// A blob that more manifests share is served. Base layers are used by thousands.
-const USERS_MAX: usize = 16;
-
 impl ScanPolicy {
     /// Whether an image with this vulnerability is refused.
     #[must_use]
@@ -53,24 +50,6 @@ impl Registry {
         Ok(reason)
     }
 
-    /// As [`Registry::scan_violation`], for a blob that only refused images use.
-    pub(super) async fn scan_violation_of_blob(
-        &self,
-        policy: &ScanPolicy,
-        context: &RequestContext,
-        digest: &Digest,
-    ) -> Result<Option<Arc<str>>, Error> {
-        let users = self.local.view()?.referencing(&context.repository, digest, USERS_MAX + 1)?;
-        let mut reason = None;
-        for user in users.iter().filter(|_| users.len() <= USERS_MAX) {
-            reason = self.scan_violation(policy, context, user).await?;
-            if reason.is_none() {
-                break;
-            }
-        }
-        Ok(reason)
-    }
-
     async fn examine_scans(
         &self,
         policy: &ScanPolicy,
@@ -94,7 +73,7 @@ impl Registry {
                     .refused_vulnerabilities(policy, repository, result)
                     .await?
                     .map(|text| format!("{text}{on}")),
-                // The platform is judged when it is pulled. A mirror learns of it only then.
+                // The platform is checked when it is pulled. A mirror learns of it only then.
                 (None, _) if policy.serve_unscanned || image != digest => None,
                 (None, Some(_)) => {
                     Some(format!("the scan `{name}` could not examine it; `dockless scan` shows why"))

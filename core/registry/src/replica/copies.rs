@@ -6,6 +6,7 @@ use std::time::Duration;
 use dockless_meta::{Command, Keeper, UnusedCause, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::BoxFuture;
 
 use crate::error::Error;
 use crate::gc::{due_ms, millis};
@@ -90,32 +91,39 @@ impl Registry {
 
     /// Removes manifests of which enough other nodes have copies, but not their tags. Garbage collection then removes
     /// the blobs.
-    pub async fn drop_copies(
-        &self,
-        repository: &RepositoryName,
+    pub fn drop_copies<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
         manifests: BTreeSet<Digest>,
-    ) -> Result<(), Error> {
-        self.local.writable()?;
-        for digest in manifests {
-            // It may have been removed meanwhile.
-            let _ = self.local.submit(Command::DropCopy { repository: repository.clone(), digest }).await?;
-        }
-        Ok(())
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            self.local.writable()?;
+            for digest in manifests {
+                // It may have been removed meanwhile.
+                let _ =
+                    self.local.submit(Command::DropCopy { repository: repository.clone(), digest }).await?;
+            }
+            Ok(())
+        })
     }
 
     /// Removes blobs of which enough other nodes have copies, but not the manifests that reference them.
-    pub async fn drop_blob_copies(
-        &self,
-        repository: &RepositoryName,
+    pub fn drop_blob_copies<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
         blobs: BTreeSet<Digest>,
-    ) -> Result<(), Error> {
-        self.local.writable()?;
-        for digest in blobs {
-            // It may have been removed meanwhile.
-            let _ =
-                self.local.submit(Command::DropBlobCopy { repository: repository.clone(), digest }).await?;
-        }
-        Ok(())
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            self.local.writable()?;
+            for digest in blobs {
+                // It may have been removed meanwhile.
+                let _ = self
+                    .local
+                    .submit(Command::DropBlobCopy { repository: repository.clone(), digest })
+                    .await?;
+            }
+            Ok(())
+        })
     }
 }
 

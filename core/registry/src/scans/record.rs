@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dockless_meta::{AccountChange, Command, View};
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, media_type};
+use dockless_runtime::BoxFuture;
 use dockless_runtime::entropy::hex_id;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -181,64 +182,70 @@ impl Registry {
     }
 
     /// The vulnerabilities of a result, the worst first; none if its output was no such report.
-    pub async fn vulnerabilities(
-        &self,
-        repository: &RepositoryName,
-        result: &ScanResult,
-    ) -> Result<Vec<Vulnerability>, Error> {
-        let Some(table) = &result.table else { return Ok(Vec::new()) };
-        let bytes = self.read_blob(&RequestContext::by_owner(repository), table, TABLE_BYTES_MAX).await?;
-        let parse = move || serde_json::from_slice(&bytes.unwrap_or_default());
-        let parsed = self.local.runtime.blocking("read vulnerabilities", parse).await?;
-        parsed.map_err(|error| {
-            Error::Internal(format!("the vulnerabilities in {table} cannot be read: {error}"))
+    pub fn vulnerabilities<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        result: &'a ScanResult,
+    ) -> BoxFuture<'a, Result<Vec<Vulnerability>, Error>> {
+        Box::pin(async move {
+            let Some(table) = &result.table else { return Ok(Vec::new()) };
+            let bytes =
+                self.mirror.read_blob(&RequestContext::by_owner(repository), table, TABLE_BYTES_MAX).await?;
+            let parse = move || serde_json::from_slice(&bytes.unwrap_or_default());
+            let parsed = self.local.runtime.blocking("read vulnerabilities", parse).await?;
+            parsed.map_err(|error| {
+                Error::Internal(format!("the vulnerabilities in {table} cannot be read: {error}"))
+            })
         })
     }
 
     /// Adds the result of the scan `name` to an image; returns the digest of its manifest.
-    pub async fn store_scan(
-        &self,
-        repository: &RepositoryName,
-        image: &Descriptor,
-        name: &str,
+    pub fn store_scan<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        image: &'a Descriptor,
+        name: &'a str,
         new: NewResult,
-    ) -> Result<Digest, Error> {
-        let key = self.scan_key().await?;
-        let NewResult { outcome, problem, output, log, mut vulnerabilities } = new;
-        let mut counts = vulnerabilities.as_ref().map(|_| Counts::new());
-        if let Some((list, counts)) = vulnerabilities.as_mut().zip(counts.as_mut()) {
-            list.sort_by(|one, other| other.severity.cmp(&one.severity).then_with(|| one.cmp(other)));
-            list.dedup_by(|one, other| {
-                (&one.id, &one.package, &one.installed) == (&other.id, &other.package, &other.installed)
-            });
-            list.iter().for_each(|one| *counts.entry(one.severity).or_default() += 1);
-        }
-        let output = self.store_part(repository, "text/plain", output).await?;
-        let mut layers = vec![output.clone()];
-        let parts = [
-            ("text/plain", Some(log).filter(|log| !log.is_empty())),
-            ("application/json", vulnerabilities.map(|list| json!(list).to_string().into())),
-        ];
-        let mut digests = [None, None];
-        for ((kind, bytes), digest) in parts.into_iter().zip(&mut digests) {
-            if let Some(bytes) = bytes {
-                let layer = self.store_part(repository, kind, bytes).await?;
-                *digest = Some(layer.digest.clone());
-                layers.push(layer);
+    ) -> BoxFuture<'a, Result<Digest, Error>> {
+        Box::pin(async move {
+            let key = self.scan_key().await?;
+            let NewResult { outcome, problem, output, log, mut vulnerabilities } = new;
+            let mut counts = vulnerabilities.as_ref().map(|_| Counts::new());
+            if let Some((list, counts)) = vulnerabilities.as_mut().zip(counts.as_mut()) {
+                list.sort_by(|one, other| other.severity.cmp(&one.severity).then_with(|| one.cmp(other)));
+                list.dedup_by(|one, other| {
+                    (&one.id, &one.package, &one.installed) == (&other.id, &other.package, &other.installed)
+                });
+                list.iter().for_each(|one| *counts.entry(one.severity).or_default() += 1);
             }
-        }
-        let [log, table] = digests;
-        // It must be the newest, also if the clock of an earlier leader was ahead.
-        let earliest_ms =
-            self.image_scans(repository, &image.digest)?.latest(name).map_or(0, |last| last.at_ms + 1);
-        let at_ms = self.local.runtime.clock.unix_ms().max(earliest_ms);
-        let (name, output) = (name.to_owned(), output.digest);
-        let result =
-            ScanResult { name, outcome, at_ms, problem, vulnerabilities: counts, output, log, table };
-        let record = json!(result).to_string();
-        let seal = seal::create(&key, &[repository.as_str(), image.digest.as_str(), &record]);
-        let annotations = json!({ NAME: result.name, OUTCOME: outcome.as_str(), RECORD: record, SEAL: seal });
-        self.attach(repository, image, RESULT_TYPE, layers, annotations).await
+            let output = self.store_part(repository, "text/plain", output).await?;
+            let mut layers = vec![output.clone()];
+            let parts = [
+                ("text/plain", Some(log).filter(|log| !log.is_empty())),
+                ("application/json", vulnerabilities.map(|list| json!(list).to_string().into())),
+            ];
+            let mut digests = [None, None];
+            for ((kind, bytes), digest) in parts.into_iter().zip(&mut digests) {
+                if let Some(bytes) = bytes {
+                    let layer = self.store_part(repository, kind, bytes).await?;
+                    *digest = Some(layer.digest.clone());
+                    layers.push(layer);
+                }
+            }
+            let [log, table] = digests;
+            // It must be the newest, also if the clock of an earlier leader was ahead.
+            let earliest_ms =
+                self.image_scans(repository, &image.digest)?.latest(name).map_or(0, |last| last.at_ms + 1);
+            let at_ms = self.local.runtime.clock.unix_ms().max(earliest_ms);
+            let (name, output) = (name.to_owned(), output.digest);
+            let result =
+                ScanResult { name, outcome, at_ms, problem, vulnerabilities: counts, output, log, table };
+            let record = json!(result).to_string();
+            let seal = seal::create(&key, &[repository.as_str(), image.digest.as_str(), &record]);
+            let annotations =
+                json!({ NAME: result.name, OUTCOME: outcome.as_str(), RECORD: record, SEAL: seal });
+            self.attach(repository, image, RESULT_TYPE, layers, annotations).await
+        })
     }
 
     /// Asks for new scans of an image, unless that was done already.
@@ -306,7 +313,8 @@ impl Registry {
             // Refused only if another node was first.
             let _ = self.local.submit(Command::ChangeAccounts { changes }).await?;
         }
-        key(&self.local.view()?)?
-            .ok_or_else(|| Error::Unavailable("the key for scans cannot be stored".to_owned()))
+        key(&self.local.view()?)?.ok_or_else(|| {
+            Error::Unavailable("storing the key that seals scan results failed: try again".to_owned())
+        })
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashSet, VecDeque};
 
 use dockless_oci::{Descriptor, Digest, Index, Reference, media_type};
+use dockless_runtime::BoxFuture;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -62,66 +63,75 @@ struct Runnable {
 
 impl Registry {
     /// The scans of a manifest that the repository or a source has.
-    pub async fn scan_summary(
-        &self,
-        context: &RequestContext,
-        digest: &Digest,
-    ) -> Result<ScanSummary, Error> {
-        let repository = &context.repository;
-        let configured: BTreeSet<_> = self.settings().scans_of(repository).map(str::to_owned).collect();
-        let mut summary = ScanSummary::default();
-        if configured.is_empty() && self.local.view()?.accounts(super::KEY_ROW, None, 1)?.is_empty() {
-            return Ok(summary);
-        }
-        for Runnable { digest, platform, descriptor } in self.runnables(context, digest).await? {
-            let scans = match self.image_scans(repository, &digest) {
-                Err(Error::Denied(_)) => ImageScans::default(),
-                scans => scans?,
-            };
-            // A member of a cluster may lack the settings of its leader.
-            let found = || scans.results.iter().map(|(_, result)| result.name.clone()).collect();
-            for name in if configured.is_empty() { found() } else { configured.clone() } {
-                let (latest, result) = (scans.latest(&name), scans.completed(&name).cloned());
-                let state = latest.map_or(ScanState::Unscanned, |latest| latest.outcome);
-                summary.state = summary.state.max(Some(state)).max(result.as_ref().map(|one| one.outcome));
-                if let Some(counts) = result.as_ref().and_then(|result| result.vulnerabilities.as_ref()) {
-                    let largest = summary.vulnerabilities.get_or_insert_default();
-                    for (severity, count) in counts {
-                        let entry = largest.entry(*severity).or_default();
-                        *entry = (*entry).max(*count);
-                    }
-                }
-                summary.scans.push(ScanRow {
-                    digest: digest.clone(),
-                    platform: platform.clone(),
-                    state,
-                    held: descriptor.is_some()
-                        && self.local.view()?.manifest_head(repository, &digest)?.is_some(),
-                    requested: !scans.requests.is_empty(),
-                    result,
-                    error: latest.filter(|_| state == ScanState::Error).cloned(),
-                    name,
-                });
+    pub fn scan_summary<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<ScanSummary, Error>> {
+        Box::pin(async move {
+            let repository = &context.repository;
+            let configured: BTreeSet<_> = self.settings().scans_of(repository).map(str::to_owned).collect();
+            let mut summary = ScanSummary::default();
+            if configured.is_empty() && self.local.view()?.accounts(super::KEY_ROW, None, 1)?.is_empty() {
+                return Ok(summary);
             }
-        }
-        Ok(summary)
+            for Runnable { digest, platform, descriptor } in self.runnables(context, digest).await? {
+                let scans = match self.image_scans(repository, &digest) {
+                    Err(Error::Denied(_)) => ImageScans::default(),
+                    scans => scans?,
+                };
+                // A member of a cluster may lack the settings of its leader.
+                let found = || scans.results.iter().map(|(_, result)| result.name.clone()).collect();
+                for name in if configured.is_empty() { found() } else { configured.clone() } {
+                    let (latest, result) = (scans.latest(&name), scans.completed(&name).cloned());
+                    let state = latest.map_or(ScanState::Unscanned, |latest| latest.outcome);
+                    summary.state =
+                        summary.state.max(Some(state)).max(result.as_ref().map(|one| one.outcome));
+                    if let Some(counts) = result.as_ref().and_then(|result| result.vulnerabilities.as_ref()) {
+                        let largest = summary.vulnerabilities.get_or_insert_default();
+                        for (severity, count) in counts {
+                            let entry = largest.entry(*severity).or_default();
+                            *entry = (*entry).max(*count);
+                        }
+                    }
+                    summary.scans.push(ScanRow {
+                        digest: digest.clone(),
+                        platform: platform.clone(),
+                        state,
+                        held: descriptor.is_some()
+                            && self.local.view()?.manifest_head(repository, &digest)?.is_some(),
+                        requested: !scans.requests.is_empty(),
+                        result,
+                        error: latest.filter(|_| state == ScanState::Error).cloned(),
+                        name,
+                    });
+                }
+            }
+            Ok(summary)
+        })
     }
 
     /// Asks for new scans of an image, or of all platforms of an index; returns the number of images.
-    pub async fn rescan(&self, context: &RequestContext, digest: &Digest) -> Result<usize, Error> {
-        let mut requested = 0;
-        for Runnable { digest, descriptor, .. } in self.runnables(context, digest).await? {
-            let descriptor = match descriptor {
-                Some(descriptor) => descriptor,
-                None => match self.look_up(context, &Reference::Digest(digest)).await {
-                    Err(Error::ManifestUnknown) => continue,
-                    found => describe(&found?.0),
-                },
-            };
-            self.request_scan(&context.repository, &descriptor).await?;
-            requested += 1;
-        }
-        Ok(requested)
+    pub fn rescan<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<usize, Error>> {
+        Box::pin(async move {
+            let mut requested = 0;
+            for Runnable { digest, descriptor, .. } in self.runnables(context, digest).await? {
+                let descriptor = match descriptor {
+                    Some(descriptor) => descriptor,
+                    None => match self.find_manifest(context, &Reference::Digest(digest)).await {
+                        Err(Error::ManifestUnknown) => continue,
+                        found => describe(&found?),
+                    },
+                };
+                self.request_scan(&context.repository, &descriptor).await?;
+                requested += 1;
+            }
+            Ok(requested)
+        })
     }
 
     /// The images in a manifest. Sources are not asked for the entries of an index.
@@ -132,7 +142,7 @@ impl Registry {
             let reference = Reference::Digest(digest.clone());
             read += 1;
             let manifest = match read {
-                1 => Ok(self.look_up(context, &reference).await?.0),
+                1 => self.find_manifest(context, &reference).await,
                 ..=MANIFESTS_MAX => {
                     self.local.manifest(&context.repository, &reference).await.map(|found| found.0)
                 }

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::fixture::{context, image, name, push_blob, tag};
 use super::linear::{Call, Effect, is_linearizable};
-use crate::{Caller, Error, PutRequest, Registry, TagCondition};
+use crate::{Caller, Error, InternalRegistry, PutRequest, TagCondition};
 
 pub(super) const REPOSITORIES: [&str; 2] = ["a", "b/c"];
 pub(super) const TAGS: [&str; 2] = ["v1", "latest"];
@@ -68,7 +68,7 @@ fn number_of(bytes: &[u8]) -> usize {
 
 /// A client with its own random numbers.
 pub(super) struct Client {
-    pub(super) registry: Registry,
+    pub(super) registry: InternalRegistry,
     pub(super) random: Random,
     pub(super) history: History,
     /// Whether the clients use the same tag all the time, instead of many tags at random times.
@@ -206,7 +206,7 @@ impl Client {
         let digest = Digest::sha256(BLOBS[blob]);
         let from = if self.random.one_in(2) { Some(name(REPOSITORIES[1 - repository])) } else { None };
         let target = name(REPOSITORIES[repository]);
-        let mounted = self.registry.mount(&Caller::anonymous(), &target, &digest, from.as_ref()).await;
+        let mounted = self.registry.gate(&Caller::anonymous()).mount(&target, &digest, from.as_ref()).await;
         // Mounting an existing blob has the same effect as creating it at that moment.
         let effect = if mounted.unwrap() { Effect::Set(0) } else { Effect::Is(None) };
         vec![(Value::Blob(repository, blob), effect)]

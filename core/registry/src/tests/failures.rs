@@ -26,7 +26,7 @@ fn changes(machine: &Machine) -> Vec<Result<(), Error>> {
             registry.append(&caller, &repository, &id, None).await.map(drop),
             registry.finish(&caller, &repository, &id, &digest).await.map(drop),
             registry.cancel_upload(&caller, &repository, &id).await,
-            registry.mount(&caller, &repository, &digest, None).await.map(drop),
+            registry.gate(&caller).mount(&repository, &digest, None).await.map(drop),
             registry.put_manifest(&context("a"), request).await.map(drop),
             registry.set_tag(&repository, &tag("v1"), &digest).await,
             registry.delete_tag(&repository, &tag("v1")).await,

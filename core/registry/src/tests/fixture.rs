@@ -16,14 +16,14 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use crate::{
-    BlobBody, Caller, Error, Parts, PutDone, PutRequest, Registry, RequestContext, Settings, Source,
+    BlobBody, Caller, Error, InternalRegistry, Parts, PutDone, PutRequest, RequestContext, Settings, Source,
     TagCondition,
 };
 
 /// A registry and its machine.
 pub(super) struct Machine {
     pub(super) simulation: Simulation,
-    pub(super) registry: Registry,
+    pub(super) registry: InternalRegistry,
     /// The ledger in memory, which can be configured to reject commands.
     pub(super) memory: Option<Arc<MemoryLedger>>,
     pub(super) metrics: MetricRegistry,
@@ -94,7 +94,7 @@ impl Machine {
         let metrics = MetricRegistry::new();
         let runtime = simulation.runtime();
         let parts = Parts { ledger, blobs, runtime, settings, sources, names: None, metrics: &metrics };
-        let registry = Registry::new(parts);
+        let registry = InternalRegistry::new(parts);
         Self { simulation, registry, memory, metrics }
     }
 
@@ -154,7 +154,9 @@ impl Machine {
 
     /// The bytes of a blob, or the error.
     pub(super) fn blob(&self, repository: &str, digest: &Digest) -> Result<Bytes, Error> {
-        let content = self.run(self.registry.blob(&context(repository), digest))?;
+        let content = self
+            .run(self.registry.owner_gate().blob(&context(repository), digest, crate::ClientInfo::default()))?
+            .0;
         assert_eq!(self.blob_size(repository, digest), Ok(content.size));
         match content.body {
             BlobBody::Cached(bytes) => Ok(bytes),
@@ -192,7 +194,11 @@ impl Machine {
     /// The bytes of a manifest, or the error.
     pub(super) fn manifest(&self, repository: &str, reference: &str) -> Result<Bytes, Error> {
         let reference = Reference::parse(reference).unwrap();
-        let head = self.run(self.registry.manifest_head(&context(repository), &reference));
+        let head = self.run(self.registry.owner_gate().manifest_head(
+            &context(repository),
+            &reference,
+            &crate::ClientInfo::default(),
+        ));
         let manifest = self.run(self.registry.manifest(&context(repository), &reference));
         assert_eq!(head.is_ok(), manifest.is_ok(), "HEAD and GET agree");
         let (head, manifest) = (head?, manifest?);
@@ -273,7 +279,7 @@ pub(super) fn on_both(test: impl Fn(&Machine)) {
 }
 
 pub(super) async fn push_blob(
-    registry: &Registry,
+    registry: &InternalRegistry,
     repository: &str,
     bytes: &[u8],
     digest: &Digest,

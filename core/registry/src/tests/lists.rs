@@ -131,8 +131,8 @@ fn a_catalog_page_that_ends_early_skips_no_name() {
     for looked_at_max in 1..8 {
         let (mut names, mut last) = (Vec::new(), None);
         loop {
-            let everything = (&Caller::anonymous(), &SearchTerms::default());
-            let page = machine.registry.catalog_page(everything, 2, last.as_deref(), looked_at_max);
+            let (caller, terms) = (Caller::anonymous(), SearchTerms::default());
+            let page = machine.registry.catalog_page(&caller, &terms, 2, last.as_deref(), looked_at_max);
             let page = page.unwrap();
             assert!(page.items.len() <= 2);
             names.extend(page.items.iter().map(ToString::to_string));

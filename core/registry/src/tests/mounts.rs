@@ -24,7 +24,7 @@ fn check(
     expected: Result<bool, Error>,
 ) {
     let from = from.map(name);
-    let mounted = machine.run(machine.registry.mount(caller, &name(to), digest, from.as_ref()));
+    let mounted = machine.run(machine.registry.gate(caller).mount(&name(to), digest, from.as_ref()));
     assert_eq!(mounted, expected, "{to} from {from:?}");
     if expected == Ok(false) {
         assert_eq!(machine.blob(to, digest), Err(Error::BlobUnknown));

@@ -32,7 +32,11 @@ fn by_use() -> Settings {
 
 fn head(machine: &Machine, reference: &str) {
     machine
-        .run(machine.registry.manifest_head(&context("a"), &Reference::parse(reference).unwrap()))
+        .run(machine.registry.owner_gate().manifest_head(
+            &context("a"),
+            &Reference::parse(reference).unwrap(),
+            &crate::ClientInfo::default(),
+        ))
         .unwrap();
 }
 
@@ -47,9 +51,12 @@ fn every_kind_of_use_survives_a_power_cut() {
         machine.put("a", Digest::sha256(&platform).as_str(), &platform).unwrap();
         machine.put("a", "index", &index(&[&platform])).unwrap();
         let machine = machine.power_cycle(seed, Settings { read_only, ..by_use() });
-        let for_members = machine.registry.with_sources(Vec::new());
-        for (registry, wanted) in [(&for_members, "replicated"), (&machine.registry, "get")] {
-            machine.run(registry.manifest(&context("a"), &Reference::Tag(tag(wanted)))).unwrap();
+        let (members, caller) = (machine.registry.for_members(Vec::new()), crate::Caller::anonymous());
+        for (gate, wanted) in [(members.gate(&caller), "replicated"), (machine.registry.gate(&caller), "get")]
+        {
+            machine
+                .run(gate.manifest(&context("a"), &Reference::Tag(tag(wanted)), crate::ClientInfo::default()))
+                .unwrap();
         }
         head(&machine, "head");
         head(&machine, Digest::sha256(&image_of("digest")).as_str());

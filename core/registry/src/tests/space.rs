@@ -65,9 +65,10 @@ fn a_mount_counts_for_its_repository_but_not_for_the_node() {
     for (pattern, fits) in [("**", true), ("b", false)] {
         let machine = Machine::memory(limited(pattern, 1_000, false));
         let digest = machine.push_blob("a", &[1; 1_000]);
-        let mounted = machine.run(machine.registry.mount(&caller, &name("b"), &digest, Some(&name("a"))));
+        let mounted =
+            machine.run(machine.registry.gate(&caller).mount(&name("b"), &digest, Some(&name("a"))));
         assert_eq!(mounted, Ok(true));
-        let again = machine.run(machine.registry.mount(&caller, &name("c"), &digest, Some(&name("a"))));
+        let again = machine.run(machine.registry.gate(&caller).mount(&name("c"), &digest, Some(&name("a"))));
         assert_eq!(again, Ok(true));
         let more = machine.run(machine.registry.begin_upload(&caller, &name("b"), None));
         assert!(more.is_err(), "{pattern}: the quota is exhausted in both cases, {fits}");

@@ -170,7 +170,7 @@ fn pushing_an_existing_blob_replaces_a_lost_file() {
     assert_eq!(machine.run(machine.registry.blob(&context("a"), &digest)).err(), Some(Error::BlobUnknown));
     assert_eq!(machine.blob_size("a", &digest), Err(Error::BlobUnknown), "so that clients push again");
     assert_eq!(
-        machine.run(machine.registry.mount(&anyone(), &name("b"), &digest, Some(&name("a")))),
+        machine.run(machine.registry.gate(&anyone()).mount(&name("b"), &digest, Some(&name("a")))),
         Ok(false)
     );
     assert_eq!(machine.metric("dockless_blobs_missing_total"), 1);

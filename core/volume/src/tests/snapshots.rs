@@ -7,7 +7,9 @@ use dockless_meta::MemoryLedger;
 use dockless_oci::{Reference, Tag};
 use dockless_registry::access::Pattern;
 use dockless_registry::gc::Wait;
-use dockless_registry::{Caller, Parts, PutRequest, Quota, Registry, RequestContext, VolumeStorage as _};
+use dockless_registry::{
+    Caller, InternalRegistry, Parts, PutRequest, Quota, RequestContext, VolumeStorage as _,
+};
 use dockless_runtime::{MetricRegistry, Runtime};
 use dockless_store::MemoryStore;
 use tempfile::TempDir;
@@ -32,11 +34,11 @@ impl SwarmKeys for NoSwarm {
     }
 }
 
-fn registry(settings: dockless_registry::Settings) -> Registry {
+fn registry(settings: dockless_registry::Settings) -> InternalRegistry {
     let runtime = Runtime::real();
     let ledger = MemoryLedger::new();
     let blobs = MemoryStore::new(runtime.clone(), dockless_store::Settings::default());
-    Registry::new(Parts {
+    InternalRegistry::new(Parts {
         ledger,
         blobs,
         runtime,
@@ -47,7 +49,7 @@ fn registry(settings: dockless_registry::Settings) -> Registry {
     })
 }
 
-async fn engine(registry: &Registry, directory: &TempDir, trusted_keys: Vec<String>) -> Arc<Engine> {
+async fn engine(registry: &InternalRegistry, directory: &TempDir, trusted_keys: Vec<String>) -> Arc<Engine> {
     let settings = Settings { trusted_keys, ..Settings::new(directory.path().join("volumes")) };
     let engine = Engine::open(Runtime::real(), settings, false).await.unwrap();
     engine.attach(registry, Arc::new(NoSwarm));
@@ -55,7 +57,7 @@ async fn engine(registry: &Registry, directory: &TempDir, trusted_keys: Vec<Stri
 }
 
 /// A node whose volume `v` is in use and has 3 MiB.
-async fn node(registry: &Registry) -> (TempDir, Arc<Engine>, Arc<dyn Device>) {
+async fn node(registry: &InternalRegistry) -> (TempDir, Arc<Engine>, Arc<dyn Device>) {
     let directory = tempfile::tempdir().unwrap();
     let engine = engine(registry, &directory, Vec::new()).await;
     engine.create(new_volume("v", 64 * MIB)).await.unwrap();

@@ -49,7 +49,8 @@ impl Handler {
         };
         let access = Access::anonymous();
         let mut call = Call {
-            registry: &swarm.registry,
+            registry: swarm.registry.registry(),
+            member: Some(&swarm.registry),
             access: &access,
             runtime: &self.runtime,
             method: &parts.method,

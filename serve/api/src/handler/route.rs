@@ -196,6 +196,7 @@ impl Handler {
     ) -> Call<'a> {
         Call {
             registry: &self.registry,
+            member: None,
             access: &self.access,
             runtime: &self.runtime,
             method: &parts.method,

@@ -117,7 +117,7 @@ fn content_of_an_engine_cannot_be_deleted() {
         let refused = node.ask_as(ALICE, &format!("DELETE /v2/team/app/manifests/{reference}"));
         assert_eq!(refused.header("allow"), "GET, HEAD, PUT");
         let message = refused.json()["errors"][0]["message"].as_str().unwrap().to_owned();
-        assert!(message.starts_with("engine well holds this") && message.contains("docker rmi"), "{message}");
+        assert!(message.contains("stored in engine well") && message.contains("docker rmi"), "{message}");
         refused.expect_error(405, "UNSUPPORTED");
         node.ask_as(ALICE, &format!("GET /v2/team/app/manifests/{reference}")).expect(200);
     }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use dockless_common::body::response::StreamSender;
 use dockless_oci::Digest;
-use dockless_registry::{Error, Registry, RequestContext};
+use dockless_registry::{Caller, Error, Registry, RequestContext};
 use dockless_runtime::Runtime;
 use dockless_trust::openpgp::Signer;
 
@@ -28,6 +28,7 @@ const PASSED_AT_ONCE: usize = 256 << 10;
 /// An ACI that can be written.
 pub(super) struct Archive {
     registry: Registry,
+    caller: Caller,
     runtime: Runtime,
     context: RequestContext,
     layers: Vec<Digest>,
@@ -75,6 +76,7 @@ impl Archive {
     /// Reads the names of all files of an image.
     pub(super) async fn new(
         registry: &Registry,
+        caller: &Caller,
         runtime: &Runtime,
         found: &StoredImage,
         manifest: &[u8],
@@ -83,7 +85,7 @@ impl Archive {
         let mut tree = FlatTree::default();
         for layer in &layers {
             let mut unpacker = Unpacker::new(tree);
-            let mut input = LayerInput::open(registry, &found.context, layer).await?;
+            let mut input = LayerInput::open(registry.gate(caller), &found.context, layer).await?;
             while let Some(bytes) = input.next().await? {
                 let work = move || unpacker.update(&bytes).map(|()| unpacker);
                 unpacker = runtime.blocking("read the names in a layer", work).await?.map_err(unusable)?;
@@ -96,6 +98,7 @@ impl Archive {
         begin.resize(begin.len() + to_usize(padding(manifest.len() as u64)), 0);
         Ok(Self {
             registry: registry.clone(),
+            caller: caller.clone(),
             runtime: runtime.clone(),
             context: found.context.clone(),
             layers,
@@ -129,7 +132,7 @@ impl Archive {
 
     async fn write_layer(&self, layer: &Digest, copy: LayerCopy, output: &mut Output) -> Result<(), Stopped> {
         let mut unpacker = Unpacker::new(copy);
-        let mut input = LayerInput::open(&self.registry, &self.context, layer).await?;
+        let mut input = LayerInput::open(self.registry.gate(&self.caller), &self.context, layer).await?;
         while let Some(bytes) = input.next().await? {
             let mut waiting: VecDeque<Bytes> = VecDeque::from([bytes]);
             while let Some(bytes) = waiting.pop_front() {

@@ -75,7 +75,7 @@ pub(super) async fn answer(
         return Ok(with_tag(reply::content(StatusCode::OK, SIGNATURE, signature), &tag));
     }
     let permit = legacy.permit().await?;
-    let archive = Archive::new(call.registry, call.runtime, &found, &manifest).await?;
+    let archive = Archive::new(call.registry, &call.caller, call.runtime, &found, &manifest).await?;
     if file.is_signature {
         let signature = keys::sign(legacy, call, archive, &identity).await?;
         return Ok(with_tag(reply::content(StatusCode::OK, SIGNATURE, signature), &tag));

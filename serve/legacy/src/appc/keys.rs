@@ -8,7 +8,7 @@ use dockless_common::error::ApiError;
 use dockless_common::reply;
 use dockless_oci::{Descriptor, Digest, ImageManifest, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::access::Action;
-use dockless_registry::{Error, PutRequest, RequestContext};
+use dockless_registry::{ClientInfo, Error, PutRequest, RequestContext};
 use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
 use dockless_runtime::{Lru, Runtime};
 use dockless_trust::openpgp::{Keyring, SigningKey};
@@ -168,19 +168,25 @@ pub(super) async fn replace(call: &mut Call<'_>, namespace: Option<&RepositoryNa
         bytes: manifest.to_string().into(),
         if_match: None,
     };
-    call.registry.unverified().put_manifest(&call.context(&repository), request).await?;
+    call.gate()
+        .with_permission(Action::Push)
+        .for_data()
+        .put_record(&call.context(&repository), request)
+        .await?;
     let answer = json!({ "keys": keyring.len() });
     Ok(reply::json(StatusCode::OK, answer.to_string().into_bytes()))
 }
 
 async fn read(call: &Call<'_>, namespace: Option<&RepositoryName>) -> Result<String, ApiError> {
     let context = RequestContext::by_owner(&keyring_repository(namespace)?);
-    let manifest = call.registry.unverified().manifest(&context, &latest()).await?;
+    // A pusher's signature is checked against the keys also if the pusher may not read them.
+    let gate = call.registry.owner_gate().for_data();
+    let (manifest, _) = gate.manifest(&context, &latest(), ClientInfo::default()).await?;
     let artifact: ImageManifest =
         serde_json::from_slice(&manifest.bytes).map_err(|_| Error::ManifestUnknown)?;
     let mut text = String::new();
     for layer in artifact.layers.iter().filter(|layer| layer.media_type == KEYS) {
-        let bytes = call.registry.read_blob(&context, &layer.digest, KEYRING_BYTES_MAX).await?;
+        let bytes = gate.blob_bytes(&context, &layer.digest, KEYRING_BYTES_MAX).await?;
         text.push_str(&String::from_utf8_lossy(&bytes.unwrap_or_default()));
     }
     Ok(text)

@@ -324,11 +324,7 @@ async fn layers_of(
     let found =
         image::find(call, &own, &Reference::Tag(tag), platform).await.map_err(|_| refused("is not here"))?;
     for (layer, _) in &found.image.layers {
-        if !call
-            .registry
-            .mount(&call.caller, repository, &layer.digest, Some(&found.context.repository))
-            .await?
-        {
+        if !call.gate().mount(repository, &layer.digest, Some(&found.context.repository)).await? {
             return Err(refused("is not complete"));
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::{Descriptor, Digest, ImageManifest, Reference, RepositoryName, Tag, media_type};
-use dockless_registry::{Error, PutRequest, RequestContext, TagCondition};
+use dockless_registry::{Action, ClientInfo, Error, Gate, PutRequest, RequestContext, TagCondition};
 
 use super::{Kind, malformed};
 use crate::formats::files::{Item, Meta};
@@ -48,10 +48,19 @@ fn reference(kind: Kind) -> Reference {
 
 /// Reads the list of files. Without any, it is empty.
 pub(super) async fn read(call: &Call<'_>, context: &RequestContext, kind: Kind) -> Result<Files, ApiError> {
+    read_through(call, call.gate(), context, kind).await
+}
+
+async fn read_through(
+    call: &Call<'_>,
+    gate: Gate<'_>,
+    context: &RequestContext,
+    kind: Kind,
+) -> Result<Files, ApiError> {
     let reference = reference(kind);
     call.registry.refresh(&context.repository, &reference).await?;
-    let manifest = match call.registry.manifest(context, &reference).await {
-        Ok(manifest) => manifest,
+    let manifest = match gate.manifest(context, &reference, ClientInfo::default()).await {
+        Ok((manifest, _)) => manifest,
         Err(Error::ManifestUnknown | Error::NameUnknown) => return Ok(Files::default()),
         Err(error) => return Err(error.into()),
     };
@@ -60,7 +69,7 @@ pub(super) async fn read(call: &Call<'_>, context: &RequestContext, kind: Kind) 
     if read.artifact_type.as_deref() != Some(FILES) || read.layers.len() < 2 {
         return Err(foreign());
     }
-    let list = call.registry.read_blob(context, &read.layers[0].digest, LIST_BYTES_MAX).await?;
+    let list = gate.blob_bytes(context, &read.layers[0].digest, LIST_BYTES_MAX).await?;
     let meta = Meta::read(&list.ok_or_else(foreign)?).map_err(|_| foreign())?;
     Ok(Files { digest: Some(manifest.digest), layers: read.layers, meta })
 }
@@ -81,7 +90,8 @@ pub(super) async fn change(
 ) -> Result<bool, ApiError> {
     let context = call.context(repository);
     for _ in 0..TRIES_MAX {
-        let Files { digest, mut layers, mut meta } = read(call, &context, kind).await?;
+        let Files { digest, mut layers, mut meta } =
+            read_through(call, call.gate().with_permission(Action::Push), &context, kind).await?;
         let now = now(call);
         let existed = match &new {
             Some(new) => {

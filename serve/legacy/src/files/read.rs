@@ -113,7 +113,7 @@ pub(super) async fn file(
         ApiError::from(Error::Unavailable(message))
     })?;
     let decryptor = Decryptor::new(&key).map_err(|error| ApiError::internal(&error.to_string()))?;
-    let input = LayerInput::open(call.registry, &call.context(repository), &digest).await?;
+    let input = LayerInput::open(call.gate(), &call.context(repository), &digest).await?;
     let size = decrypted_size(item.size);
     let (sender, body) = stream(size);
     let runtime = call.runtime.clone();

@@ -3,15 +3,16 @@
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_registry::{BlobBody, BlobContent, LayoutFile};
+use dockless_registry::{BlobBody, BlobContent, ClientInfo, LayoutFile};
 
 use super::Answer;
 
 /// Sends a file of an image whose manifest has this digest.
 pub(super) async fn file(call: &Call<'_>, repository: &RepositoryName, image: &Digest, name: &str) -> Answer {
     let context = call.context(repository);
-    let manifest = call.registry.manifest(&context, &Reference::Digest(image.clone())).await?;
-    match call.registry.layout(&context, manifest).await?.remove(name) {
+    let manifest =
+        call.gate().manifest(&context, &Reference::Digest(image.clone()), ClientInfo::default()).await?.0;
+    match call.gate().layout(&context, manifest).await?.remove(name) {
         None => Err(ApiError::no_such_endpoint()),
         Some(LayoutFile::Blob(digest, _)) => dockless_v2::blob(call, repository, digest.as_str()).await,
         Some(LayoutFile::Memory(bytes)) => {

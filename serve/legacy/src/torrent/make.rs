@@ -7,7 +7,7 @@ use dockless_common::error::ApiError;
 use dockless_common::reply;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::access::Action;
-use dockless_registry::{Error, LayoutFile as File, RequestContext};
+use dockless_registry::{ClientInfo, Error, LayoutFile as File, RequestContext};
 use dockless_runtime::Lru;
 use http::{Method, StatusCode, header};
 
@@ -68,14 +68,14 @@ pub async fn answer(legacy: &Legacy, call: &Call<'_>, address: &Address, subject
         Subject::Blob(_, digest) => {
             let digest = Digest::parse(digest).map_err(|error| ApiError::digest(digest, error))?;
             let size = call.registry.blob_size(&context, &digest).await?;
-            call.registry.admit_blob(&context, &digest).await?;
+            call.gate().admit_blob(&context, &digest).await?;
             (digest.clone(), vec![(None, File::Blob(digest, size))])
         }
         Subject::Image(_, reference) => {
             let reference = Reference::parse(reference).map_err(|_| Error::ManifestUnknown)?;
-            let manifest = call.registry.manifest(&context, &reference).await?;
+            let manifest = call.gate().manifest(&context, &reference, ClientInfo::default()).await?.0;
             let digest = manifest.digest.clone();
-            let files = call.registry.layout(&context, manifest).await?;
+            let files = call.gate().layout(&context, manifest).await?;
             (digest, files.into_iter().map(|(path, file)| (Some(path), file)).collect())
         }
     };
@@ -129,7 +129,7 @@ async fn hash(
                 hasher.update(bytes);
                 continue;
             }
-            File::Blob(digest, _) => LayerInput::open(call.registry, context, digest).await?,
+            File::Blob(digest, _) => LayerInput::open(call.gate(), context, digest).await?,
         };
         while let Some(bytes) = input.next().await? {
             let work = move || {

@@ -6,7 +6,7 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::{Digest, ErrorCode, Platform, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
-use dockless_registry::{Error, PAGE_ITEMS_MAX, RequestContext};
+use dockless_registry::{ClientInfo, Error, PAGE_ITEMS_MAX, RequestContext};
 use dockless_runtime::{BoxFuture, Lru};
 use dockless_v2::meant;
 use http::StatusCode;
@@ -110,13 +110,13 @@ async fn chain_of(
         return Ok((digest, ids));
     }
     // Tags are listed whether or not the trust policy serves their images, as in `/v2`.
-    let registry = &call.registry.unverified();
-    let manifest = registry.manifest(context, &Reference::Tag(tag.clone())).await?;
+    let gate = call.gate().for_report();
+    let manifest = gate.look_up(context, &Reference::Tag(tag.clone())).await?.0;
     let digest = manifest.digest.clone();
     if let Some(ids) = legacy.chains.0.get(&digest) {
         return Ok((digest, ids));
     }
-    let ids: Arc<[ImageId]> = match image::read_image(registry, context.clone(), manifest, &PLATFORM).await {
+    let ids: Arc<[ImageId]> = match image::read_image(gate, context.clone(), manifest, &PLATFORM).await {
         Ok(found) => ids(&describe(&found.image)).into(),
         // Not an image, or not for this platform.
         Err(error) if error.status == StatusCode::NOT_FOUND => Arc::new([]),
@@ -132,9 +132,9 @@ async fn chain_of(
 /// The image of a tag with its ids, and its description by layer.
 pub(super) async fn read(call: &Call<'_>, tagged: &Tagged) -> Result<Vec<LayerImage>, ApiError> {
     let reference = Reference::Digest(tagged.digest.clone());
-    let manifest = call.registry.manifest(&tagged.context, &reference).await?;
+    let manifest = call.gate().manifest(&tagged.context, &reference, ClientInfo::default()).await?.0;
     let found: StoredImage =
-        image::read_image(call.registry, tagged.context.clone(), manifest, &PLATFORM).await?;
+        image::read_image(call.gate(), tagged.context.clone(), manifest, &PLATFORM).await?;
     Ok(describe(&found.image))
 }
 

@@ -81,7 +81,7 @@ impl Filesystem for Files {
     }
 }
 
-pub(super) fn read_failed(error: dockless_registry::Error) -> Errno {
+pub(super) fn read_failed(error: dockless_registry::SpanError) -> Errno {
     tracing::debug!(%error, "a read of a mounted image fails");
     Errno::IO
 }

@@ -105,6 +105,7 @@ impl Pins {
                 (record.layers[first..=position].to_vec(), record.diff_ids[first..=position].to_vec());
             let image = self
                 .registry
+                .owner_gate()
                 .open_image(&RequestContext::by_owner(&record.repository), &record, IfUnindexed::Fail)
                 .await?;
             let (name, pin) = (
@@ -170,6 +171,7 @@ impl Pins {
             None => {
                 let record = self
                     .registry
+                    .owner_gate()
                     .resolve_image(&context, &Reference::Digest(candidate.1.clone()), None)
                     .await;
                 Known { until: now + KNOWN_FOR, record: record.ok(), is_checked: false }
@@ -180,8 +182,9 @@ impl Pins {
             .as_ref()
             .and_then(|record| chain_ids(&record.diff_ids).position(|id| id == *chain_id));
         if let Some(record) = known.record.as_ref().filter(|_| position.is_some() && !known.is_checked) {
-            let check =
-                async { self.registry.open_image(&context, record, IfUnindexed::Fail).await?.tree().await };
+            let check = async {
+                self.registry.owner_gate().open_image(&context, record, IfUnindexed::Fail).await?.tree().await
+            };
             if let Err(error) = check.await {
                 tracing::info!(repository = %record.repository, image = %record.digest, %error, "an image is not started lazily");
                 known.record = None;

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use dockless_oci::digest::Algorithm;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_registry::{BlobBody, BlobContent, Error, Registry, RequestContext};
+use dockless_registry::{BlobBody, BlobContent, Caller, ClientInfo, Error, Registry, RequestContext};
 use dockless_runtime::{Lru, Runtime};
 
 use super::{BlobParts, Part};
@@ -49,8 +49,10 @@ impl NodeParts {
         else {
             return Ok(None);
         };
-        match self.registry.blob(&RequestContext::anonymous(&repository), &digest).await {
-            Ok(content) => {
+        // `is_served` has checked that everybody may pull from the repository.
+        let (reader, context) = (Caller::reader(), RequestContext::anonymous(&repository));
+        match self.registry.gate(&reader).blob(&context, &digest, ClientInfo::default()).await {
+            Ok((content, _)) => {
                 self.open.insert(blob.clone(), (now, content.clone()));
                 Ok(Some(content))
             }

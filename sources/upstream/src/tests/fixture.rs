@@ -8,7 +8,9 @@ use bytes::Bytes;
 use dockless_meta::MemoryLedger;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::conformance::Offer;
-use dockless_registry::{BlobBody, Error, Freshness, Manifest, Parts, Registry, RequestContext, Source};
+use dockless_registry::{
+    BlobBody, Error, Freshness, InternalRegistry, Manifest, Parts, RequestContext, Source,
+};
 use dockless_runtime::{BoxFuture, Clock, MetricRegistry, Runtime};
 use dockless_store::MemoryStore;
 
@@ -39,7 +41,7 @@ impl Clock for Forward {
 
 /// A registry with upstreams.
 pub(super) struct Node {
-    pub(super) registry: Registry,
+    pub(super) registry: InternalRegistry,
     pub(super) upstreams: Vec<Arc<UpstreamRegistry>>,
     clock: Arc<Forward>,
 }
@@ -63,7 +65,7 @@ impl Node {
         let open = |settings| UpstreamRegistry::new(runtime.clone(), settings, &metrics).unwrap();
         let upstreams: Vec<_> = upstreams.into_iter().map(open).collect();
         let sources = upstreams.iter().map(|upstream| upstream.clone() as Arc<dyn Source>).collect();
-        let registry = Registry::new(Parts {
+        let registry = InternalRegistry::new(Parts {
             ledger: MemoryLedger::with_clock(clock.clone()),
             blobs: MemoryStore::new(runtime.clone(), dockless_store::Settings::default()),
             runtime,

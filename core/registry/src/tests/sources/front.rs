@@ -67,7 +67,9 @@ impl Source for Front {
         context: &RequestContext,
         reference: &Reference,
     ) -> Result<Option<Manifest>, SourceError> {
-        let head = answer(self.registry.manifest_head(context, reference).await)?;
+        let head = answer(
+            self.registry.owner_gate().manifest_head(context, reference, &crate::ClientInfo::default()).await,
+        )?;
         let manifest = answer(self.registry.manifest(context, reference).await)?;
         assert_eq!(head.map(|head| head.digest), manifest.as_ref().map(|manifest| manifest.digest.clone()));
         Ok(manifest)

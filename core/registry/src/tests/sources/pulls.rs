@@ -40,15 +40,19 @@ fn pulls_are_recorded_with_their_source() {
     machine.put("own", "v1", &image_of("own")).unwrap();
     let registry = &machine.registry;
     machine.run(async {
-        registry.manifest_head(&as_user("app", "alice"), &tagged("1")).await.unwrap();
+        registry
+            .owner_gate()
+            .manifest_head(&as_user("app", "alice"), &tagged("1"), &crate::ClientInfo::default())
+            .await
+            .unwrap();
         registry.manifest(&as_user("app", "alice"), &tagged("1")).await.unwrap();
         registry.blob_size(&context("app"), &blobs[1].0).await.unwrap();
         let bytes = get_blob(registry, &context("app"), &blobs[1].0).await.unwrap();
         assert_eq!(bytes, true_bytes(&*source, &context("app"), &blobs[1].0).await);
         registry.manifest(&context("own"), &tagged("v1")).await.unwrap();
         registry.manifest(&context("own"), &tagged(Digest::sha256(&image_of("own")).as_str())).await.unwrap();
-        registry.blob(&context("own"), &own).await.unwrap();
-        registry.blob(&context("own"), &blobs[0].0).await.unwrap_err();
+        get_blob(registry, &context("own"), &own).await.unwrap();
+        get_blob(registry, &context("own"), &blobs[0].0).await.unwrap_err();
     });
     let pulls = registry.pulls();
     let seen: Vec<_> =

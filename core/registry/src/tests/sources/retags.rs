@@ -30,7 +30,10 @@ fn a_pull_after_a_tag_was_moved_gets_the_new_image() {
         let second = registry.manifest(&app, &reference).now_or_never();
         let second = second.expect("the second pull must not join the earlier lookup");
         assert_eq!(second.unwrap().digest, digest_of(&new));
-        let head = registry.manifest_head(&app, &reference).now_or_never();
+        let head = registry
+            .owner_gate()
+            .manifest_head(&app, &reference, &crate::ClientInfo::default())
+            .now_or_never();
         assert_eq!(head.unwrap().unwrap().digest, digest_of(&new));
     });
     assert_ne!(digest_of(&new), digest_of(&offers()[0]));

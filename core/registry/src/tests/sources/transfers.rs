@@ -13,7 +13,7 @@ use super::fixture::{
 };
 use crate::conformance::{Bring, MemorySource, PrivateSource, SourceFault};
 use crate::tests::fixture::{Machine, context, name};
-use crate::{Error, Principal, Registry, Settings, Source};
+use crate::{Error, InternalRegistry, Principal, Settings, Source};
 
 /// A registry with one source in memory.
 fn with_peer(bring: Bring) -> (Machine, Arc<MemorySource>) {
@@ -153,7 +153,7 @@ fn a_cancelled_transfer_leaves_nothing() {
         vec![faulty(&simulation.runtime(), "faulty", Bring::Foreign, SourceFault::Stall)];
     let machine = Machine::durable_with_sources(simulation, Settings::default(), sources);
     let (digest, _) = &app().1[1];
-    let uploads = |registry: &Registry| {
+    let uploads = |registry: &InternalRegistry| {
         let blobs = registry.local.blobs.clone();
         async move { blobs.uploads().await.unwrap().len() }
     };

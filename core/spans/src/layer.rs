@@ -9,18 +9,17 @@ use bytes::{Bytes, BytesMut};
 use dockless_index::{Builder, Compression, Decompressor, IndexError, LayerIndex, Layout};
 use dockless_oci::Digest;
 use dockless_runtime::{Backoff, Runtime, SingleFlight, timeout};
+use dockless_store::Blob;
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
-use super::cache::{CachedLayer, Record};
-use super::indexes::Batches;
-use super::parts::{LayerPart, PartRequest};
-use super::secret::Cipher;
-use super::{Layers, Shared, disk_error, lock, order, refusal};
-use crate::content::BlobContent;
-use crate::error::Error;
-use crate::registry::Registry;
-use crate::source::RequestContext;
+use crate::cache::{CachedLayer, Record};
+use crate::error::{SpanError, disk_error, index_error};
+use crate::indexes::{Batches, read_piece};
+use crate::parts::{LayerPart, PartRequest};
+use crate::repository::Repository;
+use crate::secret::Cipher;
+use crate::{Layers, Shared, lock, order};
 
 /// The delays between attempts to get a span.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
@@ -33,31 +32,31 @@ const READ_AHEAD_MAX: usize = 4;
 
 /// Where a layer gets its spans.
 #[derive(Clone)]
-pub(super) struct Origin {
-    pub(super) registry: Registry,
-    pub(super) context: RequestContext,
+pub(crate) struct Origin {
+    pub(crate) layers: Arc<Layers>,
+    pub(crate) repository: Arc<dyn Repository>,
     /// The blob in this node's store. It stays readable if garbage collection deletes it.
-    pub(super) local: Arc<Mutex<Option<BlobContent>>>,
+    pub(crate) local: Arc<Mutex<Option<Blob>>>,
 }
 
 impl Origin {
     /// The blob in the store, also if it has arrived since the layer was opened.
-    pub(super) async fn stored(&self, digest: &Digest) -> Option<BlobContent> {
+    pub(crate) async fn stored(&self, digest: &Digest) -> Option<Blob> {
         let open = lock(&self.local).clone();
         match open {
-            None => Some(self.registry.local.blob(&self.context.repository, digest).await.ok()?.0),
+            None => self.repository.stored_blob(digest).await.ok()?,
             open => open,
         }
     }
 }
 
-pub(super) struct Layer {
-    pub(super) cached: CachedLayer,
-    pub(super) record: Mutex<Record>,
+pub(crate) struct Layer {
+    pub(crate) cached: CachedLayer,
+    pub(crate) record: Mutex<Record>,
     /// Unique in this process.
-    pub(super) serial: u64,
+    pub(crate) serial: u64,
     /// How often a reader had to wait for a source.
-    pub(super) misses: AtomicU64,
+    pub(crate) misses: AtomicU64,
     /// Consecutive requests for spans that failed.
     failures: AtomicU64,
     /// Held while the index is checked, so that several mounts do it once.
@@ -70,9 +69,9 @@ pub(super) struct Layer {
     /// Whether the index has turned out to be wrong.
     is_rejected: AtomicBool,
     reader: Mutex<ReaderState>,
-    decompressing: SingleFlight<usize, Result<Bytes, Error>>,
-    fetching: SingleFlight<usize, Result<Option<Bytes>, Error>>,
-    streaming: SingleFlight<(), Result<(), Error>>,
+    decompressing: SingleFlight<usize, Result<Bytes, SpanError>>,
+    fetching: SingleFlight<usize, Result<Option<Bytes>, SpanError>>,
+    streaming: SingleFlight<(), Result<(), SpanError>>,
     /// Changes whenever the stream of the whole layer makes progress.
     streamed: watch::Sender<()>,
 }
@@ -88,7 +87,7 @@ struct ReaderState {
 }
 
 impl Layer {
-    pub(super) fn new(layers: &Layers, cached: CachedLayer, record: Record, cipher: Cipher) -> Arc<Self> {
+    pub(crate) fn new(layers: &Layers, cached: CachedLayer, record: Record, cipher: Cipher) -> Arc<Self> {
         Arc::new(Self {
             cached,
             record: Mutex::new(record),
@@ -110,27 +109,24 @@ impl Layer {
         })
     }
 
-    pub(super) fn index(&self) -> &LayerIndex {
+    pub(crate) fn index(&self) -> &LayerIndex {
         self.cached.index()
     }
 
-    pub(super) fn is_rejected(&self) -> bool {
+    pub(crate) fn is_rejected(&self) -> bool {
         self.is_rejected.load(Ordering::Relaxed)
     }
 
     /// The bytes of the tar archive from `offset` to the end of their span. `is_start` records the order of reads.
-    pub(super) async fn read_tar(
+    pub(crate) async fn read_tar(
         self: &Arc<Self>,
         origin: Option<&Origin>,
         offset: u64,
         is_start: bool,
-    ) -> Result<Bytes, Error> {
+    ) -> Result<Bytes, SpanError> {
         let (index, span) = (self.index(), self.index().span_at_tar(offset));
         if self.is_rejected() {
-            return Err(Error::Internal(format!(
-                "the index of the layer {} was wrong: mount the image again",
-                index.digest
-            )));
+            return Err(SpanError::WrongIndex(index.digest.clone()));
         }
         if span == index.span_count() {
             return Ok(Bytes::new());
@@ -150,7 +146,7 @@ impl Layer {
         origin: Option<Origin>,
         span: usize,
         is_start: bool,
-    ) -> Result<Bytes, Error> {
+    ) -> Result<Bytes, SpanError> {
         if let Some(origin) = &origin {
             self.read_ahead(origin, span);
         }
@@ -162,7 +158,7 @@ impl Layer {
             layer.cached.decompress(span, plain)
         };
         let tar = self.runtime.blocking("decompress a span", decompress).await?;
-        let tar = tar.map_err(|error| refusal(&self.index().digest, &error))?;
+        let tar = tar.map_err(|error| index_error(&self.index().digest, &error))?;
         self.shared.decompressed.insert_with_cost((self.serial, span), tar.clone(), tar.len() as u64);
         Ok(tar)
     }
@@ -195,7 +191,7 @@ impl Layer {
     }
 
     /// A span from the cache, decrypted and not decompressed.
-    pub(super) async fn read_cached(self: &Arc<Self>, span: usize) -> Result<Option<Bytes>, Error> {
+    pub(crate) async fn read_cached(self: &Arc<Self>, span: usize) -> Result<Option<Bytes>, SpanError> {
         if !self.cached.has(span) {
             return Ok(None);
         }
@@ -203,17 +199,17 @@ impl Layer {
         Ok(self.runtime.blocking("read a span", move || layer.cached.read(span)).await?)
     }
 
-    /// A span for a reader who waits. Fails after the read timeout without progress.
-    pub(super) async fn read_stored(
+    /// A span for a waiting reader. Fails after the read timeout without progress.
+    pub(crate) async fn read_stored(
         self: &Arc<Self>,
         origin: Option<&Origin>,
         span: usize,
-    ) -> Result<Bytes, Error> {
+    ) -> Result<Bytes, SpanError> {
         let (clock, mut progress, mut backoff) = (&*self.runtime.clock, self.streamed.subscribe(), RETRY);
         let is_failing = clock.monotonic() < lock(&self.reader).failing_until;
         let mut deadline = clock.monotonic()
             + if is_failing { FAILING_TIMEOUT.min(self.read_timeout) } else { self.read_timeout };
-        let mut error = Error::Unavailable("no source answered in time".to_owned());
+        let mut error = SpanError::Timeout;
         loop {
             if let Some(plain) = self.read_cached(span).await? {
                 return Ok(plain);
@@ -224,16 +220,14 @@ impl Layer {
             }
             let (now, digest) = (clock.monotonic(), &self.index().digest);
             if now >= deadline {
-                tracing::warn!(layer = %digest, span, %error, "a span cannot be read");
+                tracing::warn!(layer = %digest, span, %error, "fetching a span timed out; the read fails");
                 if !is_failing {
                     lock(&self.reader).failing_until = now + self.read_timeout;
                 }
-                return Err(Error::Unavailable(format!(
-                    "a part of the layer {digest} is unreachable: {error}"
-                )));
+                return Err(SpanError::Unreachable { layer: digest.clone(), source: Arc::new(error) });
             }
             let attempt = async {
-                let origin = origin.ok_or_else(|| Error::Unavailable("the node does not run".to_owned()))?;
+                let origin = origin.ok_or(SpanError::Offline)?;
                 let _waiting = lock(&origin.local).is_none().then(|| Miss::begin(self));
                 self.get(origin, span, true).await
             };
@@ -249,12 +243,12 @@ impl Layer {
     }
 
     /// One attempt to get a span into the cache. `None` if it came with the stream of the whole layer.
-    pub(super) async fn get(
+    pub(crate) async fn get(
         self: &Arc<Self>,
         origin: &Origin,
         span: usize,
         is_urgent: bool,
-    ) -> Result<Option<Bytes>, Error> {
+    ) -> Result<Option<Bytes>, SpanError> {
         if self.index().layout == Layout::Seekable {
             match self.fetch(origin, span, is_urgent).await {
                 Ok(Some(plain)) => {
@@ -284,7 +278,7 @@ impl Layer {
         origin: &Origin,
         span: usize,
         is_urgent: bool,
-    ) -> impl Future<Output = Result<Option<Bytes>, Error>> + use<> {
+    ) -> impl Future<Output = Result<Option<Bytes>, SpanError>> + use<> {
         let (layer, origin) = (self.clone(), origin.clone());
         self.fetching.join(span, || {
             Box::pin(async move {
@@ -299,12 +293,12 @@ impl Layer {
                     }
                 }
                 let request = PartRequest::new(
-                    &origin.context,
+                    &*origin.repository,
                     &layer.index().digest,
                     LayerPart::Range { range, is_urgent },
                 );
-                let is_right = |stored: &Bytes| layer.cached.verify(span, stored.clone()).is_some();
-                match origin.registry.ask_sources(&request, &is_right).await? {
+                let is_valid = |stored: &Bytes| layer.cached.verify(span, stored.clone()).is_some();
+                match origin.layers.ask_sources(&*origin.repository, &request, &is_valid).await? {
                     Some(stored) => layer.accept(span, stored, true).await,
                     None => Ok(None),
                 }
@@ -318,12 +312,12 @@ impl Layer {
         span: usize,
         stored: Bytes,
         caches: bool,
-    ) -> Result<Option<Bytes>, Error> {
+    ) -> Result<Option<Bytes>, SpanError> {
         let layer = self.clone();
         let accept = move || {
             let plain = layer.cached.verify(span, stored)?;
             if caches && let Err(error) = layer.write(span, plain.clone()) {
-                tracing::debug!(%error, "a span is not cached");
+                tracing::debug!(layer = %layer.index().digest, span, %error, "caching a span failed; it will be fetched again");
             }
             Some(plain)
         };
@@ -337,22 +331,26 @@ impl Layer {
     }
 
     /// Fills the cache from the whole layer, read from its beginning. It goes on if the caller gives up.
-    fn stream(self: &Arc<Self>, origin: &Origin) -> impl Future<Output = Result<(), Error>> + Unpin + use<> {
+    fn stream(
+        self: &Arc<Self>,
+        origin: &Origin,
+    ) -> impl Future<Output = Result<(), SpanError>> + Unpin + use<> {
         let (layer, origin) = (self.clone(), origin.clone());
         let filling = self.streaming.join((), || Box::pin(async move { layer.fill(&origin).await }));
         self.runtime.spawn("stream a layer", filling.clone().map(drop));
         filling
     }
 
-    async fn fill(self: &Arc<Self>, origin: &Origin) -> Result<(), Error> {
+    async fn fill(self: &Arc<Self>, origin: &Origin) -> Result<(), SpanError> {
         let (index, local) = (self.index(), lock(&origin.local).clone());
         let content = match local {
             Some(content) => content,
-            None => origin.registry.mirror.open_blob(&origin.context, &index.digest).await?,
+            None => origin.repository.blob(&index.digest).await?,
         };
         let compression =
             if index.layout == Layout::Unpacked { index.compression } else { Compression::None };
-        let decompressor = Decompressor::new(compression).map_err(|error| refusal(&index.digest, &error))?;
+        let decompressor =
+            Decompressor::new(compression).map_err(|error| index_error(&index.digest, &error))?;
         let mut filler = Filler { layer: self.clone(), decompressor, span: 0, pending: BytesMut::new() };
         let mut batches = Batches::new(content, self.cipher.clone());
         while let Some(batch) = batches.next().await? {
@@ -363,12 +361,12 @@ impl Layer {
         if filler.span == index.span_count() {
             Ok(())
         } else {
-            Err(refusal(&index.digest, &IndexError::Damaged))
+            Err(index_error(&index.digest, &IndexError::Damaged))
         }
     }
 
     /// Checks an index from another node against the complete layer. A wrong one is deleted, and fails all reads.
-    pub(super) async fn check(self: &Arc<Self>, origin: &Origin) -> Result<(), Error> {
+    pub(crate) async fn check(self: &Arc<Self>, origin: &Origin) -> Result<(), SpanError> {
         let (index, _alone) = (self.index(), self.checking.lock().await);
         if lock(&self.record).is_verified || self.is_rejected() {
             return Ok(());
@@ -376,7 +374,7 @@ impl Layer {
         let mut builder = Builder::new(index.digest.clone(), index.tar_size(), Layout::Seekable);
         for span in 0..index.span_count() {
             let (plain, layer) = (self.read_stored(Some(origin), span).await?, self.clone());
-            let _permit = origin.registry.layers.builds.acquire().await;
+            let _permit = origin.layers.builds.acquire().await;
             let push = move || {
                 builder.and_then(|mut builder| {
                     builder.push(&layer.cached.decompress(span, plain)?).map(|()| builder)
@@ -398,13 +396,13 @@ impl Layer {
             lock(&self.record).is_verified = true;
             return self.save().await;
         }
-        tracing::error!(layer = %index.digest, "the index from another node does not match the layer; its mounts fail now");
+        tracing::error!(layer = %index.digest, "the index from another node does not match the layer; reads fail until the image is mounted again");
         self.is_rejected.store(true, Ordering::Relaxed);
-        origin.registry.layers.reject(self).await
+        origin.layers.reject(self).await
     }
 
     /// Writes the record, which also notes the time of use.
-    pub(super) async fn save(self: &Arc<Self>) -> Result<(), Error> {
+    pub(crate) async fn save(self: &Arc<Self>) -> Result<(), SpanError> {
         let layer = self.clone();
         let save = move || {
             let mut record = lock(&layer.record);
@@ -449,9 +447,9 @@ struct Filler {
 }
 
 impl Filler {
-    fn push(&mut self, mut input: &[u8]) -> Result<(), Error> {
+    fn push(&mut self, mut input: &[u8]) -> Result<(), SpanError> {
         let index = self.layer.index();
-        let damaged = || refusal(&index.digest, &IndexError::Damaged);
+        let damaged = || index_error(&index.digest, &IndexError::Damaged);
         while let Some(output) = self.decompressor.step(&mut input).map_err(|_| damaged())? {
             self.pending.extend_from_slice(output);
             while !self.pending.is_empty() {
@@ -475,11 +473,11 @@ impl Filler {
 }
 
 /// The bytes of a range, which must be within the blob.
-pub(super) async fn read_range(content: &BlobContent, range: Range<u64>) -> Result<Bytes, Error> {
+pub(crate) async fn read_range(content: &Blob, range: Range<u64>) -> Result<Bytes, SpanError> {
     let length = (range.end - range.start) as usize;
     let mut bytes = BytesMut::with_capacity(length);
     while bytes.len() < length {
-        let piece = content.read(range.start + bytes.len() as u64).await?;
+        let piece = read_piece(content, range.start + bytes.len() as u64).await?;
         bytes.extend_from_slice(&piece[..piece.len().min(length - bytes.len())]);
     }
     Ok(bytes.freeze())

@@ -1,7 +1,7 @@
 //! One layer in the span cache. All calls block.
 //!
 //! `spans/DIGEST-ID/` has a copy of the `index`, the sparse file `data`, `present` with a byte for each span, the
-//! [order](super::order), and `record`. Nothing is synced: each span is verified whenever it is read.
+//! [order](crate::order), and `record`. Nothing is synced: each span is verified whenever it is read.
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -16,39 +16,39 @@ use dockless_runtime::disk::{read_exact_at, read_file, remove_tree, write_all_at
 use dockless_runtime::{Disk, DiskFile, OpenMode};
 use serde::{Deserialize, Serialize};
 
-use super::found;
-use super::indexes::{read_index, write_derived};
-use super::secret::{Cipher, OpenedIndex};
+use crate::found;
+use crate::indexes::{read_index, write_derived};
+use crate::secret::{Cipher, OpenedIndex};
 
 /// The most repositories in a record. Sources confirm the others at each use.
 const REPOSITORIES_MAX: usize = 64;
 const RECORD_BYTES_MAX: usize = 64 << 10;
 
-/// What is known about a cached layer. The time of its file is that of the last use.
+/// The state of a cached layer. The time of its file is that of the last use.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(crate) struct Record {
     /// The repositories that were found to have the layer. A mention in a manifest does not count.
-    pub(super) repositories: Vec<RepositoryName>,
+    pub(crate) repositories: Vec<RepositoryName>,
     /// Whether this node has checked the index against the whole layer.
-    pub(super) is_verified: bool,
+    pub(crate) is_verified: bool,
     /// About how many bytes the directory takes.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 impl Record {
-    pub(super) fn path(directory: &Path) -> PathBuf {
+    pub(crate) fn path(directory: &Path) -> PathBuf {
         directory.join("record")
     }
 
-    pub(super) fn read(disk: &dyn Disk, directory: &Path) -> Option<Self> {
+    pub(crate) fn read(disk: &dyn Disk, directory: &Path) -> Option<Self> {
         serde_json::from_slice(&read_file(disk, &Self::path(directory), RECORD_BYTES_MAX).ok()?).ok()
     }
 
-    pub(super) fn write(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
+    pub(crate) fn write(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
         write_derived(disk, &Self::path(directory), &serde_json::to_vec(self)?, 0)
     }
 
-    pub(super) fn add(&mut self, repository: &RepositoryName) {
+    pub(crate) fn add(&mut self, repository: &RepositoryName) {
         self.repositories.retain(|known| known != repository);
         self.repositories.insert(0, repository.clone());
         self.repositories.truncate(REPOSITORIES_MAX);
@@ -56,27 +56,27 @@ impl Record {
 }
 
 /// The open files of a cached layer.
-pub(super) struct CachedLayer {
-    pub(super) directory: PathBuf,
+pub(crate) struct CachedLayer {
+    pub(crate) directory: PathBuf,
     index: OpenedIndex,
     index_file: Arc<dyn DiskFile>,
     data: Arc<dyn DiskFile>,
     /// The cipher of `data`. For a seekable layer it is the layer's, so `data` has the bytes of the blob.
-    pub(super) data_cipher: Cipher,
+    pub(crate) data_cipher: Cipher,
     present_file: Arc<dyn DiskFile>,
     present: Box<[AtomicBool]>,
 }
 
 impl CachedLayer {
     /// Replaces the directory with one that has no spans.
-    pub(super) fn create(disk: &dyn Disk, directory: &Path, index: &[u8], record: &Record) -> io::Result<()> {
+    pub(crate) fn create(disk: &dyn Disk, directory: &Path, index: &[u8], record: &Record) -> io::Result<()> {
         remove_tree(disk, directory)?;
         write_derived(disk, &directory.join("index"), index, 0)?;
         record.write(disk, directory)
     }
 
     /// `None` if the directory is missing or damaged.
-    pub(super) fn open(disk: &dyn Disk, directory: &Path, cipher: &Cipher) -> io::Result<Option<Self>> {
+    pub(crate) fn open(disk: &dyn Disk, directory: &Path, cipher: &Cipher) -> io::Result<Option<Self>> {
         let index_path = directory.join("index");
         let Some(Ok(index)) = found(read_index(disk, &index_path))?.map(|file| cipher.open(&file)) else {
             return Ok(None);
@@ -100,37 +100,37 @@ impl CachedLayer {
         }))
     }
 
-    pub(super) fn index(&self) -> &LayerIndex {
+    pub(crate) fn index(&self) -> &LayerIndex {
         &self.index.head
     }
 
     /// The index as it is stored and sent.
-    pub(super) fn index_file(&self) -> io::Result<Bytes> {
+    pub(crate) fn index_file(&self) -> io::Result<Bytes> {
         read(&*self.index_file, 0..self.index_file.stat()?.size)
     }
 
-    pub(super) fn index_bytes(&self) -> u64 {
+    pub(crate) fn index_bytes(&self) -> u64 {
         self.index_file.stat().map_or(0, |stat| stat.size)
     }
 
-    pub(super) fn has(&self, span: usize) -> bool {
+    pub(crate) fn has(&self, span: usize) -> bool {
         self.present[span].load(Ordering::Acquire)
     }
 
     /// The bytes of the spans that are there.
-    pub(super) fn present_bytes(&self) -> u64 {
+    pub(crate) fn present_bytes(&self) -> u64 {
         let present = (0..self.present.len()).filter(|span| self.has(*span));
         present.map(|span| self.index().stored_range(span)).map(|range| range.end - range.start).sum()
     }
 
     /// Decrypts the bytes of a span as `data` has them; `None` if they are wrong.
-    pub(super) fn verify(&self, span: usize, stored: Bytes) -> Option<Bytes> {
+    pub(crate) fn verify(&self, span: usize, stored: Bytes) -> Option<Bytes> {
         let plain = self.data_cipher.apply(self.index().stored_range(span).start, stored);
         self.index().verify(span, &plain).then_some(plain)
     }
 
     /// A span, verified and decrypted. One that is damaged counts as missing from now on.
-    pub(super) fn read(&self, span: usize) -> Option<Bytes> {
+    pub(crate) fn read(&self, span: usize) -> Option<Bytes> {
         if !self.has(span) {
             return None;
         }
@@ -138,14 +138,14 @@ impl CachedLayer {
             .ok()
             .and_then(|stored| self.verify(span, stored));
         if plain.is_none() {
-            tracing::warn!(layer = %self.index().digest, span, "a cached span is damaged, and is fetched again");
+            tracing::warn!(layer = %self.index().digest, span, "a cached span does not match its checksum; fetching it again");
             self.present[span].store(false, Ordering::Release);
         }
         plain
     }
 
     /// Stores a verified span, given decrypted.
-    pub(super) fn write(&self, disk: &dyn Disk, span: usize, plain: Bytes, free_min: u64) -> io::Result<()> {
+    pub(crate) fn write(&self, disk: &dyn Disk, span: usize, plain: Bytes, free_min: u64) -> io::Result<()> {
         if disk.free_bytes(&self.directory)? < free_min {
             return Err(ErrorKind::StorageFull.into());
         }
@@ -157,11 +157,11 @@ impl CachedLayer {
     }
 
     /// The bytes of the tar archive in a verified span.
-    pub(super) fn decompress(&self, span: usize, plain: Bytes) -> Result<Bytes, IndexError> {
+    pub(crate) fn decompress(&self, span: usize, plain: Bytes) -> Result<Bytes, IndexError> {
         self.index().decompress(span, plain, &self.read_index(self.index().window_range(span))?)
     }
 
-    pub(super) fn entries(&self) -> Result<Entries, IndexError> {
+    pub(crate) fn entries(&self) -> Result<Entries, IndexError> {
         self.index().entries(&self.read_index(self.index().entries_range())?)
     }
 

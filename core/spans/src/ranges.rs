@@ -10,14 +10,11 @@ use dockless_oci::Digest;
 use dockless_runtime::timeout;
 use dockless_store::{Blob, BlobRead, StoreError};
 
-use super::layer::{Layer, Origin};
-use super::lock;
-use super::open::IfUnindexed;
-use super::secret::Cipher;
-use crate::content::{BlobBody, BlobContent};
-use crate::error::Error;
-use crate::registry::Registry;
-use crate::source::RequestContext;
+use crate::layer::{Layer, Origin};
+use crate::open::IfUnindexed;
+use crate::repository::Repository;
+use crate::secret::Cipher;
+use crate::{Layers, lock};
 
 /// The most bytes of a request that is answered from spans. A client that asks for more is pulling the layer.
 pub const SPAN_RANGE_BYTES_MAX: u64 = 8 << 20;
@@ -25,29 +22,18 @@ pub const SPAN_RANGE_BYTES_MAX: u64 = 8 << 20;
 /// How long a source may take to provide the index.
 const INDEX_WITHIN: Duration = Duration::from_secs(10);
 
-impl Registry {
-    /// A layer that this node does not store, read span by span; `None` if it is here or has no index. Applies the trust
-    /// policy.
+impl Layers {
+    /// A layer that is read span by span; `None` if no source has a seekable index of it.
     pub async fn blob_in_spans(
-        &self,
-        context: &RequestContext,
+        self: &Arc<Self>,
+        repository: &Arc<dyn Repository>,
         digest: &Digest,
-    ) -> Result<Option<BlobContent>, Error> {
-        let is_remote = self.serves_clients
-            && !self.mirror.is_empty()
-            && self.local.blob_size(&context.repository, digest).is_err();
-        if !is_remote || self.mirror.downloads.find(&context.repository, digest).is_some() {
-            return Ok(None);
-        }
-        self.admit_blob(context, digest).await?;
-        let open = self.open_layer(context, digest, &Cipher(None), IfUnindexed::Fail);
-        let layer = timeout(&*self.local.runtime.clock, INDEX_WITHIN, open).await.ok().and_then(Result::ok);
-        let Some(layer) = layer.filter(|layer| layer.index().layout == Layout::Seekable) else {
-            return Ok(None);
-        };
-        let (size, origin) = (layer.index().size, self.origin(context, digest).await);
-        let blob = Blob::new(size, Arc::new(Spans { layer, origin, last: Mutex::default() }));
-        Ok(Some(BlobContent { size, body: BlobBody::File(blob) }))
+    ) -> Option<Blob> {
+        let open = self.open_layer(repository, digest, &Cipher(None), IfUnindexed::Fail);
+        let layer = timeout(&*self.runtime.clock, INDEX_WITHIN, open).await.ok().and_then(Result::ok);
+        let layer = layer.filter(|layer| layer.index().layout == Layout::Seekable)?;
+        let (size, origin) = (layer.index().size, self.origin(repository, digest).await);
+        Some(Blob::new(size, Arc::new(Spans { layer, origin, last: Mutex::default() })))
     }
 }
 

@@ -7,24 +7,24 @@ use std::path::Path;
 use dockless_runtime::disk::{read_file, write_all_at};
 use dockless_runtime::{Disk, OpenMode};
 
-use super::found;
+use crate::found;
 
 /// The name of the file, beside an index.
-pub(super) const FILE: &str = "order";
+pub(crate) const FILE: &str = "order";
 /// The most offsets. A start that reads more gains little from their order.
-pub(super) const OFFSETS_MAX: usize = 1024;
+pub(crate) const OFFSETS_MAX: usize = 1024;
 
-pub(super) fn decode(bytes: &[u8]) -> Vec<u64> {
+pub(crate) fn decode(bytes: &[u8]) -> Vec<u64> {
     bytes.as_chunks().0.iter().take(OFFSETS_MAX).map(|offset| u64::from_le_bytes(*offset)).collect()
 }
 
 /// The file in `directory`; empty if there is none.
-pub(super) fn read(disk: &dyn Disk, directory: &Path) -> Vec<u8> {
+pub(crate) fn read(disk: &dyn Disk, directory: &Path) -> Vec<u8> {
     read_file(disk, &directory.join(FILE), 8 * OFFSETS_MAX).unwrap_or_default()
 }
 
 /// Appends the offsets that are new, if `directory` exists. Of concurrent callers, one may be lost.
-pub(super) fn append(disk: &dyn Disk, directory: &Path, offsets: &[u64]) -> io::Result<()> {
+pub(crate) fn append(disk: &dyn Disk, directory: &Path, offsets: &[u64]) -> io::Result<()> {
     let mut known = decode(&read(disk, directory));
     let before = known.len();
     for offset in offsets {

@@ -8,23 +8,20 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dockless_index::{Layout, Tree, TreeBuilder};
-use dockless_oci::{Descriptor, Digest, Index, Platform, Reference, RepositoryName, media_type};
-use dockless_runtime::{Backoff, Disk, Runtime};
-use dockless_trust::encryption::{self, CONFIG_BYTES_MAX, is_encrypted};
+use dockless_oci::{Descriptor, Digest, RepositoryName};
+use dockless_runtime::{Backoff, BoxFuture, Disk, Runtime};
+use dockless_trust::encryption::is_encrypted;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::sync::SemaphorePermit;
 
-use super::layer::{Layer, Origin};
-use super::open::IfUnindexed;
-use super::secret::Cipher;
-use super::{DOWNLOADS_MAX, IndexSettings, Layers, lock, order, refusal};
-use crate::error::Error;
-use crate::registry::Registry;
-use crate::source::RequestContext;
+use crate::error::{SpanError, index_error};
+use crate::layer::{Layer, Origin};
+use crate::open::IfUnindexed;
+use crate::repository::Repository;
+use crate::secret::Cipher;
+use crate::{DOWNLOADS_MAX, IndexSettings, Layers, lock, order};
 
-/// The most layers of an image. Engines allow 128.
-const LAYERS_MAX: usize = 256;
 /// Layers that are opened at once.
 const OPENED_AT_ONCE: usize = 16;
 /// The rest of an image is downloaded once no reader has waited for this long.
@@ -36,7 +33,7 @@ const MISSES_MIN: u64 = 64;
 /// The delays between attempts to complete an image.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-/// What an image consists of. A mount keeps this, and no longer needs the manifest.
+/// The layers of an image. A mount keeps this, and no longer needs the manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageRecord {
     /// The repository that has its layers.
@@ -74,105 +71,53 @@ pub struct LazyImage {
     layers: Arc<[(Arc<Layer>, Option<Origin>)]>,
 }
 
-impl Registry {
-    /// Finds an image, in an index the one for `architecture` or for this machine. It counts as a pull, and the trust policy
-    /// applies. `decrypted/NAME` means the encrypted image itself.
-    pub async fn resolve_image(
-        &self,
-        context: &RequestContext,
-        reference: &Reference,
-        architecture: Option<&str>,
-    ) -> Result<ImageRecord, Error> {
-        let decrypted = self.decrypted(context);
-        let (context, reference) = match &decrypted {
-            Some(decrypted) => (decrypted.context(), decrypted.encrypted_reference(reference).await?),
-            None => (context, reference.clone()),
-        };
-        self.refresh(&context.repository, &reference).await?;
-        let mut manifest = self.manifest(context, &reference).await?;
-        if media_type::is_index(&manifest.media_type) {
-            let architecture = architecture.unwrap_or(Platform::own_architecture());
-            let index: Index = serde_json::from_slice(&manifest.bytes)
-                .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
-            let entry = index.find("linux", architecture).cloned();
-            let entry = entry.ok_or_else(|| {
-                Error::ManifestInvalid(format!("the index has no image for linux/{architecture}"))
-            })?;
-            manifest = self.manifest(context, &Reference::Digest(entry)).await?;
-        }
-        let no_image = || {
-            Error::ManifestInvalid(format!(
-                "{} is not a container image, so it has no files",
-                manifest.digest
-            ))
-        };
-        let parsed = encryption::ManifestEditor::parse(&manifest.bytes, &manifest.media_type)
-            .map_err(|_| no_image())?;
-        let config = parsed.config.filter(is_image_config).ok_or_else(no_image)?;
-        let config = self.read_blob(context, &config.digest, CONFIG_BYTES_MAX).await?.unwrap_or_default();
-        let (layers, diff_ids) = (parsed.children, encryption::diff_ids(&config));
-        if layers.len() != diff_ids.len() {
-            return Err(Error::ManifestInvalid(
-                "the configuration of the image does not list its layers".to_owned(),
-            ));
-        }
-        if layers.len() > LAYERS_MAX {
-            return Err(Error::ManifestInvalid(format!("the image has more than {LAYERS_MAX} layers")));
-        }
-        Ok(ImageRecord { repository: context.repository.clone(), digest: manifest.digest, layers, diff_ids })
-    }
-
-    /// Opens the layers of an image from [`Registry::resolve_image`]. The caller
-    /// checks that the user may see an encrypted image.
+impl Layers {
+    /// Opens the layers of an image of `repository`.
     pub async fn open_image(
-        &self,
-        context: &RequestContext,
+        self: &Arc<Self>,
+        repository: &Arc<dyn Repository>,
         image: &ImageRecord,
         otherwise: IfUnindexed,
-    ) -> Result<LazyImage, Error> {
-        let context = &RequestContext { repository: image.repository.clone(), ..context.clone() };
+    ) -> Result<LazyImage, SpanError> {
         let open = |position: usize| async move {
             let (descriptor, diff_id) = (&image.layers[position], &image.diff_ids[position]);
-            let (cipher, digest) = (self.cipher_of(context, descriptor).await?, &descriptor.digest);
-            let layer = self.open_layer(context, digest, &cipher, otherwise).await?;
+            let (cipher, digest) = (Cipher(repository.key_of(descriptor).await?), &descriptor.digest);
+            let layer = self.open_layer(repository, digest, &cipher, otherwise).await?;
             if layer.index().diff_id != *diff_id {
-                return Err(Error::ManifestInvalid(format!(
-                    "the layer {digest} has the diff ID {}, but the configuration of the image says {diff_id}",
-                    layer.index().diff_id
-                )));
+                let (actual, listed) = (Box::new(layer.index().diff_id.clone()), Box::new(diff_id.clone()));
+                return Err(SpanError::WrongDiffId { layer: digest.clone(), actual, listed });
             }
-            Ok((layer, Some(self.origin(context, digest).await)))
+            Ok((layer, Some(self.origin(repository, digest).await)))
         };
         let count = image.layers.len().min(image.diff_ids.len());
         let layers: Vec<_> = stream::iter(0..count).map(open).buffered(OPENED_AT_ONCE).try_collect().await?;
-        Ok(LazyImage { shared: self.layers.clone(), layers: layers.into() })
+        Ok(LazyImage { shared: self.clone(), layers: layers.into() })
     }
 
     /// Opens the image of a mount again after a restart, from the directories of [`LazyImage::directories`] as far as they
     /// are intact.
     pub async fn reopen_image(
-        &self,
+        self: &Arc<Self>,
+        repository: &Arc<dyn Repository>,
         image: &ImageRecord,
         directories: &[PathBuf],
-    ) -> Result<LazyImage, Error> {
-        let (context, mut layers) = (RequestContext::by_owner(&image.repository), Vec::new());
+    ) -> Result<LazyImage, SpanError> {
+        let mut layers = Vec::new();
         for (descriptor, directory) in image.layers.iter().zip(directories) {
-            let (cipher, directory) = (
-                self.cipher_of(&context, descriptor).await?,
-                self.layers.directory("spans")?.join(directory),
-            );
-            match self.layers.open_cached(&directory, &cipher).await? {
-                Some(layer) => layers.push((layer, Some(self.origin(&context, &descriptor.digest).await))),
-                None => return self.open_image(&context, image, IfUnindexed::Download).await,
+            let cipher = Cipher(repository.key_of(descriptor).await?);
+            let directory = self.directory("spans")?.join(directory);
+            match self.open_cached(&directory, &cipher).await? {
+                Some(layer) => layers.push((layer, Some(self.origin(repository, &descriptor.digest).await))),
+                None => return self.open_image(repository, image, IfUnindexed::Download).await,
             }
         }
-        Ok(LazyImage { shared: self.layers.clone(), layers: layers.into() })
+        Ok(LazyImage { shared: self.clone(), layers: layers.into() })
     }
 
     /// Keeps directories of the span cache until the result is dropped, for a mount whose image is not open yet.
-    pub fn keep_span_directories(&self, directories: &[PathBuf]) -> impl Send + use<> {
+    pub fn keep_directories(&self, directories: &[PathBuf]) -> impl Send + use<> {
         let kept: Arc<[PathBuf]> = directories.into();
-        lock(&self.layers.kept).push(Arc::downgrade(&kept));
+        lock(&self.kept).push(Arc::downgrade(&kept));
         kept
     }
 }
@@ -180,21 +125,24 @@ impl Registry {
 impl LazyImage {
     /// Opens layers in the span cache of a node that does not run. Spans that are missing fail after `read_timeout`.
     /// `None` if a layer is encrypted or damaged.
-    pub async fn offline(
-        runtime: &Runtime,
-        data: &Path,
-        directories: &[PathBuf],
+    pub fn offline<'a>(
+        runtime: &'a Runtime,
+        data: &'a Path,
+        directories: &'a [PathBuf],
         read_timeout: Duration,
-    ) -> Option<Self> {
-        let settings = IndexSettings { read_timeout, ..IndexSettings::default() };
-        let (shared, mut layers) = (Arc::new(Layers::new(runtime.clone(), None, settings, 0)), Vec::new());
-        for directory in directories {
-            layers.push((
-                shared.open_cached(&data.join("spans").join(directory), &Cipher(None)).await.ok()??,
-                None,
-            ));
-        }
-        Some(Self { shared, layers: layers.into() })
+    ) -> BoxFuture<'a, Option<Self>> {
+        Box::pin(async move {
+            let settings = IndexSettings { read_timeout, ..IndexSettings::default() };
+            let (shared, mut layers) =
+                (Arc::new(Layers::new(runtime.clone(), None, settings, 0)), Vec::new());
+            for directory in directories {
+                layers.push((
+                    shared.open_cached(&data.join("spans").join(directory), &Cipher(None)).await.ok()??,
+                    None,
+                ));
+            }
+            Some(Self { shared, layers: layers.into() })
+        })
     }
 
     /// This image with the layers of `upper` on top.
@@ -232,59 +180,73 @@ impl LazyImage {
     }
 
     /// Merges the entries of the layers.
-    pub async fn tree(&self) -> Result<Tree, Error> {
-        let (_permit, layers) = (self.shared.builds.acquire().await, self.layers.clone());
-        let merge = move || {
-            let mut tree = TreeBuilder::default();
-            for (layer, _) in layers.iter() {
-                let applied = layer.cached.entries().and_then(|entries| tree.apply(&entries));
-                applied.map_err(|error| refusal(&layer.index().digest, &error))?;
-            }
-            Ok(tree.finish())
-        };
-        self.shared.runtime.blocking("merge layers", merge).await?
+    pub fn tree(&self) -> BoxFuture<'_, Result<Tree, SpanError>> {
+        Box::pin(async move {
+            let (_permit, layers) = (self.shared.builds.acquire().await, self.layers.clone());
+            let merge = move || {
+                let mut tree = TreeBuilder::default();
+                for (layer, _) in layers.iter() {
+                    let applied = layer.cached.entries().and_then(|entries| tree.apply(&entries));
+                    applied.map_err(|error| index_error(&layer.index().digest, &error))?;
+                }
+                Ok(tree.finish())
+            };
+            self.shared.runtime.blocking("merge layers", merge).await?
+        })
     }
 
     /// Like [`LazyImage::tree`], and keeps it for the next caller.
-    pub async fn cached_tree(&self) -> Result<Arc<Tree>, Error> {
-        let key: Vec<_> = self.layers.iter().map(|(layer, _)| layer.serial).collect();
-        if let Some(tree) = self.shared.trees.get(&key) {
-            return Ok(tree);
-        }
-        let tree = Arc::new(self.tree().await?);
-        self.shared.trees.insert_with_cost(key, tree.clone(), tree.inodes().len() as u64);
-        Ok(tree)
+    pub fn cached_tree(&self) -> BoxFuture<'_, Result<Arc<Tree>, SpanError>> {
+        Box::pin(async move {
+            let key: Vec<_> = self.layers.iter().map(|(layer, _)| layer.serial).collect();
+            if let Some(tree) = self.shared.trees.get(&key) {
+                return Ok(tree);
+            }
+            let tree = Arc::new(self.tree().await?);
+            self.shared.trees.insert_with_cost(key, tree.clone(), tree.inodes().len() as u64);
+            Ok(tree)
+        })
     }
 
     /// Reads a range of a layer's tar archive; fewer bytes only at its end. `is_start` records the order of the reads.
     ///
     /// # Panics
     /// If the image has no such layer.
-    pub async fn read(&self, layer: usize, range: Range<u64>, is_start: bool) -> Result<Bytes, Error> {
-        let ((layer, origin), length) = (&self.layers[layer], (range.end - range.start) as usize);
-        let mut bytes = BytesMut::new();
-        while bytes.len() < length {
-            let part = layer.read_tar(origin.as_ref(), range.start + bytes.len() as u64, is_start).await?;
-            match part.len() {
-                0 => break,
-                found if found >= length && bytes.is_empty() => return Ok(part.slice(..length)),
-                found => bytes.extend_from_slice(&part[..found.min(length - bytes.len())]),
+    pub fn read(
+        &self,
+        layer: usize,
+        range: Range<u64>,
+        is_start: bool,
+    ) -> BoxFuture<'_, Result<Bytes, SpanError>> {
+        Box::pin(async move {
+            let ((layer, origin), length) = (&self.layers[layer], (range.end - range.start) as usize);
+            let mut bytes = BytesMut::new();
+            while bytes.len() < length {
+                let part =
+                    layer.read_tar(origin.as_ref(), range.start + bytes.len() as u64, is_start).await?;
+                match part.len() {
+                    0 => break,
+                    found if found >= length && bytes.is_empty() => return Ok(part.slice(..length)),
+                    found => bytes.extend_from_slice(&part[..found.min(length - bytes.len())]),
+                }
             }
-        }
-        Ok(bytes.freeze())
+            Ok(bytes.freeze())
+        })
     }
 
     /// Downloads what is missing, first what earlier starts have read, until the image needs no network any more. Then
     /// checks the indexes that came from other nodes.
-    pub async fn complete(&self) {
-        let (runtime, mut backoff) = (&self.shared.runtime, RETRY);
-        while let Err(error) = self.try_to_complete().await {
-            tracing::debug!(%error, "the rest of a mounted image cannot be downloaded now");
-            runtime.clock.sleep(backoff.next_delay(&*runtime.entropy)).await;
-        }
+    pub fn complete(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let (runtime, mut backoff) = (&self.shared.runtime, RETRY);
+            while let Err(error) = self.try_to_complete().await {
+                tracing::debug!(%error, "downloading the rest of a mounted image failed; retrying");
+                runtime.clock.sleep(backoff.next_delay(&*runtime.entropy)).await;
+            }
+        })
     }
 
-    async fn try_to_complete(&self) -> Result<(), Error> {
+    async fn try_to_complete(&self) -> Result<(), SpanError> {
         let began = self.shared.runtime.clock.monotonic();
         let mut failure = self.fetch(self.recorded_spans().await?, None).await.err();
         let spans = self.layers.iter().enumerate().rev();
@@ -309,7 +271,7 @@ impl LazyImage {
     }
 
     /// The spans that earlier starts have read, taken from the layers in turn.
-    async fn recorded_spans(&self) -> Result<Vec<(usize, usize)>, Error> {
+    async fn recorded_spans(&self) -> Result<Vec<(usize, usize)>, SpanError> {
         let layers = self.layers.clone();
         let read = move |disk: &dyn Disk| {
             let mut spans = Vec::new();
@@ -329,7 +291,11 @@ impl LazyImage {
     }
 
     /// Gets spans into the cache. With `pauses_since`, it gives way to readers.
-    async fn fetch(&self, spans: Vec<(usize, usize)>, pauses_since: Option<Duration>) -> Result<(), Error> {
+    async fn fetch(
+        &self,
+        spans: Vec<(usize, usize)>,
+        pauses_since: Option<Duration>,
+    ) -> Result<(), SpanError> {
         let get = |(position, span): (usize, usize)| async move {
             let (layer, Some(origin)) = &self.layers[position] else { return Ok(()) };
             if layer.cached.has(span) || layer.is_rejected() {
@@ -347,7 +313,7 @@ impl LazyImage {
             if layer.cached.has(span) {
                 Ok(())
             } else {
-                Err(Error::Unavailable("a span was not cached".to_owned()))
+                Err(SpanError::NotCached(layer.index().digest.clone()))
             }
         };
         stream::iter(spans).map(get).buffer_unordered(DOWNLOADS_MAX).try_collect().await
@@ -369,8 +335,4 @@ impl LazyImage {
             clock.sleep(left + Duration::from_millis(1)).await;
         }
     }
-}
-
-pub(super) fn is_image_config(config: &Descriptor) -> bool {
-    matches!(config.media_type.as_str(), media_type::OCI_CONFIG | media_type::DOCKER_CONFIG)
 }

@@ -3,19 +3,52 @@
 use std::path::Path;
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use dockless_oci::Digest;
+use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::disk::remove_tree;
 
-use super::cache::Record;
-use super::{Layers, found, lock};
-use crate::error::Error;
-use crate::local::LocalStorage;
+use crate::cache::Record;
+use crate::error::SpanError;
+use crate::{Layers, found, lock};
+
+/// The span cache is trimmed at this interval, and when it has grown by this share of its size.
+const TRIM_INTERVAL: Duration = Duration::from_secs(60);
+const TRIM_SHARE: u64 = 16;
+/// The polling interval for its growth.
+const POLL: Duration = Duration::from_secs(1);
+
+/// Tells which layers are still part of an image.
+pub trait IsReferenced: Sync {
+    /// Whether a manifest of the repository references the layer.
+    fn is_referenced(&self, repository: &RepositoryName, layer: &Digest) -> Result<bool, SpanError>;
+}
 
 impl Layers {
+    /// Allows trimming. The mounts of the previous node must [keep](Layers::keep_directories) their directories before.
+    pub fn allow_trimming(&self) {
+        self.may_trim.store(true, Ordering::Relaxed);
+    }
+
+    /// Trims the span cache regularly; never returns.
+    pub async fn keep_trimming(&self, images: &dyn IsReferenced) {
+        let (clock, mut due) = (&self.runtime.clock, Duration::ZERO);
+        loop {
+            let has_grown =
+                self.shared.written.load(Ordering::Relaxed) > self.settings.cache_bytes_max / TRIM_SHARE;
+            if has_grown || clock.monotonic() >= due {
+                if let Err(error) = self.trim(images).await {
+                    tracing::warn!(%error, "trimming the span cache failed; retrying in a minute");
+                }
+                due = clock.monotonic() + TRIM_INTERVAL;
+            }
+            clock.sleep(POLL).await;
+        }
+    }
+
     /// Removes the layers that no image uses any more, then those that were used least recently. Open ones stay, and do
     /// not count.
-    pub(crate) async fn trim(&self, local: &LocalStorage) -> Result<(), Error> {
+    pub async fn trim(&self, images: &dyn IsReferenced) -> Result<(), SpanError> {
         if !self.may_trim.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -23,7 +56,7 @@ impl Layers {
         let open: Vec<_> = lock(&self.open).values().filter_map(Weak::upgrade).collect();
         for layer in open.into_iter().filter(|layer| !layer.is_rejected()) {
             // On a full disk the old record stays.
-            let _: Result<(), Error> = layer.save().await;
+            let _: Result<(), SpanError> = layer.save().await;
             self.recent.remove(&layer.cached.directory);
         }
         let root = self.directory("spans")?;
@@ -44,7 +77,7 @@ impl Layers {
                 continue;
             }
             if bytes + record.bytes <= self.settings.cache_bytes_max
-                && is_referenced(local, &record, &directory)?
+                && is_referenced(images, &record, &directory)?
             {
                 bytes += record.bytes;
             } else {
@@ -65,13 +98,13 @@ impl Layers {
     }
 }
 
-fn is_referenced(local: &LocalStorage, record: &Record, directory: &Path) -> Result<bool, Error> {
+fn is_referenced(images: &dyn IsReferenced, record: &Record, directory: &Path) -> Result<bool, SpanError> {
     let name = directory.file_name().unwrap_or_default().to_string_lossy();
     let digest =
         name.rsplit_once('-').and_then(|(digest, _)| Digest::parse(&digest.replacen('-', ":", 1)).ok());
-    let (Some(digest), view) = (digest, local.view()?) else { return Ok(false) };
+    let Some(digest) = digest else { return Ok(false) };
     for repository in &record.repositories {
-        if view.referenced_by(repository, &digest)?.is_some() {
+        if images.is_referenced(repository, &digest)? {
             return Ok(true);
         }
     }

@@ -1,76 +1,72 @@
 //! Builds and stores the indexes of the layers in this node's store. They are derived data: written without sync,
 //! checked when read, and deleted with their blob.
 //!
-//! `index/SHARD/DIGEST/` has the file `index`, or `index-KEY` for an encrypted layer, and the [order](super::order).
+//! `index/SHARD/DIGEST/` has the file `index`, or `index-KEY` for an encrypted layer, and the [order](crate::order).
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use dockless_index::{Builder, INDEX_BYTES_MAX, IndexError, Layout};
-use dockless_oci::{Digest, RepositoryName};
+use dockless_oci::{Descriptor, Digest};
 use dockless_runtime::disk::{read_file, remove_tree, write_all_at};
 use dockless_runtime::{Disk, OpenMode};
+use dockless_store::{Blob, READ_BYTES_MAX, StoreError};
 use futures_util::FutureExt as _;
 
-use super::secret::Cipher;
-use super::{Layers, directory_name, found, refusal};
-use crate::content::{BlobBody, BlobContent};
-use crate::error::Error;
-use crate::local::LocalStorage;
-use crate::registry::Registry;
+use crate::error::{SpanError, index_error};
+use crate::repository::Repository;
+use crate::secret::Cipher;
+use crate::{Layers, directory_name, found};
 
 /// The bytes that are indexed in one step; enough to make the change of threads cheap.
 const BATCH_BYTES: u64 = 1 << 20;
 
 impl Layers {
-    pub(super) fn index_directory(&self, digest: &Digest) -> Result<PathBuf, Error> {
+    pub(crate) fn index_directory(&self, digest: &Digest) -> Result<PathBuf, SpanError> {
         Ok(self.directory("index")?.join(&digest.hex()[..2]).join(directory_name(digest)))
     }
 
-    fn index_path(&self, digest: &Digest, key_id: Option<&str>) -> Result<PathBuf, Error> {
+    fn index_path(&self, digest: &Digest, key_id: Option<&str>) -> Result<PathBuf, SpanError> {
         Ok(self
             .index_directory(digest)?
             .join(key_id.map_or_else(|| "index".to_owned(), |id| format!("index-{id}"))))
     }
 
     /// The stored index of a blob, unchecked.
-    pub(super) async fn stored_index(
+    pub(crate) async fn stored_index(
         &self,
         digest: &Digest,
         key_id: Option<&str>,
-    ) -> Result<Option<Bytes>, Error> {
+    ) -> Result<Option<Bytes>, SpanError> {
         let path = self.index_path(digest, key_id)?;
         self.on_disk(move |disk| found(read_index(disk, &path))).await
     }
 
-    pub(super) async fn has_index(&self, digest: &Digest, cipher: &Cipher) -> bool {
+    async fn has_index(&self, digest: &Digest, cipher: &Cipher) -> bool {
         let Ok(path) = self.index_path(digest, cipher.id().as_deref()) else { return false };
         self.on_disk(move |disk| Ok(disk.stat(&path).is_ok())).await.unwrap_or(false)
     }
 
     /// Stores an index that this node has built, if the store has its blob.
-    pub(super) async fn store_index(
+    pub(crate) async fn store_index(
         &self,
-        local: &LocalStorage,
+        repository: &dyn Repository,
         digest: &Digest,
         cipher: &Cipher,
         file: &Bytes,
-    ) -> Result<(), Error> {
+    ) -> Result<(), SpanError> {
+        let (path, file, free_min) =
+            (self.index_path(digest, cipher.id().as_deref())?, file.clone(), self.disk_free_min);
+        // An index that cannot be stored is built again when it is needed.
+        let write = self.on_disk(move |disk| write_derived(disk, &path, &file, free_min)).map(drop);
         // Garbage collection removes the index with the blob, and must not come between check and write.
-        let _staying = local.file_lock(digest).read().await;
-        if local.has_file(digest).await? {
-            let (path, file, free_min) =
-                (self.index_path(digest, cipher.id().as_deref())?, file.clone(), self.disk_free_min);
-            // An index that cannot be stored is built again when it is needed.
-            let _: Result<(), Error> =
-                self.on_disk(move |disk| write_derived(disk, &path, &file, free_min)).await;
-        }
-        Ok(())
+        repository.while_stored(digest, Box::pin(write)).await
     }
 
     /// Deletes the indexes of blobs that were deleted.
-    pub(crate) async fn forget(&self, digests: &[Digest]) -> Result<(), Error> {
+    pub async fn forget(&self, digests: &[Digest]) -> Result<(), SpanError> {
         let directories: Vec<_> =
             digests.iter().filter_map(|digest| self.index_directory(digest).ok()).collect();
         if directories.is_empty() {
@@ -81,12 +77,12 @@ impl Layers {
     }
 
     /// Reads a whole layer, and returns its index as it is stored. `open` is called again for a second pass.
-    pub(super) async fn build<F: Future<Output = Result<BlobContent, Error>>>(
+    pub(crate) async fn build<F: Future<Output = Result<Blob, SpanError>>>(
         &self,
         digest: &Digest,
         cipher: &Cipher,
         open: impl Fn() -> F,
-    ) -> Result<Bytes, Error> {
+    ) -> Result<Bytes, SpanError> {
         let name = self.index_path(digest, cipher.id().as_deref())?;
         if let Some(refusal) = self.refusals.get(&name) {
             return Err(refusal);
@@ -95,22 +91,22 @@ impl Layers {
         if built == Err(IndexError::NotSeekable) {
             built = self.build_as(Layout::Unpacked, digest, cipher, open().await?).await?;
         }
-        let index = built.map_err(|error| refusal(digest, &error));
+        let index = built.map_err(|error| index_error(digest, &error));
         let (index, cipher) =
             (index.inspect_err(|error| self.refusals.insert(name, error.clone()))?, cipher.clone());
         Ok(self.runtime.blocking("encrypt an index", move || cipher.seal(index)).await?)
     }
 
-    /// The outer error is one of reading, the inner one the verdict.
+    /// The outer error is one of reading, the inner one of indexing.
     async fn build_as(
         &self,
         layout: Layout,
         digest: &Digest,
         cipher: &Cipher,
-        content: BlobContent,
-    ) -> Result<Result<Vec<u8>, IndexError>, Error> {
-        let mut builder =
-            Builder::new(digest.clone(), content.size, layout).map_err(|error| refusal(digest, &error))?;
+        content: Blob,
+    ) -> Result<Result<Vec<u8>, IndexError>, SpanError> {
+        let mut builder = Builder::new(digest.clone(), content.size, layout)
+            .map_err(|error| index_error(digest, &error))?;
         let mut batches = Batches::new(content, cipher.clone());
         while let Some(batch) = batches.next().await? {
             // For each batch, so that a layer that arrives slowly or a huge one holds up no other.
@@ -123,25 +119,31 @@ impl Layers {
         }
         Ok(self.runtime.blocking("index a layer", move || builder.finish()).await?)
     }
-}
 
-impl Registry {
+    /// Builds the index of a layer unless it exists. `false` if the repository does not have the layer in this node's store.
+    pub async fn index_layer(
+        self: &Arc<Self>,
+        repository: &Arc<dyn Repository>,
+        layer: &Descriptor,
+    ) -> Result<bool, SpanError> {
+        let cipher = Cipher(repository.key_of(layer).await?);
+        Ok(self.has_index(&layer.digest, &cipher).await
+            || self.own_index(repository, &layer.digest, &cipher).await?.is_some())
+    }
+
     /// The index of a blob that the repository has in this node's store; `None` if it has not. A missing or damaged index
     /// is built, also if the caller gives up.
-    pub(super) async fn own_index(
-        &self,
-        repository: &RepositoryName,
+    pub(crate) async fn own_index(
+        self: &Arc<Self>,
+        repository: &Arc<dyn Repository>,
         digest: &Digest,
         cipher: &Cipher,
-    ) -> Result<Option<Bytes>, Error> {
-        let content = match self.local.blob(repository, digest).await {
-            Err(Error::BlobUnknown) => return Ok(None),
-            other => other?.0,
-        };
-        let path = self.layers.index_path(digest, cipher.id().as_deref())?;
-        let (layers, local, digest, cipher) =
-            (self.layers.clone(), self.local.clone(), digest.clone(), cipher.clone());
-        let work = self.layers.building.join(path, || {
+    ) -> Result<Option<Bytes>, SpanError> {
+        let Some(content) = repository.stored_blob(digest).await? else { return Ok(None) };
+        let path = self.index_path(digest, cipher.id().as_deref())?;
+        let (layers, repository, digest, cipher) =
+            (self.clone(), repository.clone(), digest.clone(), cipher.clone());
+        let work = self.building.join(path, || {
             Box::pin(async move {
                 let (stored, check) =
                     (layers.stored_index(&digest, cipher.id().as_deref()).await?, cipher.clone());
@@ -150,41 +152,39 @@ impl Registry {
                     return Ok(file);
                 }
                 let file = layers.build(&digest, &cipher, || std::future::ready(Ok(content.clone()))).await?;
-                layers.store_index(&local, &digest, &cipher, &file).await?;
+                layers.store_index(&*repository, &digest, &cipher, &file).await?;
                 Ok(file)
             })
         });
-        self.local.runtime.spawn("index a layer", work.clone().map(drop));
+        self.runtime.spawn("index a layer", work.clone().map(drop));
         work.await.map(Some)
     }
 }
 
 /// Reads a blob from its beginning to its end.
-pub(super) struct Batches {
-    content: BlobContent,
+pub(crate) struct Batches {
+    content: Blob,
     cipher: Cipher,
     offset: u64,
 }
 
 /// Consecutive bytes of a blob.
-pub(super) struct Batch {
+pub(crate) struct Batch {
     start: u64,
     pieces: Vec<Bytes>,
     cipher: Cipher,
 }
 
 impl Batches {
-    pub(super) fn new(content: BlobContent, cipher: Cipher) -> Self {
-        if let BlobBody::File(blob) = &content.body {
-            blob.will_read(0..content.size);
-        }
+    pub(crate) fn new(content: Blob, cipher: Cipher) -> Self {
+        content.will_read(0..content.size);
         Self { content, cipher, offset: 0 }
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<Batch>, Error> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Batch>, SpanError> {
         let (start, mut pieces) = (self.offset, Vec::new());
         while self.offset < self.content.size && self.offset - start < BATCH_BYTES {
-            let piece = self.content.read(self.offset).await?;
+            let piece = read_piece(&self.content, self.offset).await?;
             self.offset += piece.len() as u64;
             pieces.push(piece);
         }
@@ -194,7 +194,7 @@ impl Batches {
 
 impl Batch {
     /// The bytes, decrypted.
-    pub(super) fn plain(self) -> impl Iterator<Item = Bytes> {
+    pub(crate) fn plain(self) -> impl Iterator<Item = Bytes> {
         self.pieces.into_iter().scan(self.start, move |offset, piece| {
             let start = std::mem::replace(offset, *offset + piece.len() as u64);
             Some(self.cipher.apply(start, piece))
@@ -202,8 +202,17 @@ impl Batch {
     }
 }
 
+/// The next bytes of a blob from `offset`, which must be before its end.
+pub(crate) async fn read_piece(blob: &Blob, offset: u64) -> Result<Bytes, SpanError> {
+    let piece = blob.read(offset, READ_BYTES_MAX).await?;
+    if piece.is_empty() {
+        return Err(StoreError::Io("a blob is shorter than its size".to_owned()).into());
+    }
+    Ok(piece)
+}
+
 /// Reads an index file. One that is too large is as damaged as an empty one.
-pub(super) fn read_index(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
+pub(crate) fn read_index(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
     match read_file(disk, path, 2 * INDEX_BYTES_MAX) {
         Err(error) if error.kind() == io::ErrorKind::FileTooLarge => Ok(Bytes::new()),
         read => read.map(Bytes::from),
@@ -211,7 +220,7 @@ pub(super) fn read_index(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
 }
 
 /// Replaces a file, atomically for readers and without sync, if the disk keeps `free_min` bytes.
-pub(super) fn write_derived(disk: &dyn Disk, path: &Path, bytes: &[u8], free_min: u64) -> io::Result<()> {
+pub(crate) fn write_derived(disk: &dyn Disk, path: &Path, bytes: &[u8], free_min: u64) -> io::Result<()> {
     let (directory, temporary) = (path.parent().unwrap_or(path), path.with_extension("new"));
     disk.create_dir_all(directory)?;
     if disk.free_bytes(directory)? < free_min.saturating_add(bytes.len() as u64) {

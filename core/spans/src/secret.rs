@@ -5,22 +5,18 @@
 
 use bytes::{Bytes, BytesMut};
 use dockless_index::{IndexError, LayerIndex};
-use dockless_oci::{Descriptor, hex};
-use dockless_trust::encryption::{EncryptedLayer, LayerKey};
-
-use crate::error::Error;
-use crate::registry::Registry;
-use crate::source::RequestContext;
+use dockless_oci::hex;
+use dockless_trust::encryption::LayerKey;
 
 const TAG_BYTES: usize = 32;
 
 /// A stream cipher for the bytes of a file, or none.
 #[derive(Clone, Default)]
-pub(super) struct Cipher(pub(super) Option<LayerKey>);
+pub(crate) struct Cipher(pub(crate) Option<LayerKey>);
 
 impl Cipher {
     /// Encrypts or decrypts the bytes at `offset`.
-    pub(super) fn apply(&self, offset: u64, bytes: Bytes) -> Bytes {
+    pub(crate) fn apply(&self, offset: u64, bytes: Bytes) -> Bytes {
         let Some(key) = &self.0 else { return bytes };
         let mut bytes = BytesMut::from(bytes);
         key.apply(offset, &mut bytes);
@@ -28,24 +24,24 @@ impl Cipher {
     }
 
     /// The cipher for another file.
-    pub(super) fn derive(&self, purpose: &[u8]) -> Self {
+    pub(crate) fn derive(&self, purpose: &[u8]) -> Self {
         Self(self.0.as_ref().map(|key| key.derive(purpose)))
     }
 
     /// Tells indexes for different keys apart, and reveals nothing about the key.
-    pub(super) fn id(&self) -> Option<String> {
+    pub(crate) fn id(&self) -> Option<String> {
         Some(hex::encode(&self.0.as_ref()?.derive(b"id").authenticate(&[])[..16]))
     }
 
     /// An index as it is stored and sent.
-    pub(super) fn seal(&self, index: Vec<u8>) -> Bytes {
+    pub(crate) fn seal(&self, index: Vec<u8>) -> Bytes {
         let Some(key) = &self.0 else { return index.into() };
         let tag = key.derive(b"index").authenticate(&index);
         [&tag[..], &self.derive(&tag).apply(0, index.into())].concat().into()
     }
 
     /// Checks a stored index.
-    pub(super) fn open(&self, file: &Bytes) -> Result<OpenedIndex, IndexError> {
+    pub(crate) fn open(&self, file: &Bytes) -> Result<OpenedIndex, IndexError> {
         let Some(key) = &self.0 else {
             return Ok(OpenedIndex { head: LayerIndex::decode(file)?, start: 0, cipher: Self(None) });
         };
@@ -60,28 +56,9 @@ impl Cipher {
 }
 
 /// The head of an index, and how to read the rest from its file.
-pub(super) struct OpenedIndex {
-    pub(super) head: LayerIndex,
+pub(crate) struct OpenedIndex {
+    pub(crate) head: LayerIndex,
     /// Where the index begins in the file.
-    pub(super) start: u64,
-    pub(super) cipher: Cipher,
-}
-
-impl Registry {
-    /// The cipher of a layer. The caller checks that the user may see it decrypted.
-    pub(super) async fn cipher_of(
-        &self,
-        context: &RequestContext,
-        layer: &Descriptor,
-    ) -> Result<Cipher, Error> {
-        let Some(encrypted) = EncryptedLayer::parse(layer)? else { return Ok(Cipher(None)) };
-        let name = context.repository.as_str();
-        let rule = self.settings().decryption.iter().find(|rule| rule.repositories.matches(name));
-        let keys = rule.map(|rule| rule.keys.clone()).ok_or_else(|| {
-            Error::Denied(format!(
-                "the image is encrypted, and this node has no key for {name}: add a `[[decryption]]` rule"
-            ))
-        })?;
-        Ok(Cipher(Some(self.local.runtime.blocking("unwrap a key", move || keys.unwrap(&encrypted)).await??)))
-    }
+    pub(crate) start: u64,
+    pub(crate) cipher: Cipher,
 }

@@ -9,12 +9,11 @@ use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::Disk;
 use serde::{Deserialize, Serialize};
 
-use super::layer::{Layer, read_range};
-use super::secret::Cipher;
-use super::{lock, order};
-use crate::error::Error;
-use crate::registry::Registry;
-use crate::source::RequestContext;
+use crate::error::SpanError;
+use crate::layer::{Layer, read_range};
+use crate::repository::{PartCheck, ReceivedPart, Repository};
+use crate::secret::Cipher;
+use crate::{Layers, lock, order};
 
 /// The type of a response with an index or an order.
 pub const PART_MEDIA_TYPE: &str = "application/vnd.dockless.layer-part.v1";
@@ -79,81 +78,69 @@ impl LayerPart {
 }
 
 impl PartRequest {
-    pub(super) fn new(context: &RequestContext, digest: &Digest, part: LayerPart) -> Self {
-        Self { repository: context.repository.clone(), digest: digest.clone(), part }
+    pub(crate) fn new(repository: &dyn Repository, digest: &Digest, part: LayerPart) -> Self {
+        Self { repository: repository.name().clone(), digest: digest.clone(), part }
     }
 }
 
-impl Registry {
-    /// Asks one source after the other. An error only if none had the part and one gave no answer.
-    pub(super) async fn ask_sources(
+impl Layers {
+    /// [`Repository::ask_sources`], with the metric.
+    pub(crate) async fn ask_sources(
         &self,
+        repository: &dyn Repository,
         request: &PartRequest,
-        is_right: &(dyn Fn(&Bytes) -> bool + Sync),
-    ) -> Result<Option<Bytes>, Error> {
-        let mut failure = None;
-        for source in self.mirror.sources_of(&request.repository) {
-            let label = &source.traits().label;
-            match source.layer_part(request, is_right).await {
-                Ok(None) => {}
-                Ok(Some(bytes)) => {
-                    self.layers
-                        .shared
-                        .received
-                        .get_or_create(&[("source", label.clone())])
-                        .inc_by(bytes.len() as u64);
-                    return Ok(Some(bytes));
-                }
-                Err(error) => failure = Some(Error::Unavailable(format!("{label}: {error}"))),
-            }
-        }
-        failure.map_or(Ok(None), Err)
+        is_valid: PartCheck<'_>,
+    ) -> Result<Option<Bytes>, SpanError> {
+        let Some(ReceivedPart { source, bytes }) = repository.ask_sources(request, is_valid).await? else {
+            return Ok(None);
+        };
+        self.shared.received.get_or_create(&[("source", source)]).inc_by(bytes.len() as u64);
+        Ok(Some(bytes))
     }
 
-    /// Answers a node that mirrors this one. Applies the trust policy, and gets the index from a source if necessary.
-    pub async fn pull_layer_part(
-        &self,
-        context: &RequestContext,
+    /// A part of a layer from this node, or else from a source.
+    pub async fn find_part(
+        self: &Arc<Self>,
+        repository: &Arc<dyn Repository>,
         digest: &Digest,
         part: LayerPart,
-    ) -> Result<Bytes, Error> {
-        self.admit_blob(context, digest).await?;
-        let request = PartRequest::new(context, digest, part);
-        if let Some(bytes) = self.layer_part(&request).await? {
-            return Ok(bytes);
+    ) -> Result<Option<Bytes>, SpanError> {
+        if let Some(bytes) = self.own_part(repository, digest, &part).await? {
+            return Ok(Some(bytes));
         }
-        self.ask_sources(&request, &|_| true).await?.ok_or(Error::BlobUnknown)
+        self.ask_sources(&**repository, &PartRequest::new(&**repository, digest, part), &|_| true).await
     }
 
-    /// Answers another node from the store or the span cache; `None` if this node does not have the part. Asks no source,
-    /// and checks neither access nor the trust policy.
-    pub async fn layer_part(&self, request: &PartRequest) -> Result<Option<Bytes>, Error> {
-        let PartRequest { repository, digest, part } = request;
-        let content = match self.local.blob(repository, digest).await {
-            Ok((content, _)) => content,
-            Err(Error::BlobUnknown) => return self.cached_part(request).await,
-            Err(error) => return Err(error),
+    /// A part of a layer from the store or the span cache; `None` if this node does not have it.
+    pub async fn own_part(
+        self: &Arc<Self>,
+        repository: &Arc<dyn Repository>,
+        digest: &Digest,
+        part: &LayerPart,
+    ) -> Result<Option<Bytes>, SpanError> {
+        let Some(content) = repository.stored_blob(digest).await? else {
+            return self.cached_part(&**repository, digest, part).await;
         };
-        let directory = self.layers.index_directory(digest)?;
+        let directory = self.index_directory(digest)?;
         match part {
             LayerPart::Order => {
                 // Containers on this node record their reads in the span cache.
-                let cached = self.span_directory(repository, digest, None)?;
+                let cached = self.span_directory(&**repository, digest, None)?;
                 let both = move |disk: &dyn Disk| {
                     Ok([order::read(disk, &cached), order::read(disk, &directory)].concat().into())
                 };
-                self.layers.on_disk(both).await.map(Some)
+                self.on_disk(both).await.map(Some)
             }
             LayerPart::Index { key_id: None } => {
                 match self.own_index(repository, digest, &Cipher(None)).await {
-                    Err(Error::ManifestInvalid(_)) => Ok(None),
+                    Err(SpanError::Unsupported { .. }) => Ok(None),
                     index => index,
                 }
             }
             LayerPart::Index { key_id: Some(id) }
                 if id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()) =>
             {
-                self.layers.stored_index(digest, Some(id)).await
+                self.stored_index(digest, Some(id)).await
             }
             LayerPart::Range { range, is_urgent }
                 if range.start < range.end
@@ -162,8 +149,8 @@ impl Registry {
             {
                 let (bytes, offset) = (read_range(&content, range.clone()).await?, range.start);
                 if *is_urgent {
-                    let _: Result<(), Error> =
-                        self.layers.on_disk(move |disk| order::append(disk, &directory, &[offset])).await;
+                    let _: Result<(), SpanError> =
+                        self.on_disk(move |disk| order::append(disk, &directory, &[offset])).await;
                 }
                 Ok(Some(bytes))
             }
@@ -171,17 +158,20 @@ impl Registry {
         }
     }
 
-    async fn cached_part(&self, request: &PartRequest) -> Result<Option<Bytes>, Error> {
-        let Some(layer) = self.cached_layer(request).await? else { return Ok(None) };
+    async fn cached_part(
+        &self,
+        repository: &dyn Repository,
+        digest: &Digest,
+        part: &LayerPart,
+    ) -> Result<Option<Bytes>, SpanError> {
+        let Some(layer) = self.cached_layer(repository, digest, part).await? else { return Ok(None) };
         let (index, cached) = (layer.index(), layer.clone());
-        match &request.part {
+        match part {
             LayerPart::Order => {
-                self.layers
-                    .on_disk(move |disk| Ok(Some(order::read(disk, &cached.cached.directory).into())))
-                    .await
+                self.on_disk(move |disk| Ok(Some(order::read(disk, &cached.cached.directory).into()))).await
             }
             LayerPart::Index { .. } if lock(&layer.record).is_verified => {
-                self.layers.on_disk(move |_| cached.cached.index_file().map(Some)).await
+                self.on_disk(move |_| cached.cached.index_file().map(Some)).await
             }
             LayerPart::Range { range, .. } if index.layout == Layout::Seekable => {
                 let span = index.span_at_stored(range.start);
@@ -198,26 +188,31 @@ impl Registry {
     }
 
     /// A layer that the span cache has for the repository. An encrypted one can be read only while it is open.
-    async fn cached_layer(&self, request: &PartRequest) -> Result<Option<Arc<Layer>>, Error> {
-        let PartRequest { repository, digest, part } = request;
+    async fn cached_layer(
+        &self,
+        repository: &dyn Repository,
+        digest: &Digest,
+        part: &LayerPart,
+    ) -> Result<Option<Arc<Layer>>, SpanError> {
         let plain = self.span_directory(repository, digest, None)?;
         let layer = match part {
             LayerPart::Index { key_id: Some(id) } => {
-                self.layers.open_now(&self.span_directory(repository, digest, Some(id))?)
+                self.open_now(&self.span_directory(repository, digest, Some(id))?)
             }
-            LayerPart::Index { key_id: None } => self.layers.open_cached(&plain, &Cipher(None)).await?,
-            _ => match self.layers.open_cached(&plain, &Cipher(None)).await? {
+            LayerPart::Index { key_id: None } => self.open_cached(&plain, &Cipher(None)).await?,
+            _ => match self.open_cached(&plain, &Cipher(None)).await? {
                 Some(layer) => Some(layer),
                 None => {
                     let open: Vec<_> =
-                        lock(&self.layers.open).values().filter_map(std::sync::Weak::upgrade).collect();
+                        lock(&self.open).values().filter_map(std::sync::Weak::upgrade).collect();
                     open.into_iter().find(|layer| layer.index().digest == *digest && !layer.is_rejected())
                 }
             },
         };
         // The image may have been deleted since.
-        let is_in_use = self.local.view()?.referenced_by(repository, digest)?.is_some();
-        let layer = layer.filter(|layer| is_in_use && lock(&layer.record).repositories.contains(repository));
-        Ok(layer.inspect(|layer| self.layers.recent.insert(layer.cached.directory.clone(), layer.clone())))
+        let is_in_use = repository.references(digest)?;
+        let layer =
+            layer.filter(|layer| is_in_use && lock(&layer.record).repositories.contains(repository.name()));
+        Ok(layer.inspect(|layer| self.recent.insert(layer.cached.directory.clone(), layer.clone())))
     }
 }

@@ -1,0 +1,362 @@
+//! The type [`Gate`]: the only way from a [`Registry`] to manifests, blobs and the files of images.
+//!
+//! Every method checks the caller's permission for the repository that it reads, and then applies the trust policy. The
+//! node's own work uses an [`InternalRegistry`](crate::InternalRegistry) instead.
+
+mod copy;
+mod images;
+mod mount;
+mod read_back;
+
+use std::sync::{Arc, LazyLock};
+
+use bytes::{Bytes, BytesMut};
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_runtime::BoxFuture;
+
+pub use self::read_back::ReadBack;
+pub(crate) use self::read_back::RecentPushes;
+use crate::access::{Action, Caller};
+use crate::content::{BlobContent, Manifest, ManifestHead};
+use crate::error::Error;
+use crate::pulls::{ClientInfo, Delivery};
+use crate::push::{PutDone, PutRequest};
+use crate::registry::Registry;
+use crate::settings::{PolicyMode, PolicyRule, holds_data};
+use crate::source::RequestContext;
+
+static OWNER: LazyLock<Caller> = LazyLock::new(Caller::administrator);
+
+/// The content of a registry, as far as one caller may read it.
+///
+/// Its methods return [`Error::Denied`] without the permission or if the trust policy refuses, and
+/// [`Error::Unavailable`] if the content or its signature is not on this node and a source does not answer.
+#[derive(Clone, Copy)]
+pub struct Gate<'a> {
+    pub(crate) registry: &'a Registry,
+    caller: &'a Caller,
+    /// The permission that reading needs.
+    permission: Action,
+    purpose: Purpose,
+}
+
+/// Why content is read. This decides which exception from the trust policy applies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Pull,
+    Report,
+    Data,
+    ReadBack(ReadBack),
+    /// Only [`MemberRegistry`] chooses it.
+    Replication,
+}
+
+/// The parts of an image, from the one that is revealed most readily.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Part {
+    Manifest,
+    Config,
+    Layer,
+}
+
+/// The registry as other members of a swarm or cluster read it, from
+/// [`InternalRegistry::for_members`](crate::InternalRegistry::for_members).
+#[derive(Clone, Debug)]
+pub struct MemberRegistry(pub(crate) Registry);
+
+impl MemberRegistry {
+    /// The registry, which asks no other member for content.
+    #[must_use]
+    pub fn registry(&self) -> &Registry {
+        &self.0
+    }
+
+    /// The gate for an authenticated member. The trust policy does not apply: images are replicated before they are
+    /// signed, and each member checks its own clients.
+    #[must_use]
+    pub fn gate<'a>(&'a self, member: &'a Caller) -> Gate<'a> {
+        Gate { purpose: Purpose::Replication, ..self.0.gate(member) }
+    }
+}
+
+impl Registry {
+    /// The gate for a caller's pulls.
+    #[must_use]
+    pub fn gate<'a>(&'a self, caller: &'a Caller) -> Gate<'a> {
+        Gate { registry: self, caller, permission: Action::Pull, purpose: Purpose::Pull }
+    }
+
+    /// The gate for the node's owner, who has every permission. The trust policy applies all the same.
+    #[must_use]
+    pub fn owner_gate(&self) -> Gate<'_> {
+        self.gate(&OWNER)
+    }
+}
+
+impl<'a> Gate<'a> {
+    /// For a request that reads in order to change something: it needs the permission for that change instead of `pull`.
+    #[must_use]
+    pub fn with_permission(self, permission: Action) -> Self {
+        Self { permission, ..self }
+    }
+
+    /// For a report about an image, which also describes refused ones: gives their manifests and configs, but no layers.
+    #[must_use]
+    pub fn for_report(self) -> Self {
+        self.with_purpose(Purpose::Report)
+    }
+
+    /// For objects and AppC keyrings, which are no images: the trust policy does not apply in their repositories.
+    #[must_use]
+    pub fn for_data(self) -> Self {
+        self.with_purpose(Purpose::Data)
+    }
+
+    /// For a tool that handles images before they are signed. Has an effect only where the caller may push.
+    #[must_use]
+    pub fn for_read_back(self, parts: ReadBack) -> Self {
+        self.with_purpose(Purpose::ReadBack(parts))
+    }
+
+    fn with_purpose(self, purpose: Purpose) -> Self {
+        if self.is_for_member() { self } else { Self { purpose, ..self } }
+    }
+
+    pub(crate) fn is_for_member(self) -> bool {
+        self.purpose == Purpose::Replication
+    }
+
+    /// A manifest by tag or digest, from the repository or from a source. Counts as a pull by `client`.
+    pub fn manifest(
+        self,
+        context: &'a RequestContext,
+        reference: &'a Reference,
+        client: ClientInfo,
+    ) -> BoxFuture<'a, Result<(Manifest, Delivery), Error>> {
+        Box::pin(async move {
+            self.require(&context.repository, self.permission)?;
+            let (registry, began) = (self.registry, self.registry.local.runtime.clock.monotonic());
+            let (manifest, origin) = registry.mirror.find_manifest(context, reference).await?;
+            let warning = self.admit_for_client(context, reference, &manifest.digest, &client).await?;
+            // Replication is no use of an image.
+            if !self.is_for_member() {
+                registry.note_pull(context, reference, &manifest, origin, &client).await;
+            }
+            let mut delivery = registry.record_manifest(context, reference, &manifest, origin, client, began);
+            delivery.warning = warning;
+            Ok((manifest, delivery))
+        })
+    }
+
+    /// The digest, type and size of a manifest. Any permission for the repository suffices, because clients check what
+    /// exists before they push or delete.
+    pub fn manifest_head(
+        self,
+        context: &'a RequestContext,
+        reference: &'a Reference,
+        client: &'a ClientInfo,
+    ) -> BoxFuture<'a, Result<ManifestHead, Error>> {
+        Box::pin(async move {
+            let (registry, repository) = (self.registry, &context.repository);
+            if ![Action::Push, Action::Delete].into_iter().any(|change| self.caller.may(repository, change)) {
+                self.require(repository, Action::Pull)?;
+            }
+            let found = registry.mirror.find_head(context, reference).await;
+            let head = registry.mirror.unless_unreachable(repository, Some(reference), found).await?;
+            self.admit_for_client(context, reference, &head.digest, client).await?;
+            // An engine that has the image already pulls it with one HEAD request.
+            if !self.is_for_member() {
+                registry.note_use(repository, reference, &head.digest).await;
+            }
+            if let Reference::Tag(tag) = reference {
+                registry.pulls.lookups.insert((repository.clone(), head.digest.clone()), tag.clone());
+            }
+            Ok(head)
+        })
+    }
+
+    /// A manifest with the label of its origin. Does not count as a pull.
+    pub fn look_up<'f>(
+        self,
+        context: &'f RequestContext,
+        reference: &'f Reference,
+    ) -> BoxFuture<'f, Result<(Manifest, &'a str), Error>>
+    where
+        'a: 'f,
+    {
+        Box::pin(async move {
+            self.require(&context.repository, self.permission)?;
+            let (manifest, origin) = self.registry.mirror.find_manifest(context, reference).await?;
+            self.admit_manifest(context, reference, &manifest.digest).await?;
+            Ok((manifest, self.registry.pulls.label(origin)))
+        })
+    }
+
+    /// A blob from the repository or from a source, open so that a delete does not interrupt the download. Counts as a
+    /// pull by `client`.
+    pub fn blob(
+        self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+        client: ClientInfo,
+    ) -> BoxFuture<'a, Result<(BlobContent, Delivery), Error>> {
+        Box::pin(async move {
+            let began = self.registry.local.runtime.clock.monotonic();
+            self.admit_blob(context, digest).await?;
+            self.registry.deliver_blob(context, digest, client, began).await
+        })
+    }
+
+    /// The bytes of a small blob, such as a config; `None` if it has more than `bytes_max`. Does not count as a pull.
+    pub fn blob_bytes(
+        self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+        bytes_max: usize,
+    ) -> BoxFuture<'a, Result<Option<Bytes>, Error>> {
+        Box::pin(async move {
+            self.admit_blob(context, digest).await?;
+            self.registry.mirror.read_blob(context, digest, bytes_max).await
+        })
+    }
+
+    /// The first `bytes_max` bytes of a blob, and whether it has more. Does not count as a pull.
+    pub fn blob_prefix(
+        self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+        bytes_max: usize,
+    ) -> BoxFuture<'a, Result<(Bytes, bool), Error>> {
+        Box::pin(async move {
+            self.admit_blob(context, digest).await?;
+            let (content, mut bytes) =
+                (self.registry.mirror.open_blob(context, digest).await?, BytesMut::new());
+            while (bytes.len() as u64) < content.size && bytes.len() < bytes_max {
+                bytes.extend_from_slice(&content.read(bytes.len() as u64).await?);
+            }
+            bytes.truncate(bytes_max);
+            Ok((bytes.freeze(), content.size > bytes_max as u64))
+        })
+    }
+
+    /// The GPG signatures of a manifest, also of one that is refused.
+    pub fn gpg_signatures(
+        self,
+        context: &'a RequestContext,
+        image: &'a Digest,
+    ) -> BoxFuture<'a, Result<Vec<Bytes>, Error>> {
+        Box::pin(async move {
+            self.for_report().look_up(context, &Reference::Digest(image.clone())).await?;
+            self.registry.read_gpg_signatures(context, image).await
+        })
+    }
+
+    /// Stores the manifest of an object or keyring. After [`Gate::for_data`], it need not be encrypted.
+    pub fn put_record(
+        self,
+        context: &'a RequestContext,
+        request: PutRequest,
+    ) -> BoxFuture<'a, Result<PutDone, Error>> {
+        Box::pin(async move {
+            self.require(&context.repository, self.permission)?;
+            let rule = self.rule(&context.repository, Part::Layer);
+            self.registry.store_manifest(context, request, None, rule).await
+        })
+    }
+
+    /// Checks that the caller may read the manifest `digest`, which it named as `reference`. Returns the warning of a
+    /// rule that only warns.
+    pub fn admit_manifest(
+        self,
+        context: &'a RequestContext,
+        reference: &'a Reference,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<Option<Arc<str>>, Error>> {
+        Box::pin(async move {
+            self.require(&context.repository, self.permission)?;
+            self.admit_for_client(context, reference, digest, &ClientInfo::default()).await
+        })
+    }
+
+    /// Checks that the caller may read a blob.
+    pub fn admit_blob(
+        self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let Some(refusal) = self.blob_refusal(context, digest).await? else { return Ok(()) };
+            // A blob that does not exist is unknown, not refused.
+            self.registry.blob_size(context, digest).await?;
+            Err(self.registry.refuse(refusal))
+        })
+    }
+
+    /// Applies the trust policy to a manifest. The permission has been checked.
+    async fn admit_for_client(
+        self,
+        context: &RequestContext,
+        reference: &Reference,
+        digest: &Digest,
+        client: &ClientInfo,
+    ) -> Result<Option<Arc<str>>, Error> {
+        match self.rule(&context.repository, Part::Manifest) {
+            Some(rule) if !self.has_just_pushed(context, digest, client) => {
+                Box::pin(self.registry.apply_to_manifest(rule, context, reference, digest)).await
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Checks the permission, and returns why the trust policy refuses a blob, if it does.
+    pub(crate) async fn blob_refusal(
+        self,
+        context: &RequestContext,
+        digest: &Digest,
+    ) -> Result<Option<String>, Error> {
+        let repository = &context.repository;
+        self.require(repository, self.permission)?;
+        let Some(rule) = self.rule(repository, Part::Layer).filter(|rule| rule.mode == PolicyMode::Enforce)
+        else {
+            return Ok(None);
+        };
+        if self.rule(repository, Part::Config).is_none()
+            && Box::pin(self.registry.is_config(context, digest)).await?
+        {
+            return Ok(None);
+        }
+        Box::pin(self.registry.blob_refusal(rule, context, digest)).await
+    }
+
+    /// The rule of the trust policy that applies when this gate reads such a part of an image.
+    fn rule(self, repository: &RepositoryName, part: Part) -> Option<&'a PolicyRule> {
+        let rule = self.registry.policy_rule(repository)?;
+        let is_exempt = match self.purpose {
+            Purpose::Pull => false,
+            Purpose::Report => part != Part::Layer,
+            Purpose::Data => holds_data(repository),
+            Purpose::ReadBack(parts) => {
+                parts.includes(part) && self.caller.has_permission(repository, Action::Push)
+            }
+            Purpose::Replication => true,
+        };
+        (!is_exempt).then_some(rule)
+    }
+
+    fn require(self, repository: &RepositoryName, action: Action) -> Result<(), Error> {
+        // A token names a mirrored repository as the client wrote it, such as `library/alpine`.
+        let is_under_other_name = || {
+            !self.caller.is_expired()
+                && self.registry.is_mirrored(repository)
+                && self.caller.is_entitled(repository, action)
+        };
+        if self.caller.may(repository, action) || is_under_other_name() {
+            return Ok(());
+        }
+        Err(Error::Denied(format!(
+            "{} has no permission to {} in {repository}",
+            self.caller.subject(),
+            action.as_str()
+        )))
+    }
+}

@@ -1,0 +1,124 @@
+//! Copying an image from one repository to another. Blobs are linked, not copied.
+
+use std::collections::HashSet;
+
+use dockless_meta::command::{Command, PutManifest, Rejection};
+use dockless_oci::manifest::ReferenceKind;
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_runtime::BoxFuture;
+
+use super::Gate;
+use crate::access::Action;
+use crate::content::Manifest;
+use crate::error::Error;
+use crate::source::RequestContext;
+
+/// The maximum depth of nested indexes.
+const DEPTH_MAX: usize = 3;
+
+impl<'a> Gate<'a> {
+    /// Adds a manifest of `from` to `repository`, with everything that it references and its signatures. What is missing
+    /// in `from` is missing in the copy too.
+    ///
+    /// [`Error::ManifestUnknown`] if `from` does not have the manifest, [`Error::Denied`] if the caller could not pull
+    /// all of it.
+    pub fn copy_manifest(
+        self,
+        from: &'a RequestContext,
+        repository: &'a RepositoryName,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            self.registry.local.writable()?;
+            self.require(repository, Action::Push)?;
+            let copy = ImageCopy { source: self.for_source(), from, repository };
+            copy.source.require(&from.repository, Action::Pull)?;
+            copy.check_all(digest).await?;
+            copy.copy(digest.clone(), DEPTH_MAX).await
+        })
+    }
+}
+
+struct ImageCopy<'a> {
+    source: Gate<'a>,
+    from: &'a RequestContext,
+    repository: &'a RepositoryName,
+}
+
+impl ImageCopy<'_> {
+    /// Checks all manifests of an image first, so that a refused copy changes nothing.
+    async fn check_all(&self, digest: &Digest) -> Result<(), Error> {
+        let (mut open, mut seen) = (vec![(digest.clone(), DEPTH_MAX)], HashSet::new());
+        while let Some((digest, depth)) = open.pop() {
+            let facts = self.source.registry.local.view()?.facts(&self.from.repository, &digest)?;
+            let Some(facts) = facts.filter(|_| seen.insert(digest.clone())) else { continue };
+            self.source.admit_manifest(self.from, &Reference::Digest(digest.clone()), &digest).await?;
+            let entries =
+                facts.references.into_iter().filter(|one| one.kind == ReferenceKind::Manifest && depth > 0);
+            open.extend(entries.map(|entry| (entry.digest, depth - 1)));
+        }
+        Ok(())
+    }
+
+    fn copy(&self, digest: Digest, depth: usize) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let (registry, from, repository) = (self.source.registry, &self.from.repository, self.repository);
+            let record = registry.local.view()?.manifest(from, &digest)?.ok_or(Error::ManifestUnknown)?;
+            let reference = Reference::Digest(digest.clone());
+            self.source.admit_manifest(self.from, &reference, &digest).await?;
+            if let Some(rule) = registry.policy_rule(repository) {
+                let (media_type, bytes) = (record.media_type.clone(), record.bytes.clone());
+                let manifest = Manifest { digest: digest.clone(), media_type, bytes };
+                registry.apply_to_push(rule, self.from, &manifest, repository, &reference).await?;
+            }
+            for (digest, kind) in registry.local.missing_references(repository, &record.facts).await? {
+                let copied = match kind {
+                    ReferenceKind::Blob => self.copy_blob(digest).await,
+                    ReferenceKind::Manifest if depth == 0 => continue,
+                    ReferenceKind::Manifest => self.copy(digest, depth - 1).await,
+                };
+                match copied {
+                    // Images may be incomplete: `from` may have only some platforms of an index.
+                    Err(Error::BlobUnknown | Error::ManifestUnknown) => {}
+                    copied => copied?,
+                }
+            }
+            let put = PutManifest {
+                repository: repository.clone(),
+                digest: record.digest,
+                media_type: record.media_type,
+                bytes: record.bytes,
+                facts: record.facts,
+                tags: Vec::new(),
+                only_if: None,
+                immutable_tags: false,
+                require_references: registry.settings().require_blobs,
+            };
+            registry.commit(put).await?;
+            let Some(depth) = depth.checked_sub(1) else { return Ok(()) };
+            for (holder, tag) in registry.signature_holders(from, &digest)? {
+                match self.copy(holder.clone(), depth).await {
+                    // Only other members of the swarm have it, or it is a refused image that poses as a signature.
+                    Err(Error::ManifestUnknown | Error::Denied(_)) => continue,
+                    copied => copied?,
+                }
+                if let Some(tag) = tag
+                    && registry.local.view()?.tag(repository, &tag)?.is_none()
+                {
+                    registry.set_tag(repository, &tag, &holder).await?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    async fn copy_blob(&self, digest: Digest) -> Result<(), Error> {
+        self.source.admit_blob(self.from, &digest).await?;
+        let (from, repository) = (self.from.repository.clone(), self.repository.clone());
+        match self.source.registry.local.submit(Command::MountBlob { from, repository, digest }).await? {
+            Ok(_) => Ok(()),
+            Err(Rejection::SourceUnknown) => Err(Error::BlobUnknown),
+            Err(rejection) => Err(rejection.into()),
+        }
+    }
+}

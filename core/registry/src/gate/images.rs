@@ -1,0 +1,148 @@
+//! Parts of images without their whole layers: files, ranges and indexes.
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use dockless_oci::{Digest, Index, Platform, Reference, media_type};
+use dockless_runtime::BoxFuture;
+use dockless_spans::{IfUnindexed, ImageRecord, LayerPart, LazyImage};
+use dockless_trust::encryption::{self, CONFIG_BYTES_MAX};
+
+use super::Gate;
+use crate::content::{BlobBody, BlobContent};
+use crate::error::Error;
+use crate::layers::is_image_config;
+use crate::pulls::ClientInfo;
+use crate::source::{Principal, RequestContext};
+
+/// The most layers of an image. Engines allow 128.
+const LAYERS_MAX: usize = 256;
+
+impl<'a> Gate<'a> {
+    /// Finds an image, in an index the one for `architecture` or for this machine. Counts as a pull. `decrypted/NAME`
+    /// means the encrypted image itself.
+    pub fn resolve_image(
+        self,
+        context: &'a RequestContext,
+        reference: &'a Reference,
+        architecture: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<ImageRecord, Error>> {
+        Box::pin(async move {
+            let decrypted = self.decrypted(context);
+            let (context, reference) = match &decrypted {
+                Some(decrypted) => (decrypted.context(), decrypted.encrypted_reference(reference).await?),
+                None => (context, reference.clone()),
+            };
+            self.require(&context.repository, self.permission)?;
+            self.registry.refresh(&context.repository, &reference).await?;
+            let mut manifest = self.manifest(context, &reference, ClientInfo::default()).await?.0;
+            if media_type::is_index(&manifest.media_type) {
+                let architecture = architecture.unwrap_or(Platform::own_architecture());
+                let index: Index = serde_json::from_slice(&manifest.bytes)
+                    .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
+                let entry = index.find("linux", architecture).cloned();
+                let entry = entry.ok_or_else(|| {
+                    Error::ManifestInvalid(format!("the index has no image for linux/{architecture}"))
+                })?;
+                manifest = self.manifest(context, &Reference::Digest(entry), ClientInfo::default()).await?.0;
+            }
+            let no_image = || {
+                Error::ManifestInvalid(format!(
+                    "{} is not a container image, so it has no files",
+                    manifest.digest
+                ))
+            };
+            let parsed = encryption::ManifestEditor::parse(&manifest.bytes, &manifest.media_type)
+                .map_err(|_| no_image())?;
+            let config = parsed.config.filter(is_image_config).ok_or_else(no_image)?;
+            let config =
+                self.blob_bytes(context, &config.digest, CONFIG_BYTES_MAX).await?.unwrap_or_default();
+            let (layers, diff_ids) = (parsed.children, encryption::diff_ids(&config));
+            if layers.len() != diff_ids.len() {
+                return Err(Error::ManifestInvalid(
+                    "the configuration of the image does not list its layers".to_owned(),
+                ));
+            }
+            if layers.len() > LAYERS_MAX {
+                return Err(Error::ManifestInvalid(format!("the image has more than {LAYERS_MAX} layers")));
+            }
+            Ok(ImageRecord {
+                repository: context.repository.clone(),
+                digest: manifest.digest,
+                layers,
+                diff_ids,
+            })
+        })
+    }
+
+    /// Opens the layers of an image from [`Gate::resolve_image`]. The caller checks that the user may see an encrypted
+    /// image decrypted.
+    pub fn open_image(
+        self,
+        context: &'a RequestContext,
+        image: &'a ImageRecord,
+        otherwise: IfUnindexed,
+    ) -> BoxFuture<'a, Result<LazyImage, Error>> {
+        Box::pin(async move {
+            let context = &RequestContext { repository: image.repository.clone(), ..context.clone() };
+            for layer in &image.layers {
+                self.admit_blob(context, &layer.digest).await?;
+            }
+            Ok(self
+                .registry
+                .layers
+                .open_image(&self.registry.layer_source(context), image, otherwise)
+                .await?)
+        })
+    }
+
+    /// Opens the image of an existing mount again, for the node's owner. It was admitted when it was mounted, and the
+    /// containers that run from it must survive a restart of the node.
+    pub fn reopen_image(
+        self,
+        image: &'a ImageRecord,
+        directories: &'a [PathBuf],
+    ) -> BoxFuture<'a, Result<LazyImage, Error>> {
+        Box::pin(async move {
+            if self.caller.principal() != Principal::Owner {
+                return Err(Error::Denied("only the owner of the node may resume a mount".to_owned()));
+            }
+            let source = self.registry.layer_source(&RequestContext::by_owner(&image.repository));
+            Ok(self.registry.layers.reopen_image(&source, image, directories).await?)
+        })
+    }
+
+    /// A layer that this node does not store, read span by span; `None` if it is here or has no index.
+    pub fn blob_in_spans(
+        self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<Option<BlobContent>, Error>> {
+        Box::pin(async move {
+            let registry = self.registry;
+            let is_remote = !self.is_for_member()
+                && !registry.mirror.is_empty()
+                && registry.local.blob_size(&context.repository, digest).is_err();
+            if !is_remote || registry.mirror.downloads.find(&context.repository, digest).is_some() {
+                return Ok(None);
+            }
+            self.admit_blob(context, digest).await?;
+            let blob = registry.layers.blob_in_spans(&registry.layer_source(context), digest).await;
+            Ok(blob.map(|blob| BlobContent { size: blob.size, body: BlobBody::File(blob) }))
+        })
+    }
+
+    /// The index or the read order of a layer, for a node that mirrors this one.
+    pub fn layer_part(
+        self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+        part: LayerPart,
+    ) -> BoxFuture<'a, Result<Bytes, Error>> {
+        Box::pin(async move {
+            self.admit_blob(context, digest).await?;
+            let source = self.registry.layer_source(context);
+            self.registry.layers.find_part(&source, digest, part).await?.ok_or(Error::BlobUnknown)
+        })
+    }
+}

@@ -1,0 +1,182 @@
+//! Mounts: adding a blob of another repository without uploading it again.
+
+use dockless_meta::command::{Command, Rejection};
+use dockless_meta::view::View;
+use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
+use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::BoxFuture;
+
+use super::{Gate, ReadBack};
+use crate::access::{Action, Caller};
+use crate::error::Error;
+use crate::push::PutRequest;
+use crate::source::{RequestContext, UpstreamName};
+use crate::statistics::Content;
+
+/// The maximum number of repositories that a mount without `from` checks. Thousands may have a base layer, and the
+/// caller may have access to few of them. A check takes about a microsecond, and finding none costs an upload.
+const SOURCES_MAX: usize = 2_000;
+
+/// Repositories read from the ledger at once.
+const SOURCES_PAGE: usize = 200;
+
+/// The repositories in which a mount without `from` has the trust policy applied to the blob.
+const CANDIDATES_MAX: usize = 4;
+
+impl<'a> Gate<'a> {
+    /// Adds a blob of another repository to `repository`; returns whether that worked. The caller must be allowed to
+    /// read the blob in `from`; without it, repositories that the caller may pull from are searched. After `false` the
+    /// client has to upload the blob, and learns nothing about whether it exists.
+    pub fn mount(
+        self,
+        repository: &'a RepositoryName,
+        digest: &'a Digest,
+        from: Option<&'a RepositoryName>,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            self.registry.local.writable()?;
+            self.registry.require_push(self.caller, repository)?;
+            let mounted = self.try_mount(repository, digest, from).await?;
+            self.registry.local.statistics.mount(mounted);
+            if mounted {
+                self.registry.local.statistics.push(Content::Blob);
+            }
+            Ok(mounted)
+        })
+    }
+
+    async fn try_mount(
+        self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        from: Option<&RepositoryName>,
+    ) -> Result<bool, Error> {
+        let held = self.registry.want_everywhere(repository, digest).await.is_ok()
+            && self.registry.local.view()?.blob(repository, digest)?.is_some();
+        let candidates = match from {
+            _ if held => Vec::new(),
+            Some(from) => Vec::from_iter(self.caller.may(from, Action::Pull).then(|| from.clone())),
+            None => find_sources(&self.registry.local.view()?, self.caller, digest)?,
+        };
+        let mut source = None;
+        for candidate in candidates {
+            let context = RequestContext {
+                principal: self.caller.principal(),
+                ..RequestContext::anonymous(&candidate)
+            };
+            let is_linked = self.registry.local.view()?.blob(&candidate, digest)?.is_some();
+            if is_linked && self.may_copy_blob(&context, digest).await {
+                source = Some(candidate);
+                break;
+            }
+        }
+        if !held && source.is_none() {
+            return Ok(false);
+        }
+        // If the file is missing, the client must upload it to repair it.
+        let owner = source.as_ref().unwrap_or(repository);
+        if !self.registry.local.has_file(digest).await? && !self.is_on_the_way(owner, digest).await {
+            return Ok(false);
+        }
+        let Some(from) = source else { return Ok(true) };
+        let size = self.registry.local.view()?.blob(&from, digest)?.unwrap_or(0);
+        self.registry.quotas.check(repository, size, 0).await?;
+        let command = Command::MountBlob { from, repository: repository.clone(), digest: digest.clone() };
+        match self.registry.local.submit(command).await? {
+            Ok(_) => {
+                self.registry.quotas.added(repository, size);
+                Ok(true)
+            }
+            Err(Rejection::SourceUnknown | Rejection::BlobUnknown) => Ok(false),
+            Err(rejection) => Err(rejection.into()),
+        }
+    }
+
+    /// This gate for the source of a mount or copy. The trust policy hides nothing from a caller who may push there.
+    pub(super) fn for_source(self) -> Self {
+        let gate = self.with_permission(Action::Pull);
+        if self.purpose == super::Purpose::Data { gate } else { gate.for_read_back(ReadBack::Everything) }
+    }
+
+    /// Whether the caller may take a blob out of a repository. If that cannot be decided now, the client uploads it.
+    async fn may_copy_blob(self, from: &RequestContext, digest: &Digest) -> bool {
+        matches!(self.for_source().blob_refusal(from, digest).await, Ok(None))
+    }
+
+    /// Like [`Registry::meant`](crate::Registry::meant), for a client that checks whether it must upload a blob. A blob
+    /// of a mirrored image counts as existing if [`Gate::mount_meant`] will add it to the pushed repository.
+    pub fn meant_by_pusher(
+        self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<Vec<RequestContext>, Error>> {
+        Box::pin(async move {
+            let Some(UpstreamName { repository, explicit }) = self.registry.mirror.upstream_name(context)
+            else {
+                return Ok(vec![context.clone()]);
+            };
+            let upstream = RequestContext { repository, namespace: None, ..context.clone() };
+            let exists = self.registry.local.view()?.repository_exists(&context.repository)?;
+            let counts = explicit || (!exists && self.may_mount_meant(&upstream, digest).await?);
+            Ok(if counts { vec![upstream] } else { vec![context.clone()] })
+        })
+    }
+
+    /// Adds the blobs of a pushed manifest to its repository that [`Gate::meant_by_pusher`] reported as existing.
+    pub fn mount_meant(
+        self,
+        context: &'a RequestContext,
+        request: &'a PutRequest,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            self.registry.require_push(self.caller, &context.repository)?;
+            let name = self.registry.mirror.upstream_name(context).filter(|name| !name.explicit);
+            let Some(UpstreamName { repository, .. }) = name else { return Ok(()) };
+            let upstream = RequestContext { repository, namespace: None, ..context.clone() };
+            // An invalid manifest is refused later.
+            let Ok(parsed) = ParsedManifest::parse(&request.bytes, request.content_type.as_deref()) else {
+                return Ok(());
+            };
+            for (digest, kind) in
+                self.registry.local.missing_references(&context.repository, &parsed.facts).await?
+            {
+                if kind != ReferenceKind::Blob || !self.may_mount_meant(&upstream, &digest).await? {
+                    continue;
+                }
+                if self.registry.local.view()?.blob(&upstream.repository, &digest)?.is_none() {
+                    self.registry.mirror.copy(&upstream, &digest).await?;
+                }
+                let (from, repository) = (upstream.repository.clone(), context.repository.clone());
+                self.registry.local.submit(Command::MountBlob { from, repository, digest }).await??;
+            }
+            Ok(())
+        })
+    }
+
+    /// Whether a manifest of a mirrored repository on this node references a blob, and the caller may take it.
+    async fn may_mount_meant(self, upstream: &RequestContext, digest: &Digest) -> Result<bool, Error> {
+        let is_known = self.registry.local.view()?.referenced_by(&upstream.repository, digest)?.is_some();
+        Ok(is_known && self.may_copy_blob(upstream, digest).await)
+    }
+
+    /// Whether another node of the cluster has the file, so that this one will copy it.
+    async fn is_on_the_way(self, owner: &RepositoryName, digest: &Digest) -> bool {
+        self.registry.local.ledger.is_replicated()
+            && self.registry.mirror.size(&RequestContext::by_owner(owner), digest).await.is_ok()
+    }
+}
+
+/// The first repositories with the blob that the caller may pull from.
+fn find_sources(view: &View, caller: &Caller, digest: &Digest) -> Result<Vec<RepositoryName>, Error> {
+    let mut after = None;
+    for _ in 0..SOURCES_MAX / SOURCES_PAGE {
+        let holders = view.blob_holders(digest, after.as_ref(), SOURCES_PAGE)?;
+        let readable = holders.iter().filter(|holder| caller.may(holder, Action::Pull));
+        let found: Vec<_> = readable.take(CANDIDATES_MAX).cloned().collect();
+        if !found.is_empty() || holders.len() < SOURCES_PAGE {
+            return Ok(found);
+        }
+        after = holders.last().cloned();
+    }
+    Ok(Vec::new())
+}

@@ -1,0 +1,96 @@
+//! The exceptions from the trust policy that let a pusher read an image before it is signed or scanned.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::Lru;
+
+use super::{Gate, Part};
+use crate::access::Action;
+use crate::pulls::ClientInfo;
+use crate::source::{Principal, RequestContext};
+
+/// How long an engine may read the manifest that it pushed. buildx asks it for the digest right after the push.
+const READ_BACK_WITHIN: Duration = Duration::from_secs(60);
+
+/// The pushes that are remembered, some 300 bytes each.
+const PUSHES_MAX: usize = 10_000;
+
+/// The parts of a refused image that a caller with push permission reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadBack {
+    /// Its manifests, to tag it or to list it in an index. No engine can complete a pull with them.
+    Manifests,
+    /// Its manifests and configs, to inspect it.
+    Configs,
+    /// All of it, to sign or export it, or to copy it within the registry.
+    Everything,
+}
+
+impl ReadBack {
+    pub(super) fn includes(self, part: Part) -> bool {
+        match self {
+            Self::Manifests => part == Part::Manifest,
+            Self::Configs => part != Part::Layer,
+            Self::Everything => true,
+        }
+    }
+}
+
+/// A manifest, and the client that pushed it.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Push {
+    repository: RepositoryName,
+    digest: Digest,
+    principal: Principal,
+    address: Option<IpAddr>,
+    agent: Arc<str>,
+}
+
+impl Push {
+    fn new(context: &RequestContext, digest: &Digest, client: &ClientInfo) -> Option<Self> {
+        Some(Self {
+            agent: client.agent.clone()?,
+            repository: context.repository.clone(),
+            digest: digest.clone(),
+            principal: context.principal.clone(),
+            address: client.address,
+        })
+    }
+}
+
+/// The latest pushes of engines to repositories with a rule, and when their read-back ends.
+pub(crate) struct RecentPushes(Lru<Push, Duration>);
+
+impl Default for RecentPushes {
+    fn default() -> Self {
+        Self(Lru::new(PUSHES_MAX))
+    }
+}
+
+impl Gate<'_> {
+    /// Lets an engine read the manifest that it has just pushed, but no blob. Its request looks like a pull, so it is
+    /// recognised by its user, address and program.
+    pub fn allow_read_back(self, context: &RequestContext, digest: &Digest, client: &ClientInfo) {
+        if self.registry.policy_rule(&context.repository).is_some()
+            && let Some(push) = Push::new(context, digest, client)
+        {
+            let until = self.registry.local.runtime.clock.monotonic() + READ_BACK_WITHIN;
+            self.registry.recent_pushes.0.insert(push, until);
+        }
+    }
+
+    pub(super) fn has_just_pushed(
+        self,
+        context: &RequestContext,
+        digest: &Digest,
+        client: &ClientInfo,
+    ) -> bool {
+        let until =
+            Push::new(context, digest, client).and_then(|push| self.registry.recent_pushes.0.get(&push));
+        until.is_some_and(|until| self.registry.local.runtime.clock.monotonic() < until)
+            && self.caller.is_entitled(&context.repository, Action::Push)
+    }
+}

@@ -1,0 +1,155 @@
+//! The type [`InternalRegistry`]: content without permissions and trust policy, for the node's own work.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_runtime::BoxFuture;
+use dockless_spans::PartRequest;
+use dockless_store::{Blob, ChainList, PIECE_BYTES_MIN};
+
+use crate::content::{BlobContent, Manifest};
+use crate::error::Error;
+use crate::gate::MemberRegistry;
+use crate::pulls::ClientInfo;
+use crate::push::{PutDone, PutRequest};
+use crate::registry::{Parts, Registry};
+use crate::source::{RequestContext, Source};
+
+/// The registry for replication, scans and volumes, which handle images before they are signed. Nothing that it reads
+/// may be sent to a client.
+///
+/// Only the code that creates the registry has one: a [`Registry`] cannot be turned back into it.
+#[derive(Clone, Debug)]
+pub struct InternalRegistry(Registry);
+
+impl Deref for InternalRegistry {
+    type Target = Registry;
+
+    fn deref(&self) -> &Registry {
+        &self.0
+    }
+}
+
+impl InternalRegistry {
+    /// Creates a registry, as [`Registry::new`] does.
+    pub fn new(parts: Parts<'_>) -> Self {
+        Self(Registry::new(parts))
+    }
+
+    /// The handle for code that serves clients.
+    #[must_use]
+    pub fn for_clients(&self) -> Registry {
+        self.0.clone()
+    }
+
+    /// The handle for requests of other members, with only these sources, so that two nodes do not ask each other in a
+    /// loop.
+    #[must_use]
+    pub fn for_members(&self, sources: Vec<Arc<dyn Source>>) -> MemberRegistry {
+        MemberRegistry(self.0.with_sources(sources))
+    }
+
+    /// A manifest from the repository or from a source. Counts as a use, which keeps it from garbage collection.
+    pub fn manifest<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        reference: &'a Reference,
+    ) -> BoxFuture<'a, Result<Manifest, Error>> {
+        Box::pin(async move { self.use_manifest(context, reference).await })
+    }
+
+    /// Like [`InternalRegistry::manifest`], but does not count as a use.
+    pub fn look_up<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        reference: &'a Reference,
+    ) -> BoxFuture<'a, Result<Manifest, Error>> {
+        Box::pin(async move { self.find_manifest(context, reference).await })
+    }
+
+    /// A blob from the repository or from a source.
+    pub fn blob<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<BlobContent, Error>> {
+        Box::pin(async move { Ok(self.find_blob(context, digest).await?.0) })
+    }
+
+    /// The bytes of a small blob; `None` if it has more than `bytes_max`.
+    pub fn blob_bytes<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+        bytes_max: usize,
+    ) -> BoxFuture<'a, Result<Option<Bytes>, Error>> {
+        Box::pin(async move { self.mirror.read_blob(context, digest, bytes_max).await })
+    }
+
+    /// A blob that the repository has on this node, with its chain list, for the exchange of pieces with other nodes.
+    pub fn blob_in_pieces<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<Option<(Blob, ChainList)>, Error>> {
+        Box::pin(async move {
+            let list = match self.local.view()?.blob(repository, digest)? {
+                None => None,
+                // The digest alone verifies a single piece.
+                Some(size @ ..=PIECE_BYTES_MIN) => Some(ChainList::partial(size, Vec::new())),
+                Some(_) => self.local.blobs.chain_list(digest).await?,
+            };
+            let Some(list) = list else { return Ok(None) };
+            Ok(self.local.blobs.open(digest).await?.map(|blob| (blob, list)))
+        })
+    }
+
+    /// A blob that is being received, to be read meanwhile. Its last 64 KiB can be read after it was verified.
+    #[must_use]
+    pub fn arriving_blob(&self, repository: &RepositoryName, digest: &Digest) -> Option<Blob> {
+        self.mirror.downloads.find(repository, digest).map(|download| download.read())
+    }
+
+    /// A part of a layer from the store or the span cache, for another node; `None` if this node does not have it.
+    pub fn layer_part<'a>(&'a self, request: &'a PartRequest) -> BoxFuture<'a, Result<Option<Bytes>, Error>> {
+        Box::pin(async move {
+            let source = self.layer_source(&RequestContext::by_owner(&request.repository));
+            Ok(self.layers.own_part(&source, &request.digest, &request.part).await?)
+        })
+    }
+
+    /// Stores a manifest that the node wrote itself, even where the trust policy requires encryption.
+    pub fn put_own_manifest<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        request: PutRequest,
+    ) -> BoxFuture<'a, Result<PutDone, Error>> {
+        Box::pin(async move { self.store_manifest(context, request, None, None).await })
+    }
+}
+
+impl Registry {
+    /// See [`InternalRegistry::look_up`].
+    pub(crate) async fn find_manifest(
+        &self,
+        context: &RequestContext,
+        reference: &Reference,
+    ) -> Result<Manifest, Error> {
+        Ok(self.mirror.find_manifest(context, reference).await?.0)
+    }
+
+    /// See [`InternalRegistry::manifest`].
+    pub(crate) async fn use_manifest(
+        &self,
+        context: &RequestContext,
+        reference: &Reference,
+    ) -> Result<Manifest, Error> {
+        let (began, client) = (self.local.runtime.clock.monotonic(), ClientInfo::default());
+        let (manifest, origin) = self.mirror.find_manifest(context, reference).await?;
+        self.note_pull(context, reference, &manifest, origin, &client).await;
+        self.record_manifest(context, reference, &manifest, origin, client, began);
+        Ok(manifest)
+    }
+}

@@ -1,0 +1,189 @@
+//! The verdict on a blob: it is served if one of its users, the manifests that reference it, meets the whole rule.
+
+use std::sync::Arc;
+
+use dockless_oci::Digest;
+
+use super::attachments::{Layers, is_empty_config};
+use super::evidence::ASKED_MAX;
+use super::{Finding, PolicyRule, REFUSED_FOR, Reach, Wanted, refusal};
+use crate::error::Error;
+use crate::registry::Registry;
+use crate::source::RequestContext;
+
+/// The users that are read to see whether a blob is a config. A config is the config of nearly all its users.
+const CONFIG_USERS_MAX: usize = 16;
+
+/// Users that are examined before other requests get the thread. Base layers have thousands.
+const USERS_PER_TURN: usize = 64;
+
+/// A search for a user that is served.
+struct Search<'a> {
+    registry: &'a Registry,
+    rule: &'a PolicyRule,
+    context: &'a RequestContext,
+    blob: &'a Digest,
+    /// Why the first user is refused.
+    reason: Option<String>,
+    /// The first failure. It matters only if no other user is served.
+    failure: Option<Error>,
+}
+
+impl Registry {
+    /// Why an enforced rule refuses a blob, if it does.
+    pub(crate) async fn blob_refusal(
+        &self,
+        rule: &PolicyRule,
+        context: &RequestContext,
+        blob: &Digest,
+    ) -> Result<Option<String>, Error> {
+        let (repository, clock) = (&context.repository, &self.local.runtime.clock);
+        let key = (repository.clone(), blob.clone());
+        let mut search = Search { registry: self, rule, context, blob, reason: None, failure: None };
+        if search.any_is_served(self.policy.parents.get(&key).as_slice(), Reach::Ledger).await {
+            return Ok(None);
+        }
+        let ledger_index = self.local.view()?.index();
+        let known = self.policy.refused_blobs.get(&key);
+        if let Some((message, ..)) =
+            known.filter(|known| known.1 == ledger_index && clock.monotonic() < known.2)
+        {
+            return Ok(Some(message.to_string()));
+        }
+        if search.run().await? {
+            return Ok(None);
+        }
+        let mut reason = if rule.trust.is_empty() {
+            "no image that meets the rule uses it".to_owned()
+        } else {
+            "no image with a trusted signature that meets the rule uses it".to_owned()
+        };
+        match search.reason {
+            Some(first) => reason = format!("{reason}; {first}"),
+            // Its image has not arrived, so it has not been scanned.
+            None if serves_unscanned(rule) => return Ok(None),
+            None => {}
+        }
+        let message = refusal(rule, &format!("the blob {blob} of {repository}"), &reason);
+        let holds_until = clock.monotonic() + REFUSED_FOR;
+        self.policy.refused_blobs.insert(key, (Arc::from(message.as_str()), ledger_index, holds_until));
+        Ok(Some(message))
+    }
+
+    /// Whether a blob is the config of a manifest in the repository.
+    pub(crate) async fn is_config(&self, context: &RequestContext, blob: &Digest) -> Result<bool, Error> {
+        let mut users = self.parents_of(&context.repository, blob)?;
+        if users.is_empty() {
+            users = self.discover_parents(context, blob).await?;
+        }
+        for user in users.iter().take(CONFIG_USERS_MAX) {
+            match self.read_manifest(context, user).await {
+                Ok(user) if Layers::of(&user).has_config(blob) => return Ok(true),
+                Ok(_) | Err(Error::ManifestUnknown) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl Search<'_> {
+    /// Whether any user is served: first by what the ledger has, then with the manifests and signatures of sources.
+    async fn run(&mut self) -> Result<bool, Error> {
+        let (registry, repository) = (self.registry, &self.context.repository);
+        if self.any_is_served(&registry.parents_of(repository, self.blob)?, Reach::Ledger).await {
+            return Ok(true);
+        }
+        if !registry.mirror.is_empty() {
+            let discovered = registry.discover_parents(self.context, self.blob).await;
+            let mut users = discovered.unwrap_or_else(|error| {
+                self.failure.get_or_insert(error);
+                Vec::new()
+            });
+            users.extend(registry.parents_of(repository, self.blob)?);
+            let asked = &users[..users.len().min(ASKED_MAX)];
+            if self.any_is_served(&users, Reach::Ledger).await
+                || self.any_is_served(asked, Reach::Sources).await
+            {
+                return Ok(true);
+            }
+        }
+        let confirmed = match self.failure.take() {
+            Some(error) => Err(error),
+            None => registry.mirror.confirm_absent(repository, None).await,
+        };
+        confirmed.map(|()| false).map_err(|error| {
+            let blob = self.blob;
+            Error::Unavailable(format!(
+                "the images that use {repository}@{blob} cannot be checked at present: {error}"
+            ))
+        })
+    }
+
+    async fn any_is_served(&mut self, users: &[Digest], reach: Reach) -> bool {
+        for (position, user) in users.iter().enumerate() {
+            // A source that is down would let each further request wait for its timeout.
+            if reach == Reach::Sources && self.failure.is_some() {
+                break;
+            }
+            if (position + 1).is_multiple_of(USERS_PER_TURN) {
+                tokio::task::yield_now().await;
+            }
+            match self.is_served_with(user, reach).await {
+                Ok(true) => {
+                    let key = (self.context.repository.clone(), self.blob.clone());
+                    self.registry.policy.parents.insert(key, user.clone());
+                    return true;
+                }
+                Ok(false) | Err(Error::ManifestUnknown) => {}
+                Err(error) => drop(self.failure.get_or_insert(error)),
+            }
+        }
+        false
+    }
+
+    async fn is_served_with(&mut self, user: &Digest, reach: Reach) -> Result<bool, Error> {
+        let (registry, context) = (self.registry, self.context);
+        let decision = registry.evaluate(self.rule, context, user, Wanted::ForBlob, reach).await?;
+        let is_image = match &decision.finding {
+            Finding::Violation(reason) => {
+                self.reason.get_or_insert_with(|| format!("{user} is refused: {reason}"));
+                return Ok(false);
+            }
+            Finding::Signed(_) => true,
+            Finding::Exempt => {
+                registry.is_runnable(context, &registry.read_manifest(context, user).await?).await
+            }
+            Finding::Attachment => false,
+        };
+        // An engine needs the config to complete a pull, so an SBOM or other artifact must not supply that of an image.
+        Ok(is_image || !self.is_config_of_image().await?)
+    }
+
+    async fn is_config_of_image(&self) -> Result<bool, Error> {
+        let (registry, context) = (self.registry, self.context);
+        if is_empty_config(self.blob) {
+            return Ok(false);
+        }
+        for user in registry.parents_of(&context.repository, self.blob)? {
+            let manifest = match registry.read_manifest(context, &user).await {
+                Err(Error::ManifestUnknown) => continue,
+                found => found?,
+            };
+            if Layers::of(&manifest).has_config(self.blob)
+                && registry.is_runnable(context, &manifest).await
+                && !registry.is_attachment(context, &manifest, Wanted::Digest).await?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Whether a rule asks only for scans, and serves images before their scan.
+fn serves_unscanned(rule: &PolicyRule) -> bool {
+    rule.trust.is_empty()
+        && !rule.require_encryption
+        && rule.scans.as_ref().is_none_or(|scans| scans.serve_unscanned)
+}

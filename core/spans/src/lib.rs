@@ -1,0 +1,189 @@
+//! Reads any part of a layer without the rest.
+//!
+//! `indexes` builds the index of each layer that this node stores, and `open` gets the others from sources. An open
+//! `layer` fetches spans into its directory of the span `cache`. An `image` combines open layers, and `parts` answers
+//! other nodes. Content comes from a [`Repository`]; permissions and the trust policy are checked by the caller.
+
+mod cache;
+mod error;
+mod image;
+mod indexes;
+mod layer;
+mod open;
+mod order;
+mod parts;
+mod ranges;
+mod repository;
+mod secret;
+mod trim;
+mod ztoc;
+
+use std::collections::HashMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_access::Pattern;
+use dockless_index::Tree;
+use dockless_oci::Digest;
+use dockless_runtime::metric::{Counter, Family};
+use dockless_runtime::{Disk, Lru, MetricRegistry, Runtime, SingleFlight};
+use tokio::sync::{RwLock, Semaphore};
+
+pub use self::error::SpanError;
+use self::error::disk_error;
+pub use self::image::{ImageProgress, ImageRecord, LazyImage};
+use self::layer::Layer;
+pub use self::open::IfUnindexed;
+pub use self::parts::{LayerPart, PART_MEDIA_TYPE, PartRequest};
+pub use self::ranges::SPAN_RANGE_BYTES_MAX;
+pub use self::repository::{PartCheck, ReceivedPart, Repository};
+pub use self::trim::IsReferenced;
+
+/// Decompressed spans in memory. The kernel caches what it has read, so this only spans one burst of reads.
+const DECOMPRESSED_BYTES_MAX: u64 = 24 << 20;
+/// Trees in memory for listing files, and their inodes together, some 200 bytes each.
+const TREES_MAX: usize = 8;
+const TREE_INODES_MAX: u64 = 200_000;
+/// Indexes and trees that are built at once. Each keeps a core busy, and takes up to some hundred MiB at the limits.
+const BUILDS_MAX: usize = 2;
+/// Spans that are downloaded at once in the background. On a slow link, a reader's request waits behind them.
+const DOWNLOADS_MAX: usize = 4;
+/// Layers that are remembered as impossible to index.
+const FAILURES_MAX: usize = 10_000;
+/// Layers that stay open after their last use, for the next range or file.
+const RECENT_MAX: usize = 64;
+
+/// The section `index` of the settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IndexSettings {
+    /// Whether layers are indexed after a push, a replication or a mirrored pull.
+    pub background: bool,
+    /// The size of the span cache, without the layers of mounted images.
+    pub cache_bytes_max: u64,
+    /// How long a read waits for a span.
+    pub read_timeout: Duration,
+    /// The repositories whose images get a SOCI index as a referrer.
+    pub soci: Vec<Pattern>,
+}
+
+impl Default for IndexSettings {
+    fn default() -> Self {
+        Self {
+            background: true,
+            cache_bytes_max: 10 << 30,
+            read_timeout: Duration::from_secs(30),
+            soci: Vec::new(),
+        }
+    }
+}
+
+/// The indexes and the span cache of a node.
+pub struct Layers {
+    runtime: Runtime,
+    /// The data directory; `None` for a registry in memory.
+    data: Option<PathBuf>,
+    settings: IndexSettings,
+    /// Spans are not cached while the disk has fewer free bytes.
+    disk_free_min: u64,
+    /// By their directory in the span cache.
+    open: Mutex<HashMap<PathBuf, Weak<Layer>>>,
+    /// Directories of mounts whose images are not open yet.
+    kept: Mutex<Vec<Weak<[PathBuf]>>>,
+    recent: Lru<PathBuf, Arc<Layer>>,
+    /// By directory, [`Repository::reader_id`] and what to do without an index.
+    opening: SingleFlight<(PathBuf, String, IfUnindexed), Result<Arc<Layer>, SpanError>>,
+    /// Taken for writing while a directory of the span cache is created or removed, and for reading while one is opened.
+    directories: RwLock<()>,
+    building: SingleFlight<PathBuf, Result<Bytes, SpanError>>,
+    builds: Semaphore,
+    downloads: Semaphore,
+    refusals: Lru<PathBuf, SpanError>,
+    trees: Lru<Vec<u64>, Arc<Tree>>,
+    /// Whether the mounts of the previous node have opened their layers, so that the others may be removed.
+    may_trim: AtomicBool,
+    shared: Arc<Shared>,
+}
+
+/// The part of [`Layers`] that each open layer refers to.
+struct Shared {
+    decompressed: Lru<(u64, usize), Bytes>,
+    /// When a reader last had to wait for a source, in monotonic milliseconds.
+    last_miss_ms: AtomicU64,
+    /// The bytes that were cached since the cache was last trimmed.
+    written: AtomicU64,
+    next_serial: AtomicU64,
+    /// Bytes of indexes and spans, by where they came from.
+    received: Family<[(&'static str, String); 1], Counter>,
+}
+
+impl Layers {
+    /// Uses the data directory `data`, and caches nothing while its disk has less than `disk_free_min` bytes free.
+    #[must_use]
+    pub fn new(runtime: Runtime, data: Option<PathBuf>, settings: IndexSettings, disk_free_min: u64) -> Self {
+        Self {
+            runtime,
+            data,
+            settings,
+            disk_free_min,
+            open: Mutex::default(),
+            kept: Mutex::default(),
+            recent: Lru::new(RECENT_MAX),
+            opening: SingleFlight::default(),
+            directories: RwLock::default(),
+            building: SingleFlight::default(),
+            builds: Semaphore::new(BUILDS_MAX),
+            downloads: Semaphore::new(DOWNLOADS_MAX),
+            refusals: Lru::new(FAILURES_MAX),
+            trees: Lru::with_cost(TREES_MAX, TREE_INODES_MAX),
+            may_trim: AtomicBool::new(false),
+            shared: Arc::new(Shared {
+                decompressed: Lru::with_cost(1024, DECOMPRESSED_BYTES_MAX),
+                last_miss_ms: AtomicU64::new(0),
+                written: AtomicU64::new(0),
+                next_serial: AtomicU64::new(0),
+                received: Family::default(),
+            }),
+        }
+    }
+
+    /// Registers the metrics.
+    pub fn register(&self, metrics: &MetricRegistry) {
+        let help = "Bytes of indexes and spans that were received, by source";
+        metrics.register("span_received_bytes", help, self.shared.received.clone());
+    }
+
+    /// A directory of the data directory.
+    fn directory(&self, name: &str) -> Result<PathBuf, SpanError> {
+        Ok(self.data.as_ref().ok_or(SpanError::NoDataDirectory)?.join(name))
+    }
+
+    /// Runs `work` on a thread that may block.
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Disk) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, SpanError> {
+        let disk = self.runtime.disk.clone();
+        self.runtime.blocking("files of indexes", move || work(&*disk)).await?.map_err(disk_error)
+    }
+}
+
+/// The name of a layer's directories.
+fn directory_name(digest: &Digest) -> String {
+    format!("{}-{}", digest.algorithm(), digest.hex())
+}
+
+/// Turns `NotFound` into `None`.
+fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}

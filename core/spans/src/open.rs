@@ -1,0 +1,202 @@
+//! Opens a layer: checks that the repository has it, and finds an index that can be trusted.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use dockless_index::IndexError;
+use dockless_oci::Digest;
+use dockless_runtime::disk::remove_tree;
+
+use crate::cache::{CachedLayer, Record};
+use crate::error::{SpanError, index_error};
+use crate::layer::{Layer, Origin};
+use crate::parts::{LayerPart, PartRequest};
+use crate::repository::Repository;
+use crate::secret::Cipher;
+use crate::{Layers, directory_name, lock, order};
+
+/// What to do if neither this node nor a source can provide the index of a layer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum IfUnindexed {
+    /// Download the layer and build its index.
+    Download,
+    /// Fail with [`SpanError::Unindexed`].
+    Fail,
+}
+
+impl Layers {
+    pub(crate) fn open_now(&self, directory: &Path) -> Option<Arc<Layer>> {
+        lock(&self.open).get(directory)?.upgrade().filter(|layer| !layer.is_rejected())
+    }
+
+    /// The layer in a directory of the span cache, if it is intact.
+    pub(crate) async fn open_cached(
+        &self,
+        directory: &Path,
+        cipher: &Cipher,
+    ) -> Result<Option<Arc<Layer>>, SpanError> {
+        let _staying = self.directories.read().await;
+        self.open_locked(directory, cipher).await
+    }
+
+    async fn open_locked(&self, directory: &Path, cipher: &Cipher) -> Result<Option<Arc<Layer>>, SpanError> {
+        if let Some(layer) = self.open_now(directory) {
+            return Ok(Some(layer));
+        }
+        let (path, key) = (directory.to_owned(), cipher.clone());
+        let open = self
+            .on_disk(move |disk| Ok(CachedLayer::open(disk, &path, &key)?.zip(Record::read(disk, &path))));
+        let Some((cached, record)) = open.await? else { return Ok(None) };
+        let mut open = lock(&self.open);
+        open.retain(|_, layer| layer.upgrade().is_some_and(|layer| !layer.is_rejected()));
+        let new = Layer::new(self, cached, record, cipher.clone());
+        Ok(Some(
+            open.entry(directory.to_owned()).or_insert_with(|| Arc::downgrade(&new)).upgrade().unwrap_or(new),
+        ))
+    }
+
+    /// Opens a directory, and creates it with `index` unless another caller has done so meanwhile.
+    async fn create(
+        &self,
+        directory: &Path,
+        cipher: &Cipher,
+        index: Bytes,
+        is_verified: bool,
+    ) -> Result<Option<Arc<Layer>>, SpanError> {
+        let _alone = self.directories.write().await;
+        if let Some(layer) = self.open_locked(directory, cipher).await? {
+            return Ok(Some(layer));
+        }
+        let (path, record) = (directory.to_owned(), Record { is_verified, ..Record::default() });
+        self.on_disk(move |disk| CachedLayer::create(disk, &path, &index, &record)).await?;
+        self.open_locked(directory, cipher).await
+    }
+
+    /// Removes a layer whose index is wrong. Indexes of it are no longer taken from other nodes.
+    pub(crate) async fn reject(&self, layer: &Layer) -> Result<(), SpanError> {
+        let (_alone, directory) = (self.directories.write().await, layer.cached.directory.clone());
+        self.recent.remove(&directory);
+        self.refusals.insert(directory.clone(), index_error(&layer.index().digest, &IndexError::Damaged));
+        self.on_disk(move |disk| remove_tree(disk, &directory)).await
+    }
+
+    /// The directory of a layer in the span cache. Whoever may write the names of one upstream registry must not supply
+    /// indexes for other names, so each has its own.
+    pub(crate) fn span_directory(
+        &self,
+        repository: &dyn Repository,
+        digest: &Digest,
+        key_id: Option<&str>,
+    ) -> Result<PathBuf, SpanError> {
+        let upstream = repository.name().as_str().split('/').next().filter(|_| repository.is_mirrored());
+        let id = Digest::sha256(
+            format!("{}/{}", upstream.unwrap_or_default(), key_id.unwrap_or_default()).as_bytes(),
+        );
+        Ok(self.directory("spans")?.join(format!("{}-{}", directory_name(digest), &id.hex()[..32])))
+    }
+
+    pub(crate) async fn origin(
+        self: &Arc<Self>,
+        repository: &Arc<dyn Repository>,
+        digest: &Digest,
+    ) -> Origin {
+        let local = repository.stored_blob(digest).await.ok().flatten();
+        Origin { layers: self.clone(), repository: repository.clone(), local: Arc::new(Mutex::new(local)) }
+    }
+
+    /// Opens a layer of a repository.
+    pub(crate) async fn open_layer(
+        self: &Arc<Self>,
+        repository: &Arc<dyn Repository>,
+        digest: &Digest,
+        cipher: &Cipher,
+        otherwise: IfUnindexed,
+    ) -> Result<Arc<Layer>, SpanError> {
+        let directory = self.span_directory(&**repository, digest, cipher.id().as_deref())?;
+        let cached = self.open_cached(&directory, cipher).await?;
+        if let Some(layer) =
+            cached.filter(|layer| lock(&layer.record).repositories.contains(repository.name()))
+        {
+            self.recent.insert(directory, layer.clone());
+            return Ok(layer);
+        }
+        let (layers, repository, digest, cipher) =
+            (self.clone(), repository.clone(), digest.clone(), cipher.clone());
+        // An engine may show the layer to this user alone.
+        let key = (directory.clone(), repository.reader_id(), otherwise);
+        let open = async move { layers.add_layer(&repository, &digest, &cipher, directory, otherwise).await };
+        self.opening.join(key, || Box::pin(open)).await
+    }
+
+    /// Opens a layer that the span cache does not have for this repository.
+    async fn add_layer(
+        self: &Arc<Self>,
+        repository: &Arc<dyn Repository>,
+        digest: &Digest,
+        cipher: &Cipher,
+        directory: PathBuf,
+        otherwise: IfUnindexed,
+    ) -> Result<Arc<Layer>, SpanError> {
+        // A source gives the order only if its repository has the layer.
+        let order = match repository.stored_blob(digest).await {
+            Ok(Some(_)) => {
+                let own = self.index_directory(digest)?;
+                Some(self.on_disk(move |disk| Ok(order::read(disk, &own))).await?.into())
+            }
+            Ok(None) | Err(_) => self
+                .ask_sources(
+                    &**repository,
+                    &PartRequest::new(&**repository, digest, LayerPart::Order),
+                    &|_| true,
+                )
+                .await
+                .unwrap_or(None),
+        };
+        // Without an order, only reading the whole blob through this repository shows that it has the layer.
+        let layer = match self.open_cached(&directory, cipher).await?.filter(|_| order.is_some()) {
+            Some(layer) => layer,
+            None => {
+                let asks = order.is_some() && self.refusals.get(&directory).is_none();
+                let (index, is_verified) =
+                    self.find_index(repository, digest, cipher, asks, otherwise).await?;
+                self.create(&directory, cipher, index, is_verified)
+                    .await?
+                    .ok_or_else(|| index_error(digest, &IndexError::Damaged))?
+            }
+        };
+        if order.is_some() || !repository.has_private_sources() {
+            lock(&layer.record).add(repository.name());
+        }
+        let (path, offsets) = (directory.clone(), order::decode(&order.unwrap_or_default()));
+        self.on_disk(move |disk| order::append(disk, &path, &offsets)).await?;
+        layer.save().await?;
+        self.recent.insert(directory, layer.clone());
+        Ok(layer)
+    }
+
+    /// The index of a layer, and whether this node has built it.
+    async fn find_index(
+        self: &Arc<Self>,
+        repository: &Arc<dyn Repository>,
+        digest: &Digest,
+        cipher: &Cipher,
+        asks_sources: bool,
+        otherwise: IfUnindexed,
+    ) -> Result<(Bytes, bool), SpanError> {
+        if let Some(index) = self.own_index(repository, digest, cipher).await? {
+            return Ok((index, true));
+        }
+        let request = PartRequest::new(&**repository, digest, LayerPart::Index { key_id: cipher.id() });
+        let is_valid = |file: &Bytes| cipher.open(file).is_ok_and(|index| index.head.digest == *digest);
+        if asks_sources && let Ok(Some(index)) = self.ask_sources(&**repository, &request, &is_valid).await {
+            return Ok((index, false));
+        }
+        if otherwise == IfUnindexed::Fail {
+            return Err(SpanError::Unindexed(digest.clone()));
+        }
+        let index = self.build(digest, cipher, || repository.blob(digest)).await?;
+        self.store_index(&**repository, digest, cipher, &index).await?;
+        Ok((index, true))
+    }
+}

@@ -1,0 +1,60 @@
+//! The trait [`Repository`]: where layers, their keys and their parts come from.
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use dockless_oci::{Descriptor, Digest, RepositoryName};
+use dockless_runtime::BoxFuture;
+use dockless_store::Blob;
+use dockless_trust::encryption::LayerKey;
+
+use crate::error::SpanError;
+use crate::parts::PartRequest;
+
+/// Verifies the bytes that a source sent.
+pub type PartCheck<'a> = &'a (dyn for<'b> Fn(&'b Bytes) -> bool + Sync);
+
+/// A part of a layer from a source.
+pub struct ReceivedPart {
+    /// The label of the source, for metrics.
+    pub source: String,
+    /// The bytes.
+    pub bytes: Bytes,
+}
+
+/// A repository of the registry, as one user sees it.
+#[async_trait]
+pub trait Repository: Send + Sync {
+    /// Its name.
+    fn name(&self) -> &RepositoryName;
+
+    /// Equal for two values only if sources give them the same content.
+    fn reader_id(&self) -> String;
+
+    /// Whether it mirrors an upstream registry.
+    fn is_mirrored(&self) -> bool;
+
+    /// Whether a source shows content to some users only.
+    fn has_private_sources(&self) -> bool;
+
+    /// Whether one of its manifests references the layer.
+    fn references(&self, layer: &Digest) -> Result<bool, SpanError>;
+
+    /// The key of an encrypted layer; `None` for a plain one.
+    async fn key_of(&self, layer: &Descriptor) -> Result<Option<LayerKey>, SpanError>;
+
+    /// The layer, if the repository has it in this node's store.
+    async fn stored_blob(&self, layer: &Digest) -> Result<Option<Blob>, SpanError>;
+
+    /// The layer, from the store or from a source.
+    async fn blob(&self, layer: &Digest) -> Result<Blob, SpanError>;
+
+    /// Asks the sources in turn. An error only if none had the part and one did not answer.
+    async fn ask_sources(
+        &self,
+        request: &PartRequest,
+        is_valid: PartCheck<'_>,
+    ) -> Result<Option<ReceivedPart>, SpanError>;
+
+    /// Runs `work` if the store has the layer's file, and keeps garbage collection from deleting it meanwhile.
+    async fn while_stored(&self, layer: &Digest, work: BoxFuture<'_, ()>) -> Result<(), SpanError>;
+}
