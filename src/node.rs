@@ -103,8 +103,7 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
     let beside = swarm::beside(&runtime, settings)?;
     let via = format!("1.1 dockless-{}", hex_id(&*runtime.entropy, 8));
     let (upstreams, agent) = upstreams::open(&runtime, settings, &metrics, &via, &data).await?;
-    let others =
-        [beside.clone(), Some(SwarmSource::new(swarm.clone(), upstreams.clone()) as Arc<dyn Source>)];
+    let others = [beside.clone(), Some(SwarmSource::new(swarm.clone()) as Arc<dyn Source>)];
     let others =
         others.into_iter().flatten().chain(ndn::source(&runtime, settings)).chain(upstreams).collect();
     let opened =

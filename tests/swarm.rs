@@ -1,6 +1,7 @@
 //! Swarms of the real binary: nodes that find each other and work as one registry.
 
 mod absence;
+mod beside;
 mod convergence;
 mod malicious_member;
 mod replicas;

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use dockless_registry::access::Pattern;
 use dockless_runtime::disk::{self, Disk};
-use dockless_swarm::{BesideAddress, Token};
+use dockless_swarm::Token;
+use dockless_upstream::BesideAddress;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -160,8 +160,8 @@ impl Settings {
 }
 
 impl AccountFiles for Upstream {
-    fn read(&self, disk: &dyn Disk) -> Result<Vec<Account>, String> {
-        self.accounts(disk).map_err(|error| error.to_string())
+    fn read(&self, disk: &dyn Disk) -> Result<Vec<Account>, Box<dyn std::error::Error + Send + Sync>> {
+        Ok(self.accounts(disk)?)
     }
 }
 

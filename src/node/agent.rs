@@ -10,7 +10,9 @@ use dockless_api::BUCKETS_PREFIX;
 use dockless_oci::RepositoryName;
 use dockless_registry::{DECRYPTED_PREFIX, RequestContext, Source, SourceError, Upstream as _};
 use dockless_runtime::Runtime;
-use dockless_upstream::{CLUSTER, CallerCheck, Servers, UpstreamMetrics, UpstreamRegistry};
+use dockless_upstream::{
+    CLUSTER, CallerCheck, Servers, UpstreamMetrics, UpstreamRegistry, UpstreamSetupError,
+};
 use futures_util::future::Either;
 use http::{Request, Response};
 
@@ -41,8 +43,9 @@ pub(super) async fn open(
 ) -> Result<Option<Arc<Agent>>, Failure> {
     let Some(token) = settings.agent_token(&*runtime.disk)? else { return Ok(None) };
     let agent = &settings.agent;
-    let unusable =
-        |error: String| Failure::usage(format!("cannot use `agent.servers` or `agent.ca`: {error}"));
+    let unusable = |error: UpstreamSetupError| {
+        Failure::usage(format!("cannot use `agent.servers` or `agent.ca`: {error}"))
+    };
     let ca = agent.ca(&*runtime.disk)?;
     let servers =
         (!agent.servers.is_empty()).then(|| Servers::new(runtime.clone(), &agent.servers, ca.as_deref()));
@@ -55,7 +58,7 @@ pub(super) async fn open(
     for (registry, settings) in mirrored {
         let is_checked = !settings.share_private;
         let check = is_checked.then(|| CallerCheck::new(runtime.clone(), settings, registry.clone()));
-        upstreams.push((registry, check.transpose().map_err(Failure::usage)?));
+        upstreams.push((registry, check.transpose().map_err(|error| Failure::usage(error.to_string()))?));
     }
     let hosts =
         agent.servers.iter().filter_map(|server| Some(server.split_once("://")?.1.trim_end_matches('/')));
@@ -90,7 +93,12 @@ impl Registries for Behind {
     }
 
     async fn send(&self, request: Request<Either<Bytes, Chunks>>) -> Result<Response<Chunks>, String> {
-        self.servers.as_ref().ok_or("is not configured")?.forward(request).await
+        self.servers
+            .as_ref()
+            .ok_or("is not configured")?
+            .forward(request)
+            .await
+            .map_err(|error| error.to_string())
     }
 
     async fn finds(

@@ -14,7 +14,8 @@ use dockless_registry::{
 };
 use dockless_runtime::{MetricRegistry, Runtime};
 use dockless_store::DataDirectory;
-use dockless_swarm::{Beside, Request, Response, Swarm};
+use dockless_swarm::{Request, Response, Swarm};
+use dockless_upstream::Beside;
 use http::StatusCode;
 use tokio::sync::mpsc;
 

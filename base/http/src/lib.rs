@@ -55,11 +55,26 @@ pub fn client(options: ClientOptions<'_>) -> Result<ClientBuilder, SetupError> {
             Proxy::custom(move |url| proxies.select(url).cloned())
         }
     };
-    Ok(reqwest::Client::builder()
+    Ok(builder(also_trusting(options.ca, options.identity)?).proxy(proxy))
+}
+
+/// Like [`client`], for a server on the local network: it uses no proxy, and with `ca` trusts only those certificates.
+///
+/// # Errors
+/// If `ca` contains no certificate.
+pub fn direct_client(ca: Option<&[u8]>) -> Result<ClientBuilder, SetupError> {
+    let tls = match ca {
+        Some(ca) => trusting(ca)?.as_ref().clone(),
+        None => also_trusting(None, None)?,
+    };
+    Ok(builder(tls).no_proxy())
+}
+
+fn builder(tls: rustls::ClientConfig) -> ClientBuilder {
+    reqwest::Client::builder()
         .user_agent(concat!("dockless/", env!("CARGO_PKG_VERSION")))
         .redirect(Policy::none())
-        .tls_backend_preconfigured(also_trusting(options.ca, options.identity)?)
-        .proxy(proxy))
+        .tls_backend_preconfigured(tls)
 }
 
 /// Starts HTTP/1.1 on a connection that the caller opened. It closes when the sender and the last response are dropped.

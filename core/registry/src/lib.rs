@@ -73,7 +73,7 @@ pub use layout::LayoutFile;
 pub use local::Membership;
 pub use maintenance::Settled;
 pub use mirror::report::SourceReport;
-pub use names::{Freshness, Names};
+pub use names::{Freshness, Names, NamesError};
 pub use page::{PAGE_ITEMS_MAX, Page};
 pub use policy::{Encryption, SignatureReport, TrustReport, Verdict};
 pub use prefetch::{ImagePattern, ImagePlan, PlannedBlob, Progress, Selection};
@@ -93,8 +93,8 @@ pub use settings::{
 };
 pub use signature_tag::signature_subject;
 pub use source::{
-    ArrivingFile, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus,
-    SourceTraits, StreamedBlob, Upstream, UpstreamName,
+    ArrivingFile, BlobStream, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind,
+    SourceStatus, SourceTraits, StreamedBlob, Upstream, UpstreamName,
 };
 pub use upload::SMALL_BYTES_MAX;
 pub use volumes::{FrozenVolumes, VolumeStorage};

@@ -3,17 +3,20 @@
 //! A lookup asks one source after the other: [`selection`] orders them, [`decision`] decides when the next one is asked,
 //! and [`request`] sends the requests. [`lookup`] lets concurrent requests for the same content share a lookup.
 //! [`verify`] and [`transfer`] check what comes back; [`health`] and [`absence`] remember failures and missing content.
+//! If a download breaks off, [`failover`] resumes it from the next source.
 
 mod absence;
 mod adopt;
 mod decision;
 mod download;
+mod failover;
 mod fetch;
 mod health;
 mod in_place;
 mod lists;
 mod lookup;
 mod read_ahead;
+mod referrers;
 pub(crate) mod report;
 mod request;
 mod running_lookup;
@@ -36,6 +39,7 @@ use self::download::Downloads;
 use self::lists::TagLists;
 use self::lookup::{LookupError, LookupKey, SharedLookups, Won, look_up};
 use self::read_ahead::ReadAhead;
+use self::referrers::ReferrerLists;
 use self::request::{Found, SourceRequest};
 use self::running_lookup::{Ask, RunningLookup};
 use self::successor::Successors;
@@ -64,6 +68,7 @@ pub(crate) struct Mirror {
     copies: SharedLookups<Won<u64>>,
     tags: TagChecks,
     tag_lists: TagLists,
+    referrer_lists: ReferrerLists,
     successors: Successors,
     visibilities: Visibilities,
     read_ahead: ReadAhead,
@@ -92,6 +97,7 @@ impl Mirror {
             copies: SharedLookups::default(),
             tags: TagChecks::new(),
             tag_lists: TagLists::new(),
+            referrer_lists: ReferrerLists::new(),
             successors: Successors::new(),
             visibilities: Visibilities::new(),
             read_ahead: ReadAhead::new(),
@@ -200,8 +206,7 @@ impl Mirror {
             return Ok(Won { content, source, from });
         }
         let own = self.begin(&key, &ask).await.map_err(|refused| refused.error)?;
-        let (content, from) =
-            own.content.take().expect("nobody else has the answer to an asking of one's own");
+        let (content, from) = own.content.take().expect("an unshared lookup keeps its result");
         Ok(Won { content, source: own.source, from })
     }
 
@@ -224,7 +229,7 @@ impl Mirror {
         let Won { content: size, source, .. } =
             self.ask(&self.copies, LookupKey::blob(context, digest), Arc::new(ask)).await?;
         let source = self.sources[source].traits.label.as_str();
-        tracing::info!(repository = %context.repository, %digest, size, %source, "a blob was taken over");
+        tracing::info!(repository = %context.repository, %digest, size, %source, "copied a blob from a source");
         Ok(size)
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use dockless_meta::NodeId;
+use dockless_meta::{LedgerError, NodeId};
 use dockless_oci::{Digest, Reference, RepositoryName};
 
 use crate::error::Error;
@@ -19,6 +19,88 @@ pub enum Freshness {
     Stale,
 }
 
+/// Why other nodes cannot confirm a read or a change at present. The messages are for clients, which get 503.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NamesError {
+    /// The secret or the key of this node is being replaced.
+    #[error("this node is reconnecting to its swarm: try again in a moment")]
+    Reconnecting,
+    /// This node is handing over its replicas.
+    #[error("this node is leaving its swarm: use another member")]
+    Leaving,
+    /// The clock of this node is this many minutes ahead.
+    #[error(
+        "the clock of this node is {0} minutes ahead of those of the other members, so its pushes would hide theirs: \
+         set it, or let NTP do it"
+    )]
+    ClockAhead(u64),
+    /// The clock of this node is this many hours behind.
+    #[error(
+        "the clock of this node is {0} hours behind those of the other members, so its pushes would expire early: set \
+         it, or let NTP do it"
+    )]
+    ClockBehind(u64),
+    /// Too few members confirmed a replica in time.
+    #[error(
+        "only {confirmed} of the {required} nodes that `swarm.acknowledge` requires have this change ({problem}): try \
+         again, or see `dockless swarm status`"
+    )]
+    TooFewReplicas {
+        /// The number of nodes that have the change.
+        confirmed: usize,
+        /// The number that must have it.
+        required: usize,
+        /// The last error of a replica holder.
+        problem: String,
+    },
+    /// A change needs this many replicas, and the node has no members.
+    #[error(
+        "`swarm.acknowledge` requires {0} replicas, but this node is in no swarm: join one, or remove the setting"
+    )]
+    NoSwarm(usize),
+    /// A change needs replicas, and its repository is not shared.
+    #[error(
+        "`swarm.acknowledge` requires {required} replicas, but {repository} needs a login and is not replicated: set \
+         `swarm.private = \"members\"` on all members, or leave it out of `swarm.share`"
+    )]
+    PrivateNotReplicated {
+        /// The number of nodes that must have the change.
+        required: usize,
+        /// The private repository.
+        repository: RepositoryName,
+    },
+    /// Too few members responded to a lookup.
+    #[error(
+        "it is not here, and this node has not reached the other members of its swarm: try again, or see `dockless \
+         swarm status`"
+    )]
+    NotConnected,
+    /// The members that may have the content are offline.
+    #[error(
+        "the members of the swarm that may have it are unreachable: try again when they are back, or remove those that \
+         are gone for good with `dockless swarm forget`"
+    )]
+    HoldersUnreachable,
+    /// Referrers of other members were not listed or fetched in time.
+    #[error("fetching the referrers from other members has not completed: try again")]
+    ReferrersIncomplete,
+    /// The registry of this node failed.
+    #[error(transparent)]
+    Registry(#[from] Error),
+}
+
+impl From<LedgerError> for NamesError {
+    fn from(error: LedgerError) -> Self {
+        Self::Registry(error.into())
+    }
+}
+
+impl From<NamesError> for Error {
+    fn from(error: NamesError) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}
+
 /// Exchanges changes of tags and manifests with other nodes, and merges them into the ledger.
 #[async_trait]
 pub trait Names: Send + Sync {
@@ -28,26 +110,27 @@ pub trait Names: Send + Sync {
     /// Like [`Names::refresh`], before this node changes the names, so that its change becomes the latest.
     ///
     /// # Errors
-    /// Why this node must not change them now, as a message for the user.
-    async fn before_change(&self, repository: &RepositoryName, names: &[Reference]) -> Result<(), String>;
+    /// Why this node must not change them now.
+    async fn before_change(&self, repository: &RepositoryName, names: &[Reference])
+    -> Result<(), NamesError>;
 
     /// Announces that this node changed names or received content. Returns when the required number of nodes have
-    /// copies.
+    /// replicas.
     ///
     /// # Errors
-    /// Too few nodes confirmed a copy in time, as a message for the user.
-    async fn changed(&self, repository: &RepositoryName) -> Result<(), String>;
+    /// Too few nodes confirmed a replica in time.
+    async fn changed(&self, repository: &RepositoryName) -> Result<(), NamesError>;
 
     /// Confirms that a tag or digest that was not found does not exist; without a name, that the lists of the
     /// repository are complete.
     ///
     /// # Errors
-    /// Nodes that may have it are unreachable, as a message for the user.
+    /// Nodes that may have it are unreachable.
     async fn confirm_absent(
         &self,
         repository: &RepositoryName,
         name: Option<&Reference>,
-    ) -> Result<(), String>;
+    ) -> Result<(), NamesError>;
 
     /// The other nodes that mirror the upstream registry of a repository, and whose tags this node trusts.
     fn mirrors_of(&self, repository: &RepositoryName) -> Vec<NodeId>;
@@ -55,8 +138,9 @@ pub trait Names: Send + Sync {
     /// Copies the referrers of `subject` from other nodes.
     ///
     /// # Errors
-    /// One that a node lists could not be copied, as a message for the user.
-    async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest) -> Result<(), String>;
+    /// One that a node lists could not be copied.
+    async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest)
+    -> Result<(), NamesError>;
 }
 
 /// The [`Names`] of a swarm. Without one, every name is current and nobody is told of changes.
@@ -82,16 +166,16 @@ impl NameSync {
     ) -> Result<(), Error> {
         let Some(others) = &self.0 else { return Ok(()) };
         names.extend(manifest.cloned().map(Reference::Digest));
-        others.before_change(repository, &names).await.map_err(Error::Unavailable)
+        others.before_change(repository, &names).await.map_err(Error::from)
     }
 
-    /// Tells other nodes of a change, and waits until enough of them have confirmed a copy.
+    /// Tells other nodes of a change, and waits until enough of them have confirmed a replica.
     pub(crate) async fn replicated(&self, repository: &RepositoryName) -> Result<(), Error> {
         let Some(others) = &self.0 else { return Ok(()) };
-        others.changed(repository).await.map_err(Error::Unavailable)
+        others.changed(repository).await.map_err(Error::from)
     }
 
-    /// Tells other nodes of a deletion. Too few copies are no error, because a client cannot repeat it.
+    /// Tells other nodes of a deletion. Too few replicas are no error, because a client cannot repeat it.
     pub(crate) async fn deleted(&self, repository: &RepositoryName) {
         if let Err(error) = self.replicated(repository).await {
             tracing::warn!(%repository, %error, "replicating a deletion failed; some members may serve the content until it reaches them");

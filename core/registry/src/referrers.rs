@@ -48,12 +48,13 @@ impl Registry {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let of_members = match &self.mirror.names.0 {
-                Some(names) => names.gather_referrers(repository, subject).await.map_err(Error::Unavailable),
+                Some(names) => names.gather_referrers(repository, subject).await.map_err(Error::from),
                 None => Ok(()),
             };
             let context = &RequestContext::by_owner(repository);
             let pull = |referrer| async move { Ok(self.mirror.find_manifest(context, &referrer).await?.0) };
-            self.mirror.gather_referrers(repository, subject, pull).await.and(of_members)
+            let beside = self.mirror.list_referrers_beside(repository, subject).await;
+            self.mirror.gather_referrers(repository, subject, pull).await.and(of_members).and(beside)
         })
     }
 
@@ -75,7 +76,8 @@ impl Registry {
         let (mut bytes, mut skipped_bytes, mut looked_at) = (0, 0, 0);
         let mut after = after.cloned();
         loop {
-            let descriptors = view.referrers(repository, subject, after.as_ref(), DESCRIPTORS_AT_ONCE)?;
+            let descriptors =
+                self.mirror.referrers(&view, repository, subject, after.as_ref(), DESCRIPTORS_AT_ONCE)?;
             let last = descriptors.len() < DESCRIPTORS_AT_ONCE;
             for descriptor in descriptors {
                 looked_at += 1;

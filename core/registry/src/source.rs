@@ -1,13 +1,14 @@
 //! The trait [`Source`]: other places that have content, such as container engines and other nodes.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
 use dockless_store::{Blob, BlobRead, VerifiedFile};
 use futures_util::stream::BoxStream;
 
@@ -72,6 +73,9 @@ pub struct SourceTraits {
     pub private: bool,
 }
 
+/// Unverified bytes of a blob, in order.
+pub type BlobStream = BoxStream<'static, Result<Bytes, SourceError>>;
+
 /// A blob of a source.
 pub enum SourceBlob {
     /// It is read in place, for one client. The source verifies it while it is read, see [`Blob::read`].
@@ -81,7 +85,7 @@ pub enum SourceBlob {
         /// The size in bytes according to the source, if it knows it.
         size: Option<u64>,
         /// The bytes in order. Dropping it gives the transfer up.
-        bytes: BoxStream<'static, Result<Bytes, SourceError>>,
+        bytes: BlobStream,
     },
     /// Unverified bytes of one of several nodes. Clients may read them while they are received.
     Streamed(StreamedBlob),
@@ -115,7 +119,7 @@ pub struct StreamedBlob {
     /// The name of the node.
     pub from: Arc<str>,
     /// The bytes in order. Dropping it gives the transfer up.
-    pub bytes: BoxStream<'static, Result<Bytes, SourceError>>,
+    pub bytes: BlobStream,
     /// The number of bytes that have arrived so far, if they arrive out of order. While it grows, the transfer is not
     /// given up.
     pub arrived: Option<Arc<AtomicU64>>,
@@ -210,6 +214,32 @@ pub trait Source: Send + Sync {
         context: &RequestContext,
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError>;
+
+    /// The `rest` of a blob whose download from another source broke off; the range ends with the blob. `None` if the
+    /// source does not have the blob, or cannot begin in the middle.
+    ///
+    /// # Errors
+    /// [`SourceError`]: it gave no answer.
+    async fn resume_blob(
+        &self,
+        _context: &RequestContext,
+        _digest: &Digest,
+        _rest: Range<u64>,
+    ) -> Result<Option<BlobStream>, SourceError> {
+        Ok(None)
+    }
+
+    /// The referrers of a digest, if the content of this source is served without being stored.
+    ///
+    /// # Errors
+    /// [`SourceError`]: it gave no answer.
+    async fn referrers_in_place(
+        &self,
+        _repository: &RepositoryName,
+        _subject: &Digest,
+    ) -> Result<Vec<Descriptor>, SourceError> {
+        Ok(Vec::new())
+    }
 
     /// A range of a layer, its index or the order of its reads; `None` if the source does not offer it, so that the whole
     /// blob must be read. A source of several nodes asks the next one if `is_right` refuses the bytes.

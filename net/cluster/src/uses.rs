@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use dockless_meta::{Command, Ledger as _};
 use dockless_oci::RepositoryName;
 use dockless_registry::InternalRegistry;
-use dockless_registry::gc::uses::{UsePeers, Uses};
+use dockless_registry::gc::uses::{UsePeers, Uses, UsesUnavailable};
 use futures_util::future::try_join_all;
 
 use crate::cluster::Cluster;
@@ -30,7 +30,7 @@ impl UsePeers for Cluster {
         }
     }
 
-    async fn gather(&self, repository: &RepositoryName) -> Result<(), String> {
+    async fn gather(&self, repository: &RepositoryName) -> Result<(), UsesUnavailable> {
         let Some(member) = self.member() else { return Ok(()) };
         let mut nodes = member.members().nodes;
         nodes.remove(&member.id);
@@ -47,7 +47,12 @@ impl Member {
         registry.uses(repository).await.map_err(|error| error.to_string())
     }
 
-    async fn gather_uses(&self, id: u64, node: &Node, repository: &RepositoryName) -> Result<(), String> {
+    async fn gather_uses(
+        &self,
+        id: u64,
+        node: &Node,
+        repository: &RepositoryName,
+    ) -> Result<(), UsesUnavailable> {
         let request = Request::Uses { repository: repository.clone() };
         if self.understands(id, &request)
             && let Ok(Answer::Uses(uses)) = self.peers.ask(node, &request, &[], ANSWER_MAX).await
@@ -56,7 +61,7 @@ impl Member {
         {
             return Ok(());
         }
-        Err(format!("the member {}", node.label(id)))
+        Err(UsesUnavailable { member: node.label(id) })
     }
 
     fn attached_registry(&self) -> Option<&InternalRegistry> {

@@ -12,7 +12,7 @@ use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::ASKED_MAX;
 use dockless_overlay::absence::{Presence, keepers_lost_together};
 use dockless_overlay::placement::Candidate;
-use dockless_registry::Error;
+use dockless_registry::{Error, NamesError};
 use dockless_runtime::Lru;
 use dockless_transport::Member;
 
@@ -98,7 +98,7 @@ impl Running {
         &self,
         repository: &RepositoryName,
         name: Option<&Reference>,
-    ) -> Result<(), Error> {
+    ) -> Result<(), NamesError> {
         if self.is_only_member() {
             return Ok(());
         }
@@ -121,10 +121,7 @@ impl Running {
         // A node without connections lists what it has, as it serves the tags that it has.
         let lists_own_copy = name.is_none() && view.usage(repository)?.manifests > 0;
         if !lists_own_copy && (coverage.answered == 0 || self.is_joining(&coverage)) {
-            return Err(Error::Unavailable(
-                "it is not here, and this node has not reached the other members of its swarm: try again, or see \
-                 `dockless swarm status`".to_owned(),
-            ));
+            return Err(NamesError::NotConnected);
         }
         let mut is_doubtful =
             coverage.holders_away || self.holders_may_be_away(repository, name.as_ref(), &coverage.silent);
@@ -136,10 +133,7 @@ impl Running {
                 || self.evidence.failed_lookups.get(digest).is_some_and(|at| now < at + REUSED_FOR);
         }
         if is_doubtful {
-            return Err(Error::Unavailable(
-                "the members of the swarm that may have it are unreachable: try again when they are back, or remove \
-                 those that are gone for good with `dockless swarm forget`".to_owned(),
-            ));
+            return Err(NamesError::HoldersUnreachable);
         }
         Ok(())
     }

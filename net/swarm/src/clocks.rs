@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Mutex;
 
 use dockless_meta::NodeId;
+use dockless_registry::NamesError;
 
 use crate::lock;
 use crate::swarm::Running;
@@ -45,23 +46,15 @@ impl Running {
 }
 
 /// Refuses a change if the clock of this node is far from those of all members that answered.
-pub(crate) fn check(own_ms: u64, others: &[u64]) -> Result<(), String> {
+pub(crate) fn check(own_ms: u64, others: &[u64]) -> Result<(), NamesError> {
     let ahead = others.iter().map(|other| own_ms.saturating_sub(*other)).min().unwrap_or(0);
     if ahead > AHEAD_MAX_MS {
-        return Err(format!(
-            "the clock of this node is {} minutes ahead of those of the other members, so its pushes would hide \
-             theirs: set it, or let NTP do it",
-            ahead / 60_000
-        ));
+        return Err(NamesError::ClockAhead(ahead / 60_000));
     }
     let behind = others.iter().map(|other| other.saturating_sub(own_ms)).min().unwrap_or(0);
     // Of two nodes that disagree, the one that is ahead refuses already.
     if behind > BEHIND_MAX_MS && others.len() > 1 {
-        return Err(format!(
-            "the clock of this node is {} hours behind those of the other members, so its pushes would expire \
-             early: set it, or let NTP do it",
-            behind / 3_600_000
-        ));
+        return Err(NamesError::ClockBehind(behind / 3_600_000));
     }
     Ok(())
 }
@@ -73,8 +66,8 @@ mod tests {
     #[test]
     fn only_a_clock_far_from_all_others_refuses_changes() {
         let at = |own: u64, others: [u64; 2]| check(own * 3_600_000, &others.map(|hours| hours * 3_600_000));
-        assert!(at(51, [50, 50]).unwrap_err().contains("60 minutes ahead"));
-        assert!(at(2, [50, 50]).unwrap_err().contains("48 hours behind"));
+        assert!(at(51, [50, 50]).unwrap_err().to_string().contains("60 minutes ahead"));
+        assert!(at(2, [50, 50]).unwrap_err().to_string().contains("48 hours behind"));
         assert_eq!([at(49, [50, 50]), at(50, [50, 0]), at(50, [50, 99])], [Ok(()), Ok(()), Ok(())]);
     }
 }

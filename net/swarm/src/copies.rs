@@ -23,7 +23,7 @@ use dockless_oci::{Reference, RepositoryName};
 use dockless_overlay::placement::{self, Candidate, CopyState, Ranking, WINDOW};
 use dockless_overlay::spread::{Parts, rank_parts};
 use dockless_overlay::{Position, Purpose};
-use dockless_registry::Error;
+use dockless_registry::{Error, NamesError};
 use dockless_runtime::{Backoff, timeout};
 use dockless_transport::Member;
 use futures_util::future::join_all;
@@ -35,7 +35,7 @@ use crate::directory::position;
 use crate::lock;
 use crate::lookup::Subject;
 use crate::membership::Sessions;
-use crate::swarm::{RECONNECTING, Running};
+use crate::swarm::Running;
 
 /// The time limit for copying the content of one request: 100 GB at 30 MB/s.
 const COPIED_WITHIN: Duration = Duration::from_secs(3600);
@@ -360,18 +360,15 @@ impl Running {
     }
 
     /// Replicates a change that a client made here. Returns when `swarm.acknowledge` nodes have it.
-    pub(crate) async fn acknowledge(self: &Arc<Self>, repository: &RepositoryName) -> Result<(), String> {
+    pub(crate) async fn acknowledge(self: &Arc<Self>, repository: &RepositoryName) -> Result<(), NamesError> {
         let required = self.sharing.settings.acknowledge;
         if required > 1 && self.sharing.is_withheld_as_private(repository) {
-            return Err(format!(
-                "`swarm.acknowledge` requires {required} replicas, but {repository} needs a login and is not \
-                 replicated: set `swarm.private = \"members\"` on all members, or leave it out of `swarm.share`"
-            ));
+            return Err(NamesError::PrivateNotReplicated { required, repository: repository.clone() });
         }
         if !self.needs_copies(repository) {
             return Ok(());
         }
-        let index = self.registry.snapshot().map_err(|error| error.to_string())?.index();
+        let index = self.registry.snapshot()?.index();
         lock(&self.copies.tracker).note_change(repository, index, Duration::ZERO);
         self.copies.progress.send_replace(());
         // The copy of a node that is leaving is not enough, and that of a cache does not count.
@@ -397,14 +394,11 @@ impl Running {
             let until = copying_at.unwrap_or(begun).max(begun) + ACKNOWLEDGED_WITHIN;
             if clock.monotonic() > until.min(begun + ACKNOWLEDGED_WHILE_COPYING) {
                 let problem = problem.unwrap_or_else(|| "too few members answer".to_owned());
-                return Err(format!(
-                    "only {copies} of the {wanted} nodes that `swarm.acknowledge` requires have this change \
-                     ({problem}): try again, or see `dockless swarm status`"
-                ));
+                return Err(NamesError::TooFewReplicas { confirmed: copies, required: wanted, problem });
             }
             self.replicate(repository, &members);
             if self.until_stopped(timeout(clock, RETRY_MIN, progress.changed())).await.is_none() {
-                return Err(RECONNECTING.to_owned());
+                return Err(NamesError::Reconnecting);
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Downloads a blob from other members. If one fails, another one continues at the same offset.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use dockless_http::{DownloadError, ResumedBody};
 use dockless_meta::NodeId;
 use dockless_oci::{Algorithm, Digest, RepositoryName};
-use dockless_registry::{ArrivingFile, SourceBlob, SourceError, StreamedBlob};
+use dockless_registry::{ArrivingFile, BlobStream, SourceBlob, SourceError, StreamedBlob};
 use dockless_runtime::timeout;
 use dockless_transport::{DIRECTORIES, Member};
 use futures_util::StreamExt as _;
@@ -17,7 +18,6 @@ use http::{Method, StatusCode, header};
 use hyper::body::Incoming;
 
 use crate::client::{PeerError, request};
-use crate::fallback::{Fallback, Rest};
 use crate::holders::ASKED_ALONE_FOR;
 use crate::patience::{ANSWER_MAX, Patience};
 use crate::pieces::{EXCHANGED_BYTES_MIN, PieceDownload};
@@ -69,9 +69,6 @@ pub(crate) struct Download {
     /// Members that failed during this download, until all of them have.
     failed: Vec<NodeId>,
     patience: Patience,
-    /// Tried once, when no member sends the rest.
-    fallback: Option<Fallback>,
-    of_upstream: Option<Rest>,
     /// Members that sent bytes of it.
     senders: Arc<Mutex<Vec<NodeId>>>,
     /// Whether only one member may send the blob, to find out who sends wrong bytes.
@@ -84,7 +81,6 @@ impl Download {
         running: Arc<Running>,
         repository: RepositoryName,
         digest: Digest,
-        fallback: Option<Fallback>,
     ) -> Result<Option<SourceBlob>, SourceError> {
         let mut patience = Patience::new(running.runtime.clock.monotonic());
         let held = find_patiently(&running, &repository, &digest, &mut patience).await?;
@@ -135,19 +131,13 @@ impl Download {
             body: None,
             failed: Vec::new(),
             patience,
-            fallback,
-            of_upstream: None,
             senders,
             alone,
         };
-        let bytes = stream::try_unfold(download, |mut download| async move {
-            let next = download.next().await?;
-            Ok(next.map(|bytes| (bytes, download)))
-        });
         Ok(Some(SourceBlob::Streamed(StreamedBlob {
             size,
             from,
-            bytes: bytes.boxed(),
+            bytes: download.into_stream(),
             arrived,
             ahead,
             file,
@@ -155,11 +145,47 @@ impl Download {
         })))
     }
 
+    /// Finds a member that sends the `rest` of a blob.
+    pub(crate) async fn resume(
+        running: Arc<Running>,
+        repository: RepositoryName,
+        digest: Digest,
+        rest: Range<u64>,
+    ) -> Result<Option<BlobStream>, SourceError> {
+        // A suspected member must send the whole blob, so that wrong bytes can be attributed.
+        if running.connected().iter().any(|member| running.suspects.weight(&digest, &member.node) > 0) {
+            return Ok(None);
+        }
+        let patience = Patience::new(running.runtime.clock.monotonic());
+        let found = find(&running, &repository, &digest, &[], &patience).await?;
+        let Some((sender, size)) = found.filter(|(_, size)| *size == rest.end) else { return Ok(None) };
+        let download = Self {
+            running,
+            repository,
+            digest,
+            size,
+            offset: rest.start,
+            sender,
+            pieces: None,
+            body: None,
+            failed: Vec::new(),
+            patience,
+            senders: Arc::default(),
+            alone: false,
+        };
+        Ok(Some(download.into_stream()))
+    }
+
+    fn into_stream(self) -> BlobStream {
+        let bytes = stream::try_unfold(self, |mut download| async move {
+            let next = download.next().await?;
+            Ok(next.map(|bytes| (bytes, download)))
+        });
+        bytes.boxed()
+    }
+
     async fn next(&mut self) -> Result<Option<Bytes>, SourceError> {
         while self.offset < self.size {
-            if let Some(rest) = &mut self.of_upstream {
-                return Ok(rest.next().await.transpose()?.inspect(|bytes| self.took(bytes)));
-            }
             if let Some(pieces) = self.pieces.clone() {
                 if let Some(bytes) = pieces.next(self.offset).await {
                     self.took(&bytes);
@@ -188,12 +214,10 @@ impl Download {
             if self.alone {
                 return Err(SourceError::Unavailable(format!("{from}: {why}")));
             }
+            let exhausted =
+                || SourceError::Unavailable(format!("{from}: {why}, and no other member sends the rest"));
             if !retries(&self.running, &self.repository, &mut self.patience) {
-                if self.falls_back().await {
-                    continue;
-                }
-                let why = format!("{from}: {why}, and no other member sends the rest");
-                return Err(SourceError::Unavailable(why));
+                return Err(exhausted());
             }
             let next = find(&self.running, &self.repository, &self.digest, &self.failed, &self.patience);
             // Members that do not answer are asked again, like those that lack it.
@@ -201,7 +225,8 @@ impl Download {
             match next {
                 Some((sender, size)) if size == self.size => self.sender = sender,
                 Some((sender, _)) => self.failed.push(sender.node),
-                None if self.falls_back().await => {}
+                // The registry continues at the upstream registry.
+                None if self.running.registry.is_mirrored(&self.repository) => return Err(exhausted()),
                 None => {
                     clock.sleep(RETRIED_AFTER).await;
                     self.failed.clear();
@@ -209,14 +234,6 @@ impl Download {
             }
         }
         Ok(None)
-    }
-
-    /// Whether the upstream registry sends the rest.
-    async fn falls_back(&mut self) -> bool {
-        let Some(fallback) = self.fallback.take() else { return false };
-        tracing::info!(digest = %self.digest, offset = self.offset, "the upstream is asked for the rest of a blob");
-        self.of_upstream = fallback.rest(&self.digest, self.offset).await;
-        self.of_upstream.is_some()
     }
 
     fn took(&mut self, bytes: &Bytes) {

@@ -3,13 +3,13 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::Token;
 use crate::copies::expiries::Expiries;
 use crate::state::{FormerToken, parse_members};
 use crate::wire::{
     Change, Changes, CopyRequest, FetchRequest, HandedClaim, Heartbeat, HeartbeatReply, Names, Offer,
     Receipt, Rotation, Summary,
 };
-use crate::{BesideAddress, Token};
 
 /// A function that takes any bytes and panics only when an invariant of ours is broken.
 pub type Target = fn(&[u8]);
@@ -21,7 +21,6 @@ pub const TARGETS: [(&str, Target); 3] =
 /// A token keeps its secret when it is printed and read again.
 fn token(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
-    let _ = text.parse::<BesideAddress>();
     if let Ok(Token { secret, .. }) = text.parse() {
         let token = Token::new(secret, Vec::new());
         assert_eq!(token.to_string().parse(), Ok(token));

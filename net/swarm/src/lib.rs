@@ -8,14 +8,12 @@
 mod absence;
 mod accepted;
 mod announce;
-mod beside;
 mod claims;
 mod client;
 mod clocks;
 mod copies;
 mod directory;
 mod download;
-mod fallback;
 pub mod fuzz;
 mod holders;
 mod leases;
@@ -41,7 +39,6 @@ mod upload_limit;
 mod uses;
 mod wire;
 
-pub use beside::{Beside, BesideAddress, BesideAddressError};
 pub use dockless_transport::{SwarmToken as Token, TokenError, with_port as address};
 pub use requests::{Request, Response};
 pub use settings::{Private, Role, Settings};

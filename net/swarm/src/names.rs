@@ -8,18 +8,19 @@ use async_trait::async_trait;
 use dockless_meta::{NameChange, NodeId};
 use dockless_oci::{Digest, Index, Reference, RepositoryName};
 use dockless_overlay::{ANSWERS_REUSED_FOR, ASKED_MAX, Leasing, Purpose};
-use dockless_registry::{Error, Freshness, Names};
+use dockless_registry::{Error, Freshness, Names, NamesError};
 use dockless_runtime::timeout;
 use dockless_transport::Member;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use http::StatusCode;
 
 use crate::absence::Coverage;
 use crate::client::PeerError;
 use crate::directory::position;
 use crate::lookup::{ANSWER_MAX, Subject};
-use crate::swarm::{RECONNECTING, Running, Swarm};
+use crate::swarm::{Running, Swarm};
 use crate::wire::{Change, Changes, Entry};
 use crate::{clocks, lock};
 
@@ -321,6 +322,14 @@ impl Running {
         }
     }
 
+    /// Whether this node has a manifest, but knows of no push of it.
+    fn is_only_cached(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+        let view = self.registry.snapshot()?;
+        Ok(view.manifest_head(repository, digest)?.is_some()
+            && view.change(repository, &Reference::Digest(digest.clone()))?.is_none()
+            && view.tags_of(repository, digest, 1)?.is_empty())
+    }
+
     /// Asks what became of the names of this node that other members were about to change.
     async fn ask_about_deletions(&self) {
         for (repository, name) in self.asked.take_done(self.runtime.clock.monotonic()) {
@@ -400,20 +409,24 @@ impl Names for Swarm {
         answers.freshness
     }
 
-    async fn before_change(&self, repository: &RepositoryName, names: &[Reference]) -> Result<(), String> {
+    async fn before_change(
+        &self,
+        repository: &RepositoryName,
+        names: &[Reference],
+    ) -> Result<(), NamesError> {
         let Some(running) = self.running() else { return Ok(()) };
         if !running.sharing.is_shared(repository) {
             return Ok(());
         }
         if running.copies.is_leaving() {
-            return Err("this node is leaving its swarm: use another member".to_owned());
+            return Err(NamesError::Leaving);
         }
         let answers = running.ask_members(Subject::new(repository, Some(names), Purpose::Change)).await;
         running.asked.begins_change(repository, names, running.runtime.clock.monotonic());
         clocks::check(running.runtime.clock.unix_ms(), &answers.clocks)
     }
 
-    async fn changed(&self, repository: &RepositoryName) -> Result<(), String> {
+    async fn changed(&self, repository: &RepositoryName) -> Result<(), NamesError> {
         match self.running() {
             Some(running) => {
                 running.claims.note_own_change(repository);
@@ -425,11 +438,10 @@ impl Names for Swarm {
                 }
                 acknowledged
             }
-            None if self.is_reconnecting() && self.settings.acknowledge > 1 => Err(RECONNECTING.to_owned()),
-            None if self.settings.acknowledge > 1 && !self.is_in_cluster() => Err(format!(
-                "`swarm.acknowledge` requires {} replicas, but this node is in no swarm: join one, or remove the setting",
-                self.settings.acknowledge
-            )),
+            None if self.is_reconnecting() && self.settings.acknowledge > 1 => Err(NamesError::Reconnecting),
+            None if self.settings.acknowledge > 1 && !self.is_in_cluster() => {
+                Err(NamesError::NoSwarm(self.settings.acknowledge))
+            }
             None => Ok(()),
         }
     }
@@ -438,12 +450,12 @@ impl Names for Swarm {
         &self,
         repository: &RepositoryName,
         name: Option<&Reference>,
-    ) -> Result<(), String> {
+    ) -> Result<(), NamesError> {
         match self.running() {
             Some(running) if running.sharing.is_shared(repository) => {
-                running.confirm_absent(repository, name).await.map_err(|error| error.to_string())
+                running.confirm_absent(repository, name).await
             }
-            None if self.is_reconnecting() => Err(RECONNECTING.to_owned()),
+            None if self.is_reconnecting() => Err(NamesError::Reconnecting),
             _ => Ok(()),
         }
     }
@@ -452,7 +464,11 @@ impl Names for Swarm {
         self.running().map(|running| running.mirrors_of(repository)).unwrap_or_default()
     }
 
-    async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest) -> Result<(), String> {
+    async fn gather_referrers(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+    ) -> Result<(), NamesError> {
         let Some(running) = self.running() else { return Ok(()) };
         if !running.sharing.is_shared(repository) {
             return Ok(());
@@ -467,7 +483,9 @@ impl Names for Swarm {
         let asking = members.iter().map(|member| running.client.json(&member.node, &path, ANSWER_MAX));
         let mut asking: FuturesUnordered<_> = asking.collect();
         let mut found: Vec<Digest> = Vec::new();
+        let mut is_source_down = false;
         while let Some(answer) = asking.next().await {
+            is_source_down |= matches!(answer, Err(PeerError::Refused(StatusCode::SERVICE_UNAVAILABLE)));
             let index: Option<Index> = answer.ok().flatten();
             let listed = index.into_iter().flat_map(|index| index.manifests);
             found.extend(listed.map(|referrer| referrer.digest).take(REFERRERS_MAX));
@@ -478,7 +496,7 @@ impl Names for Swarm {
             let mut copied = Ok(());
             for digest in found.iter().take(REFERRERS_MAX) {
                 match running.registry.copy_image(repository, digest).await {
-                    Err(Error::Unavailable(why)) => copied = Err(why),
+                    Err(error @ Error::Unavailable(_)) => copied = Err(error),
                     Err(error) => {
                         tracing::debug!(%repository, %digest, %error, "a referrer of another member is not listed")
                     }
@@ -489,7 +507,11 @@ impl Names for Swarm {
         };
         // If copying takes longer, the referrers are listed the next time.
         let copied = timeout(&*running.runtime.clock, REFERRERS_WITHIN, copy).await;
-        copied.map_err(|_| "the referrers of other members are still being copied")??;
+        copied.map_err(|_| NamesError::ReferrersIncomplete)??;
+        // An image that was not pushed to the swarm may come from the registry beside that member.
+        if is_source_down && running.is_only_cached(repository, subject)? {
+            return Err(NamesError::ReferrersIncomplete);
+        }
         if let Some(at) = running.reusable_since(repository) {
             running.asked.note(repository, Some(&name), at.min(now), Freshness::Current);
         }

@@ -1,5 +1,6 @@
 //! Other swarm members as a source of manifests and blobs.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,8 +8,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Algorithm, Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind,
-    SourceStatus, SourceTraits,
+    BlobStream, Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob, SourceError,
+    SourceKind, SourceStatus, SourceTraits,
 };
 use dockless_runtime::timeout;
 use dockless_transport::Member;
@@ -18,7 +19,6 @@ use http::header;
 
 use crate::client::PeerError;
 use crate::download::Download;
-use crate::fallback::Fallback;
 use crate::holders::ASKED_ALONE_FOR;
 use crate::ranges::PartHolders;
 use crate::swarm::{Running, Swarm};
@@ -41,20 +41,19 @@ pub struct SwarmSource {
     swarm: Arc<Swarm>,
     traits: SourceTraits,
     parts: PartHolders,
-    upstreams: Vec<Arc<dyn Source>>,
 }
 
 impl SwarmSource {
-    /// The members that `swarm` knows. `upstreams` send the rest of a mirrored blob whose members are gone.
+    /// The members that `swarm` knows.
     #[must_use]
-    pub fn new(swarm: Arc<Swarm>, upstreams: Vec<Arc<dyn Source>>) -> Arc<Self> {
+    pub fn new(swarm: Arc<Swarm>) -> Arc<Self> {
         let traits = SourceTraits {
             label: "swarm".to_owned(),
             kind: SourceKind::Member,
             absence_holds: Duration::ZERO,
             private: false,
         };
-        Arc::new(Self { swarm, traits, parts: PartHolders::default(), upstreams })
+        Arc::new(Self { swarm, traits, parts: PartHolders::default() })
     }
 
     /// The swarm, if the repository is shared with other members.
@@ -154,11 +153,17 @@ impl Source for SwarmSource {
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
         let Some(running) = self.about(&context.repository) else { return Ok(None) };
-        let owns =
-            |source: &&Arc<dyn Source>| source.upstream().is_some_and(|one| one.owns(&context.repository));
-        let upstream = self.upstreams.iter().find(owns).cloned();
-        let fallback = upstream.map(|upstream| Fallback { upstream, context: context.clone() });
-        Download::begin(running, context.repository.clone(), digest.clone(), fallback).await
+        Download::begin(running, context.repository.clone(), digest.clone()).await
+    }
+
+    async fn resume_blob(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+        rest: Range<u64>,
+    ) -> Result<Option<BlobStream>, SourceError> {
+        let Some(running) = self.about(&context.repository) else { return Ok(None) };
+        Download::resume(running, context.repository.clone(), digest.clone(), rest).await
     }
 
     async fn layer_part(

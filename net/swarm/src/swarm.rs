@@ -59,9 +59,6 @@ const REMEMBER_EVERY: Duration = Duration::from_secs(30);
 /// How long deletions are kept: a node that was away for less time learns of them when it returns.
 const DELETIONS_KEPT: Duration = Duration::from_secs(90 * 24 * 3600);
 
-/// The error for clients while the node changes its secret or key.
-pub(crate) const RECONNECTING: &str = "this node is reconnecting to its swarm: try again in a moment";
-
 /// Bytes that were received from other members, by the member's name.
 type Received = Family<[(&'static str, String); 1], Counter>;
 

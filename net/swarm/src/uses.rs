@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
 use dockless_registry::Error;
-use dockless_registry::gc::uses::{UsePeers, Uses};
+use dockless_registry::gc::uses::{UsePeers, Uses, UsesUnavailable};
 use dockless_runtime::timeout;
 use dockless_transport::Member;
 use futures_util::future::{join_all, try_join_all};
@@ -46,7 +46,7 @@ impl UsePeers for Swarm {
         }
     }
 
-    async fn gather(&self, repository: &RepositoryName) -> Result<(), String> {
+    async fn gather(&self, repository: &RepositoryName) -> Result<(), UsesUnavailable> {
         let Some(running) = self.running().filter(|running| running.sharing.is_shared(repository)) else {
             return Ok(());
         };
@@ -123,7 +123,7 @@ impl Running {
         }
     }
 
-    async fn gather_uses(&self, member: &Member, repository: &RepositoryName) -> Result<(), String> {
+    async fn gather_uses(&self, member: &Member, repository: &RepositoryName) -> Result<(), UsesUnavailable> {
         // The name of a private repository is not sent to a member that cannot serve it. One that was never seen
         // has not said yet whether it has accounts.
         if member.seen_ms > 0 && !self.sharing.may_read(Some(member), repository) {
@@ -140,7 +140,7 @@ impl Running {
         {
             return Ok(());
         }
-        Err(format!("the member {}", Self::label(member)))
+        Err(UsesUnavailable { member: Self::label(member) })
     }
 
     fn no_uses_since(&self, unknown_until_ms: u64) -> Uses {

@@ -86,7 +86,8 @@ impl Gateway {
         let forward = Forward::new(&settings.upstream)?;
         let address = format!("upstream={}", forward.origin()).parse();
         let address = address.map_err(|error: dockless_upstream::UpstreamAddressError| error.to_string())?;
-        let public = PublicBlobs::new(runtime.clone(), dockless_upstream::Settings::new(address))?;
+        let public = PublicBlobs::new(runtime.clone(), dockless_upstream::Settings::new(address))
+            .map_err(|error| error.to_string())?;
         Ok(Arc::new(Self {
             router: Router::new(runtime.clone(), settings.router.clone()),
             runtime,

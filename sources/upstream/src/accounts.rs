@@ -14,6 +14,20 @@ use crate::name::{DOCKER, is_docker};
 /// The name under which docker stores the login for docker.io.
 const DOCKER_PLACE: &str = "https://index.docker.io/v1/";
 
+/// Why a file with logins cannot be used. Each message follows the name of the file.
+#[derive(Debug, thiserror::Error)]
+pub enum AuthFileError {
+    /// It does not have the format of docker or podman.
+    #[error("it is not a login file of docker or podman: {0}")]
+    Invalid(#[from] serde_json::Error),
+    /// This name of a credential helper is empty or contains a path.
+    #[error("it names the credential helper {0:?}, which is not a valid program name")]
+    HelperName(String),
+    /// It has no login for this registry.
+    #[error("it has no login for {0}: use `docker login` or `podman login`")]
+    NoLogin(String),
+}
+
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct File {
@@ -49,9 +63,8 @@ impl Entry {
 ///
 /// # Errors
 /// If the file is invalid or contains neither.
-pub fn accounts(json: &[u8], address: &UpstreamAddress) -> Result<Vec<Account>, String> {
-    let file: File =
-        serde_json::from_slice(json).map_err(|error| format!("it is not such a file: {error}"))?;
+pub fn accounts(json: &[u8], address: &UpstreamAddress) -> Result<Vec<Account>, AuthFileError> {
+    let file: File = serde_json::from_slice(json)?;
     let host = host_of(address);
     let registry = if is_docker(&host) { DOCKER_PLACE } else { &host };
     let program = |path: String, name: &str| {
@@ -60,7 +73,7 @@ pub fn accounts(json: &[u8], address: &UpstreamAddress) -> Result<Vec<Account>, 
     };
     let helpers = file.cred_helpers.iter();
     let helpers = helpers.filter_map(|(place, name)| Some(program(path_of(place, address)?, name)));
-    let mut accounts = helpers.collect::<Result<Vec<_>, String>>()?;
+    let mut accounts = helpers.collect::<Result<Vec<_>, AuthFileError>>()?;
     accounts.extend(file.auths.iter().filter_map(|(place, entry)| {
         Some(Account { path: path_of(place, address)?, credentials: entry.credentials()? })
     }));
@@ -69,7 +82,7 @@ pub fn accounts(json: &[u8], address: &UpstreamAddress) -> Result<Vec<Account>, 
         accounts.push(program(String::new(), &name)?);
     }
     if accounts.is_empty() {
-        return Err(format!("it has no login for {}: use `docker login` or `podman login`", address.name()));
+        return Err(AuthFileError::NoLogin(address.name().to_owned()));
     }
     Ok(accounts)
 }
@@ -105,7 +118,7 @@ mod tests {
         "empty.lan": {}
     }}"#;
 
-    fn read(file: &str, address: &str) -> Result<Vec<String>, String> {
+    fn read(file: &str, address: &str) -> Result<Vec<String>, AuthFileError> {
         let text = |one: &Account| match &one.credentials {
             Credentials::Password { username, password } => format!("{}|{username}|{password}", one.path),
             Credentials::IdentityToken(token) => format!("{}|{token}", one.path),
@@ -122,7 +135,7 @@ mod tests {
         assert_eq!(read(FILE, "token.lan").unwrap(), ["|abc"]);
         // Another registry must not get the password of docker.io, even if it has that name on this node.
         for other in ["docker.io=http://127.0.0.1:5000", "empty.lan", "quay.io"] {
-            assert!(read(FILE, other).unwrap_err().contains("docker login"), "{other}");
+            assert!(read(FILE, other).unwrap_err().to_string().contains("docker login"), "{other}");
         }
         assert!(read("[]", "quay.io").is_err());
     }
@@ -140,6 +153,11 @@ mod tests {
             [program("one", "registry.lan"), "|other|e".to_owned()]
         );
         assert_eq!(read(&file, "docker.io").unwrap()[0], program("hub", DOCKER_PLACE));
-        assert!(read(r#"{"credsStore": "../sh"}"#, "quay.io").unwrap_err().contains("credential helper"));
+        assert!(
+            read(r#"{"credsStore": "../sh"}"#, "quay.io")
+                .unwrap_err()
+                .to_string()
+                .contains("credential helper")
+        );
     }
 }

@@ -9,6 +9,7 @@ use dockless_runtime::Runtime;
 use http::Method;
 
 use crate::client::{UpstreamClient, is_web_page};
+use crate::error::UpstreamSetupError;
 use crate::login::Account;
 use crate::settings::{Settings, UpstreamMetrics};
 use crate::upstream::{UpstreamRegistry, manifest_request};
@@ -31,7 +32,7 @@ impl CallerCheck {
         runtime: Runtime,
         settings: Settings,
         registry: Arc<UpstreamRegistry>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, UpstreamSetupError> {
         let settings = Settings { accounts: Vec::new(), account_files: None, identity: None, ..settings };
         Ok(Self { registry, anonymous: UpstreamClient::new(runtime, settings, UpstreamMetrics::default())? })
     }

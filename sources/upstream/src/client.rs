@@ -3,18 +3,20 @@
 mod absence;
 mod authenticate;
 
+use std::fmt::Display;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use dockless_http::{ClientOptions, root_cause};
+use dockless_http::{ClientOptions, DownloadError};
 use dockless_registry::SourceError;
 use dockless_runtime::{Runtime, timeout};
 use futures_util::future::Either;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-use reqwest::{Response, Url};
+use reqwest::{ClientBuilder, Response, Url};
 
 use crate::address::UpstreamAddress;
+use crate::error::{RequestError, UpstreamSetupError};
 use crate::limits::{Limits, Operation, Pulls};
 use crate::login::{Account, AccountFiles, Logins};
 use crate::servers::Servers;
@@ -29,7 +31,7 @@ const CONNECT_MAX: Duration = Duration::from_secs(5);
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
 /// How long a blob may take to begin. Proxy repositories and virus scanners fetch all of it before they pass it on.
-pub(crate) const SPOOL_MAX: Duration = Duration::from_secs(10 * 60);
+const SPOOL_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// The maximum pause in the body of a response. A download then continues on another connection.
 pub(crate) const STALL_MAX: Duration = Duration::from_secs(8);
@@ -52,6 +54,8 @@ pub(crate) struct UpstreamClient {
     problem: Mutex<Option<String>>,
     /// For the cluster of an agent: its servers, and the `Authorization` of the agent.
     pub(crate) cluster: Option<(Arc<Servers>, HeaderValue)>,
+    /// For the registry beside a node: no request goes to another address, so redirects and challenges are errors.
+    is_direct: bool,
 }
 
 /// A request for a repository.
@@ -81,14 +85,28 @@ impl UpstreamClient {
         runtime: Runtime,
         settings: Settings,
         metrics: UpstreamMetrics,
-    ) -> Result<Self, String> {
-        let options = ClientOptions {
+    ) -> Result<Self, UpstreamSetupError> {
+        let builder = dockless_http::client(ClientOptions {
             ca: settings.ca.as_deref(),
             identity: settings.identity.as_ref(),
             proxy: settings.proxy.as_deref(),
-        };
-        let builder = dockless_http::client(options).map_err(|error| error.to_string())?;
-        let http = builder.connect_timeout(CONNECT_MAX).build().map_err(|error| plain(&error))?;
+        })?;
+        Self::build(runtime, settings, metrics, builder)
+    }
+
+    /// A client that connects only to the address in `settings`, without a proxy or a login.
+    pub(crate) fn direct(runtime: Runtime, settings: Settings) -> Result<Self, UpstreamSetupError> {
+        let builder = dockless_http::direct_client(settings.ca.as_deref())?;
+        Ok(Self { is_direct: true, ..Self::build(runtime, settings, UpstreamMetrics::default(), builder)? })
+    }
+
+    fn build(
+        runtime: Runtime,
+        settings: Settings,
+        metrics: UpstreamMetrics,
+        builder: ClientBuilder,
+    ) -> Result<Self, UpstreamSetupError> {
+        let http = builder.connect_timeout(CONNECT_MAX).build()?;
         let Settings { address, accounts, account_files, token_server, via, .. } = settings;
         let via = via.and_then(|via| HeaderValue::from_str(&via).ok());
         let accounts = Mutex::new(accounts);
@@ -106,6 +124,7 @@ impl UpstreamClient {
             metrics,
             problem,
             cluster: None,
+            is_direct: false,
         })
     }
 
@@ -124,6 +143,7 @@ impl UpstreamClient {
             metrics: self.metrics.clone(),
             problem: Mutex::default(),
             cluster: None,
+            is_direct: self.is_direct,
         }
     }
 
@@ -156,6 +176,14 @@ impl UpstreamClient {
                 Err(self.refused("answers 403 with a web page: a firewall or proxy may block it"))
             }
             status @ StatusCode::TOO_MANY_REQUESTS => Err(self.refused(&format!("answers {status}"))),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if self.is_direct => {
+                Err(self.unavailable("requires a login: `swarm.beside` only supports public registries"))
+            }
+            StatusCode::LOOP_DETECTED if self.is_direct => Err(self.unavailable(
+                "is a node of Dockless: `dockless swarm join` it instead of naming it in `swarm.beside`",
+            )),
+            status if status.is_redirection() && self.is_direct => Err(self
+                .unavailable("redirects clients, which is not supported: disable redirects in its configuration")),
             StatusCode::UNAUTHORIZED if self.cluster.is_some() => Err(self.refused(
                 "does not accept `agent.token`, so layers are not shared: upgrade it if it is older than this agent, \
                  and get the token with `dockless cluster token --agent`",
@@ -184,17 +212,22 @@ impl UpstreamClient {
             let seconds = pause.as_secs().max(1);
             return Err(self.refused(&format!("accepts no more requests of this kind for {seconds} s")));
         }
-        let limit = if operation == Operation::Blob { SPOOL_MAX } else { ANSWER_MAX };
+        let limit = if operation == Operation::Blob { self.spool_max() } else { ANSWER_MAX };
         self.within(limit, Box::pin(self.follow(request))).await.map_err(|why| self.unavailable(&why))
+    }
+
+    /// How long a blob may take to begin. The registry beside a node has its blobs, and never spools.
+    pub(crate) fn spool_max(&self) -> Duration {
+        if self.is_direct { ANSWER_MAX } else { SPOOL_MAX }
     }
 
     async fn within<T>(
         &self,
         limit: Duration,
-        work: impl Future<Output = Result<T, String>>,
-    ) -> Result<T, String> {
+        work: impl Future<Output = Result<T, RequestError>>,
+    ) -> Result<T, RequestError> {
         let done = timeout(&*self.runtime.clock, limit, work).await;
-        done.unwrap_or_else(|_| Err(format!("does not answer within {limit:?}")))
+        done.unwrap_or(Err(RequestError::Timeout(limit)))
     }
 
     /// The most recent error, unless a later request succeeded.
@@ -203,17 +236,19 @@ impl UpstreamClient {
     }
 
     /// Records that the whole registry is unavailable.
-    pub(crate) fn unavailable(&self, why: &str) -> SourceError {
+    pub(crate) fn unavailable(&self, why: &(impl Display + ?Sized)) -> SourceError {
         SourceError::Unavailable(self.note_problem(why))
     }
 
     /// Records a failure that must not keep other requests from being sent.
-    pub(crate) fn refused(&self, why: &str) -> SourceError {
+    pub(crate) fn refused(&self, why: &(impl Display + ?Sized)) -> SourceError {
         SourceError::Refused(self.note_problem(why))
     }
 
-    fn note_problem(&self, why: &str) -> String {
-        let why = format!("{} {why}", self.address.url.host_str().unwrap_or_default());
+    fn note_problem(&self, why: &(impl Display + ?Sized)) -> String {
+        let url = &self.address.url;
+        let server = if self.is_direct { url.authority() } else { url.host_str().unwrap_or_default() };
+        let why = format!("{server} {why}");
         lock(&self.problem).insert(why).clone()
     }
 
@@ -223,7 +258,7 @@ impl UpstreamClient {
     }
 
     /// Sends a request and follows redirects.
-    async fn follow(&self, request: &Request<'_>) -> Result<Response, String> {
+    async fn follow(&self, request: &Request<'_>) -> Result<Response, RequestError> {
         let mut url = self.url(request)?;
         if let Some((servers, authorization)) = &self.cluster {
             // With `ns`, a name never stands for a repository of a registry that the cluster mirrors.
@@ -235,25 +270,28 @@ impl UpstreamClient {
             self.learn(request.operation(), &answer);
             return Ok(answer);
         }
+        if self.is_direct {
+            return self.send_once(request, &url, None).await;
+        }
         for _ in 0..=REDIRECTS_MAX {
             let answer = self.log_in_and_send(request, &url).await?;
             let location =
                 answer.headers().get(header::LOCATION).filter(|_| answer.status().is_redirection());
             let Some(location) = location else { return Ok(answer) };
             let next = location.to_str().ok().and_then(|location| url.join(location).ok());
-            let next = next.ok_or("redirects to an invalid address")?;
+            let next = next.ok_or(RequestError::InvalidRedirect)?;
             if !matches!(next.scheme(), "http" | "https")
                 || (url.scheme() == "https" && next.scheme() == "http")
             {
-                return Err("redirects from HTTPS to an unencrypted address".to_owned());
+                return Err(RequestError::InsecureRedirect);
             }
             url = next;
         }
-        Err(format!("redirects more than {REDIRECTS_MAX} times"))
+        Err(RequestError::TooManyRedirects(REDIRECTS_MAX))
     }
 
     /// Sends a request to one server, and logs in there at most once.
-    async fn log_in_and_send(&self, request: &Request<'_>, url: &Url) -> Result<Response, String> {
+    async fn log_in_and_send(&self, request: &Request<'_>, url: &Url) -> Result<Response, RequestError> {
         let is_rejected =
             |answer: &Response| matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
         let repository = request.repository;
@@ -284,12 +322,12 @@ impl UpstreamClient {
         request: &Request<'_>,
         url: &Url,
         authorization: Option<&HeaderValue>,
-    ) -> Result<Response, String> {
+    ) -> Result<Response, RequestError> {
         let mut headers = request.headers.clone();
         headers.extend(self.via.clone().filter(|_| self.is_own(url)).map(|via| (header::VIA, via)));
         headers.extend(authorization.map(|value| (header::AUTHORIZATION, value.clone())));
         let sent = self.http.request(request.method.clone(), url.clone()).headers(headers);
-        let answer = sent.send().await.map_err(|error| plain(&error))?;
+        let answer = sent.send().await?;
         self.learn(request.operation(), &answer);
         Ok(answer)
     }
@@ -301,7 +339,7 @@ impl UpstreamClient {
         self.metrics.requests.get_or_create(&labels).inc();
         if self.is_own(answer.url()) {
             let clock = &self.runtime.clock;
-            self.limits.learn(operation, status, answer.headers(), (clock.monotonic(), clock.unix_ms()));
+            self.limits.learn(operation, status, answer.headers(), clock.monotonic(), clock.unix_ms());
         }
         if let Some(Pulls { left, .. }) = self.limits.pulls() {
             let gauge = self.metrics.pulls_left.get_or_create(&[("upstream", name.to_owned())]).clone();
@@ -309,17 +347,20 @@ impl UpstreamClient {
         }
     }
 
-    fn url(&self, request: &Request<'_>) -> Result<Url, String> {
+    fn url(&self, request: &Request<'_>) -> Result<Url, RequestError> {
         let between = if request.repository.is_empty() { "" } else { "/" };
         let path = format!("/v2/{}{between}{}", request.repository, request.rest);
-        self.address.url.join(&path).map_err(|_| format!("does not accept the path {path}"))
+        self.address.url.join(&path).map_err(|_| RequestError::InvalidPath(path))
     }
 
     /// The next bytes of a response, if they come within `limit`; `None` at the end.
-    pub(crate) async fn next(&self, answer: &mut Response, limit: Duration) -> Result<Option<Bytes>, String> {
+    pub(crate) async fn next(
+        &self,
+        answer: &mut Response,
+        limit: Duration,
+    ) -> Result<Option<Bytes>, RequestError> {
         let next = timeout(&*self.runtime.clock, limit, answer.chunk()).await;
-        let next = next.map_err(|_| format!("sent nothing for {limit:?}"))?;
-        let next = next.map_err(|error| plain(&error))?;
+        let next = next.map_err(|_| DownloadError::Stalled(limit))??;
         self.count_received(next.as_ref().map_or(0, Bytes::len) as u64);
         Ok(next)
     }
@@ -331,11 +372,15 @@ impl UpstreamClient {
     }
 
     /// The complete body of a response, if it has at most `bytes_max` bytes.
-    pub(crate) async fn collect(&self, mut answer: Response, bytes_max: usize) -> Result<Bytes, String> {
+    pub(crate) async fn collect(
+        &self,
+        mut answer: Response,
+        bytes_max: usize,
+    ) -> Result<Bytes, RequestError> {
         let mut all = BytesMut::new();
         while let Some(bytes) = self.next(&mut answer, STALL_MAX).await? {
             if all.len() + bytes.len() > bytes_max {
-                return Err(format!("returned more than {bytes_max} bytes"));
+                return Err(RequestError::TooLarge(bytes_max));
             }
             all.extend_from_slice(&bytes);
         }
@@ -350,13 +395,4 @@ pub(crate) fn is_web_page(answer: &Response) -> bool {
 
 fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Describes a connection error without the URL, which may contain a signature.
-pub(crate) fn plain(error: &reqwest::Error) -> String {
-    let cause = root_cause(error);
-    match error {
-        error if error.is_connect() || error.is_timeout() => format!("cannot be reached: {cause}"),
-        _ => format!("broke off: {cause}"),
-    }
 }

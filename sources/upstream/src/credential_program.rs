@@ -1,13 +1,14 @@
 //! Credential helpers of docker and podman: `docker-credential-NAME get` reads the name of a registry from its
 //! standard input and prints the login.
 
-use std::io::{Read as _, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use dockless_runtime::{Runtime, timeout};
+use dockless_runtime::{Runtime, TaskLost, timeout};
 use serde::Deserialize;
 
+use crate::accounts::AuthFileError;
 use crate::login::Credentials;
 
 /// The time limit for a program. Some request a new password from a service.
@@ -30,6 +31,35 @@ const NOT_FOUND: &[u8] = b"credentials not found in native keychain";
 pub struct CredentialProgram {
     program: String,
     registry: String,
+}
+
+/// Why a credential helper returned no login.
+#[derive(Debug, thiserror::Error)]
+pub enum CredentialHelperError {
+    /// It cannot be started, or its output cannot be read.
+    #[error("{program} cannot be run: {source}")]
+    Io {
+        /// The name of the program.
+        program: String,
+        /// The error of the operating system.
+        source: io::Error,
+    },
+    /// The program with this name did not exit in time.
+    #[error("{0} does not answer within {ANSWER_MAX:?}")]
+    Timeout(String),
+    /// The task that waits for it failed.
+    #[error(transparent)]
+    Task(#[from] TaskLost),
+    /// It printed something else than a login.
+    #[error("{program} has no login for {registry}: {output}")]
+    NoLogin {
+        /// The name of the program.
+        program: String,
+        /// The registry that it was asked for.
+        registry: String,
+        /// Its message.
+        output: String,
+    },
 }
 
 #[derive(Deserialize)]
@@ -55,11 +85,9 @@ impl CredentialProgram {
     ///
     /// # Errors
     /// If the name contains a path.
-    pub(crate) fn new(name: &str, registry: &str) -> Result<Self, String> {
+    pub(crate) fn new(name: &str, registry: &str) -> Result<Self, AuthFileError> {
         if name.is_empty() || name.contains(['/', '\0']) {
-            return Err(format!(
-                "it names the credential helper {name:?}, which is not a valid program name"
-            ));
+            return Err(AuthFileError::HelperName(name.to_owned()));
         }
         Ok(Self { program: format!("docker-credential-{name}"), registry: registry.to_owned() })
     }
@@ -70,14 +98,12 @@ impl CredentialProgram {
     }
 
     /// Runs the program, which is found in `PATH` and gets the environment of the node. `None` if it has no login.
-    ///
-    /// # Errors
-    /// A description of the problem, if the program fails.
-    pub(crate) async fn ask(&self, runtime: &Runtime) -> Result<Option<Credentials>, String> {
+    pub(crate) async fn ask(&self, runtime: &Runtime) -> Result<Option<Credentials>, CredentialHelperError> {
         let Self { program, registry } = self;
+        let failed = |source| CredentialHelperError::Io { program: program.clone(), source };
         let mut command = Command::new(program);
         command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = command.spawn().map_err(|error| format!("{program} cannot be run: {error}"))?;
+        let mut child = command.spawn().map_err(failed)?;
         let (input, output) = (child.stdin.take(), child.stdout.take());
         let running = Running(child);
         let asked = registry.clone();
@@ -93,27 +119,34 @@ impl CredentialProgram {
         let answer =
             timeout(&*runtime.clock, ANSWER_MAX, runtime.blocking("credential program", exchange)).await;
         drop(running);
-        let answer = answer.map_err(|_| format!("{program} does not answer within {ANSWER_MAX:?}"))?;
-        let answer = answer.map_err(|lost| lost.to_string())?;
-        let answer = answer.map_err(|error| format!("{program} cannot be read: {error}"))?;
-        read(&answer).map_err(|why| format!("{program} has no login for {registry}: {why}"))
+        let answer = answer.map_err(|_| CredentialHelperError::Timeout(program.clone()))??;
+        self.parse(&answer.map_err(failed)?)
     }
-}
 
-/// Parses the output. Programs also print errors there.
-fn read(answer: &[u8]) -> Result<Option<Credentials>, String> {
-    match serde_json::from_slice(answer) {
-        Ok(Answer { secret, .. }) if secret.is_empty() => Ok(None),
-        Ok(Answer { username, secret }) if username == TOKEN_USER => {
-            Ok(Some(Credentials::IdentityToken(secret)))
+    /// Parses the output. Programs also print errors there.
+    fn parse(&self, answer: &[u8]) -> Result<Option<Credentials>, CredentialHelperError> {
+        let no_login = |output| CredentialHelperError::NoLogin {
+            program: self.program.clone(),
+            registry: self.registry.clone(),
+            output,
+        };
+        match serde_json::from_slice(answer) {
+            Ok(Answer { secret, .. }) if secret.is_empty() => Ok(None),
+            Ok(Answer { username, secret }) if username == TOKEN_USER => {
+                Ok(Some(Credentials::IdentityToken(secret)))
+            }
+            Ok(Answer { username, secret: password }) => {
+                Ok(Some(Credentials::Password { username, password }))
+            }
+            Err(_) if answer.trim_ascii() == NOT_FOUND => Ok(None),
+            // The output may contain a part of a login, so it is not quoted.
+            Err(_) if answer.trim_ascii_start().starts_with(b"{") => {
+                Err(no_login("it returned an invalid login".to_owned()))
+            }
+            Err(_) => {
+                Err(no_login(String::from_utf8_lossy(answer).trim().chars().take(QUOTED_CHARS_MAX).collect()))
+            }
         }
-        Ok(Answer { username, secret: password }) => Ok(Some(Credentials::Password { username, password })),
-        Err(_) if answer.trim_ascii() == NOT_FOUND => Ok(None),
-        // The output may contain a part of a login, so it is not quoted.
-        Err(_) if answer.trim_ascii_start().starts_with(b"{") => {
-            Err("it returned an invalid login".to_owned())
-        }
-        Err(_) => Err(String::from_utf8_lossy(answer).trim().chars().take(QUOTED_CHARS_MAX).collect()),
     }
 }
 
@@ -122,7 +155,7 @@ mod tests {
     use super::*;
 
     /// Uses a program with this script.
-    async fn ask(script: &str) -> Result<Option<Credentials>, String> {
+    async fn ask(script: &str) -> Result<Option<Credentials>, CredentialHelperError> {
         let directory = tempfile::tempdir().unwrap();
         let program = directory.path().join("program");
         // Another process writes the file: if this one did, a concurrent fork could inherit the open file, and the
@@ -147,18 +180,20 @@ mod tests {
 
     #[tokio::test]
     async fn a_store_without_a_login_means_anonymous() {
-        assert_eq!(ask("echo 'credentials not found in native keychain'; exit 1").await, Ok(None));
-        assert_eq!(ask(r#"echo '{"Username":"","Secret":""}'"#).await, Ok(None));
+        assert_eq!(ask("echo 'credentials not found in native keychain'; exit 1").await.unwrap(), None);
+        assert_eq!(ask(r#"echo '{"Username":"","Secret":""}'"#).await.unwrap(), None);
     }
 
     #[tokio::test]
     async fn errors_of_a_program_are_reported() {
-        let locked = ask("echo 'the keychain is locked'; exit 1").await.unwrap_err();
+        let locked = ask("echo 'the keychain is locked'; exit 1").await.unwrap_err().to_string();
         assert!(locked.ends_with("no login for registry.lan:5000: the keychain is locked"));
-        let half = ask(r#"printf '{"Secret":"hunter2"'"#).await.unwrap_err();
+        let half = ask(r#"printf '{"Secret":"hunter2"'"#).await.unwrap_err().to_string();
         assert!(!half.contains("hunter2"), "{half}");
         let none = CredentialProgram::new("is-not-installed", "x").unwrap().ask(&Runtime::real()).await;
-        assert!(none.unwrap_err().starts_with("docker-credential-is-not-installed cannot be run"));
+        assert!(
+            none.unwrap_err().to_string().starts_with("docker-credential-is-not-installed cannot be run")
+        );
         assert!(CredentialProgram::new("/../../bin/sh", "x").is_err());
     }
 }

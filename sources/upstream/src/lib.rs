@@ -1,15 +1,17 @@
 //! Other registries that a node mirrors, each a [`Source`](dockless_registry::Source).
 //!
 //! [`UpstreamRegistry`] implements the source, and [`UpstreamAddress`] is the address of a registry with its name on
-//! this node.
+//! this node. [`Beside`] uses the same client for the registry in `swarm.beside`.
 
 mod accounts;
 mod address;
+mod beside;
 mod blob;
 mod callers;
 mod challenge;
 mod client;
 mod credential_program;
+mod error;
 mod limits;
 mod login;
 mod name;
@@ -21,10 +23,12 @@ mod settings;
 mod tests;
 mod upstream;
 
-pub use accounts::accounts;
+pub use accounts::{AuthFileError, accounts};
 pub use address::{UpstreamAddress, UpstreamAddressError};
+pub use beside::{Beside, BesideAddress, BesideAddressError};
 pub use callers::CallerCheck;
-pub use credential_program::CredentialProgram;
+pub use credential_program::{CredentialHelperError, CredentialProgram};
+pub use error::{RequestError, UpstreamSetupError};
 pub use login::{Account, AccountFiles, Credentials};
 pub use public::PublicBlobs;
 pub use servers::Servers;

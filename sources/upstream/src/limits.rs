@@ -52,7 +52,8 @@ impl Limits {
         operation: Operation,
         status: StatusCode,
         headers: &HeaderMap,
-        (now, unix_ms): (Duration, u64),
+        now: Duration,
+        unix_ms: u64,
     ) {
         let mut state = self.state();
         if let (Some((left, _)), Some((limit, within))) =
@@ -120,7 +121,7 @@ mod tests {
     fn pauses(status: u16, retry: &'static str, operation: Operation) -> [Option<u64>; 3] {
         let limits = Limits::default();
         let retry = headers(&[("retry-after", retry)]);
-        limits.learn(operation, StatusCode::from_u16(status).unwrap(), &retry, NOW);
+        limits.learn(operation, StatusCode::from_u16(status).unwrap(), &retry, NOW.0, NOW.1);
         [Operation::GetManifest, Operation::HeadManifest, Operation::Blob]
             .map(|other| limits.pause(other, NOW.0).map(|pause| pause.as_secs()))
     }
@@ -150,8 +151,8 @@ mod tests {
     fn the_remaining_pulls_are_reported() {
         let limits = Limits::default();
         let said = headers(&[("ratelimit-limit", "100;w=21600"), ("ratelimit-remaining", "76;w=21600")]);
-        limits.learn(Operation::HeadManifest, StatusCode::OK, &said, NOW);
-        limits.learn(Operation::GetManifest, StatusCode::OK, &HeaderMap::new(), NOW);
+        limits.learn(Operation::HeadManifest, StatusCode::OK, &said, NOW.0, NOW.1);
+        limits.learn(Operation::GetManifest, StatusCode::OK, &HeaderMap::new(), NOW.0, NOW.1);
         let expected = Pulls { left: 76, limit: 100, within: Duration::from_secs(21_600) };
         assert_eq!(limits.pulls(), Some(expected));
     }

@@ -44,7 +44,7 @@ pub trait AccountFiles: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// Why a file cannot be used.
-    fn read(&self, disk: &dyn Disk) -> Result<Vec<Account>, String>;
+    fn read(&self, disk: &dyn Disk) -> Result<Vec<Account>, Box<dyn std::error::Error + Send + Sync>>;
 }
 
 /// Credentials of this node.

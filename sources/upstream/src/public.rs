@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
+use dockless_http::DownloadError;
 use dockless_oci::RepositoryName;
 use dockless_registry::SourceError;
 use dockless_runtime::Runtime;
@@ -10,6 +11,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use reqwest::Response;
 
 use crate::client::{Request, STALL_MAX, UpstreamClient};
+use crate::error::UpstreamSetupError;
 use crate::settings::{Settings, UpstreamMetrics};
 
 /// Reads blobs without a login. Registries that want a token get an anonymous one.
@@ -22,7 +24,7 @@ impl PublicBlobs {
     ///
     /// # Errors
     /// If the settings contradict each other.
-    pub fn new(runtime: Runtime, settings: Settings) -> Result<Self, String> {
+    pub fn new(runtime: Runtime, settings: Settings) -> Result<Self, UpstreamSetupError> {
         let settings = Settings { accounts: Vec::new(), account_files: None, ..settings };
         Ok(Self { client: UpstreamClient::new(runtime, settings, UpstreamMetrics::default())? })
     }
@@ -31,8 +33,8 @@ impl PublicBlobs {
     ///
     /// # Errors
     /// The registry gives no answer.
-    pub async fn size(&self, repository: &str, digest: &str) -> Result<Option<u64>, String> {
-        let answer = self.send(Method::HEAD, (repository, digest), HeaderMap::new()).await?;
+    pub async fn size(&self, repository: &str, digest: &str) -> Result<Option<u64>, SourceError> {
+        let answer = self.send(Method::HEAD, repository, digest, HeaderMap::new()).await?;
         Ok(answer.and_then(|answer| length(&answer)))
     }
 
@@ -45,11 +47,11 @@ impl PublicBlobs {
         repository: &str,
         digest: &str,
         range: Range<u64>,
-    ) -> Result<Option<(u64, Bytes)>, String> {
+    ) -> Result<Option<(u64, Bytes)>, SourceError> {
         let wanted = format!("bytes={}-{}", range.start, range.end.saturating_sub(1));
-        let wanted = HeaderValue::from_str(&wanted).map_err(|error| error.to_string())?;
-        let headers = HeaderMap::from_iter([(header::RANGE, wanted)]);
-        let answer = self.send(Method::GET, (repository, digest), headers).await;
+        let headers =
+            HeaderValue::try_from(wanted).map(|wanted| (header::RANGE, wanted)).into_iter().collect();
+        let answer = self.send(Method::GET, repository, digest, headers).await;
         let Some(mut answer) = (match answer {
             Ok(answer) => answer,
             // A range behind the end is an error (416), for an empty blob any range.
@@ -63,17 +65,16 @@ impl PublicBlobs {
         // Not every registry knows ranges.
         let is_part = answer.status() == StatusCode::PARTIAL_CONTENT;
         let total = if is_part { total(&answer) } else { length(&answer) };
-        let total = total.ok_or("the registry does not say how large a blob is")?;
+        let total =
+            total.ok_or_else(|| self.client.refused(&format!("does not return the size of {digest}")))?;
         let mut skipped = if is_part { 0 } else { range.start };
         let length = usize::try_from(range.end.min(total).saturating_sub(range.start));
-        let length = length.map_err(|error| error.to_string())?;
+        let length = length.map_err(|_| self.client.refused(&DownloadError::TooLong))?;
         let mut bytes = BytesMut::with_capacity(length);
         while bytes.len() < length {
-            let mut next = self
-                .client
-                .next(&mut answer, STALL_MAX)
-                .await?
-                .ok_or("the registry ended a blob too early")?;
+            let next = self.client.next(&mut answer, STALL_MAX).await;
+            let next = next.and_then(|next| Ok(next.ok_or(DownloadError::Incomplete)?));
+            let mut next = next.map_err(|error| self.client.unavailable(&error))?;
             let skip = usize::try_from(skipped).unwrap_or(usize::MAX).min(next.len());
             skipped -= skip as u64;
             let _ = next.split_to(skip);
@@ -85,9 +86,10 @@ impl PublicBlobs {
     async fn send(
         &self,
         method: Method,
-        (repository, digest): (&str, &str),
+        repository: &str,
+        digest: &str,
         headers: HeaderMap,
-    ) -> Result<Option<Response>, String> {
+    ) -> Result<Option<Response>, SourceError> {
         // Other names could lead to other paths of the registry.
         if RepositoryName::parse(repository).is_err() {
             return Ok(None);
@@ -95,12 +97,13 @@ impl PublicBlobs {
         let rest = format!("blobs/{digest}");
         match self.client.send(Request { method, repository, rest: &rest, headers }).await {
             Err(SourceError::Denied(_)) => Ok(None),
-            other => other.map_err(|error| error.to_string()),
+            other => other,
         }
     }
 }
 
-fn length(answer: &Response) -> Option<u64> {
+/// The value of `Content-Length`, also in the response to a `HEAD`.
+pub(crate) fn length(answer: &Response) -> Option<u64> {
     answer.headers().get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_http::ClientOptions;
+use dockless_http::{ClientOptions, DownloadError};
 use dockless_runtime::{Runtime, timeout};
 use futures_util::future::Either;
 use futures_util::stream::{self, BoxStream};
@@ -16,7 +16,7 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use reqwest::{Body, Response, Url};
 
-use crate::client::plain;
+use crate::error::{RequestError, UpstreamSetupError};
 
 /// The time limit for connecting. Servers are near, and the next one is waiting.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
@@ -40,6 +40,11 @@ const ANSWER_MAX: Duration = Duration::from_secs(10 * 60);
 const STALL_MAX: Duration = Duration::from_secs(60);
 
 type Chunks = BoxStream<'static, Result<Bytes, Box<dyn std::error::Error + Send + Sync>>>;
+
+/// The body of a forwarded response broke off.
+#[derive(Debug, thiserror::Error)]
+#[error("the cluster {0}")]
+struct BodyError(#[source] RequestError);
 
 /// The addresses at which a cluster answers its clients.
 pub struct Servers {
@@ -80,15 +85,18 @@ impl Servers {
     ///
     /// # Errors
     /// If there is no address, or one of them or `ca` is invalid.
-    pub fn new(runtime: Runtime, addresses: &[String], ca: Option<&[u8]>) -> Result<Arc<Self>, String> {
+    pub fn new(
+        runtime: Runtime,
+        addresses: &[String],
+        ca: Option<&[u8]>,
+    ) -> Result<Arc<Self>, UpstreamSetupError> {
         let origins: Option<Vec<String>> = addresses.iter().map(|address| Self::origin(address)).collect();
-        let origins =
-            origins.filter(|origins| !origins.is_empty()).ok_or("an address is missing or invalid")?;
-        let client = |idle_max: usize| -> Result<reqwest::Client, String> {
+        let origins = origins.filter(|origins| !origins.is_empty()).ok_or(UpstreamSetupError::Servers)?;
+        let client = |idle_max: usize| -> Result<reqwest::Client, UpstreamSetupError> {
             let builder = dockless_http::client(ClientOptions { ca, ..ClientOptions::default() });
-            let builder = builder.map_err(|error| error.to_string())?.connect_timeout(CONNECT_MAX);
+            let builder = builder?.connect_timeout(CONNECT_MAX);
             // Only HTTP/1 lets a stopping server close a connection with its response.
-            builder.http1_only().pool_max_idle_per_host(idle_max).build().map_err(|error| plain(&error))
+            Ok(builder.http1_only().pool_max_idle_per_host(idle_max).build()?)
         };
         // Agents spread over the servers.
         let mut first = [0];
@@ -109,16 +117,16 @@ impl Servers {
     pub async fn forward(
         &self,
         request: Request<Either<Bytes, Chunks>>,
-    ) -> Result<http::Response<Chunks>, String> {
+    ) -> Result<http::Response<Chunks>, RequestError> {
         let (parts, body) = request.into_parts();
         let answer = self.send(&parts.method, &parts.uri.to_string(), &parts.headers, body).await?;
         let (status, headers) = (answer.status(), answer.headers().clone());
         let chunks =
             stream::try_unfold((answer, self.runtime.clock.clone()), |(mut answer, clock)| async move {
                 let next = timeout(&*clock, STALL_MAX, answer.chunk()).await;
-                let next = next.map_err(|_| format!("the cluster sent nothing for {STALL_MAX:?}"))?;
-                let next = next.map_err(|error| format!("the cluster {}", plain(&error)))?;
-                Ok::<_, String>(next.map(|bytes| (bytes, (answer, clock))))
+                let next = next.map_err(|_| BodyError(DownloadError::Stalled(STALL_MAX).into()))?;
+                let next = next.map_err(|error| BodyError(error.into()))?;
+                Ok::<_, BodyError>(next.map(|bytes| (bytes, (answer, clock))))
             });
         let mut response: http::Response<Chunks> = http::Response::new(chunks.err_into().boxed());
         (*response.status_mut(), *response.headers_mut()) = (status, headers);
@@ -131,7 +139,7 @@ impl Servers {
         target: &str,
         headers: &HeaderMap,
         body: Either<Bytes, Chunks>,
-    ) -> Result<Response, String> {
+    ) -> Result<Response, RequestError> {
         let body = match body {
             Either::Left(bytes) => Either::Left(bytes),
             Either::Right(chunks) => Either::Right(Arc::new(Mutex::new(chunks))),
@@ -139,23 +147,23 @@ impl Servers {
         let (clock, is_stream) = (&*self.runtime.clock, matches!(body, Either::Right(_)));
         let (first, attempts) =
             (self.preferred.load(Ordering::Relaxed), self.origins.len().max(ATTEMPTS_MIN));
-        let mut last = Err(String::new());
+        let mut last = Err(RequestError::Timeout(READ_MAX));
         for (number, pause) in (0..attempts).zip(0u32..) {
             if pause > 0 {
                 clock.sleep(PAUSE * pause).await;
             }
             let position = (first + number) % self.origins.len();
-            let url = url(&self.origins[position], target).ok_or("does not accept this path")?;
+            let url = url(&self.origins[position], target).ok_or_else(|| {
+                RequestError::InvalidPath(target.split('?').next().unwrap_or_default().to_owned())
+            })?;
             // A pooled connection may turn out to be closed when it is too late for a stream.
             let client = if number == 0 && !is_stream { &self.pooled } else { &self.unpooled };
             let request = client.request(method.clone(), url).headers(headers.clone());
             let mut attempt = Attempt { servers: self, position, is_answered: false };
+            let is_read = *method == Method::GET || *method == Method::HEAD;
+            let limit = if is_read && number + 1 < attempts { READ_MAX } else { ANSWER_MAX };
             let sent = match &body {
-                Either::Left(bytes) => {
-                    let is_read = *method == Method::GET || *method == Method::HEAD;
-                    let limit = if is_read && number + 1 < attempts { READ_MAX } else { ANSWER_MAX };
-                    timeout(clock, limit, request.body(bytes.clone()).send()).await
-                }
+                Either::Left(bytes) => timeout(clock, limit, request.body(bytes.clone()).send()).await,
                 Either::Right(chunks) => Ok(request.body(shared_body(chunks.clone())).send().await),
             };
             match sent {
@@ -164,11 +172,11 @@ impl Servers {
                     return Ok(answer);
                 }
                 Ok(Ok(answer)) => last = Ok(answer),
-                Ok(Err(error)) if is_stream && !error.is_connect() => return Err(plain(&error)),
+                Ok(Err(error)) if is_stream && !error.is_connect() => return Err(error.into()),
                 // The response of another server says more.
                 _ if last.is_ok() => {}
-                Ok(Err(error)) => last = Err(plain(&error)),
-                Err(_) => last = Err("does not answer in time".to_owned()),
+                Ok(Err(error)) => last = Err(error.into()),
+                Err(_) => last = Err(RequestError::Timeout(limit)),
             }
         }
         last

@@ -1,6 +1,7 @@
 //! A mirrored registry as a source.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,8 +10,8 @@ use bytes::Bytes;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::{
-    Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind,
-    SourceStatus, SourceTraits, StreamedBlob, UpstreamName,
+    BlobStream, Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob, SourceError,
+    SourceKind, SourceStatus, SourceTraits, StreamedBlob, UpstreamName,
 };
 use dockless_runtime::Runtime;
 use dockless_runtime::metric::Family;
@@ -22,8 +23,9 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::address::UpstreamAddress;
-use crate::blob::Download;
-use crate::client::{Request, SPOOL_MAX, UpstreamClient, is_web_page};
+use crate::blob::{self, Download};
+use crate::client::{Request, UpstreamClient, is_web_page};
+use crate::error::UpstreamSetupError;
 use crate::limits::Pulls;
 use crate::login::secret;
 use crate::name;
@@ -65,7 +67,11 @@ impl UpstreamRegistry {
     ///
     /// # Errors
     /// If the settings are invalid on this machine.
-    pub fn new(runtime: Runtime, settings: Settings, metrics: &UpstreamMetrics) -> Result<Arc<Self>, String> {
+    pub fn new(
+        runtime: Runtime,
+        settings: Settings,
+        metrics: &UpstreamMetrics,
+    ) -> Result<Arc<Self>, UpstreamSetupError> {
         let traits = SourceTraits {
             label: settings.address.name().to_owned(),
             kind: SourceKind::Upstream,
@@ -94,11 +100,12 @@ impl UpstreamRegistry {
         servers: Arc<Servers>,
         token: &str,
         metrics: &UpstreamMetrics,
-    ) -> Result<Arc<Self>, String> {
+    ) -> Result<Arc<Self>, UpstreamSetupError> {
         let address = format!("{CLUSTER}={}", servers.first()).parse::<UpstreamAddress>();
-        let settings = Settings::new(address.map_err(|error| error.to_string())?);
+        let settings = Settings::new(address?);
         let mut client = UpstreamClient::new(runtime, settings, metrics.clone())?;
-        client.cluster = Some((servers, secret(&format!("Bearer {token}")).ok_or("the token is invalid")?));
+        client.cluster =
+            Some((servers, secret(&format!("Bearer {token}")).ok_or(UpstreamSetupError::Token)?));
         let traits = SourceTraits {
             label: CLUSTER.to_owned(),
             kind: SourceKind::Upstream,
@@ -108,8 +115,16 @@ impl UpstreamRegistry {
         Ok(Arc::new(Self { client: Arc::new(client), anonymous: None, traits, fresh_for: Duration::ZERO }))
     }
 
+    /// The requests of a [`Beside`](crate::Beside).
+    pub(crate) fn beside(client: UpstreamClient, traits: SourceTraits) -> Self {
+        Self { client: Arc::new(client), anonymous: None, traits, fresh_for: Duration::ZERO }
+    }
+
     /// The name of a repository in the registry.
     pub(crate) fn there(&self, repository: &RepositoryName) -> Option<String> {
+        if self.traits.kind == SourceKind::Beside {
+            return Some(repository.to_string());
+        }
         let inner = repository.as_str().strip_prefix(self.client.address.name())?.strip_prefix('/')?;
         Some(match self.client.address.url.path().trim_matches('/') {
             "" => inner.to_owned(),
@@ -119,7 +134,7 @@ impl UpstreamRegistry {
 
     /// Reads all pages of a list of names and removes duplicates. `None` if there is no such list. `read` extracts the
     /// names of a page. A list that cannot be read to its end is an error.
-    async fn list<T: DeserializeOwned>(
+    pub(crate) async fn list<T: DeserializeOwned>(
         &self,
         repository: &str,
         list: &str,
@@ -146,6 +161,28 @@ impl UpstreamRegistry {
             rest = format!("{list}?{query}");
         }
         Err(self.client.refused(&format!("returned a list that does not end after {} names", names.len())))
+    }
+
+    /// The index that lists the referrers of a digest; empty if there is none.
+    pub(crate) async fn referrers_index(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+    ) -> Result<Bytes, SourceError> {
+        let Some(there) = self.there(repository) else { return Ok(Bytes::new()) };
+        let rest = format!("referrers/{subject}");
+        let request =
+            Request { method: Method::GET, repository: &there, rest: &rest, headers: HeaderMap::new() };
+        let mut answer = self.client.send(request).await?;
+        // Where the registry lacks this API, clients keep the list under a tag.
+        if answer.is_none()
+            && let Ok(tag) = Tag::parse(&format!("{}-{}", subject.algorithm(), subject.hex()))
+        {
+            answer = self.get_manifest(Method::GET, repository, &Reference::Tag(tag)).await?;
+        }
+        let Some(answer) = answer else { return Ok(Bytes::new()) };
+        let body = self.client.collect(answer, PAGE_BYTES_MAX).await;
+        body.map_err(|why| self.client.unavailable(&why))
     }
 
     async fn get_manifest(
@@ -175,8 +212,8 @@ struct Referrer {
 }
 
 #[derive(Deserialize)]
-struct Catalog {
-    repositories: Option<Vec<String>>,
+pub(crate) struct Catalog {
+    pub(crate) repositories: Option<Vec<String>>,
 }
 
 #[derive(Deserialize)]
@@ -220,20 +257,7 @@ impl dockless_registry::Upstream for UpstreamRegistry {
         repository: &RepositoryName,
         subject: &Digest,
     ) -> Result<Vec<Digest>, SourceError> {
-        let Some(there) = self.there(repository) else { return Ok(Vec::new()) };
-        let rest = format!("referrers/{subject}");
-        let request =
-            Request { method: Method::GET, repository: &there, rest: &rest, headers: HeaderMap::new() };
-        let mut answer = self.client.send(request).await?;
-        // Where the registry lacks this API, clients keep the list under a tag.
-        if answer.is_none()
-            && let Ok(tag) = Tag::parse(&format!("{}-{}", subject.algorithm(), subject.hex()))
-        {
-            answer = self.get_manifest(Method::GET, repository, &Reference::Tag(tag)).await?;
-        }
-        let Some(answer) = answer else { return Ok(Vec::new()) };
-        let body = self.client.collect(answer, PAGE_BYTES_MAX).await;
-        let body = body.map_err(|why| self.client.unavailable(&why))?;
+        let body = self.referrers_index(repository, subject).await?;
         // Registries without this list may return anything.
         let referrers = serde_json::from_slice::<Referrers>(&body).map(|index| index.manifests);
         Ok(referrers.unwrap_or_default().into_iter().map(|referrer| referrer.digest).collect())
@@ -319,13 +343,12 @@ impl Source for UpstreamRegistry {
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
         let Some(repository) = self.there(&context.repository) else { return Ok(None) };
-        let rest = format!("blobs/{digest}");
-        let request =
-            Request { method: Method::GET, repository: &repository, rest: &rest, headers: HeaderMap::new() };
-        let Some(answer) = self.client.send(request).await? else { return Ok(None) };
+        let Some(answer) = blob::request(&self.client, &repository, digest, 0).await? else {
+            return Ok(None);
+        };
         if let Some(size) = answer.content_length() {
             let from = self.traits.label.as_str().into();
-            let bytes = Download::begin(self.client.clone(), (repository, rest), size, answer);
+            let bytes = Download::begin(self.client.clone(), repository, digest.clone(), 0..size, answer);
             let verdict = Box::new(|_| {});
             return Ok(Some(SourceBlob::Streamed(StreamedBlob {
                 size,
@@ -338,10 +361,23 @@ impl Source for UpstreamRegistry {
             })));
         }
         let bytes = stream::try_unfold((self.client.clone(), answer), |(client, mut answer)| async move {
-            let next = client.next(&mut answer, SPOOL_MAX).await.map_err(|why| client.unavailable(&why))?;
+            let next =
+                client.next(&mut answer, client.spool_max()).await.map_err(|why| client.unavailable(&why))?;
             Ok(next.map(|bytes| (bytes, (client, answer))))
         });
         Ok(Some(SourceBlob::Foreign { size: None, bytes: bytes.boxed() }))
+    }
+
+    async fn resume_blob(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+        rest: Range<u64>,
+    ) -> Result<Option<BlobStream>, SourceError> {
+        let Some(repository) = self.there(&context.repository) else { return Ok(None) };
+        let response = blob::request(&self.client, &repository, digest, rest.start).await?;
+        Ok(response
+            .map(|response| Download::begin(self.client.clone(), repository, digest.clone(), rest, response)))
     }
 
     async fn layer_part(

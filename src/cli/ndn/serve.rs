@@ -141,7 +141,7 @@ async fn serve(
         Failure::usage(format!("`{registry}` is not the address of a registry: {error}"))
     })?;
     let blobs = PublicBlobs::new(runtime.clone(), dockless_upstream::Settings::new(address));
-    let blobs = blobs.map_err(Failure::usage)?;
+    let blobs = blobs.map_err(|error| Failure::usage(error.to_string()))?;
     let prefix = producer.prefix.clone();
     let memory = producer.parts_max as u64 * producer.part_segments * producer.segment_bytes as u64;
     tracing::debug!(memory = %Size(memory), "caching parts of blobs in memory");

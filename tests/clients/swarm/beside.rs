@@ -4,9 +4,9 @@ use bytes::Bytes;
 use dockless_registry::conformance::{Offer, Subject, cases};
 use dockless_registry::{Principal, Source};
 use dockless_runtime::Runtime;
-use dockless_swarm::Beside;
 use dockless_testkit::Content;
 use dockless_testkit::image::random_bytes;
+use dockless_upstream::Beside;
 
 use super::members::{Swarm, until};
 use crate::inside::layout::GREETING;

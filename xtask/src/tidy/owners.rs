@@ -38,7 +38,7 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
             "testkit/load",
         ],
     ),
-    (&["rustls", "tokio-rustls"], &["serve/api", "serve/tls", "net/transport", "net/swarm", "base/http", ""]),
+    (&["rustls", "tokio-rustls"], &["serve/api", "serve/tls", "net/transport", "base/http", ""]),
     (&["clap", "clap_complete", "clap_mangen"], &[""]),
     (&["tracing-subscriber"], &["", "base/telemetry"]),
     (

@@ -53,8 +53,16 @@ pub trait UsePeers: Send + Sync {
     /// [`merge_uses`](crate::Registry::merge_uses).
     ///
     /// # Errors
-    /// The name of a member that is unreachable or too old to answer.
-    async fn gather(&self, repository: &RepositoryName) -> Result<(), String>;
+    /// A member is unreachable or too old to answer.
+    async fn gather(&self, repository: &RepositoryName) -> Result<(), UsesUnavailable>;
+}
+
+/// A member has not reported its uses.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the member {member} is unreachable or runs an older release")]
+pub struct UsesUnavailable {
+    /// Its name.
+    pub member: String,
 }
 
 /// Records the uses of manifests, and exchanges them with the other members.
@@ -81,10 +89,9 @@ impl Inquiry {
     pub(super) async fn gather(&mut self, uses: &UseTracker, repository: &RepositoryName) -> bool {
         if self.problem.is_none() && self.gathered.insert(repository.clone()) {
             for peers in uses.peers() {
-                if let Err(member) = peers.gather(repository).await {
+                if let Err(error) = peers.gather(repository).await {
                     self.problem = Some(format!(
-                        "nothing is deleted by its last use while {member} is unreachable or runs an older release: \
-                         start, upgrade or remove it"
+                        "nothing is deleted by its last use while {error}: start, upgrade or remove it"
                     ));
                 }
             }

@@ -103,7 +103,7 @@ impl Mirror {
         }
         self.local.follows_cluster()?;
         match &self.names.0 {
-            Some(others) => others.confirm_absent(repository, name).await.map_err(Error::Unavailable),
+            Some(others) => others.confirm_absent(repository, name).await.map_err(Error::from),
             None => Ok(()),
         }
     }

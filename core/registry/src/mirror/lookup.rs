@@ -102,7 +102,7 @@ pub(super) fn unanswered(problems: &[(String, SourceError)]) -> Error {
     if problems.iter().all(|(_, error)| matches!(error, SourceError::Denied(_))) {
         Error::Denied(format!("refused by {each}"))
     } else {
-        Error::Unavailable(format!("it is not here, and no source that may have it gave it: {each}"))
+        Error::Unavailable(format!("it is not here, and fetching it from the sources failed: {each}"))
     }
 }
 

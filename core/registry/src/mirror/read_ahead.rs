@@ -87,7 +87,7 @@ impl Mirror {
             let (mirror, context) = (self.clone(), context.clone());
             self.local.runtime.spawn("read ahead", async move {
                 if let Err(error) = mirror.fetch_ahead(&context, &digest).await {
-                    tracing::debug!(%digest, %error, "a layer was not fetched ahead");
+                    tracing::debug!(%digest, %error, "reading ahead a layer failed; it is fetched when a client requests it");
                 }
             });
         }

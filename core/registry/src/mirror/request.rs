@@ -9,18 +9,19 @@ use dockless_store::Blob;
 use futures_util::FutureExt as _;
 
 use super::download::{Download, Downloads, HELD_BACK_BYTES};
+use super::failover::Failover;
 use super::in_place::InPlace;
 use super::lookup::{LookupKey, Response, TransferError};
 use super::tracked_source::TrackedSource;
 use super::transfer::{
-    IN_PLACE_WITHIN, Incoming, MEMBERS_WITHIN, PROGRESS_WITHIN, Transfer, UPSTREAM_WITHIN, bytes_of,
+    IN_PLACE_WITHIN, MEMBERS_WITHIN, PROGRESS_WITHIN, Transfer, UPSTREAM_WITHIN, bytes_of,
 };
 use super::verify;
 use crate::cache::ITEM_BYTES_MAX;
 use crate::content::{BlobBody, BlobContent, Manifest};
 use crate::error::Error;
 use crate::local::LocalStorage;
-use crate::source::{RequestContext, SourceBlob, SourceError, SourceKind, StreamedBlob};
+use crate::source::{BlobStream, RequestContext, SourceBlob, SourceError, SourceKind, StreamedBlob};
 
 /// Manifests up to this size are hashed and parsed without another thread: that takes less than 0.1 ms.
 const INLINE_BYTES_MAX: usize = 64 << 10;
@@ -61,6 +62,8 @@ impl Found {
 pub(super) struct SourceRequest {
     pub(super) local: Arc<LocalStorage>,
     pub(super) downloads: Arc<Downloads>,
+    /// All sources, for the rest of a download that breaks off.
+    pub(super) sources: Arc<[Arc<TrackedSource>]>,
     pub(super) tracked: Arc<TrackedSource>,
     /// The position of the source.
     pub(super) source: usize,
@@ -123,13 +126,22 @@ impl SourceRequest {
         let stated = local.stated_size(&repository, &digest)?;
         if stated.is_some_and(|stated| stated != size) {
             verdict(false);
-            let what = format!("{from} has another size of the blob {digest} than its manifest says");
+            let what =
+                format!("{from} reports {size} bytes for the blob {digest}, which its manifest contradicts");
             return Err(TransferError::Source(SourceError::Refused(what)));
         }
         if let Some(download) = self.join_download(&digest) {
             return Ok(Arriving::Readable(download));
         }
         let (clock, downloads) = (local.runtime.clock.clone(), self.downloads.clone());
+        let failover = Failover {
+            clock: clock.clone(),
+            sources: self.sources.clone(),
+            context: self.context.clone(),
+            digest: digest.clone(),
+            size,
+        };
+        let bytes = failover.begin(source, bytes);
         let is_small = size <= (ITEM_BYTES_MAX as u64).max(HELD_BACK_BYTES);
         let mut transfer =
             Transfer { arrived, file, ..self.transfer(digest.clone(), true, Some(size), bytes) };
@@ -172,9 +184,9 @@ impl SourceRequest {
                 downloads.suspect(&digest, local.runtime.clock.monotonic());
             }
             downloads.remove(&repository, &digest);
-            followed.ended(taken.inspect_err(|why| {
+            followed.ended(taken.inspect_err(|error| {
                 let from = &followed.from;
-                tracing::warn!(%repository, %digest, %from, %why, "a blob of another node did not arrive");
+                tracing::warn!(%repository, %digest, %from, %error, "downloading a blob failed; the pulls that read it are aborted");
             }));
         });
         Ok(Arriving::Readable(download))
@@ -241,7 +253,7 @@ impl SourceRequest {
         Response::Good(Found::Once(Arc::new(Mutex::new(Some(content)))))
     }
 
-    fn transfer(self, digest: Digest, link: bool, size: Option<u64>, bytes: Incoming) -> Transfer {
+    fn transfer(self, digest: Digest, link: bool, size: Option<u64>, bytes: BlobStream) -> Transfer {
         let repository = self.context.repository;
         let (local, tracked) = (self.local, self.tracked);
         let progress_within = match tracked.traits.kind {

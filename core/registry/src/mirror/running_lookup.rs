@@ -104,10 +104,17 @@ impl<T: Send + 'static> RunningLookup<T> {
             answer = Empty,
         );
         let (local, downloads) = (self.local.clone(), self.downloads.clone());
-        let response = (self.ask)(SourceRequest { local, downloads, tracked, source, context });
+        let response = (self.ask)(SourceRequest {
+            local,
+            downloads,
+            sources: self.sources.clone(),
+            tracked,
+            source,
+            context,
+        });
         let response = async move {
             timeout(&*clock, ANSWER_MAX, response).await.unwrap_or_else(|_| {
-                let silence = format!("no answer for {} seconds", ANSWER_MAX.as_secs());
+                let silence = format!("no response within {} seconds", ANSWER_MAX.as_secs());
                 Response::Failed(SourceError::Unavailable(silence))
             })
         };

@@ -37,7 +37,8 @@ impl Selection {
             if tracked.is_known_to_lack(key, now) {
                 selection.absent = true;
             } else if tracked.is_known_to_be_damaged(key, now) {
-                let what = format!("it turned out to be damaged: {}", key.reference);
+                let what =
+                    format!("{} was damaged there, so the source is skipped for a minute", key.reference);
                 selection.left_out.push((tracked.traits.label.clone(), SourceError::Damaged(what)));
             } else {
                 match tracked.admit(now) {

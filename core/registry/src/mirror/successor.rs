@@ -143,7 +143,7 @@ impl Mirror {
         self.local.runtime.spawn("successor of a tag", async move {
             if let Err(error) = this.hand_over(&handover).await {
                 let Handover { repository, tag, failed_at, .. } = &*handover;
-                tracing::warn!(%repository, %tag, %error, "a tag keeps its previous image: the new one is incomplete");
+                tracing::warn!(%repository, %tag, %error, "downloading the new image of a tag failed; serving its previous image");
                 failed_at.get_or_init(|| this.local.runtime.clock.monotonic());
             }
         });

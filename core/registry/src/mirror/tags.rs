@@ -9,7 +9,7 @@ use dockless_runtime::{Lru, timeout};
 
 use super::Mirror;
 use super::health::Availability;
-use super::lookup::{LookupKey, SharedLookups, look_up};
+use super::lookup::{LookupKey, SharedLookups, TransferError, look_up};
 use crate::content::Manifest;
 use crate::error::Error;
 use crate::names::Freshness;
@@ -123,12 +123,14 @@ impl Mirror {
             let listed = match upstream.referrers(repository, subject).await {
                 // Some registries deny what does not exist.
                 Err(SourceError::Denied(_)) => Vec::new(),
-                listed => listed.map_err(|error| error.to_string())?,
+                listed => listed.map_err(TransferError::Source)?,
             };
             for digest in listed.into_iter().take(REFERRERS_MAX) {
                 match pull(Reference::Digest(digest)).await {
-                    Err(error @ Error::Unavailable(_)) => problem = Some(error.to_string()),
-                    Err(error) => tracing::debug!(%repository, %subject, %error, "a referrer is not listed"),
+                    Err(error @ Error::Unavailable(_)) => problem = Some(TransferError::Ours(error)),
+                    Err(error) => {
+                        tracing::debug!(%repository, %subject, %error, "fetching a referrer from the upstream registry failed; it is not listed")
+                    }
                     Ok(_) => {}
                 }
             }
@@ -139,10 +141,15 @@ impl Mirror {
             None => {
                 // Referrers that take longer are listed next time.
                 let gathered = timeout(clock, REFERRERS_WITHIN, gather).await;
-                let (outcome, holds) = match gathered.unwrap_or_else(|_| Err("too slow".to_owned())) {
+                let late = |_| {
+                    Err(TransferError::Source(SourceError::Unavailable(format!(
+                        "no list within {REFERRERS_WITHIN:?}"
+                    ))))
+                };
+                let (outcome, holds) = match gathered.unwrap_or_else(late) {
                     Ok(()) => (Outcome::Current, upstream.fresh_for()),
                     Err(error) => {
-                        tracing::debug!(%repository, %subject, %error, "referrers are listed as far as they are here");
+                        tracing::debug!(%repository, %subject, %error, "fetching referrers from the upstream registry failed; listing the cached ones");
                         (Outcome::Unanswered, FAILURE_HOLDS)
                     }
                 };
@@ -186,7 +193,7 @@ impl Mirror {
                     Ok(Outcome::Current) => (Outcome::Current, upstream.fresh_for()),
                     Ok(outcome) => (outcome, MOVING_HOLDS.min(upstream.fresh_for())),
                     Err(error) => {
-                        tracing::warn!(%repository, %tag, %error, "a tag stays as it was: its new image cannot be had");
+                        tracing::warn!(%repository, %tag, %error, "fetching the new manifest of a tag failed; the cached tag is unchanged");
                         (Outcome::Unanswered, FAILURE_HOLDS)
                     }
                 }
@@ -194,7 +201,7 @@ impl Mirror {
             Ok(None) => {
                 tracked.lacks(&key, now, took);
                 if has_copy && let Err(error) = self.drop_mirrored(repository, tag).await {
-                    tracing::warn!(%repository, %tag, %error, "a tag that is gone upstream cannot be removed");
+                    tracing::warn!(%repository, %tag, %error, "removing a tag that was deleted upstream failed; it stays in the cache");
                 }
                 (Outcome::Absent, tracked.traits.absence_holds)
             }
@@ -202,7 +209,7 @@ impl Mirror {
                 tracked.failed(&key, now, took, &error);
                 match error {
                     SourceError::Denied(why) if has_copy => {
-                        tracing::warn!(%repository, %tag, %why, "access is denied upstream, so the copy is served");
+                        tracing::warn!(%repository, %tag, error = %why, "the upstream registry denied access to a tag; serving the cached image");
                         (Outcome::Unanswered, tracked.traits.absence_holds)
                     }
                     SourceError::Denied(why) => (Outcome::Denied(why), tracked.traits.absence_holds),

@@ -82,7 +82,7 @@ impl TrackedSource {
     /// The error of a source that is paused.
     pub(super) fn paused_error(&self) -> (String, SourceError) {
         let problem = self.health().problem().unwrap_or_default().to_owned();
-        let why = format!("{problem} (asked again in a moment)");
+        let why = format!("{problem} (retrying in a moment)");
         (self.traits.label.clone(), SourceError::Unavailable(why))
     }
 
@@ -112,7 +112,7 @@ impl TrackedSource {
         lock(&self.unreadable).note(self.cache_key(key), now, DAMAGE_HOLDS);
         self.count("unreadable");
         let (label, repository) = (&self.traits.label, &key.context.repository);
-        tracing::warn!(source = %label, %repository, %error, "what a source has cannot be read");
+        tracing::warn!(source = %label, %repository, digest = %key.reference, %error, "reading a blob from a source failed; other sources are tried first for it");
     }
 
     /// Records an answer; `answer` is its label in the metrics.
@@ -138,7 +138,7 @@ impl TrackedSource {
         self.count("list too late");
         let error = SourceError::Unavailable(format!("no list within {limit:?}"));
         lock(&self.lists).failed(now, limit, &error);
-        tracing::warn!(source = %self.traits.label, %error, "a source is left out of a list");
+        tracing::warn!(source = %self.traits.label, %error, "listing a source timed out; its entries are missing");
         error
     }
 
@@ -172,23 +172,23 @@ impl TrackedSource {
         match error {
             SourceError::Denied(_) => {
                 self.count("denied");
-                tracing::debug!(source = %label, %what, %error, "a source denied access");
+                tracing::debug!(source = %label, object = %what, %error, "a source denied access; trying the next source, if any");
             }
             SourceError::Refused(_) => {
                 self.count("refused");
-                tracing::info!(source = %label, %what, %error, "a source does not give something");
+                tracing::info!(source = %label, object = %what, %error, "fetching from a source failed; trying the next source, if any");
             }
             SourceError::Damaged(_) => {
                 self.count("damaged");
-                tracing::warn!(source = %label, %what, %error, "a source has damaged content");
+                tracing::warn!(source = %label, object = %what, %error, "a source returned damaged content; trying the next source, if any");
             }
             SourceError::Unavailable(_) => {
                 self.count("unavailable");
                 // Only the first failure is a warning, or each request would repeat it.
                 if failures == 1 {
-                    tracing::warn!(source = %label, %what, %error, "a source does not answer");
+                    tracing::warn!(source = %label, object = %what, %error, "a source is unavailable; trying the next source, if any");
                 } else {
-                    tracing::debug!(source = %label, %what, %error, ?availability, "a source does not answer");
+                    tracing::debug!(source = %label, object = %what, %error, ?availability, "a source is unavailable; trying the next source, if any");
                 }
             }
         }
@@ -202,7 +202,7 @@ impl TrackedSource {
             failures > 0
         };
         if failed_before {
-            tracing::info!(source = %self.traits.label, "a source answers again");
+            tracing::info!(source = %self.traits.label, "a source is available again");
         }
     }
 

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use dockless_oci::{Algorithm, Digest, RepositoryName};
 use dockless_runtime::{BoxFuture, Clock, timeout};
 use dockless_store::{Blob, NewUpload, StoreError, UploadId};
-use futures_util::stream::{self, BoxStream};
+use futures_util::stream;
 use futures_util::{FutureExt as _, StreamExt as _};
 
 use super::download::Download;
@@ -18,7 +17,7 @@ use super::tracked_source::TrackedSource;
 use super::{health, verify};
 use crate::error::Error;
 use crate::local::LocalStorage;
-use crate::source::{ArrivingFile, SourceError, SourceKind};
+use crate::source::{ArrivingFile, BlobStream, SourceError, SourceKind};
 
 /// A transfer fails if it receives less than [`PROGRESS_BYTES`] within this time.
 pub(super) const PROGRESS_WITHIN: Duration = Duration::from_secs(20);
@@ -50,7 +49,7 @@ pub(super) struct Transfer {
     pub(super) link: bool,
     /// The size according to the source.
     pub(super) size: Option<u64>,
-    pub(super) bytes: Incoming,
+    pub(super) bytes: BlobStream,
     /// As in [`StreamedBlob::arrived`](crate::StreamedBlob::arrived).
     pub(super) arrived: Option<Arc<AtomicU64>>,
     /// As in [`StreamedBlob::file`](crate::StreamedBlob::file).
@@ -60,9 +59,6 @@ pub(super) struct Transfer {
     /// Readers that follow the transfer.
     pub(super) download: Option<Arc<Download>>,
 }
-
-/// The bytes of a blob, in order.
-pub(super) type Incoming = BoxStream<'static, Result<Bytes, SourceError>>;
 
 /// An upload that is deleted when it is dropped unfinished.
 struct Upload {
@@ -77,7 +73,7 @@ impl Drop for Upload {
         self.local.runtime.spawn("source upload cancel", async move {
             match blobs.cancel(&id).await {
                 Ok(()) | Err(StoreError::UploadUnknown) => {}
-                Err(error) => tracing::debug!(%id, %error, "an upload was not dropped; it will expire"),
+                Err(error) => tracing::debug!(%id, %error, "cancelling the upload of a failed download failed; it will expire"),
             }
         });
     }
@@ -90,7 +86,7 @@ impl Transfer {
         let is_copy =
             self.tracked.source.upstream().is_some() || self.tracked.traits.kind == SourceKind::Cluster;
         if self.local.settings.read_only && !is_copy {
-            let why = "this registry is read-only, and takes nothing in from others".to_owned();
+            let why = "this registry is read-only, so it stores no blobs of its sources".to_owned();
             // Another source may have the blob in place.
             return Err(TransferError::Source(SourceError::Denied(why)));
         }
@@ -111,7 +107,7 @@ impl Transfer {
         let size = match self.local.store_upload(&id, &self.digest, link).await {
             Ok(size) => size,
             Err(Error::DigestInvalid(_)) => {
-                return Err(damaged(format!("the blob {} came with other bytes", self.digest)));
+                return Err(damaged(format!("the blob {} does not match its digest", self.digest)));
             }
             Err(error) => return Err(error.into()),
         };
@@ -122,7 +118,10 @@ impl Transfer {
     async fn opened(&mut self, size: u64) -> Result<Blob, TransferError> {
         let blob = self.local.blobs.open(&self.digest).await?;
         let blob = blob.filter(|blob| blob.size == size).ok_or_else(|| {
-            Error::Unavailable("what a source sent was removed at once: try again".to_owned())
+            Error::Unavailable(format!(
+                "the blob {} was deleted right after its download: try again",
+                self.digest
+            ))
         })?;
         Ok(blob)
     }
@@ -156,7 +155,8 @@ impl Transfer {
     /// Fails if nobody reads the blob any more.
     fn check_readers(&self, download: &Download) -> Result<(), TransferError> {
         if download.is_abandoned() {
-            let why = format!("nobody waits for the blob {} any more", self.digest);
+            let why =
+                format!("the download of the blob {} was cancelled, because no client reads it", self.digest);
             return Err(TransferError::Source(SourceError::Refused(why)));
         }
         Ok(())
@@ -190,7 +190,10 @@ impl Transfer {
             let part = part.map_err(TransferError::Source)?;
             received += part.len() as u64;
             if self.size.is_some_and(|size| received > size) {
-                return Err(damaged(format!("the blob {} has more bytes than were stated", self.digest)));
+                return Err(damaged(format!(
+                    "the blob {} exceeds the size that its source reported",
+                    self.digest
+                )));
             }
             if let Some(download) = &self.download {
                 let written = self.local.blobs.upload(id).await?.offset;
@@ -203,7 +206,7 @@ impl Transfer {
             }
             writer.write(part).await.map_err(|error| match error {
                 StoreError::TooLarge { .. } => {
-                    damaged(format!("the blob {} is larger than this registry takes in", self.digest))
+                    damaged(format!("the blob {} exceeds `uploads.bytes_max`", self.digest))
                 }
                 error => error.into(),
             })?;
@@ -248,7 +251,7 @@ impl StallTimer {
             }
             let left = self.until.saturating_sub(self.clock.monotonic());
             if left.is_zero() {
-                let what = format!("the blob {} stood still after {received} bytes", self.digest);
+                let what = format!("the download of the blob {} stalled after {received} bytes", self.digest);
                 return Err(TransferError::Source(SourceError::Unavailable(what)));
             }
             if let Ok(next) = timeout(&*self.clock, left, &mut next).await {
@@ -264,7 +267,7 @@ fn damaged(what: String) -> TransferError {
 }
 
 /// The bytes of a blob that can be read in place, in order.
-pub(super) fn bytes_of(blob: Blob, digest: Digest) -> Incoming {
+pub(super) fn bytes_of(blob: Blob, digest: Digest) -> BlobStream {
     stream::try_unfold((blob, digest, 0), |(blob, digest, at)| async move {
         if at >= blob.size {
             return Ok(None);

@@ -87,7 +87,7 @@ impl Mirror {
             let before = visibilities.is_public(&name);
             let is_public = answer.ok().and_then(Result::ok).or(before);
             if is_public == Some(false) && before != is_public {
-                tracing::info!(repository = %name, "a copy that needed credentials is not open to the swarm");
+                tracing::info!(repository = %name, "the upstream registry requires a login for this repository; the swarm treats it as private");
             }
             visibilities.known.insert(name, Visibility { is_public, checked_at: clock.monotonic() });
         };

@@ -15,7 +15,7 @@ use super::fixture::{DATA, Machine, context, image_of, name, tag};
 use crate::access::Pattern;
 use crate::gc::Wait;
 use crate::gc::retention::{Keep, Retention};
-use crate::gc::uses::{UsePeers, Uses, mark_uses_unknown};
+use crate::gc::uses::{UsePeers, Uses, UsesUnavailable, mark_uses_unknown};
 use crate::{Error, ImmutableTags, Settings};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -101,8 +101,12 @@ impl UsePeers for Unreachable {
         std::future::pending::<()>().await;
     }
 
-    async fn gather(&self, _: &RepositoryName) -> Result<(), String> {
-        if self.is_back.load(Ordering::Relaxed) { Ok(()) } else { Err("the member b".to_owned()) }
+    async fn gather(&self, _: &RepositoryName) -> Result<(), UsesUnavailable> {
+        if self.is_back.load(Ordering::Relaxed) {
+            Ok(())
+        } else {
+            Err(UsesUnavailable { member: "b".to_owned() })
+        }
     }
 }
 

@@ -27,7 +27,11 @@ impl RegistryParts {
 impl BlobParts for RegistryParts {
     async fn part(&self, blob: &BlobName, range: Range<u64>) -> Result<Option<Part>, String> {
         let Some(digest) = Digest::from_bytes(Algorithm::Sha256, &blob.sha256) else { return Ok(None) };
-        let part = self.blobs.part(&blob.repository, digest.as_str(), range).await?;
+        let part = self
+            .blobs
+            .part(&blob.repository, digest.as_str(), range)
+            .await
+            .map_err(|error| error.to_string())?;
         Ok(part.map(|(total, bytes)| Part { total, bytes }))
     }
 }

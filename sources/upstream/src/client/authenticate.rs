@@ -6,8 +6,9 @@ use std::time::Duration;
 use http::{HeaderValue, StatusCode, header};
 use reqwest::{Response, Url};
 
-use super::{UpstreamClient, lock, plain};
+use super::{UpstreamClient, lock};
 use crate::challenge::Challenge;
+use crate::error::RequestError;
 use crate::login::{Account, Credentials, Issued, is_trusted};
 
 /// The media type of a form.
@@ -25,22 +26,20 @@ impl UpstreamClient {
     }
 
     /// The current credentials for a repository. Files are read and helpers are run each time, because passwords expire.
-    async fn credentials(&self, repository: &str) -> Result<Option<Credentials>, String> {
+    async fn credentials(&self, repository: &str) -> Result<Option<Credentials>, RequestError> {
         if let Some(files) = self.account_files.clone() {
             let disk = self.runtime.disk.clone();
             let read = self.runtime.blocking("upstream logins", move || files.read(&*disk)).await;
-            match read.map_err(|lost| lost.to_string())? {
+            match read? {
                 Ok(accounts) => *lock(&self.accounts) = accounts,
                 // The file may be half written.
                 Err(error) => {
-                    tracing::warn!(upstream = self.address.name(), %error, "the previous login is used");
+                    tracing::warn!(upstream = self.address.name(), %error, "reading the login file failed; using the previous login");
                 }
             }
         }
         match self.account(repository).map(|account| account.credentials) {
-            Some(Credentials::Program(program)) => {
-                program.ask(&self.runtime).await.map_err(|why| format!("wants a login: {why}"))
-            }
+            Some(Credentials::Program(program)) => Ok(program.ask(&self.runtime).await?),
             known => Ok(known),
         }
     }
@@ -51,7 +50,7 @@ impl UpstreamClient {
         &self,
         repository: &str,
         refused: &Response,
-    ) -> Result<Option<(HeaderValue, Duration)>, String> {
+    ) -> Result<Option<(HeaderValue, Duration)>, RequestError> {
         let (now, url) = (self.runtime.clock.monotonic(), refused.url());
         let Some(challenge) = Challenge::of(refused.headers()) else { return Ok(None) };
         let credentials = if self.is_own(url) { self.credentials(repository).await? } else { None };
@@ -59,15 +58,15 @@ impl UpstreamClient {
             Challenge::Basic => {
                 let Some(credentials) = credentials else { return Ok(None) };
                 let basic = credentials.basic();
-                let basic = basic.ok_or("requires a password, but the node has only an identity token")?;
+                let basic = basic.ok_or(RequestError::PasswordRequired)?;
                 Ok(Some((basic, Duration::MAX)))
             }
             Challenge::Bearer { realm, service, scope } => {
-                let realm = url.join(&realm).map_err(|_| "does not name a valid token server")?;
+                let realm = url.join(&realm).map_err(|_| RequestError::InvalidRealm)?;
                 let scope = scope.unwrap_or_else(|| default_scope(url));
-                let issued = self.token(&realm, (service.as_deref(), &scope), credentials.as_ref()).await?;
+                let issued = self.token(&realm, service.as_deref(), &scope, credentials.as_ref()).await?;
                 let Some(issued) = issued else { return Ok(None) };
-                Ok(Some(issued.authorization(now).ok_or("returned an invalid token")?))
+                Ok(Some(issued.authorization(now).ok_or(RequestError::InvalidToken)?))
             }
         }
     }
@@ -76,15 +75,13 @@ impl UpstreamClient {
     async fn token(
         &self,
         realm: &Url,
-        (service, scope): (Option<&str>, &str),
+        service: Option<&str>,
+        scope: &str,
         credentials: Option<&Credentials>,
-    ) -> Result<Option<Issued>, String> {
+    ) -> Result<Option<Issued>, RequestError> {
         let host = realm.host_str().unwrap_or_default().to_owned();
         if credentials.is_some() && !is_trusted(&self.address, realm, self.token_server.as_deref()) {
-            return Err(format!(
-                "requires sending the password to another host, {host}: if that is correct, set it in `token_server` of this \
-                 upstream"
-            ));
+            return Err(RequestError::UntrustedTokenServer(host));
         }
         let request = match credentials {
             Some(Credentials::IdentityToken(token)) => {
@@ -96,17 +93,16 @@ impl UpstreamClient {
                 self.http.get(with_scope(realm, service, scope)).headers(basic.into_iter().collect())
             }
         };
-        let failed = |why: String| format!("uses the token server {host}, which {why}");
-        let answer = request.send().await.map_err(|error| failed(plain(&error)))?;
+        let failed = |error| RequestError::TokenServer { host: host.clone(), source: Box::new(error) };
+        let answer = request.send().await.map_err(|error| failed(RequestError::from(error)))?;
         match answer.status() {
             status if status.is_success() => {
                 let body = self.collect(answer, TOKEN_BYTES_MAX).await.map_err(failed)?;
-                let read =
-                    serde_json::from_slice(&body).map_err(|_| failed("returned no token".to_owned()))?;
+                let read = serde_json::from_slice(&body).map_err(|_| failed(RequestError::InvalidToken))?;
                 Ok(Some(read))
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Ok(None),
-            status => Err(failed(format!("answers {status}"))),
+            status => Err(failed(RequestError::Status(status))),
         }
     }
 }

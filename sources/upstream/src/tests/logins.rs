@@ -173,7 +173,7 @@ async fn the_error_for_a_rejected_login_names_the_user() {
 struct Renewed(Mutex<Account>);
 
 impl AccountFiles for Renewed {
-    fn read(&self, _: &dyn Disk) -> Result<Vec<Account>, String> {
+    fn read(&self, _: &dyn Disk) -> Result<Vec<Account>, Box<dyn std::error::Error + Send + Sync>> {
         Ok(vec![self.0.lock().unwrap().clone()])
     }
 }

@@ -77,7 +77,7 @@ fn a_push_waits_for_the_first_byte_of_a_layer() {
     };
     assert_eq!(put(Duration::from_secs(10 * 60)), Ok(0), "the source may read a large file completely first");
     let stuck = put(Duration::from_secs(24 * 3600));
-    assert!(matches!(&stuck, Err(Error::Unavailable(why)) if why.contains("stood still")), "{stuck:?}");
+    assert!(matches!(&stuck, Err(Error::Unavailable(why)) if why.contains("stalled")), "{stuck:?}");
 }
 
 #[test]

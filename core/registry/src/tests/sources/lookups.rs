@@ -277,7 +277,7 @@ fn an_unreachable_source_is_paused_until_it_returns() {
     }
     let (refused, took) = pull();
     assert_eq!(took, Duration::ZERO, "no request waits for a paused source");
-    assert!(refused.unwrap_err().to_string().contains("peer: no answer in time (asked again"), "why");
+    assert!(refused.unwrap_err().to_string().contains("peer: no answer in time (retrying"), "why");
     let report = machine.run(machine.registry.sources()).remove(0);
     assert!(report.rests && report.failures == 3, "{report:?}");
     assert_eq!(report.last_problem.as_deref(), Some("no answer in time"));

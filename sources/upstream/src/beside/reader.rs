@@ -7,25 +7,23 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use aws_lc_rs::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use bytes::{Bytes, BytesMut};
 use dockless_http::DownloadError;
 use dockless_oci::Digest;
 use dockless_oci::digest::Hasher;
-use dockless_registry::SourceError;
+use dockless_registry::{BlobStream, RequestContext, Source as _, SourceError};
 use dockless_store::{Blob, BlobRead, READ_BYTES_MAX, StoreError};
-use http::Method;
+use futures_util::TryStreamExt as _;
 use tokio::sync::Mutex;
 
-use super::client::{BesideClient, Body};
+use crate::upstream::UpstreamRegistry;
 
 /// The number of bytes that are fetched and checked together: the maximum size of a read.
 const WINDOW_BYTES: u64 = READ_BYTES_MAX as u64;
 
-/// The blob at `path`.
 struct Reader {
-    client: BesideClient,
-    path: String,
+    registry: Arc<UpstreamRegistry>,
+    context: RequestContext,
     digest: Digest,
     size: u64,
     state: Mutex<State>,
@@ -35,10 +33,10 @@ struct State {
     /// The hash of the blob from its start; `None` after it was finished.
     hasher: Option<Hasher>,
     /// The checksums of the windows that were added to `hasher`.
-    windows: Vec<[u8; SHA256_OUTPUT_LEN]>,
-    genuine: bool,
+    windows: Vec<Digest>,
+    is_verified: bool,
     /// All bytes before this offset were returned in order.
-    given: u64,
+    returned: u64,
     /// The offset and the bytes of the last window.
     window: (u64, Bytes),
     transfer: Option<Transfer>,
@@ -46,7 +44,7 @@ struct State {
 
 /// A response that is being read.
 struct Transfer {
-    body: Body,
+    body: BlobStream,
     /// The offset of the next byte.
     at: u64,
     /// Received bytes that were not used yet.
@@ -54,38 +52,43 @@ struct Transfer {
 }
 
 /// A blob in the registry. Used by one client.
-pub(super) fn blob(client: BesideClient, path: String, digest: Digest, size: u64) -> Blob {
+pub(super) fn blob(
+    registry: Arc<UpstreamRegistry>,
+    context: RequestContext,
+    digest: Digest,
+    size: u64,
+) -> Blob {
     let state = State {
         hasher: Some(Hasher::new(digest.algorithm())),
         windows: Vec::new(),
-        genuine: false,
-        given: 0,
+        is_verified: false,
+        returned: 0,
         window: (0, Bytes::new()),
         transfer: None,
     };
-    Blob::new(size, Arc::new(Reader { client, path, digest, size, state: Mutex::new(state) }))
+    Blob::new(size, Arc::new(Reader { registry, context, digest, size, state: Mutex::new(state) }))
 }
 
 #[async_trait]
 impl BlobRead for Reader {
     fn try_read(&self, offset: u64, max: usize) -> Option<Result<Bytes, StoreError>> {
-        self.state.try_lock().ok()?.give(offset, max).map(Ok)
+        self.state.try_lock().ok()?.take(offset, max).map(Ok)
     }
 
     async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
         let mut state = self.state.lock().await;
         let start = offset - offset % WINDOW_BYTES;
-        let in_order = offset <= state.given;
+        let in_order = offset <= state.returned;
         self.hash_through(&mut state, if in_order { start + 1 } else { self.size }).await?;
         if state.window.0 != start || state.window.1.is_empty() {
             let bytes = self.fetch(&mut state, start).await?;
             let number = usize::try_from(start / WINDOW_BYTES).unwrap_or(usize::MAX);
-            if state.windows.get(number) != Some(&checksum(&bytes)) {
+            if state.windows.get(number) != Some(&Digest::sha256(&bytes)) {
                 return Err(StoreError::Damaged(self.digest.clone()));
             }
             state.window = (start, bytes);
         }
-        state.give(offset, max).ok_or_else(|| StoreError::Io("a window of a blob was empty".into()))
+        state.take(offset, max).ok_or_else(|| StoreError::Io("a window of a blob was empty".into()))
     }
 }
 
@@ -102,12 +105,12 @@ impl Reader {
             // There is no hasher if the digest was wrong.
             state.hasher.as_mut().ok_or_else(damaged)?.update(&bytes);
             if start + bytes.len() as u64 == self.size {
-                state.genuine = state.hasher.take().is_some_and(|hasher| hasher.finish() == self.digest);
-                if !state.genuine {
+                state.is_verified = state.hasher.take().is_some_and(|hasher| hasher.finish() == self.digest);
+                if !state.is_verified {
                     return Err(damaged());
                 }
             }
-            state.windows.push(checksum(&bytes));
+            state.windows.push(Digest::sha256(&bytes));
             state.window = (start, bytes);
         }
     }
@@ -123,8 +126,9 @@ impl Reader {
         let mut window = BytesMut::new();
         while transfer.at < end {
             if transfer.left.is_empty() {
-                let next = transfer.body.next().await.map_err(failed)?;
-                transfer.left = next.ok_or_else(|| failed(self.client.failed(DownloadError::Incomplete)))?;
+                let next = transfer.body.try_next().await.map_err(failed)?;
+                transfer.left =
+                    next.ok_or_else(|| failed(self.registry.client.unavailable(&DownloadError::Incomplete)))?;
             }
             let taken = transfer.left.len().min(usize::try_from(end - transfer.at).unwrap_or(usize::MAX));
             window.extend_from_slice(&transfer.left.split_to(taken));
@@ -136,31 +140,27 @@ impl Reader {
 
     /// Requests the blob beginning at `start`.
     async fn begin(&self, start: u64) -> Result<Transfer, SourceError> {
-        let response = self.client.send_from(Method::GET, &self.path, &[], start).await?;
-        let (_, body) = response.ok_or_else(|| self.client.failed("has deleted the blob meanwhile"))?;
+        let body = self.registry.resume_blob(&self.context, &self.digest, start..self.size).await?;
+        let body = body.ok_or_else(|| self.registry.client.refused("has deleted the blob"))?;
         Ok(Transfer { body, at: start, left: Bytes::new() })
     }
 }
 
 impl State {
     /// Returns up to `max` bytes at `offset` from the last window, if they may be returned already.
-    fn give(&mut self, offset: u64, max: usize) -> Option<Bytes> {
-        if offset > self.given && !self.genuine {
+    fn take(&mut self, offset: u64, max: usize) -> Option<Bytes> {
+        if offset > self.returned && !self.is_verified {
             return None;
         }
         let (start, bytes) = &self.window;
         let from = usize::try_from(offset.checked_sub(*start)?).ok()?;
         let left = bytes.len().checked_sub(from).filter(|left| *left > 0)?;
-        let given = bytes.slice(from..from + left.min(max));
-        if offset <= self.given {
-            self.given = self.given.max(offset + given.len() as u64);
+        let returned = bytes.slice(from..from + left.min(max));
+        if offset <= self.returned {
+            self.returned = self.returned.max(offset + returned.len() as u64);
         }
-        Some(given)
+        Some(returned)
     }
-}
-
-fn checksum(bytes: &[u8]) -> [u8; SHA256_OUTPUT_LEN] {
-    digest(&SHA256, bytes).as_ref().try_into().expect("SHA-256 gives 32 bytes")
 }
 
 fn failed(error: SourceError) -> StoreError {

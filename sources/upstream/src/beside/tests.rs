@@ -133,7 +133,7 @@ async fn redirects_and_links_to_other_addresses_are_not_followed() {
     assert!(why.contains("redirects clients"), "{why}");
 
     let pages = Fake::start(move |head| {
-        let link = format!("link: <http://{address}/v2/you/app/tags/list?last=a>; rel=\"next\"\r\n");
+        let link = format!("link: <http://{address}/v2/you/app/tags/list?last=b>; rel=\"next\"\r\n");
         if head.starts_with("get /v2/you/app/tags/list?last=b ") {
             answer("200 OK", "", br#"{"tags":["c"]}"#)
         } else {
@@ -149,7 +149,7 @@ async fn redirects_and_links_to_other_addresses_are_not_followed() {
 #[tokio::test]
 async fn errors_explain_what_to_change() {
     for (status, expected) in [
-        ("401 Unauthorized", "wants a login"),
+        ("401 Unauthorized", "requires a login"),
         ("508 Loop Detected", "is a node of Dockless"),
         ("500 Internal Server Error", "answers 500"),
     ] {
@@ -159,4 +159,11 @@ async fn errors_explain_what_to_change() {
     }
     let fine = Fake::start(|_| answer("200 OK", "", b"{}")).await;
     assert_eq!(fine.source().status().await.problem, None);
+}
+
+#[tokio::test]
+async fn the_404_of_a_gateway_without_its_registry_is_an_outage() {
+    let gateway = Fake::start(|_| answer("404 Not Found", "", b"no route")).await;
+    let found = gateway.source().manifest(&context(), &Reference::parse("v1").unwrap()).await;
+    assert!(matches!(found, Err(SourceError::Unavailable(_))), "{found:?}");
 }

@@ -9,8 +9,8 @@ use std::str::FromStr;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BesideAddress {
     /// Whether it uses HTTPS.
-    pub(crate) tls: bool,
-    pub(crate) socket: SocketAddr,
+    tls: bool,
+    socket: SocketAddr,
 }
 
 /// Why an address is rejected.

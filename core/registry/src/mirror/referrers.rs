@@ -1,0 +1,103 @@
+//! The referrers that the registry beside this node lists. Like its other content, they are not stored.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_meta::View;
+use dockless_oci::{Descriptor, Digest, Reference, RepositoryName};
+use dockless_runtime::{Lru, timeout};
+
+use super::Mirror;
+use super::health::Availability;
+use super::lookup::unanswered;
+use crate::error::Error;
+use crate::source::{SourceError, SourceKind};
+
+/// The time limit for a list, which a pull may wait for.
+const LIST_MAX: Duration = Duration::from_secs(5);
+
+/// The maximum number of remembered lists, and of their descriptors in total. Images have a few referrers.
+const LISTS_MAX: usize = 1_000;
+const DESCRIPTORS_MAX: u64 = 20_000;
+
+/// The latest list for each repository and subject, ordered by digest. Each request replaces it, except during an
+/// outage.
+pub(super) struct ReferrerLists(Lru<(RepositoryName, Digest), Arc<[Descriptor]>>);
+
+impl ReferrerLists {
+    pub(super) fn new() -> Self {
+        Self(Lru::with_cost(LISTS_MAX, DESCRIPTORS_MAX))
+    }
+}
+
+impl Mirror {
+    /// Asks the registry beside this node for the referrers of a digest, so that [`Mirror::referrers`] includes them.
+    ///
+    /// [`Error::Unavailable`] if it does not respond, unless the subject was pushed to this node or its swarm.
+    pub(crate) async fn list_referrers_beside(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+    ) -> Result<(), Error> {
+        let Some(tracked) = self.sources.iter().find(|one| one.traits.kind == SourceKind::Beside) else {
+            return Ok(());
+        };
+        let clock = &*self.local.runtime.clock;
+        let began = clock.monotonic();
+        let (availability, _probe) = tracked.admit(began);
+        let problem = if availability == Availability::Paused {
+            tracked.paused_error()
+        } else {
+            let listed =
+                timeout(clock, LIST_MAX, tracked.source.referrers_in_place(repository, subject)).await;
+            let late = |_| Err(SourceError::Unavailable(format!("no list within {LIST_MAX:?}")));
+            match listed.unwrap_or_else(late) {
+                Ok(mut listed) => {
+                    tracked.delivered();
+                    listed.sort_by(|one, other| one.digest.cmp(&other.digest));
+                    listed.dedup_by(|one, other| one.digest == other.digest);
+                    listed.truncate(DESCRIPTORS_MAX as usize);
+                    let (key, cost) = ((repository.clone(), subject.clone()), listed.len() as u64);
+                    self.referrer_lists.0.insert_with_cost(key, listed.into(), cost);
+                    return Ok(());
+                }
+                Err(error) => {
+                    let (now, what) = (clock.monotonic(), format!("the referrers of {repository}@{subject}"));
+                    tracked.failed_at(now, now.saturating_sub(began), &error, &what);
+                    (tracked.traits.label.clone(), error)
+                }
+            }
+        };
+        let view = self.local.view()?;
+        // In a swarm, a stored manifest may be a replica of one that another member pulled from that registry.
+        let is_pushed = match view.member()? {
+            None => view.manifest_head(repository, subject)?.is_some(),
+            Some(_) => {
+                view.change(repository, &Reference::Digest(subject.clone()))?.is_some()
+                    || !view.tags_of(repository, subject, 1)?.is_empty()
+            }
+        };
+        if is_pushed { Ok(()) } else { Err(unanswered(&[problem])) }
+    }
+
+    /// Up to `limit` referrers after a digest: those in the ledger, and those that the registry beside this node has
+    /// listed.
+    pub(crate) fn referrers(
+        &self,
+        view: &View,
+        repository: &RepositoryName,
+        subject: &Digest,
+        after: Option<&Digest>,
+        limit: usize,
+    ) -> Result<Vec<Descriptor>, Error> {
+        let mut descriptors = view.referrers(repository, subject, after, limit)?;
+        if let Some(listed) = self.referrer_lists.0.get(&(repository.clone(), subject.clone())) {
+            let first = listed.partition_point(|one| Some(&one.digest) <= after);
+            descriptors.extend(listed[first..].iter().take(limit).cloned());
+            descriptors.sort_by(|one, other| one.digest.cmp(&other.digest));
+            descriptors.dedup_by(|one, other| one.digest == other.digest);
+            descriptors.truncate(limit);
+        }
+        Ok(descriptors)
+    }
+}

@@ -1,0 +1,130 @@
+//! The registry beside a node (`swarm.beside`), which need not be Dockless. Its images are served under their own names
+//! to clients of the node and to other members.
+
+mod address;
+mod reader;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
+use dockless_registry::{
+    Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus,
+    SourceTraits,
+};
+use dockless_runtime::Runtime;
+use http::{HeaderMap, Method};
+use serde::Deserialize;
+
+pub use self::address::{BesideAddress, BesideAddressError};
+use crate::client::{Request, UpstreamClient};
+use crate::error::UpstreamSetupError;
+use crate::public::length;
+use crate::settings::Settings;
+use crate::upstream::{Catalog, UpstreamRegistry};
+
+/// Identifies these requests. Nodes reject them, because two nodes that are beside each other would ask each other
+/// endlessly.
+const VIA: &str = "1.1 dockless-beside";
+
+/// A public registry on this machine or LAN. It is asked for each request and nothing is cached, so pushes and
+/// deletions there take effect immediately.
+pub struct Beside {
+    registry: Arc<UpstreamRegistry>,
+}
+
+#[derive(Deserialize)]
+struct ReferrersIndex {
+    manifests: Vec<Descriptor>,
+}
+
+impl Beside {
+    /// The registry at `address`. Does not connect yet. For HTTPS, `authority` contains PEM certificates: that of the
+    /// server, or of those who signed it.
+    ///
+    /// # Errors
+    /// If `authority` is invalid.
+    pub fn new(
+        runtime: Runtime,
+        address: BesideAddress,
+        authority: Option<&[u8]>,
+    ) -> Result<Arc<Self>, UpstreamSetupError> {
+        let traits = SourceTraits {
+            label: format!("registry {address}"),
+            kind: SourceKind::Beside,
+            absence_holds: Duration::ZERO,
+            private: false,
+        };
+        let settings = Settings {
+            ca: address.is_https().then(|| authority.unwrap_or_default().to_vec()),
+            via: Some(VIA.to_owned()),
+            ..Settings::new(format!("beside={address}").parse()?)
+        };
+        let client = UpstreamClient::direct(runtime, settings)?;
+        Ok(Arc::new(Self { registry: Arc::new(UpstreamRegistry::beside(client, traits)) }))
+    }
+}
+
+#[async_trait]
+impl Source for Beside {
+    fn traits(&self) -> &SourceTraits {
+        self.registry.traits()
+    }
+
+    async fn manifest(
+        &self,
+        context: &RequestContext,
+        reference: &Reference,
+    ) -> Result<Option<Manifest>, SourceError> {
+        self.registry.manifest(context, reference).await
+    }
+
+    async fn blob(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+    ) -> Result<Option<SourceBlob>, SourceError> {
+        let (client, repository) = (&self.registry.client, context.repository.as_str());
+        let rest = format!("blobs/{digest}");
+        let request = Request { method: Method::HEAD, repository, rest: &rest, headers: HeaderMap::new() };
+        let Some(response) = client.send(request).await? else { return Ok(None) };
+        let size = length(&response);
+        let size =
+            size.ok_or_else(|| client.unavailable(&format!("does not return the size of {digest}")))?;
+        let blob = reader::blob(self.registry.clone(), context.clone(), digest.clone(), size);
+        Ok(Some(SourceBlob::InPlace(blob)))
+    }
+
+    async fn referrers_in_place(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+    ) -> Result<Vec<Descriptor>, SourceError> {
+        let index = self.registry.referrers_index(repository, subject).await?;
+        // Registries without this list may return anything.
+        Ok(serde_json::from_slice::<ReferrersIndex>(&index).map(|index| index.manifests).unwrap_or_default())
+    }
+
+    async fn tags(&self, context: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {
+        Ok(self.registry.tags(context).await?.filter(|tags| !tags.is_empty()))
+    }
+
+    async fn repositories(&self, _: &Principal) -> Result<Vec<RepositoryName>, SourceError> {
+        let names = self.registry.list("", "_catalog", |page: Catalog| page.repositories).await?;
+        Ok(names.iter().flatten().filter_map(|name| RepositoryName::parse(name).ok()).collect())
+    }
+
+    async fn status(&self) -> SourceStatus {
+        let client = &self.registry.client;
+        let ping = Request { method: Method::GET, repository: "", rest: "", headers: HeaderMap::new() };
+        let problem = match client.send(ping).await {
+            Ok(Some(_)) => None,
+            Ok(None) => Some(client.unavailable("does not support /v2/").to_string()),
+            Err(error) => Some(error.to_string()),
+        };
+        SourceStatus { description: self.traits().label.clone(), images: None, problem, note: None }
+    }
+}
