@@ -11,7 +11,7 @@ use dockless_oci::RepositoryName;
 use dockless_registry::{DECRYPTED_PREFIX, RequestContext, Source, SourceError, Upstream as _};
 use dockless_runtime::Runtime;
 use dockless_upstream::{
-    CLUSTER, CallerCheck, Servers, UpstreamMetrics, UpstreamRegistry, UpstreamSetupError,
+    Account, CLUSTER, CallerCheck, Servers, UpstreamMetrics, UpstreamRegistry, UpstreamSetupError,
 };
 use futures_util::future::Either;
 use http::{Request, Response};
@@ -108,7 +108,10 @@ impl Registries for Behind {
         login: Option<(&str, &str)>,
     ) -> Result<bool, SourceError> {
         match self.upstreams.iter().find(|(registry, _)| registry.owns(copy)) {
-            Some((_, Some(check))) => check.finds(copy, path, login).await,
+            Some((_, Some(check))) => {
+                let account = login.map(|(user, password)| Account::with_password("", user, password));
+                check.finds(copy, path, account).await
+            }
             _ => Ok(false),
         }
     }

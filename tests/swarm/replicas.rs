@@ -61,7 +61,7 @@ async fn a_full_or_disconnected_member_is_no_replica() {
     drop((b, full));
     a.knows(0).await;
     assert_eq!(a.status()["copies_away"], images.len());
-    a.run(&["swarm", "leave"]).expect(1).assert_stderr("no confirmed copy");
+    a.run(&["swarm", "leave"]).expect(1).assert_stderr("no confirmed replica");
     a.run(&["swarm", "leave", "--force"]).expect(0);
 }
 

@@ -133,7 +133,7 @@ async fn a_cache_keeps_no_replicas_and_hands_over_what_is_pushed_to_it() {
     cache.wait_for("it owes only its own push", |status| status["too_few_copies"] == 1).await;
     assert_eq!(cache.status()["repositories"], json!([{ "name": "pushed", "copies": 1, "problem": null }]));
     assert_eq!(storage.status()["too_few_copies"], 2, "the copies of a cache do not count");
-    storage.run(&["swarm", "leave"]).expect(1).assert_stderr("no confirmed copy");
+    storage.run(&["swarm", "leave"]).expect(1).assert_stderr("no confirmed replica");
 
     let second = member(172, Some(storage.port), &settings[..1], &[]);
     storage.has_enough_copies().await;

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dockless_http::DownloadError;
 use dockless_meta::NodeId;
 use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{Runtime, timeout};
@@ -30,17 +31,24 @@ const UNUSED_MAX: Duration = Duration::from_secs(30);
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 
 /// Why a request to a member failed.
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
-    /// The member cannot be reached, or the connection was lost.
-    #[error("{0}")]
-    Unreachable(String),
-    /// It took too long.
-    #[error("no answer within {0:?}")]
-    TooLate(Duration),
-    /// The answer is invalid.
-    #[error("{0}")]
-    Refused(StatusCode),
+    #[error("it is not connected")]
+    NotConnected,
+    #[error("connecting failed: {0}")]
+    Connect(#[source] std::io::Error),
+    #[error("the request failed: {0}")]
+    Http(#[from] hyper::Error),
+    #[error("reading the response failed: {0}")]
+    Body(#[source] Box<dyn std::error::Error + Send + Sync>),
+    #[error("it {0}")]
+    Download(#[from] DownloadError),
+    #[error("its response is invalid: {0}")]
+    Json(#[from] serde_json::Error),
+    #[error("no response within {0:?}")]
+    Timeout(Duration),
+    #[error("it responded with {0}")]
+    Status(StatusCode),
 }
 
 /// Connections without a request, by member, each with the time of its last use.
@@ -77,7 +85,7 @@ impl MemberClient {
         limit: Duration,
     ) -> Result<Response<Incoming>, PeerError> {
         let sent = timeout(&*self.runtime.clock, limit, self.send_on_any(node, request));
-        sent.await.unwrap_or(Err(PeerError::TooLate(limit)))
+        sent.await.unwrap_or(Err(PeerError::Timeout(limit)))
     }
 
     async fn send_on_any(
@@ -98,9 +106,9 @@ impl MemberClient {
             }
         }
         let stream = self.discovery.connect(node).await;
-        let stream = stream.map_err(|error| PeerError::Unreachable(error.to_string()))?;
-        let mut sender = dockless_http::handshake(&self.runtime, stream).await.map_err(broken)?;
-        let response = sender.send_request(request).await.map_err(broken)?;
+        let stream = stream.map_err(PeerError::Connect)?;
+        let mut sender = dockless_http::handshake(&self.runtime, stream).await?;
+        let response = sender.send_request(request).await?;
         self.keep(*node, sender);
         Ok(response)
     }
@@ -114,14 +122,14 @@ impl MemberClient {
     ) -> Result<Option<(Response<()>, Bytes)>, PeerError> {
         self.count(&request);
         let whole = async {
-            let mut sender = dockless_http::handshake(&self.runtime, stream).await.map_err(broken)?;
-            read(sender.send_request(request).await.map_err(broken)?).await
+            let mut sender = dockless_http::handshake(&self.runtime, stream).await?;
+            read(sender.send_request(request).await?).await
         };
-        timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::TooLate(limit)))
+        timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::Timeout(limit)))
     }
 
     /// Like [`MemberClient::ask`], within the libp2p connection. For rare small requests that saves a connection.
-    pub(crate) async fn ask_in_passing(
+    pub(crate) async fn ask_over_libp2p(
         &self,
         node: &NodeId,
         request: Request<Full<Bytes>>,
@@ -129,10 +137,10 @@ impl MemberClient {
     ) -> Result<Option<(Response<()>, Bytes)>, PeerError> {
         let whole = async {
             let stream = self.discovery.open_stream(node).await;
-            let stream = stream.map_err(|error| PeerError::Unreachable(error.to_string()))?;
+            let stream = stream.map_err(PeerError::Connect)?;
             self.ask_over(stream, request, limit).await
         };
-        timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::TooLate(limit)))
+        timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::Timeout(limit)))
     }
 
     /// Closes the connections that have been idle for too long.
@@ -192,7 +200,7 @@ impl MemberClient {
             let response = self.send_on_any(node, request).await?;
             read(response).await
         };
-        timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::TooLate(limit)))
+        timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::Timeout(limit)))
     }
 
     /// Requests JSON.
@@ -203,13 +211,8 @@ impl MemberClient {
         limit: Duration,
     ) -> Result<Option<T>, PeerError> {
         let Some((_, body)) = self.get(node, path, limit).await? else { return Ok(None) };
-        let read = serde_json::from_slice(&body);
-        read.map(Some).map_err(|error| PeerError::Unreachable(format!("invalid response: {error}")))
+        Ok(Some(serde_json::from_slice(&body)?))
     }
-}
-
-fn broken(error: hyper::Error) -> PeerError {
-    PeerError::Unreachable(error.to_string())
 }
 
 /// Reads a whole response; `None` for 404.
@@ -217,11 +220,11 @@ async fn read(response: Response<Incoming>) -> Result<Option<(Response<()>, Byte
     match response.status() {
         status if status.is_success() => {}
         StatusCode::NOT_FOUND => return Ok(None),
-        status => return Err(PeerError::Refused(status)),
+        status => return Err(PeerError::Status(status)),
     }
     let (parts, body) = response.into_parts();
     let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
-    let body = body.map_err(|error| PeerError::Unreachable(error.to_string()))?;
+    let body = body.map_err(PeerError::Body)?;
     Ok(Some((Response::from_parts(parts, ()), body.to_bytes())))
 }
 

@@ -4,7 +4,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::Token;
-use crate::copies::expiries::Expiries;
+use crate::replication::Expiries;
 use crate::state::{FormerToken, parse_members};
 use crate::wire::{
     Change, Changes, CopyRequest, FetchRequest, HandedClaim, Heartbeat, HeartbeatReply, Names, Offer,

@@ -2,45 +2,50 @@
 //!
 //! A [`Swarm`] manages the membership of a node. It provides the registry with content of other members
 //! ([`SwarmSource`]) and with their changes of tags ([`Names`](dockless_registry::Names)), handles requests of other
-//! members, and ensures that each repository has enough copies. Nothing is trusted: content is verified by its digest,
-//! and changes of tags by the signature of the node that made them.
+//! members, and ensures that each repository has enough replicas. Nothing is trusted: content is verified by its
+//! digest, and changes of tags by the signature of the node that made them.
+//!
+//! The parts of a member own their state, and each uses only those in the rows below it:
+//!
+//! | modules | purpose |
+//! |---|---|
+//! | `swarm`, `source`, `requests`, `status`, `uses` | joining and leaving; the interfaces for the registry, members and the owner |
+//! | `downloader`, `pieces` | content from other members |
+//! | `replication` | replicas on other members and on this node |
+//! | `names` | current tags and manifests, and whether content is absent |
+//! | `locator`, `heartbeats` | which members have a repository or should have it, and which are alive |
+//! | `compat` | members of earlier releases |
+//! | `peers` | this node, its connections and the members that it knows |
 
-mod absence;
-mod accepted;
-mod announce;
-mod claims;
 mod client;
-mod clocks;
-mod copies;
-mod directory;
-mod download;
+mod compat;
+mod downloader;
+mod error;
 pub mod fuzz;
-mod holders;
-mod leases;
-mod lookup;
-mod membership;
+mod heartbeats;
+mod ledger;
+mod locator;
+mod message;
 mod names;
 mod node_keys;
-mod ownership;
-mod patience;
+mod peers;
 mod pieces;
-mod positions;
-mod ranges;
+mod replication;
 mod requests;
 mod rotation;
+mod sessions;
 mod settings;
 mod sharing;
 mod source;
-mod standing;
 mod state;
 mod status;
 mod swarm;
-mod upload_limit;
 mod uses;
 mod wire;
 
 pub use dockless_transport::{SwarmToken as Token, TokenError, with_port as address};
-pub use requests::{Request, Response};
+pub use error::HandOverError;
+pub use message::{Request, Response};
 pub use settings::{Private, Role, Settings};
 pub use source::SwarmSource;
 pub use swarm::{Swarm, SwarmError};

@@ -9,7 +9,7 @@ impl Swarm {
     /// `None` outside a swarm.
     #[must_use]
     pub fn sign(&self, message: &[u8]) -> Option<([u8; 32], [u8; 64])> {
-        self.running().map(|running| (running.key.id().0, running.key.sign(message)))
+        self.running().map(|running| (running.peers.key.id().0, running.peers.key.sign(message)))
     }
 
     /// Whether a current member has this public key.
@@ -17,7 +17,7 @@ impl Swarm {
     pub fn has_member(&self, key: &[u8; 32]) -> bool {
         let node = NodeId(*key);
         self.running().is_some_and(|running| {
-            running.discovery.member(&node).is_some() && !running.membership.has_left(&node)
+            running.peers.discovery.member(&node).is_some() && !running.peers.departures.has_left(&node)
         })
     }
 }

@@ -4,6 +4,7 @@
 //! begins on a [`link`]. [`file`] keeps the pieces that were received, and [`download`] returns them in order. [`first`] brings
 //! the first copy from an upstream registry. The decisions are those of [`dockless_pieces`].
 
+mod accepted;
 mod connect;
 mod download;
 mod file;
@@ -11,6 +12,7 @@ mod first;
 mod link;
 mod session;
 mod shared;
+mod upload_limit;
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind};
@@ -22,13 +24,16 @@ use std::time::Duration;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_pieces::Slots;
-use dockless_runtime::{Lru, Runtime};
+use dockless_runtime::Lru;
+use dockless_transport::PeerStream;
 use serde_json::Value;
 
 use self::connect::{INTRODUCED_WITHIN, Links};
 pub(crate) use self::download::PieceDownload;
 use self::shared::SharedBlob;
-use crate::swarm::Running;
+use self::upload_limit::UploadLimit;
+use crate::locator::Locator;
+use crate::peers::Peers;
 
 /// Blobs from this size on are exchanged in pieces. For smaller ones, the messages to all neighbours would be a notable part.
 pub(crate) const EXCHANGED_BYTES_MIN: u64 = (64 << 10) + 1;
@@ -48,7 +53,9 @@ const RATE_WINDOW: Duration = Duration::from_millis(250);
 
 /// The exchanges of a node.
 pub(crate) struct Pieces {
-    runtime: Runtime,
+    peers: Arc<Peers>,
+    locator: Arc<Locator>,
+    upload_limit: Option<Arc<UploadLimit>>,
     directory: PathBuf,
     blobs: Mutex<HashMap<Digest, Weak<SharedBlob>>>,
     /// Held while a file for pieces is opened, so that two downloads of a blob get the same one.
@@ -75,9 +82,12 @@ struct Uploads {
 
 impl Pieces {
     /// Received pieces are stored in `directory`.
-    pub(crate) fn new(runtime: Runtime, directory: PathBuf) -> Arc<Self> {
+    pub(crate) fn new(peers: Arc<Peers>, locator: Arc<Locator>, directory: PathBuf) -> Arc<Self> {
+        let limit = |limit| UploadLimit::new(peers.runtime.clock.clone(), limit);
         Arc::new(Self {
-            runtime,
+            upload_limit: peers.sharing.settings.upload_limit.map(limit),
+            peers,
+            locator,
             directory,
             blobs: Mutex::default(),
             opening: tokio::sync::Mutex::default(),
@@ -91,8 +101,8 @@ impl Pieces {
 
     /// Deletes the files of interrupted downloads that did not go on.
     pub(crate) async fn clear(&self) {
-        let (disk, directory) = (self.runtime.disk.clone(), self.directory.clone());
-        let now_ns = i128::from(self.runtime.clock.unix_ms()) * 1_000_000;
+        let (disk, directory) = (self.peers.runtime.disk.clone(), self.directory.clone());
+        let now_ns = i128::from(self.peers.runtime.clock.unix_ms()) * 1_000_000;
         let clear = move || -> io::Result<()> {
             for file in disk.list(&directory)? {
                 let path = directory.join(file.name);
@@ -102,9 +112,9 @@ impl Pieces {
             }
             Ok(())
         };
-        match self.runtime.blocking("delete old pieces", clear).await {
+        match self.peers.runtime.blocking("delete old pieces", clear).await {
             Ok(Err(error)) if error.kind() != ErrorKind::NotFound => {
-                tracing::warn!(%error, "pieces of an earlier run were not deleted");
+                tracing::warn!(%error, "deleting the pieces of interrupted downloads failed; retrying later");
             }
             _ => {}
         }
@@ -157,12 +167,12 @@ impl Pieces {
 
     /// Whether this node has just received a blob.
     fn is_relay(&self, digest: &Digest) -> bool {
-        self.relayed.get(digest).is_some_and(|at| self.runtime.clock.monotonic() < at + RELAY_FOR)
+        self.relayed.get(digest).is_some_and(|at| self.peers.runtime.clock.monotonic() < at + RELAY_FOR)
     }
 
     /// Starts more uploads while the uplink has free capacity, each of the blob that needs it most.
     fn send_more(&self) {
-        let now = self.runtime.clock.monotonic();
+        let now = self.peers.runtime.clock.monotonic();
         let mut uploads = self.uploads();
         while uploads.has_room(now) {
             let blobs: Vec<_> = self.blobs().values().filter_map(Weak::upgrade).collect();
@@ -189,7 +199,7 @@ impl Pieces {
     /// An upload has ended.
     fn upload_ended(&self) {
         let mut uploads = self.uploads();
-        let rate = uploads.rate(self.runtime.clock.monotonic());
+        let rate = uploads.rate(self.peers.runtime.clock.monotonic());
         uploads.slots.ended(rate);
     }
 }
@@ -211,7 +221,7 @@ impl Uploads {
     }
 }
 
-impl Running {
+impl Pieces {
     /// The exchange of a blob that another member may read: a running one, or a new one of a stored blob.
     async fn blob_for(
         self: &Arc<Self>,
@@ -219,34 +229,39 @@ impl Running {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Option<Arc<SharedBlob>> {
-        let member = self.discovery.member(node);
-        let clock = &self.runtime.clock;
+        let member = self.peers.discovery.member(node);
+        let clock = &self.peers.runtime.clock;
         let until = clock.monotonic() + INTRODUCED_WITHIN / 2;
         // The upstream registry may take a moment to begin.
-        while self.pieces.is_fetched_here(digest)
-            && self.pieces.find(digest).is_none()
-            && clock.monotonic() < until
-        {
+        while self.is_fetched_here(digest) && self.find(digest).is_none() && clock.monotonic() < until {
             clock.sleep(Duration::from_millis(20)).await;
         }
-        if let Some(blob) = self.pieces.find(digest) {
-            return self.sharing.may_read(member.as_ref(), &blob.repository).then_some(blob);
+        if let Some(blob) = self.find(digest) {
+            return self.peers.sharing.may_read(member.as_ref(), &blob.repository).then_some(blob);
         }
-        let shared = self.shared_holder(member.as_ref(), digest).ok()??;
-        if !self.sharing.may_read(member.as_ref(), repository) && shared != *repository {
-            tracing::debug!(%digest, %shared, "a blob is sent from another repository that is shared");
+        let shared = self.peers.sharing.shared_holder(member.as_ref(), digest).ok()??;
+        if !self.peers.sharing.may_read(member.as_ref(), repository) && shared != *repository {
+            tracing::debug!(%digest, %shared, "serving a blob from another shared repository that links it");
         }
-        let (blob, list) = self.registry.blob_in_pieces(&shared, digest).await.ok()??;
+        let (blob, list) = self.peers.registry.blob_in_pieces(&shared, digest).await.ok()??;
         if blob.size < EXCHANGED_BYTES_MIN {
             return None;
         }
-        Some(self.pieces.insert(SharedBlob::stored(self.seed(), digest.clone(), shared, blob, list)))
+        Some(self.insert(SharedBlob::stored(self.seed(), digest.clone(), shared, blob, list)))
+    }
+
+    /// A connection that keeps to the limit for uploads.
+    fn limited(&self, stream: PeerStream) -> PeerStream {
+        match &self.upload_limit {
+            Some(limit) => limit.apply(stream),
+            None => stream,
+        }
     }
 
     /// A seed for the random choices of an exchange.
     fn seed(&self) -> u64 {
         let mut seed = [0; 8];
-        self.runtime.entropy.fill(&mut seed);
+        self.peers.runtime.entropy.fill(&mut seed);
         u64::from_be_bytes(seed)
     }
 }

@@ -46,9 +46,9 @@ pub struct Settings {
     pub copies: usize,
     /// The number of nodes that must have the content before a push is acknowledged.
     pub acknowledge: usize,
-    /// The time after which a disconnected member is replaced as a keeper of copies.
+    /// The time after which a disconnected member is replaced as a replica holder of replicas.
     pub absent_after: Duration,
-    /// How long a node keeps an unused copy after enough other members have the repository.
+    /// How long a node keeps an unused replica after enough other members have the repository.
     pub surplus_after: Duration,
     /// The size in bytes above which the blobs of a repository are spread over more members than `copies`.
     pub spread_above: u64,

@@ -3,11 +3,17 @@
 use std::sync::Arc;
 
 use dockless_meta::{NameChange, NodeId};
-use dockless_oci::RepositoryName;
-use dockless_registry::{Access, Principal, Registry};
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_registry::{Access, Error, Principal, Registry};
 use dockless_transport::Member;
 
 use crate::settings::{Private, Settings};
+
+/// The number of repositories that are read from the ledger at once.
+const PAGE: usize = 1_000;
+
+/// The maximum number of repositories that are checked for a shared one with a blob.
+const REPOSITORIES_MAX: usize = 1_000;
 
 /// The rules of this node.
 #[derive(Clone)]
@@ -56,6 +62,49 @@ impl Sharing {
     /// Whether content without a known digest may come from a member.
     pub(crate) fn trusts_names_of(&self, member: &Member) -> bool {
         !self.has_accounts() || member.accounts || self.is_writer(&member.node)
+    }
+
+    /// The shared repositories of which this node has a manifest.
+    pub(crate) fn shared_here(&self) -> Result<Vec<RepositoryName>, Error> {
+        self.repositories_here(|repository| self.is_shared(repository))
+    }
+
+    /// The pushed repositories that the settings keep on this node alone.
+    pub(crate) fn unshared_here(&self) -> Result<Vec<RepositoryName>, Error> {
+        self.repositories_here(|name| !self.is_shared(name) && !self.registry.is_mirrored(name))
+    }
+
+    fn repositories_here(
+        &self,
+        is_wanted: impl Fn(&RepositoryName) -> bool,
+    ) -> Result<Vec<RepositoryName>, Error> {
+        let view = self.registry.snapshot()?;
+        let (mut found, mut after) = (Vec::new(), None);
+        loop {
+            let page = view.repositories(after.as_deref(), PAGE)?;
+            let Some(last) = page.last() else { return Ok(found) };
+            after = Some(last.to_string());
+            found.extend(page.into_iter().filter(&is_wanted));
+        }
+    }
+
+    /// A repository that contains a blob and is shared with the member.
+    pub(crate) fn shared_holder(
+        &self,
+        member: Option<&Member>,
+        digest: &Digest,
+    ) -> Result<Option<RepositoryName>, Error> {
+        let holders = self.registry.snapshot()?.blob_holders(digest, None, REPOSITORIES_MAX)?;
+        Ok(holders.into_iter().find(|name| self.may_read(member, name)))
+    }
+
+    /// Whether this node has content of a repository, or a digest in any repository that the member may read.
+    pub(crate) fn has(&self, member: Option<&Member>, name: &Reference) -> Result<bool, Error> {
+        let Reference::Digest(digest) = name else { return Ok(false) };
+        let view = self.registry.snapshot()?;
+        let mut holders = view.blob_holders(digest, None, REPOSITORIES_MAX)?;
+        holders.extend(view.manifest_holders(digest, REPOSITORIES_MAX)?);
+        Ok(holders.iter().any(|repository| self.may_read(member, repository)))
     }
 
     fn is_writer(&self, node: &NodeId) -> bool {

@@ -1,13 +1,14 @@
 //! The admin API for the swarm of a node: JSON below `/admin/v1/swarm`.
 
 use dockless_meta::NodeId;
-use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_oci::{Digest, RepositoryName};
 use dockless_transport::{Member, PROTOCOL};
 use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::requests::{Request, Response};
+use crate::message::{Request, Response};
+use crate::peers::label;
 use crate::swarm::{Running, Swarm, SwarmError};
 
 /// The maximum number of repositories with too few copies in a status.
@@ -71,7 +72,7 @@ impl Swarm {
             }
             "leave" if writing => {
                 let Leave { force } = serde_json::from_slice(&request.body).unwrap_or_default();
-                let unshared = self.running().ok_or(SwarmError::Alone)?.unshared_here()?.len();
+                let unshared = self.running().ok_or(SwarmError::Alone)?.peers.sharing.unshared_here()?.len();
                 self.leave(force).await?;
                 json!({ "left": true, "unshared": unshared })
             }
@@ -86,13 +87,13 @@ impl Swarm {
             "members" if reading => json!({ "members": self.status()?["members"] }),
             "transfers" if reading => {
                 let running = self.running().ok_or(SwarmError::Alone)?;
-                let name = |node: &NodeId| Running::label(&running.member(node));
+                let name = |node: &NodeId| label(&running.peers.member(node));
                 json!({ "transfers": running.pieces.transfers(name) })
             }
             "repositories" if reading => {
                 let running = self.running().ok_or(SwarmError::Alone)?;
-                let mut names = running.repositories().await;
-                names.extend(running.registry.repositories(TOO_FEW_MAX * 100, None).await?.items);
+                let mut names = running.peers.repositories().await;
+                names.extend(running.peers.registry.repositories(TOO_FEW_MAX * 100, None).await?.items);
                 names.sort_unstable();
                 names.dedup();
                 json!({ "repositories": names.iter().map(ToString::to_string).collect::<Vec<_>>() })
@@ -119,25 +120,25 @@ impl Swarm {
     /// The state of this node, the known members, and the repositories with too few copies.
     fn status(&self) -> Result<Value, SwarmError> {
         let Some(running) = self.running() else { return Ok(json!({ "joined": false })) };
-        let members: Vec<Value> = running.discovery.members().iter().map(member).collect();
-        let wanted = running.sharing.settings.copies;
+        let members: Vec<Value> = running.peers.discovery.members().iter().map(member).collect();
+        let wanted = running.peers.sharing.settings.copies;
         let (too_few, away): (Vec<_>, Vec<_>) =
-            running.missing_copies()?.into_iter().partition(|one| one.copies < wanted);
+            running.replication.under_replicated()?.into_iter().partition(|one| one.copies < wanted);
         let listed = too_few.iter().take(TOO_FEW_MAX);
         Ok(json!({
             "joined": true,
             "protocol": PROTOCOL,
-            "id": running.discovery.id().to_string(),
-            "name": running.sharing.settings.name,
-            "role": role(running.is_cache()),
-            "established": running.standing(None).is_registered,
-            "crowded": running.standing(None).is_crowded,
-            "zone": running.sharing.settings.zone,
-            "addresses": running.discovery.addresses(),
+            "id": running.peers.discovery.id().to_string(),
+            "name": running.peers.sharing.settings.name,
+            "role": role(running.peers.is_cache()),
+            "established": running.peers.own_status(None).is_registered,
+            "crowded": running.peers.own_status(None).is_crowded,
+            "zone": running.peers.sharing.settings.zone,
+            "addresses": running.peers.discovery.addresses(),
             "members": members,
             "copies": wanted,
             "too_few_copies": too_few.len(),
-            "unshared": running.unshared_here()?.len(),
+            "unshared": running.peers.sharing.unshared_here()?.len(),
             "copies_away": away.len(),
             "repositories": listed
                 .map(|one| json!({ "name": one.repository.as_str(), "copies": one.copies, "problem": one.problem }))
@@ -170,22 +171,22 @@ fn member(member: &Member) -> Value {
 impl Running {
     /// The members that have a manifest or blob with this digest, including this node.
     async fn providers_of_digest(&self, digest: &Digest) -> Value {
-        let own = self.registry.snapshot().ok().is_some_and(|view| {
+        let own = self.peers.registry.snapshot().ok().is_some_and(|view| {
             view.blob_holders(digest, None, 1).is_ok_and(|holders| !holders.is_empty())
                 || view.manifest_holders(digest, 1).is_ok_and(|holders| !holders.is_empty())
         });
         // Members announce repositories, not digests, so all reachable members are asked.
-        self.providers(own, &self.connected(), &format!("/peer/v1/has/{digest}")).await
+        self.providers(own, &self.peers.connected(), &format!("/peer/v1/has/{digest}")).await
     }
 
     /// The members that have content of a repository.
     async fn providers_of_repository(&self, repository: &RepositoryName) -> Value {
-        let own = self.registry.snapshot().ok().is_some_and(|view| {
+        let own = self.peers.registry.snapshot().ok().is_some_and(|view| {
             view.manifests(repository, None, 1).is_ok_and(|manifests| !manifests.is_empty())
         });
-        let mut holders = self.holders(repository).await;
+        let mut holders = self.locator.holders(repository).await;
         // The directory names only some of the members that have pulled it.
-        let mut others = self.connected();
+        let mut others = self.peers.connected();
         others.retain(|other| other.connected && holders.iter().all(|holder| holder.node != other.node));
         holders.extend(others);
         self.providers(own, &holders, &format!("/peer/v1/holds?repository={repository}")).await
@@ -194,30 +195,17 @@ impl Running {
     async fn providers(&self, own: bool, members: &[Member], path: &str) -> Value {
         let mut providers = Vec::new();
         if own {
-            let name = &self.sharing.settings.name;
-            providers.push(json!({ "id": self.discovery.id().to_string(), "name": name, "own": true }));
+            let name = &self.peers.sharing.settings.name;
+            providers.push(json!({ "id": self.peers.discovery.id().to_string(), "name": name, "own": true }));
         }
         let limit = std::time::Duration::from_secs(2);
-        let asking = members.iter().map(|member| self.client.get(&member.node, path, limit));
+        let asking = members.iter().map(|member| self.peers.client.get(&member.node, path, limit));
         let answers = futures_util::future::join_all(asking).await;
         for (one, answer) in members.iter().zip(answers) {
             if matches!(answer, Ok(Some(_))) {
-                providers.push(member(&self.member(&one.node)));
+                providers.push(member(&self.peers.member(&one.node)));
             }
         }
         json!({ "providers": providers })
-    }
-
-    /// Whether this node has content of a repository, or a digest in any repository that the member may read.
-    pub(crate) fn has(
-        &self,
-        member: Option<&Member>,
-        name: &Reference,
-    ) -> Result<bool, dockless_registry::Error> {
-        let Reference::Digest(digest) = name else { return Ok(false) };
-        let view = self.registry.snapshot()?;
-        let mut holders = view.blob_holders(digest, None, 1_000)?;
-        holders.extend(view.manifest_holders(digest, 1_000)?);
-        Ok(holders.iter().any(|repository| self.sharing.may_read(member, repository)))
     }
 }

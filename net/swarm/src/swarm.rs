@@ -1,45 +1,37 @@
 //! The swarm membership of a node, and the tasks that run while it is a member.
 
+mod names;
+
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use dockless_meta::{Member as Identity, NodeId};
-use dockless_oci::RepositoryName;
-use dockless_overlay::{Directory, Position};
 use dockless_registry::{Access, InternalRegistry, Source};
-use dockless_runtime::metric::{Counter, Family};
-use dockless_runtime::{Backoff, Lru, MetricRegistry, Runtime, Shutdown, ShutdownTrigger, shutdown, timeout};
+use dockless_runtime::metric::Counter;
+use dockless_runtime::{Backoff, MetricRegistry, Runtime, ShutdownTrigger, shutdown, timeout};
 use dockless_transport::{
-    Discovery, IncomingStream, LookupCounters, Member, NodeKey, PeerStream, SECRET_BYTES, Secret, StartError,
-    position_of_node,
+    Discovery, IncomingStream, LookupCounters, Member, SECRET_BYTES, Secret, StartError, position_of_node,
 };
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 
-use crate::absence::Evidence;
-use crate::claims::Claims;
 use crate::client::{MemberClient, Sent};
-use crate::clocks::Clocks;
-use crate::copies::Copies;
-use crate::copies::expiries::Expiries;
-use crate::copies::spread::Spread;
-use crate::download::Suspects;
-use crate::holders::Located;
-use crate::leases::Leases;
-use crate::lock;
-use crate::membership::Membership;
-use crate::names::RecentQueries;
+use crate::downloader::Downloader;
+use crate::error::HandOverError;
+use crate::heartbeats::{HEARTBEAT_EVERY, Heartbeats};
+use crate::locator::Locator;
+use crate::names::NameResolver;
+use crate::peers::{Clocks, Departures, NodeStatuses, Peers, Received};
 use crate::pieces::Pieces;
-use crate::positions::Positions;
+use crate::replication::{ReplicaState, Replication, ReplicationParts};
+use crate::rotation::spread_rotation;
 use crate::settings::{Role, Settings};
 use crate::sharing::Sharing;
-use crate::standing::Standings;
 use crate::state::State;
-use crate::upload_limit::UploadLimit;
 use crate::wire::{Gossip, Rotation};
-use crate::{Token, TokenError};
+use crate::{Token, TokenError, compat};
 
 /// How long nodes with a replaced secret can still get the new one.
 const FORMER_KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -59,9 +51,6 @@ const REMEMBER_EVERY: Duration = Duration::from_secs(30);
 /// How long deletions are kept: a node that was away for less time learns of them when it returns.
 const DELETIONS_KEPT: Duration = Duration::from_secs(90 * 24 * 3600);
 
-/// Bytes that were received from other members, by the member's name.
-type Received = Family<[(&'static str, String); 1], Counter>;
-
 /// Why a node cannot join or leave a swarm.
 #[derive(Debug, thiserror::Error)]
 pub enum SwarmError {
@@ -80,7 +69,7 @@ pub enum SwarmError {
     #[error(transparent)]
     Start(#[from] StartError),
     /// Its files cannot be read or written.
-    #[error("the files of the swarm: {0}")]
+    #[error("cannot read or write the files of the swarm: {0}")]
     State(#[from] io::Error),
     /// The ledger failed.
     #[error("{0}")]
@@ -98,7 +87,7 @@ pub enum SwarmError {
     Ambiguous(String),
     /// Other members do not have everything that this node has.
     #[error("{0}: wait, or leave anyway with --force")]
-    NotHandedOver(String),
+    NotHandedOver(#[from] HandOverError),
 }
 
 /// The swarm membership of a node. It exists in every node, but does nothing until the node joins a swarm.
@@ -130,97 +119,23 @@ enum Entry {
     Joiner,
 }
 
-/// The state of a node while it is in a swarm.
+/// The parts of a node while it is in a swarm. Each uses only those before it.
 pub(crate) struct Running {
-    pub(crate) runtime: Runtime,
-    pub(crate) key: NodeKey,
-    pub(crate) position: Position,
-    /// Whether it is a cache that has never kept replicas for this swarm.
-    pub(crate) is_pure_cache: bool,
-    pub(crate) directory: Mutex<Directory<RepositoryName>>,
-    pub(crate) claims: Claims,
-    pub(crate) standings: Standings,
-    pub(crate) located: Located,
-    pub(crate) leases: Leases,
-    pub(crate) retired_keys: Vec<NodeKey>,
-    /// When the node began to look for members; `None` if it has just created the swarm.
-    pub(crate) joined_at: Option<Duration>,
-    pub(crate) stopping: Shutdown,
-    pub(crate) membership: Membership,
-    pub(crate) clocks: Clocks,
-    pub(crate) evidence: Evidence,
-    pub(crate) expiries: Mutex<Expiries>,
-    pub(crate) spread: Mutex<Spread>,
-    /// Notified when one of these two must be saved.
-    pub(crate) state_changed: Notify,
-    pub(crate) token: Token,
-    pub(crate) discovery: Discovery,
-    pub(crate) client: MemberClient,
-    pub(crate) sharing: Sharing,
-    pub(crate) registry: InternalRegistry,
-    /// Engines of this machine whose images other members may pull.
-    pub(crate) engines: Vec<Arc<dyn Source>>,
-    pub(crate) asked: RecentQueries,
-    /// Changes of names that were merged.
-    pub(crate) merged: Positions,
-    pub(crate) suspects: Suspects,
-    /// The member that had content of a repository last.
-    pub(crate) likeliest: Lru<RepositoryName, NodeId>,
-    pub(crate) copies: Copies,
-    /// Names and manifests in offers to other members.
-    pub(crate) offered: Counter,
+    token: Token,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) heartbeats: Heartbeats,
+    pub(crate) locator: Arc<Locator>,
+    pub(crate) names: Arc<NameResolver>,
+    pub(crate) replication: Arc<Replication>,
     pub(crate) pieces: Arc<Pieces>,
-    pub(crate) upload_limit: Option<Arc<UploadLimit>>,
-    received: Received,
+    pub(crate) downloader: Arc<Downloader>,
 }
 
 impl Running {
-    pub(crate) fn is_cache(&self) -> bool {
-        self.sharing.settings.role == Role::Cache
-    }
-
-    /// Runs work until the node leaves the swarm or reconnects; `None` then.
-    pub(crate) async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            () = self.stopping.requested() => None,
-            result = work => Some(result),
-        }
-    }
-
-    /// Starts a task that is cancelled when the node leaves the swarm or reconnects, which frees the port.
-    pub(crate) fn spawn(
-        self: &Arc<Self>,
-        name: &'static str,
-        task: impl Future<Output = ()> + Send + 'static,
-    ) {
-        let (running, task) = (self.clone(), Box::pin(task));
-        self.runtime.spawn(name, async move {
-            running.until_stopped(task).await;
-        });
-    }
-
     /// Saves the members and the departures.
     async fn save_members(&self, state: &State) -> io::Result<()> {
-        state.save("departed", &self.membership.departed()).await?;
-        state.keep_members(&self.discovery.members()).await
-    }
-
-    /// A connection that keeps to the limit for uploads.
-    pub(crate) fn limited(&self, stream: PeerStream) -> PeerStream {
-        match &self.upload_limit {
-            Some(limit) => limit.apply(stream),
-            None => stream,
-        }
-    }
-
-    /// Counts bytes that were received from a member.
-    pub(crate) fn received(&self, from: &Member, bytes: u64) {
-        self.received.get_or_create(&[("member", Self::label(from))]).inc_by(bytes);
-    }
-
-    /// Like [`Running::received`], by the id of the member.
-    pub(crate) fn received_from(&self, node: &NodeId, bytes: u64) {
-        self.received(&self.member(node), bytes);
+        state.save("departed", &self.peers.departures.departed()).await?;
+        state.keep_members(&self.peers.discovery.members()).await
     }
 }
 
@@ -253,7 +168,7 @@ impl Swarm {
         let offered = Counter::default();
         metrics.register(
             "swarm_offered",
-            "Names and manifests that were offered to keepers",
+            "Names and manifests that were offered to replica holders",
             offered.clone(),
         );
         let lookups = LookupCounters::default();
@@ -362,17 +277,17 @@ impl Swarm {
     pub async fn leave(&self, force: bool) -> Result<(), SwarmError> {
         let _changing = self.changing.lock().await;
         let running = self.running().ok_or(SwarmError::Alone)?;
-        let _leaving = if force || running.is_only_member() {
+        let _leaving = if force || running.peers.is_only_member() {
             None
         } else {
-            Some(running.hand_over().await.map_err(SwarmError::NotHandedOver)?)
+            Some(running.replication.hand_over().await?)
         };
         running.hand_over_uses().await;
-        running.announce_departure().await;
+        running.heartbeats.announce_departure().await;
         self.state.forget().await?;
         self.is_member.store(false, Ordering::SeqCst);
         self.stop();
-        running.registry.set_member(None).await?;
+        running.peers.registry.set_member(None).await?;
         Ok(())
     }
 
@@ -382,21 +297,21 @@ impl Swarm {
     /// [`SwarmError`], unless the name or id prefix matches exactly one member, which is disconnected.
     pub async fn forget(&self, name: &str) -> Result<NodeId, SwarmError> {
         let running = self.running().ok_or(SwarmError::Alone)?;
-        let mut named = running.discovery.members();
+        let mut named = running.peers.discovery.members();
         named.retain(|member| is_named(member, name));
         let node = match named.as_slice() {
             [] => return Err(SwarmError::NoSuchMember(name.to_owned())),
             [member]
                 if member.connected
-                    || member.idle && running.discovery.reach(&member.node).await.is_some() =>
+                    || member.idle && running.peers.discovery.reach(&member.node).await.is_some() =>
             {
                 return Err(SwarmError::Connected(name.to_owned()));
             }
             [member] => member.node,
             _ => return Err(SwarmError::Ambiguous(name.to_owned())),
         };
-        running.registry.note_lost_uses().await?;
-        running.note_departure(node);
+        running.peers.registry.note_lost_uses().await?;
+        running.peers.note_departure(node);
         running.save_members(&self.state).await?;
         Ok(node)
     }
@@ -417,7 +332,7 @@ impl Swarm {
     /// [`SwarmError::Alone`].
     pub fn token(&self) -> Result<Token, SwarmError> {
         let running = self.running().ok_or(SwarmError::Alone)?;
-        let addresses = running.discovery.addresses().iter().map(ToString::to_string).collect();
+        let addresses = running.peers.discovery.addresses().iter().map(ToString::to_string).collect();
         Ok(Token::new(running.token.secret.clone(), addresses))
     }
 
@@ -458,44 +373,24 @@ impl Swarm {
         let (discovery, mut incoming) = self.take_place(settings).await?;
         registry.set_member(Some(Identity { node: key.id(), accounts: sharing.has_accounts() })).await?;
         let (stop, stopping) = shutdown();
-        let running = Arc::new(Running {
+        let peers = Arc::new(Peers {
             runtime: self.runtime.clone(),
             key,
-            position,
-            is_pure_cache,
-            directory: Mutex::new(Directory::new(position)),
-            claims: Claims::default(),
-            standings: Standings::default(),
-            located: Located::default(),
-            leases: Leases::default(),
             retired_keys: self.state.retired_keys().await?,
+            position,
             joined_at: (entry == Entry::Joiner).then(|| self.runtime.clock.monotonic()),
-            stopping: stopping.clone(),
-            membership: Membership::new(self.state.load("departed").await),
-            clocks: Clocks::default(),
-            evidence: Evidence::default(),
-            expiries: Mutex::new(self.state.load("expiries").await),
-            spread: Mutex::new(self.state.load("spread").await),
-            state_changed: Notify::new(),
-            token,
+            stopping,
             client: MemberClient::new(self.runtime.clone(), discovery.clone(), self.sent.clone()),
             discovery,
             sharing,
             registry,
             engines,
-            asked: RecentQueries::default(),
-            merged: Positions::default(),
-            suspects: Suspects::default(),
-            likeliest: Lru::default(),
-            copies: Copies::default(),
-            offered: self.offered.clone(),
-            pieces: Pieces::new(self.runtime.clone(), self.state.pieces()),
-            upload_limit: self
-                .settings
-                .upload_limit
-                .map(|limit| UploadLimit::new(self.runtime.clock.clone(), limit)),
+            departures: Departures::new(self.state.load("departed").await),
+            clocks: Clocks::default(),
+            statuses: NodeStatuses::default(),
             received: self.received.clone(),
         });
+        let running = Arc::new(self.start_parts(token, peers, is_pure_cache).await);
         let (connections, runtime) = (self.connections.clone(), self.runtime.clone());
         // Weak, because the port is in use until the last handle of the discovery is dropped.
         let accepting = Arc::downgrade(&running);
@@ -504,27 +399,58 @@ impl Swarm {
                 let Some(running) = accepting.upgrade() else { return };
                 let connections = connections.clone();
                 runtime.spawn("connection of a member", async move {
-                    if let Some(stream) = running.accept(stream).await {
+                    if let Some(stream) = running.pieces.accept(stream).await {
                         // The server may have been stopped.
                         let _ = connections.send(stream).await;
                     }
                 });
             }
         });
-        running.spawn("claims", running.clone().keep_claims());
-        running.spawn("directory", running.clone().keep_directory());
-        running.spawn("copies", running.clone().keep_copies());
-        running.spawn("surplus copies", running.clone().keep_dropping_surplus());
-        running.spawn("missed changes", running.clone().keep_names_current());
-        self.runtime.spawn("announcements", running.clone().keep_announcing(stopping));
-        running.spawn("members to remember", remember(running.clone(), self.state.clone()));
+        running.peers.spawn("members to remember", remember(running.clone(), self.state.clone()));
         self.is_member.store(true, Ordering::SeqCst);
         *self.running.write().unwrap_or_else(PoisonError::into_inner) = Some((running, stop));
         Ok(())
     }
-}
 
-impl Swarm {
+    /// Builds the parts of a member on each other, and starts their background tasks.
+    async fn start_parts(&self, token: Token, peers: Arc<Peers>, is_pure_cache: bool) -> Running {
+        let replicas = ReplicaState::load(&self.state).await;
+        let locator = Locator::new(peers.clone(), replicas.clone());
+        let names = NameResolver::new(peers.clone(), locator.clone());
+        let replication = Replication::start(ReplicationParts {
+            peers: peers.clone(),
+            locator: locator.clone(),
+            names: names.clone(),
+            state: replicas,
+            files: self.state.clone(),
+            is_pure_cache,
+            offered: self.offered.clone(),
+        })
+        .await;
+        let pieces = Pieces::new(peers.clone(), locator.clone(), self.state.pieces());
+        let downloader = Downloader::new(peers.clone(), locator.clone(), names.clone(), pieces.clone());
+        peers.spawn("claims", locator.clone().keep_claims());
+        peers.spawn("directory", locator.clone().keep_directory());
+        peers.spawn("missed changes", names.clone().keep_names_current());
+        peers.spawn("provider records", compat::provider_records::announce(peers.clone()));
+        let heartbeats = Heartbeats::new(peers.clone());
+        Running { token, peers, heartbeats, locator, names, replication, pieces, downloader }
+    }
+
+    /// Sends heartbeats while the node is in a swarm, and replaces its key if it is a clone.
+    async fn send_heartbeats(self: Arc<Self>) {
+        for round in 0.. {
+            self.runtime.clock.sleep(HEARTBEAT_EVERY).await;
+            let Some(running) = self.running() else { continue };
+            let is_clone =
+                running.peers.until_stopped(running.heartbeats.heartbeat(round)).await == Some(true);
+            drop(running);
+            if is_clone && let Err(error) = self.replace_key().await {
+                tracing::error!(%error, "this node has the same key as another member, and replacing the key failed; check its data directory and restart it");
+            }
+        }
+    }
+
     /// Starts the discovery service. The one of a swarm that was just left may still use the port for a moment.
     async fn take_place(
         &self,
@@ -551,23 +477,23 @@ impl Swarm {
     /// [`SwarmError`].
     pub async fn rotate(&self, without: &[String]) -> Result<Token, SwarmError> {
         let running = self.running().ok_or(SwarmError::Alone)?;
-        let (known, mut excluded) = (running.discovery.members(), Vec::new());
+        let (known, mut excluded) = (running.peers.discovery.members(), Vec::new());
         for text in without {
             let mut named: Vec<_> =
                 known.iter().filter(|one| is_named(one, text)).map(|one| one.node).collect();
             // In a large swarm this node may not know the member.
-            named.extend(text.parse::<NodeId>().ok().filter(|node| *node != running.discovery.id()));
+            named.extend(text.parse::<NodeId>().ok().filter(|node| *node != running.peers.discovery.id()));
             if named.is_empty() {
                 return Err(SwarmError::NoSuchMember(text.clone()));
             }
             excluded.extend(named.iter().map(ToString::to_string));
         }
         if !excluded.is_empty() {
-            running.registry.note_lost_uses().await?;
+            running.peers.registry.note_lost_uses().await?;
         }
         let mut secret = [0; SECRET_BYTES];
         self.runtime.entropy.fill(&mut secret);
-        let addresses = running.discovery.addresses().iter().map(ToString::to_string).collect();
+        let addresses = running.peers.discovery.addresses().iter().map(ToString::to_string).collect();
         let token = Token::new(Secret(secret), addresses).to_string();
         drop(running);
         let gossip = Gossip { age_ms: 0, without: excluded, told: Vec::new() };
@@ -583,7 +509,7 @@ impl Swarm {
         if running.token.secret == token.secret || self.state.is_replaced(&token).await? {
             return Ok(());
         }
-        let members = running.spread(rotation).await;
+        let members = spread_rotation(&running.peers, rotation).await;
         let until_ms = self.runtime.clock.unix_ms() + FORMER_KEPT.as_millis() as u64;
         // A node that crashes between the next steps needs a stored token, even if its own came from the configuration.
         self.state.keep_token(&running.token).await?;
@@ -600,7 +526,7 @@ impl Swarm {
         let _changing = self.changing.lock().await;
         let running = self.running().ok_or(SwarmError::Alone)?;
         running.save_members(&self.state).await?;
-        let (old, new) = (running.key.id(), self.state.replace_key().await?.id());
+        let (old, new) = (running.peers.key.id(), self.state.replace_key().await?.id());
         tracing::warn!(
             ?old,
             ?new,
@@ -625,12 +551,14 @@ impl Swarm {
         loop {
             self.runtime.clock.sleep(backoff.next_delay(&*self.runtime.entropy)).await;
             let Some(running) = self.running() else { continue };
-            let successor = running.until_stopped(Box::pin(running.discovery.successor())).await;
+            let successor = running.peers.until_stopped(Box::pin(running.peers.discovery.successor())).await;
             if let Some(token) = successor.flatten() {
-                tracing::info!("the secret of the swarm was replaced while this node was away");
+                tracing::info!(
+                    "the secret of the swarm was rotated while this node was offline; switching to the new one"
+                );
                 drop(running);
                 if let Err(error) = self.follow(Rotation { token, members: Vec::new(), gossip: None }).await {
-                    tracing::warn!(%error, "the new secret of the swarm cannot be used");
+                    tracing::warn!(%error, "switching to the new secret of the swarm failed; check `dockless swarm status`, and join with the current token");
                 }
             }
         }
@@ -644,14 +572,10 @@ fn is_named(member: &Member, text: &str) -> bool {
 
 /// Saves the list of members while the node is in the swarm, and deletes old records of deletions and old pieces.
 async fn remember(running: Arc<Running>, state: State) {
-    let (mut written, mut written_expiries) = (Vec::new(), lock(&running.expiries).clone());
-    let mut written_spread = lock(&running.spread).clone();
-    if let Ok(view) = running.registry.snapshot() {
-        lock(&running.spread).retain(|name| view.repository_exists(name).unwrap_or(true));
-    }
+    let mut written = Vec::new();
     loop {
-        let mut changes = running.discovery.changes();
-        let members = running.discovery.members();
+        let mut changes = running.peers.discovery.changes();
+        let members = running.peers.discovery.members();
         // The hour keeps the time at which each was last seen roughly current.
         let now: Vec<_> = members
             .into_iter()
@@ -670,37 +594,21 @@ async fn remember(running: Arc<Running>, state: State) {
         if now != written {
             match running.save_members(&state).await {
                 Ok(()) => written = now,
-                Err(error) => tracing::warn!(%error, "the members of the swarm were not saved"),
-            }
-        }
-        let expiries = lock(&running.expiries).clone();
-        if expiries != written_expiries {
-            match state.save("expiries", &expiries).await {
-                Ok(()) => written_expiries = expiries,
-                Err(error) => tracing::warn!(%error, "the expiry times of copies were not saved"),
-            }
-        }
-        let spread = lock(&running.spread).clone();
-        if spread != written_spread {
-            match state.save("spread", &spread).await {
-                Ok(()) => written_spread = spread,
-                Err(error) => tracing::warn!(%error, "the list of spread repositories was not saved"),
+                Err(error) => tracing::warn!(%error, "saving the list of members failed; retrying"),
             }
         }
         running.pieces.clear().await;
-        let before_ms = running.runtime.clock.unix_ms().saturating_sub(DELETIONS_KEPT.as_millis() as u64);
-        if let Err(error) = running.registry.forget_deletions(before_ms).await {
-            tracing::debug!(%error, "old records of deletions were not removed");
+        let before_ms =
+            running.peers.runtime.clock.unix_ms().saturating_sub(DELETIONS_KEPT.as_millis() as u64);
+        if let Err(error) = running.peers.registry.forget_deletions(before_ms).await {
+            tracing::debug!(%error, "removing expired tombstones failed; retrying later");
         }
         // A change or the time limit both start the next round.
-        tokio::select! {
-            _ = timeout(&*running.runtime.clock, REMEMBER_EVERY, changes.changed()) => {}
-            () = running.state_changed.notified() => {}
-        }
+        let _ = timeout(&*running.peers.runtime.clock, REMEMBER_EVERY, changes.changed()).await;
         // The first member is saved at once: without it, a node that restarts takes itself for the whole swarm.
-        let is_first = matches!(&running.discovery.members()[..], [one] if written.is_empty() && !one.addresses.is_empty());
+        let is_first = matches!(&running.peers.discovery.members()[..], [one] if written.is_empty() && !one.addresses.is_empty());
         if !is_first {
-            running.runtime.clock.sleep(SETTLED_WITHIN).await;
+            running.peers.runtime.clock.sleep(SETTLED_WITHIN).await;
         }
     }
 }

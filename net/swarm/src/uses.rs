@@ -13,7 +13,8 @@ use futures_util::future::{join_all, try_join_all};
 use http::Method;
 
 use crate::client::post;
-use crate::requests::{Request, Response};
+use crate::message::{Request, Response};
+use crate::peers::label;
 use crate::swarm::{Running, Swarm};
 
 /// How long a member may take to list the uses in a large repository.
@@ -47,12 +48,13 @@ impl UsePeers for Swarm {
     }
 
     async fn gather(&self, repository: &RepositoryName) -> Result<(), UsesUnavailable> {
-        let Some(running) = self.running().filter(|running| running.sharing.is_shared(repository)) else {
+        let Some(running) = self.running().filter(|running| running.peers.sharing.is_shared(repository))
+        else {
             return Ok(());
         };
         // In a large swarm a node does not know all members, but each of them announces its uses to the holders.
-        let mut members = running.discovery.members();
-        members.extend(running.holders(repository).await);
+        let mut members = running.peers.discovery.members();
+        members.extend(running.locator.holders(repository).await);
         members.sort_by_key(|member| (member.is_reachable(), member.node));
         members.dedup_by_key(|member| member.node);
         for members in members.chunks(AT_ONCE) {
@@ -74,29 +76,32 @@ impl Running {
     ) -> Result<Response, Error> {
         let Some(repository) = readable else { return Ok(Response::json(&self.no_uses_since(0))) };
         if request.method != Method::POST {
-            return Ok(Response::json(&self.registry.uses(&repository).await?));
+            return Ok(Response::json(&self.peers.registry.uses(&repository).await?));
         }
         let uses = serde_json::from_slice(&request.body).map_err(|_| Error::NameUnknown)?;
-        self.registry.merge_uses(&repository, uses).await?;
+        self.peers.registry.merge_uses(&repository, uses).await?;
         Ok(Response::json(&true))
     }
 
     /// Passes on all uses that this node knows, before it leaves.
     pub(crate) async fn hand_over_uses(&self) {
-        let announced = timeout(&*self.runtime.clock, HANDED_OVER_WITHIN, self.announce_all_uses()).await;
+        let announced =
+            timeout(&*self.peers.runtime.clock, HANDED_OVER_WITHIN, self.announce_all_uses()).await;
         if !matches!(announced, Ok(Ok(()))) {
-            tracing::warn!("the times of the last pulls were not all passed on to other members");
+            tracing::warn!(
+                "handing over the times of the last pulls failed; retention on other members may miss pulls from this node"
+            );
         }
     }
 
     async fn announce_all_uses(&self) -> Result<(), Error> {
         let mut after = None;
         loop {
-            let page = self.registry.snapshot()?.repositories(after.as_deref(), PAGE)?;
+            let page = self.peers.registry.snapshot()?.repositories(after.as_deref(), PAGE)?;
             let Some(last) = page.last() else { return Ok(()) };
             after = Some(last.to_string());
             for repository in &page {
-                let uses = self.registry.uses(repository).await?;
+                let uses = self.peers.registry.uses(repository).await?;
                 if !uses.manifests.is_empty() || uses.unknown_until_ms > 0 {
                     self.announce_uses(repository, &uses).await;
                 }
@@ -105,8 +110,8 @@ impl Running {
     }
 
     async fn announce_uses(&self, repository: &RepositoryName, uses: &Uses) {
-        let mut members = self.holders(repository).await;
-        members.retain(|member| self.sharing.may_read(Some(member), repository));
+        let mut members = self.locator.holders(repository).await;
+        members.retain(|member| self.peers.sharing.may_read(Some(member), repository));
         let sending: Vec<_> =
             members.iter().map(|member| self.send_uses(&member.node, repository, uses)).collect();
         join_all(sending).await;
@@ -116,8 +121,8 @@ impl Running {
         for first in (0..uses.manifests.len().max(1)).step_by(ANNOUNCED_MAX) {
             let manifests = uses.manifests[first..].iter().take(ANNOUNCED_MAX).cloned().collect();
             let request = post(&path(repository), &Uses { manifests, ..*uses });
-            if let Err(error) = self.client.ask(node, request, ANSWER_MAX).await {
-                tracing::debug!(%repository, member = ?node, %error, "uses were not announced");
+            if let Err(error) = self.peers.client.ask(node, request, ANSWER_MAX).await {
+                tracing::debug!(%repository, member = ?node, %error, "sending the times of pulls to a member failed; it requests them before it deletes anything");
                 return;
             }
         }
@@ -126,24 +131,24 @@ impl Running {
     async fn gather_uses(&self, member: &Member, repository: &RepositoryName) -> Result<(), UsesUnavailable> {
         // The name of a private repository is not sent to a member that cannot serve it. One that was never seen
         // has not said yet whether it has accounts.
-        if member.seen_ms > 0 && !self.sharing.may_read(Some(member), repository) {
+        if member.seen_ms > 0 && !self.peers.sharing.may_read(Some(member), repository) {
             return Ok(());
         }
-        let absent_ms = self.runtime.clock.unix_ms().saturating_sub(member.seen_ms);
+        let absent_ms = self.peers.runtime.clock.unix_ms().saturating_sub(member.seen_ms);
         let uses = if !member.is_reachable() && member.seen_ms > 0 && absent_ms > GONE_AFTER_MS {
             Some(self.no_uses_since(member.seen_ms))
         } else {
-            self.client.json(&member.node, &path(repository), ANSWER_MAX).await.ok().flatten()
+            self.peers.client.json(&member.node, &path(repository), ANSWER_MAX).await.ok().flatten()
         };
         if let Some(uses) = uses
-            && self.registry.merge_uses(repository, uses).await.is_ok()
+            && self.peers.registry.merge_uses(repository, uses).await.is_ok()
         {
             return Ok(());
         }
-        Err(UsesUnavailable { member: Self::label(member) })
+        Err(UsesUnavailable { member: label(member) })
     }
 
     fn no_uses_since(&self, unknown_until_ms: u64) -> Uses {
-        Uses { now_ms: self.runtime.clock.unix_ms(), unknown_until_ms, manifests: Vec::new() }
+        Uses { now_ms: self.peers.runtime.clock.unix_ms(), unknown_until_ms, manifests: Vec::new() }
     }
 }

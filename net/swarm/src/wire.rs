@@ -1,17 +1,27 @@
-//! The JSON that members exchange.
+//! The JSON that members exchange, and the keys of repositories.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use dockless_meta::{NameChange, SIGNATURE_BYTES, Stamp};
 use dockless_oci::{Digest, Reference, RepositoryName, hex};
-use dockless_overlay::Claim;
 use dockless_overlay::spread::Parts;
-use dockless_transport::{Contact, Member};
+use dockless_overlay::{Claim, Position};
+use dockless_transport::{Contact, Member, position_of};
 use serde::{Deserialize, Serialize};
 
-/// The protocol version from which members understand [`Offer`] and [`Heartbeat`].
-pub(crate) const OFFERS_AND_HEARTBEATS: u32 = 2;
+/// The maximum number of names in a page.
+pub(crate) const PAGE_MAX: usize = 5_000;
+
+/// The Kademlia key of a repository.
+pub(crate) fn key_of(repository: &RepositoryName) -> Vec<u8> {
+    format!("repository:{repository}").into_bytes()
+}
+
+/// The position of a repository among the ids of the members.
+pub(crate) fn position(repository: &RepositoryName) -> Position {
+    position_of(&key_of(repository))
+}
 
 /// The response to `GET /peer/v1/changes`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -43,7 +53,8 @@ pub(crate) struct Changes {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Entry {
-    pub(crate) standing: Standing,
+    #[serde(rename = "standing")]
+    pub(crate) status: NodeStatus,
     /// What it has itself.
     pub(crate) claim: Option<Claim>,
     pub(crate) holders: Vec<(Hint, Claim)>,
@@ -51,7 +62,7 @@ pub(crate) struct Entry {
     pub(crate) readers: Vec<Hint>,
     /// Storage members close to the repository.
     pub(crate) closer: Vec<Hint>,
-    /// The keepers that it has lost.
+    /// The replica holders that it has lost.
     pub(crate) away: Vec<String>,
     /// The member that last announced a change of the first name.
     pub(crate) announced_by: Option<String>,
@@ -60,11 +71,11 @@ pub(crate) struct Entry {
     pub(crate) lease_ms: Option<u64>,
 }
 
-/// What a member says of its own state.
+/// The status that a member reports.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
-pub(crate) struct Standing {
+pub(crate) struct NodeStatus {
     /// Whether it has been a storage member for long enough to have its directory.
     pub(crate) is_established: bool,
     /// Whether the directories know everything that it has, so that it need not be asked otherwise.
@@ -166,8 +177,8 @@ pub(crate) struct Names {
     pub(crate) next: Option<String>,
 }
 
-/// The body of `POST /peer/v1/replicas`: the receiver merges the changes, then stores the manifests with their blobs. It
-/// responds with a [`Receipt`], or with 202 while it is copying; the sender then repeats the request.
+/// The body of `POST /peer/v1/replicas`: the receiver merges the changes, then stores the manifests with their blobs.
+/// It responds with a [`Receipt`], or with 202 while it is copying; the sender then repeats the request.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Offer {
     pub(crate) repository: RepositoryName,
@@ -232,8 +243,8 @@ pub(crate) struct HeartbeatReply {
     pub(crate) is_clone: bool,
     /// When members left, by id; empty if the checksums are equal.
     pub(crate) departed: BTreeMap<String, u64>,
-    #[serde(default)]
-    pub(crate) standing: Standing,
+    #[serde(default, rename = "standing")]
+    pub(crate) status: NodeStatus,
 }
 
 /// The body of `POST /peer/v1/copies` in protocol 1: asks for a copy of this repository from the sender.

@@ -37,7 +37,7 @@ impl CallerCheck {
         Ok(Self { registry, anonymous: UpstreamClient::new(runtime, settings, UpstreamMetrics::default())? })
     }
 
-    /// Whether the registry has `path`, such as `manifests/latest`, for a client with this user and password. If so, a
+    /// Whether the registry has `path`, such as `manifests/latest`, for a client with this account. If so, a
     /// node without a login of its own fetches the repository with the client's token for a few minutes.
     ///
     /// # Errors
@@ -46,10 +46,9 @@ impl CallerCheck {
         &self,
         repository: &RepositoryName,
         path: &str,
-        login: Option<(&str, &str)>,
+        account: Option<Account>,
     ) -> Result<bool, SourceError> {
         let Some(there) = self.registry.there(repository) else { return Ok(false) };
-        let account = login.map(|(user, password)| Account::with_password("", user, password));
         let caller = account.map(|account| self.anonymous.with_account(account));
         // Registries count a GET of a manifest as a pull, and many refuse a HEAD of a list.
         let is_content = path.starts_with("manifests/") || path.starts_with("blobs/");

@@ -13,11 +13,13 @@ use dockless_transport::{IncomingStream, PeerStream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Mutex;
 
-use super::link::{self, Input, Link, Output};
+use super::Pieces;
+use super::accepted::Accepted;
+use super::link::{Ends, Link, whole};
 use super::session::Neighbour;
 use super::shared::{Abilities, SharedBlob};
-use crate::accepted::Accepted;
-use crate::swarm::Running;
+use crate::compat;
+use crate::compat::pieces::WITHOUT_LINK_BYTES_MIN;
 
 /// The beginning of a connection for exchanges. HTTP requests never begin like this.
 const INTRODUCTION: &[u8; 9] = b"PIECES/1 ";
@@ -26,17 +28,11 @@ const INTRODUCTION: &[u8; 9] = b"PIECES/1 ";
 const LINK: &str = "link";
 const LINK_ACCEPTED: &str = "ok link";
 
-/// The option of members that understand which pieces they are asked for.
-const ASKS: &str = "asks";
-
 /// The maximum length of the first line: a digest and the name of a repository.
 const LINE_BYTES_MAX: usize = 512;
 
 /// The time limit for the first line and its answer.
 pub(super) const INTRODUCED_WITHIN: Duration = Duration::from_secs(10);
-
-/// Members without links exchange only blobs from this size on.
-pub(super) const WITHOUT_LINK_BYTES_MIN: u64 = 4 << 20;
 
 /// How long a link is kept for the next layer. The member that accepted it waits twice as long, so that it does not close a link
 /// on which a channel is being opened.
@@ -63,14 +59,14 @@ impl Links {
     }
 }
 
-impl Running {
+impl Pieces {
     /// Begins an exchange with a member; `None` if it neither has nor fetches the blob, or does not exchange it.
     pub(super) async fn open_exchange(
         self: &Arc<Self>,
         blob: &SharedBlob,
         node: &NodeId,
     ) -> io::Result<Option<Neighbour>> {
-        let clock = &*self.runtime.clock;
+        let clock = &*self.peers.runtime.clock;
         let link = timeout(clock, INTRODUCED_WITHIN, self.link_to(node)).await;
         let Some(link) = link.map_err(|_| ErrorKind::TimedOut)?? else {
             let opened = timeout(clock, INTRODUCED_WITHIN, self.open_connection(blob, node)).await;
@@ -85,9 +81,9 @@ impl Running {
 
     /// The link to a member; `None` if it is an older one.
     async fn link_to(self: &Arc<Self>, node: &NodeId) -> io::Result<Option<Arc<Link>>> {
-        let reached = self.pieces.links.0.get_or_insert_with(node, 0, Arc::default);
+        let reached = self.links.0.get_or_insert_with(node, 0, Arc::default);
         let mut reached = reached.lock().await;
-        let now = self.runtime.clock.monotonic();
+        let now = self.peers.runtime.clock.monotonic();
         match &*reached {
             Some(Reached::Link(link)) if !link.is_closed() => return Ok(Some(link.clone())),
             Some(Reached::Older(at)) if now < *at + WITHOUT_LINK_FOR => return Ok(None),
@@ -107,19 +103,18 @@ impl Running {
         if blob.size < WITHOUT_LINK_BYTES_MIN {
             return Ok(None);
         }
-        let line = format!("{} {} {ASKS}", blob.digest, blob.repository);
+        let line = compat::pieces::first_line(&blob.digest, &blob.repository);
         let (stream, answer) = self.introduce(node, &line).await?;
-        let mut words = answer.strip_prefix("ok ").unwrap_or_default().split(' ');
-        if words.next().and_then(|size| size.parse().ok()) != Some(blob.size) {
+        if !compat::pieces::is_accepted(&answer, blob.size) {
             return Ok(None);
         }
-        let abilities = if words.next() == Some(ASKS) { Abilities::Asks } else { Abilities::Basic };
-        Ok(Some(Neighbour { ends: link::whole(stream), abilities }))
+        let abilities = if compat::pieces::has_asks(&answer) { Abilities::Asks } else { Abilities::Basic };
+        Ok(Some(Neighbour { ends: whole(stream), abilities }))
     }
 
     /// Connects to a member and sends the first line. Returns its answer.
     async fn introduce(&self, node: &NodeId, line: &str) -> io::Result<(PeerStream, String)> {
-        let mut stream = self.limited(self.discovery.connect(node).await?);
+        let mut stream = self.limited(self.peers.discovery.connect(node).await?);
         stream.write_all(&[INTRODUCTION, line.as_bytes(), b"\n"].concat()).await?;
         stream.flush().await?;
         let answer = read_line(&mut stream).await?;
@@ -128,13 +123,13 @@ impl Running {
 
     fn run_link(self: &Arc<Self>, node: NodeId, stream: PeerStream, idle: Duration) -> Arc<Link> {
         let (link, queue) = Link::new();
-        let (running, run) = (self.clone(), link.clone());
-        self.spawn("link for pieces", async move {
+        let (pieces, run) = (self.clone(), link.clone());
+        self.peers.spawn("link for pieces", async move {
             let on_open = |line, ends| {
-                running.runtime.spawn("exchange of pieces", running.clone().accept_channel(node, line, ends));
+                pieces.peers.runtime.spawn("exchange of pieces", pieces.clone().accept_channel(node, line, ends));
             };
-            if let Err(error) = run.run((stream, queue), (&*running.runtime.clock, idle), on_open).await {
-                tracing::debug!(?node, %error, "a link for pieces ended");
+            if let Err(error) = run.run(stream, queue, &*pieces.peers.runtime.clock, idle, on_open).await {
+                tracing::debug!(?node, %error, "the connection for piece exchanges with a member failed; the next exchange reconnects");
             }
         });
         link
@@ -144,19 +139,20 @@ impl Running {
     pub(crate) async fn accept(self: &Arc<Self>, mut incoming: IncomingStream) -> Option<IncomingStream> {
         incoming.stream = self.limited(incoming.stream);
         let mut first = [0; INTRODUCTION.len()];
-        let read = timeout(&*self.runtime.clock, INTRODUCED_WITHIN, incoming.stream.read_exact(&mut first));
+        let read =
+            timeout(&*self.peers.runtime.clock, INTRODUCED_WITHIN, incoming.stream.read_exact(&mut first));
         read.await.ok()?.ok()?;
         let is_exchange = first == *INTRODUCTION;
         let unread = if is_exchange { Bytes::new() } else { Bytes::copy_from_slice(&first) };
         incoming.stream =
-            Box::new(Accepted { unread, stream: incoming.stream, stopping: self.stopping.clone() });
+            Box::new(Accepted { unread, stream: incoming.stream, stopping: self.peers.stopping.clone() });
         if !is_exchange {
             return Some(incoming);
         }
-        let running = self.clone();
-        self.runtime.spawn("exchange of pieces", async move {
-            if let Err(error) = running.accept_connection(incoming.node, incoming.stream).await {
-                tracing::debug!(node = ?incoming.node, %error, "a member does not exchange pieces");
+        let pieces = self.clone();
+        self.peers.runtime.spawn("exchange of pieces", async move {
+            if let Err(error) = pieces.accept_connection(incoming.node, incoming.stream).await {
+                tracing::debug!(node = ?incoming.node, %error, "the handshake of a piece exchange failed; closing the connection");
             }
         });
         None
@@ -164,7 +160,7 @@ impl Running {
 
     /// Answers the first line of another member.
     async fn accept_connection(self: &Arc<Self>, node: NodeId, mut stream: PeerStream) -> io::Result<()> {
-        let line = timeout(&*self.runtime.clock, INTRODUCED_WITHIN, read_line(&mut stream)).await;
+        let line = timeout(&*self.peers.runtime.clock, INTRODUCED_WITHIN, read_line(&mut stream)).await;
         let line = line.map_err(|_| io::Error::from(ErrorKind::TimedOut))??;
         if line == LINK {
             stream.write_all(format!("{LINK_ACCEPTED}\n").as_bytes()).await?;
@@ -173,22 +169,18 @@ impl Running {
             return Ok(());
         }
         let Some(blob) = self.named_blob(&node, &line).await else { return stream.write_all(b"no\n").await };
-        // Members that do not name the option could not read it in the answer.
-        let (abilities, option) = match line.split(' ').nth(2) {
-            Some(ASKS) => (Abilities::Asks, format!(" {ASKS}")),
-            _ => (Abilities::Basic, String::new()),
-        };
-        stream.write_all(format!("ok {}{option}\n", blob.size).as_bytes()).await?;
+        let abilities = if compat::pieces::has_asks(&line) { Abilities::Asks } else { Abilities::Basic };
+        stream.write_all(compat::pieces::acceptance(&line, blob.size).as_bytes()).await?;
         stream.flush().await?;
-        blob.exchange_with(self, node, node, Neighbour { ends: link::whole(stream), abilities }).await;
+        blob.exchange_with(self, node, node, Neighbour { ends: whole(stream), abilities }).await;
         Ok(())
     }
 
     /// Answers a member that has opened a channel. Dropping the channel refuses it.
-    async fn accept_channel(self: Arc<Self>, node: NodeId, line: String, mut ends: (Input, Output)) {
+    async fn accept_channel(self: Arc<Self>, node: NodeId, line: String, mut ends: Ends) {
         let Some(blob) = self.named_blob(&node, &line).await else { return };
-        let is_relay = self.pieces.is_relay(&blob.digest);
-        if ends.1.write(&mut Control::Accept { size: blob.size, is_relay }.encode()).await.is_ok() {
+        let is_relay = self.is_relay(&blob.digest);
+        if ends.output.write(&mut Control::Accept { size: blob.size, is_relay }.encode()).await.is_ok() {
             let abilities = Abilities::Link { is_relay: true };
             blob.exchange_with(&self, node, node, Neighbour { ends, abilities }).await;
         }
@@ -204,12 +196,12 @@ impl Running {
 
 async fn open_channel(link: &Arc<Link>, blob: &SharedBlob) -> io::Result<Option<Neighbour>> {
     let refused = || if link.is_closed() { Err(ErrorKind::ConnectionAborted.into()) } else { Ok(None) };
-    let Some((mut input, mut output)) = link.open() else { return refused() };
+    let Some(Ends { mut input, mut output }) = link.open() else { return refused() };
     output.write(&mut Control::Open(format!("{} {}", blob.digest, blob.repository)).encode()).await?;
     let Ok((kind, rest)) = input.next().await else { return refused() };
     match Control::decode(kind, &rest) {
         Ok(Some(Control::Accept { size, is_relay })) if size == blob.size => {
-            Ok(Some(Neighbour { ends: (input, output), abilities: Abilities::Link { is_relay } }))
+            Ok(Some(Neighbour { ends: Ends { input, output }, abilities: Abilities::Link { is_relay } }))
         }
         _ => Ok(None),
     }

@@ -15,10 +15,10 @@ use dockless_store::{BlobRead, READ_BYTES_MAX, StoreError, VerifiedFile};
 use dockless_transport::Member;
 use tokio::sync::watch;
 
-use super::connect::WITHOUT_LINK_BYTES_MIN;
+use super::Pieces;
 use super::file::PieceFile;
 use super::shared::SharedBlob;
-use crate::swarm::Running;
+use crate::compat::pieces::WITHOUT_LINK_BYTES_MIN;
 
 /// The number of members to connect to. More would not make an exchange faster.
 const NEIGHBOURS: usize = 16;
@@ -43,7 +43,7 @@ const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 /// The download of a blob that other members may be fetching too.
 pub(crate) struct PieceDownload {
-    running: Arc<Running>,
+    pieces: Arc<Pieces>,
     blob: Arc<SharedBlob>,
     /// The members to connect to. The last one is known to have the blob.
     nodes: Vec<NodeId>,
@@ -60,63 +60,70 @@ pub(crate) struct PieceDownload {
 impl PieceDownload {
     /// Begins to receive a blob of `size` bytes that `holder` has.
     pub(crate) async fn begin(
-        running: &Arc<Running>,
+        pieces: &Arc<Pieces>,
         repository: &RepositoryName,
         digest: &Digest,
         size: u64,
         holder: &Member,
     ) -> io::Result<Self> {
         // If some pieces do not arrive, the blob is copied, and needs its space twice for a moment.
-        if running.registry.disk().is_some_and(|disk| disk.free < disk.reserve.saturating_add(size * 2)) {
+        if pieces.peers.registry.disk().is_some_and(|disk| disk.free < disk.reserve.saturating_add(size * 2))
+        {
             return Err(ErrorKind::StorageFull.into());
         }
-        let directory = running.pieces.directory.clone();
-        let opening = running.pieces.opening.lock().await;
-        let blob = match running.pieces.find(digest) {
+        let directory = pieces.directory.clone();
+        let opening = pieces.opening.lock().await;
+        let blob = match pieces.find(digest) {
             Some(blob) if blob.size != size => {
-                return Err(io::Error::other("it is exchanged with another size"));
+                return Err(io::Error::other("a running exchange of the blob has a different size"));
             }
             Some(blob) => blob,
             None => {
-                let file = PieceFile::open(&running.runtime, directory, digest, size).await?;
-                let blob =
-                    SharedBlob::partial(running.seed(), digest.clone(), repository.clone(), size, file);
-                let blob = running.pieces.insert(blob);
+                let (file, length) = PieceFile::open(&pieces.peers.runtime, directory, digest, size).await?;
+                let blob = SharedBlob::partial(
+                    pieces.seed(),
+                    digest.clone(),
+                    repository.clone(),
+                    size,
+                    file,
+                    length,
+                );
+                let blob = pieces.insert(blob);
                 let recovering = blob.clone();
-                running.runtime.spawn("pieces of an interrupted download", async move {
+                pieces.peers.runtime.spawn("pieces of an interrupted download", async move {
                     if let Err(error) = recovering.recover().await {
-                        tracing::warn!(digest = %recovering.digest, %error, "old pieces were not used");
+                        tracing::warn!(digest = %recovering.digest, %error, "verifying the pieces of an interrupted download failed; they are downloaded again");
                     }
                 });
                 blob
             }
         };
         drop(opening);
-        let mut members = running.exchange_partners(repository).await;
+        let mut members = pieces.locator.exchange_partners(repository).await;
         // Only one connection leads into another zone.
-        members.retain(|member| member.node != holder.node && running.is_near(member));
+        members.retain(|member| member.node != holder.node && pieces.peers.is_near(member));
         members.truncate(NEIGHBOURS - 1);
         let nodes: Vec<NodeId> = members.iter().chain([holder]).map(|member| member.node).collect();
-        let began = (running.runtime.clock.monotonic(), blob.arrived_bytes().load(Ordering::Relaxed));
+        let began = (pieces.peers.runtime.clock.monotonic(), blob.arrived_bytes().load(Ordering::Relaxed));
         blob.begin_download();
         let (has_begun, is_refused, has_failed) = Default::default();
-        Ok(Self { running: running.clone(), blob, nodes, has_begun, is_refused, began, has_failed })
+        Ok(Self { pieces: pieces.clone(), blob, nodes, has_begun, is_refused, began, has_failed })
     }
 
     /// Opens a connection to every member without one.
     fn connect(&self) {
         for node in self.nodes.iter().copied().filter(|node| self.blob.begin_opening(*node)) {
-            let (running, blob) = (self.running.clone(), self.blob.clone());
+            let (pieces, blob) = (self.pieces.clone(), self.blob.clone());
             let is_refused = (self.nodes.last() == Some(&node)).then(|| self.is_refused.clone());
-            self.running.runtime.spawn("exchange of pieces", async move {
-                let opened = running.open_exchange(&blob, &node).await;
+            self.pieces.peers.runtime.spawn("exchange of pieces", async move {
+                let opened = pieces.open_exchange(&blob, &node).await;
                 if let Some(is_refused) = is_refused {
                     is_refused.store(matches!(opened, Ok(None)), Ordering::Relaxed);
                 }
                 match opened {
                     Ok(Some(neighbour)) => {
-                        let own = running.discovery.id();
-                        let exchange = blob.exchange_with(&running, node, own, neighbour);
+                        let own = pieces.peers.discovery.id();
+                        let exchange = blob.exchange_with(&pieces, node, own, neighbour);
                         // The exchange begins when it is first polled.
                         let mut exchange = std::pin::pin!(exchange);
                         let begun = futures_util::poll!(&mut exchange);
@@ -126,7 +133,7 @@ impl PieceDownload {
                         }
                     }
                     failed => {
-                        tracing::debug!(digest = %blob.digest, ?node, error = ?failed.err(), "a member has no pieces");
+                        tracing::debug!(digest = %blob.digest, ?node, error = ?failed.err(), "a member refused or failed the piece exchange; continuing without it");
                         blob.end_opening(&node);
                         blob.notify();
                     }
@@ -140,13 +147,13 @@ impl PieceDownload {
     fn is_steady(&self, before: u64, within: Duration) -> bool {
         let (since, first) = self.began;
         let now = self.blob.arrived_bytes().load(Ordering::Relaxed);
-        let passed = self.running.runtime.clock.monotonic().saturating_sub(since);
-        is_steady((now - before, within), (now - first, passed))
+        let passed = self.pieces.peers.runtime.clock.monotonic().saturating_sub(since);
+        is_steady(now - before, within, now - first, passed)
     }
 
     /// Reads parts of the blob before their turn.
     pub(crate) fn ahead(&self) -> Arc<dyn BlobRead> {
-        Arc::new(Ahead { running: self.running.clone(), blob: Arc::downgrade(&self.blob) })
+        Arc::new(Ahead { pieces: self.pieces.clone(), blob: Arc::downgrade(&self.blob) })
     }
 
     /// The number of bytes that arrived so far, in any order.
@@ -165,7 +172,7 @@ impl PieceDownload {
             return None;
         }
         let read = self.blob.read(offset, READ_BYTES_MAX).await;
-        read.inspect_err(|error| tracing::warn!(%error, "received pieces cannot be read")).ok()
+        read.inspect_err(|error| tracing::warn!(digest = %self.blob.digest, %error, "reading received pieces from the disk failed; downloading the rest of the blob from one member")).ok()
     }
 
     /// Waits for the piece with this offset. Returns `false` if other members do not send it.
@@ -185,7 +192,7 @@ impl PieceDownload {
             if self.needs_http() {
                 break;
             }
-            let clock = &*self.running.runtime.clock;
+            let clock = &*self.pieces.peers.runtime.clock;
             if self.is_alone() {
                 if attempts == ATTEMPTS_MAX {
                     break;
@@ -219,7 +226,7 @@ impl PieceDownload {
     /// Waits for the next piece, and asks for more the longer that takes. Returns `false` if the exchange stands still.
     async fn progresses(&self, offset: u64, changes: &mut watch::Receiver<u64>) -> bool {
         let own = || self.blob.arrived_bytes().load(Ordering::Relaxed);
-        let of_others = || self.running.pieces.arrived.load(Ordering::Relaxed).wrapping_sub(own());
+        let of_others = || self.pieces.arrived.load(Ordering::Relaxed).wrapping_sub(own());
         let (before, pieces, mut waited) = (own(), self.blob.held_pieces(), Duration::ZERO);
         // Members that come, go and refuse are no progress.
         let has_news = || {
@@ -234,7 +241,7 @@ impl PieceDownload {
                 }
                 Some(())
             };
-            if let Ok(news) = timeout(&*self.running.runtime.clock, ASKED_WITHIN, news).await {
+            if let Ok(news) = timeout(&*self.pieces.peers.runtime.clock, ASKED_WITHIN, news).await {
                 return news.is_some();
             }
             waited += ASKED_WITHIN;
@@ -287,7 +294,7 @@ impl ArrivingFile for PieceDownload {
 }
 
 /// Whether `latest` bytes within `within` are a normal part of `all` bytes within `passed`.
-fn is_steady((latest, within): (u64, Duration), (all, passed): (u64, Duration)) -> bool {
+fn is_steady(latest: u64, within: Duration, all: u64, passed: Duration) -> bool {
     let expected = u128::from(all) * within.as_millis() / passed.as_millis().max(1);
     latest > 0 && u128::from(latest) * STEADY_PART >= expected
 }
@@ -300,7 +307,7 @@ impl Drop for PieceDownload {
 
 /// Reads pieces as soon as they are there, and asks for them first.
 struct Ahead {
-    running: Arc<Running>,
+    pieces: Arc<Pieces>,
     blob: Weak<SharedBlob>,
 }
 
@@ -316,7 +323,8 @@ impl BlobRead for Ahead {
         let mut changes = blob.changes();
         while !blob.has(offset) {
             blob.want(offset);
-            let changed = timeout(&*self.running.runtime.clock, PROGRESS_WITHIN, changes.changed()).await;
+            let changed =
+                timeout(&*self.pieces.peers.runtime.clock, PROGRESS_WITHIN, changes.changed()).await;
             if !matches!(changed, Ok(Ok(()))) || blob.connections() == 0 && !blob.is_opening() {
                 return Err(ended());
             }
@@ -332,8 +340,8 @@ mod tests {
     #[test]
     fn a_slow_link_differs_from_members_that_hold_back_pieces() {
         let (within, passed) = (Duration::from_secs(10), Duration::from_secs(100));
-        assert!(is_steady((400_000, within), (4_000_000, passed)), "40 KB/s, as before");
-        assert!(!is_steady((300_000, within), (400_000_000, passed)), "4 MB/s before, and 30 KB/s now");
-        assert!(!is_steady((0, within), (0, passed)));
+        assert!(is_steady(400_000, within, 4_000_000, passed), "40 KB/s, as before");
+        assert!(!is_steady(300_000, within, 400_000_000, passed), "4 MB/s before, and 30 KB/s now");
+        assert!(!is_steady(0, within, 0, passed));
     }
 }

@@ -120,7 +120,7 @@ impl Drop for PieceFile {
         let (disk, path) = (self.runtime.disk.clone(), self.path.clone());
         let remove = move || {
             if let Err(error) = disk.remove(&path) {
-                tracing::debug!(path = %path.display(), %error, "a file with pieces was not deleted");
+                tracing::debug!(path = %path.display(), %error, "deleting a file with pieces failed; it expires in an hour");
             }
         };
         self.runtime.spawn.spawn_blocking("remove a file of pieces", Box::new(remove));

@@ -10,11 +10,11 @@ use dockless_registry::{Error, RequestContext};
 use dockless_transport::Member;
 use http::Method;
 
-use super::EXCHANGED_BYTES_MIN;
 use super::shared::SharedBlob;
+use super::{EXCHANGED_BYTES_MIN, Pieces};
 use crate::client::request;
+use crate::ledger;
 use crate::settings::Private;
-use crate::swarm::Running;
 use crate::wire::FetchRequest;
 
 /// How long to wait for the answer of the member that should fetch a blob. It answers once the blob has begun.
@@ -29,7 +29,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(20);
 /// How long to wait for a blob at a time.
 const WAITED_MAX: Duration = Duration::from_secs(30);
 
-impl Running {
+impl Pieces {
     /// Asks the member of this zone whose id is closest to the digest to fetch a blob that only an upstream registry or a
     /// member of another zone has, so that it is sent once. `holder` is a member that has it. Returns the asked member and the
     /// size of the blob. `None` if this node should fetch it.
@@ -40,88 +40,83 @@ impl Running {
         holder: Option<&Member>,
     ) -> Option<(Member, u64)> {
         let is_far = match holder {
-            Some(holder) => !self.is_near(holder),
+            Some(holder) => !self.peers.is_near(holder),
             // A blob that another repository has here needs no download.
-            None => self.registry.is_mirrored(repository) && !self.has_blob(digest),
+            None => self.peers.registry.is_mirrored(repository) && !self.has_blob(digest),
         };
-        if !is_far || self.pieces.is_fetched_here(digest) {
+        if !is_far || self.is_fetched_here(digest) {
             return None;
         }
-        let near = self.connected().into_iter().filter(|member| self.is_near(member));
-        let near = near.map(|member| member.node).chain([self.discovery.id()]);
-        let closest = *self.discovery.closest_of(digest.as_str().as_bytes(), near, 1).first()?;
-        let member = self.discovery.member(&closest).filter(|_| closest != self.discovery.id())?;
-        let (manifest, size) = self.stated(repository, digest)?;
+        let near = self.peers.connected().into_iter().filter(|member| self.peers.is_near(member));
+        let near = near.map(|member| member.node).chain([self.peers.discovery.id()]);
+        let closest = *self.peers.discovery.closest_of(digest.as_str().as_bytes(), near, 1).first()?;
+        let member =
+            self.peers.discovery.member(&closest).filter(|_| closest != self.peers.discovery.id())?;
+        let (manifest, size) = ledger::stated(&self.peers.registry, repository, digest)?;
         if size < EXCHANGED_BYTES_MIN {
             return None;
         }
         let asked = FetchRequest { repository: repository.clone(), manifest, digest: digest.clone() };
         let body = Bytes::from(serde_json::to_vec(&asked).ok()?);
         let answer =
-            self.client.ask(&closest, request(Method::POST, "/peer/v1/fetch", body), ANSWER_MAX).await;
+            self.peers.client.ask(&closest, request(Method::POST, "/peer/v1/fetch", body), ANSWER_MAX).await;
         answer.ok()?.map(|_| (member, size))
     }
 
-    /// A manifest that refers to a blob, and the size that it states.
-    pub(crate) fn stated(&self, repository: &RepositoryName, digest: &Digest) -> Option<(Digest, u64)> {
-        let view = self.registry.snapshot().ok()?;
-        let manifest = view.referenced_by(repository, digest).ok()??;
-        let facts = view.facts(repository, &manifest).ok()??;
-        let size = facts.references.iter().find(|reference| reference.digest == *digest)?.size;
-        Some((manifest, size))
-    }
-
     fn has_blob(&self, digest: &Digest) -> bool {
-        let holders = self.registry.snapshot().and_then(|view| Ok(view.blob_holders(digest, None, 1)?));
+        let holders = self.peers.registry.snapshot().and_then(|view| Ok(view.blob_holders(digest, None, 1)?));
         holders.is_ok_and(|holders| !holders.is_empty())
     }
 
     /// Whether a blob that this node has or receives may be given to the readers of a repository. Where private blobs are
     /// shared, a manifest that names one is not enough.
     fn belongs_to(&self, repository: &RepositoryName, digest: &Digest) -> bool {
-        self.sharing.settings.private != Private::Members
-            || self.registry.arriving_blob(repository, digest).is_some()
-            || self.registry.snapshot().is_ok_and(|view| matches!(view.blob(repository, digest), Ok(Some(_))))
+        self.peers.sharing.settings.private != Private::Members
+            || self.peers.registry.arriving_blob(repository, digest).is_some()
+            || self
+                .peers
+                .registry
+                .snapshot()
+                .is_ok_and(|view| matches!(view.blob(repository, digest), Ok(Some(_))))
     }
 
     /// Fetches a blob for a member, and returns whether the member can rely on that. It cannot if the upstream registry
     /// refuses this node, is still spooling, or needed a login: then it must ask the registry itself.
     pub(crate) async fn fetch_for(self: &Arc<Self>, member: Option<&Member>, asked: FetchRequest) -> bool {
         let (repository, digest) = (asked.repository.clone(), asked.digest.clone());
-        if !self.registry.is_mirrored(&repository) {
+        if !self.peers.registry.is_mirrored(&repository) {
             return self.fetch(asked);
         }
-        self.registry.check_visibility(&repository, Some(&asked.manifest)).await;
-        if !self.sharing.may_read(member, &repository) || !self.fetch(asked) {
+        self.peers.registry.check_visibility(&repository, Some(&asked.manifest)).await;
+        if !self.peers.sharing.may_read(member, &repository) || !self.fetch(asked) {
             return false;
         }
-        let clock = &self.runtime.clock;
+        let clock = &self.peers.runtime.clock;
         let until = clock.monotonic() + BEGUN_WITHIN;
         let has_begun = || {
-            (self.pieces.find(&digest).is_some() || self.has_blob(&digest))
-                && self.belongs_to(&repository, &digest)
+            (self.find(&digest).is_some() || self.has_blob(&digest)) && self.belongs_to(&repository, &digest)
         };
-        while !has_begun() && self.pieces.is_fetched_here(&digest) && clock.monotonic() < until {
+        while !has_begun() && self.is_fetched_here(&digest) && clock.monotonic() < until {
             clock.sleep(CHECK_EVERY).await;
         }
-        has_begun() && self.sharing.may_read(member, &repository)
+        has_begun() && self.peers.sharing.may_read(member, &repository)
     }
 
     /// Fetches a blob for other members. Returns `false` if this node neither mirrors the repository nor is in a zone.
     fn fetch(self: &Arc<Self>, asked: FetchRequest) -> bool {
-        if !self.registry.is_mirrored(&asked.repository) && self.sharing.settings.zone.is_empty() {
+        if !self.peers.registry.is_mirrored(&asked.repository) && self.peers.sharing.settings.zone.is_empty()
+        {
             return false;
         }
-        let is_here =
-            self.pieces.find(&asked.digest).is_some() && self.belongs_to(&asked.repository, &asked.digest);
-        if !is_here && self.pieces.begin_fetch(&asked.digest) {
-            let running = self.clone();
-            self.runtime.spawn("blob for other members", async move {
+        let is_here = self.find(&asked.digest).is_some() && self.belongs_to(&asked.repository, &asked.digest);
+        if !is_here && self.begin_fetch(&asked.digest) {
+            let pieces = self.clone();
+            self.peers.runtime.spawn("blob for other members", async move {
                 let FetchRequest { repository, digest, .. } = &asked;
-                if let Err(error) = running.fetch_and_share(&asked).await {
-                    tracing::info!(%repository, %digest, %error, "a blob was not fetched for other members");
+                if let Err(error) = pieces.fetch_and_share(&asked).await {
+                    tracing::info!(%repository, %digest, %error, "fetching a blob for other members failed; they fetch it themselves");
                 }
-                running.pieces.end_fetch(digest);
+                pieces.end_fetch(digest);
             });
         }
         true
@@ -131,21 +126,21 @@ impl Running {
         let FetchRequest { repository, manifest, digest } = asked;
         // The manifest has the size of the blob, without which nobody could read it meanwhile.
         let reference = Reference::Digest(manifest.clone());
-        self.registry.manifest(&RequestContext::by_owner(repository), &reference).await?;
+        self.peers.registry.manifest(&RequestContext::by_owner(repository), &reference).await?;
         let fetch = async {
             // A transfer that stands still fails by itself.
-            while !self.registry.fetch_blob(repository, digest, WAITED_MAX).await?.done {}
+            while !self.peers.registry.fetch_blob(repository, digest, WAITED_MAX).await?.done {}
             Ok(())
         };
         let share = async {
-            let clock = &self.runtime.clock;
+            let clock = &self.peers.runtime.clock;
             let until = clock.monotonic() + BEGUN_WITHIN;
             // What comes from another member is offered by its own exchange.
-            while clock.monotonic() < until && self.pieces.find(digest).is_none() && !self.has_blob(digest) {
-                if let Some(blob) = self.registry.arriving_blob(repository, digest) {
+            while clock.monotonic() < until && self.find(digest).is_none() && !self.has_blob(digest) {
+                if let Some(blob) = self.peers.registry.arriving_blob(repository, digest) {
                     let arriving = blob.clone();
                     let shared = SharedBlob::arriving(self.seed(), digest.clone(), repository.clone(), blob);
-                    self.follow(&self.pieces.insert(shared), &arriving).await;
+                    self.follow(&self.insert(shared), &arriving).await;
                     return;
                 }
                 clock.sleep(CHECK_EVERY).await;
@@ -164,17 +159,17 @@ impl Running {
             if arriving.read(end - 1, 1).await.is_err() {
                 return shared.close();
             }
-            let list = self.registry.arriving_chain_list(&shared.repository, &shared.digest).await;
+            let list = self.peers.registry.arriving_chain_list(&shared.repository, &shared.digest).await;
             for state in list.iter().flat_map(|list| list.states()).take(piece + 1).skip(offered) {
                 shared.grew(offered, Some(*state));
                 offered += 1;
             }
-            self.pieces.send_more();
+            self.send_more();
         }
         if offered < last {
             return shared.close();
         }
         shared.grew(last, None);
-        self.pieces.send_more();
+        self.send_more();
     }
 }

@@ -47,6 +47,12 @@ pub(super) struct Outgoing {
     written: Option<oneshot::Sender<Vec<u8>>>,
 }
 
+/// Both ends of an exchange on this node.
+pub(super) struct Ends {
+    pub(super) input: Input,
+    pub(super) output: Output,
+}
+
 /// The receiving end of an exchange.
 pub(super) enum Input {
     /// A connection of its own, with an older member.
@@ -87,18 +93,21 @@ impl Link {
     }
 
     /// A new channel; `None` if there are too many. Only the member that connected opens channels.
-    pub(super) fn open(self: &Arc<Self>) -> Option<(Input, Output)> {
+    pub(super) fn open(self: &Arc<Self>) -> Option<Ends> {
         self.add(self.opened.fetch_add(1, Ordering::Relaxed).wrapping_add(1))
     }
 
-    fn add(self: &Arc<Self>, number: u32) -> Option<(Input, Output)> {
+    fn add(self: &Arc<Self>, number: u32) -> Option<Ends> {
         let mut channels = lock(&self.channels);
         if channels.len() == CHANNELS_MAX || channels.contains_key(&number) || self.is_closed() {
             return None;
         }
         let (sender, received) = mpsc::channel(RECEIVED_MAX);
         channels.insert(number, sender);
-        Some((Input::Channel(received), Output::Channel(Channel { link: self.clone(), number })))
+        Some(Ends {
+            input: Input::Channel(received),
+            output: Output::Channel(Channel { link: self.clone(), number }),
+        })
     }
 
     fn tell_closed(&self, channel: u32) {
@@ -110,9 +119,11 @@ impl Link {
     /// other member opens, with the line that names the blob.
     pub(super) async fn run(
         self: Arc<Self>,
-        (stream, queue): (PeerStream, mpsc::Receiver<Outgoing>),
-        (clock, idle): (&dyn Clock, Duration),
-        on_open: impl Fn(String, (Input, Output)),
+        stream: PeerStream,
+        queue: mpsc::Receiver<Outgoing>,
+        clock: &dyn Clock,
+        idle: Duration,
+        on_open: impl Fn(String, Ends),
     ) -> io::Result<()> {
         let _ending = Ending(&self);
         let (read, write) = tokio::io::split(stream);
@@ -126,7 +137,7 @@ impl Link {
     async fn receive(
         self: &Arc<Self>,
         mut read: ReadHalf<PeerStream>,
-        on_open: impl Fn(String, (Input, Output)),
+        on_open: impl Fn(String, Ends),
     ) -> io::Result<()> {
         let mut current = 0;
         loop {
@@ -205,9 +216,9 @@ impl Drop for Channel {
 }
 
 /// The ends of an exchange that has a connection of its own.
-pub(super) fn whole(stream: PeerStream) -> (Input, Output) {
+pub(super) fn whole(stream: PeerStream) -> Ends {
     let (read, write) = tokio::io::split(stream);
-    (Input::Stream(read), Output::Stream(write))
+    Ends { input: Input::Stream(read), output: Output::Stream(write) }
 }
 
 impl Input {
@@ -270,7 +281,7 @@ mod tests {
 
     const IDLE: Duration = Duration::from_secs(30);
 
-    type Opened = mpsc::Receiver<(String, (Input, Output))>;
+    type Opened = mpsc::Receiver<(String, Ends)>;
 
     /// A link, and the channels that its other end is asked for.
     fn connected(runtime: &Runtime) -> (Arc<Link>, Opened) {
@@ -281,17 +292,17 @@ mod tests {
             let (running, clock, accepted) = (link.clone(), runtime.clock.clone(), accepted.clone());
             runtime.spawn("link", async move {
                 let on_open = |line, channel| assert!(accepted.try_send((line, channel)).is_ok());
-                let _ = running.run((Box::new(stream), queue), (&*clock, IDLE), on_open).await;
+                let _ = running.run(Box::new(stream), queue, &*clock, IDLE, on_open).await;
             });
             link
         });
         (link, opened)
     }
 
-    async fn open(link: &Arc<Link>, line: &str) -> (Input, Output) {
-        let (input, mut output) = link.open().unwrap();
+    async fn open(link: &Arc<Link>, line: &str) -> Ends {
+        let Ends { input, mut output } = link.open().unwrap();
         output.write(&mut Control::Open(line.to_owned()).encode()).await.unwrap();
-        (input, output)
+        Ends { input, output }
     }
 
     #[test]
@@ -305,17 +316,17 @@ mod tests {
                 (opened.recv().await.unwrap(), opened.recv().await.unwrap());
             assert_eq!([first, second], ["one", "two"]);
             let block = |byte| Bytes::from(vec![byte; 5_000]);
-            two.1.write(&mut Message::Block(block(2)).encode().to_vec()).await.unwrap();
-            one.1.write(&mut Message::Block(block(1)).encode().to_vec()).await.unwrap();
+            two.output.write(&mut Message::Block(block(2)).encode().to_vec()).await.unwrap();
+            one.output.write(&mut Message::Block(block(1)).encode().to_vec()).await.unwrap();
             drop(one);
-            assert_eq!(far_one.0.next().await.unwrap(), (3, block(1)));
-            assert!(far_one.0.next().await.is_err());
-            far_one.1.write(&mut Message::Block(block(3)).encode().to_vec()).await.unwrap();
-            far_two.1.write(&mut Message::Stop.encode().to_vec()).await.unwrap();
-            assert_eq!(far_two.0.next().await.unwrap(), (3, block(2)));
-            assert_eq!(two.0.next().await.unwrap(), (5, Bytes::new()));
+            assert_eq!(far_one.input.next().await.unwrap(), (3, block(1)));
+            assert!(far_one.input.next().await.is_err());
+            far_one.output.write(&mut Message::Block(block(3)).encode().to_vec()).await.unwrap();
+            far_two.output.write(&mut Message::Stop.encode().to_vec()).await.unwrap();
+            assert_eq!(far_two.input.next().await.unwrap(), (3, block(2)));
+            assert_eq!(two.input.next().await.unwrap(), (5, Bytes::new()));
             link.close();
-            assert!(two.0.next().await.is_err() && far_two.0.next().await.is_err());
+            assert!(two.input.next().await.is_err() && far_two.input.next().await.is_err());
         });
     }
 

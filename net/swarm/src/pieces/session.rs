@@ -13,9 +13,9 @@ use dockless_runtime::timeout;
 use dockless_store::piece_bytes;
 use tokio::sync::mpsc;
 
-use super::link::{Input, Output};
+use super::Pieces;
+use super::link::{Ends, Input, Output};
 use super::shared::{Abilities, Command, SharedBlob};
-use crate::swarm::Running;
 
 /// How long a member may pause in the middle of a piece.
 const STALL_MAX: Duration = Duration::from_secs(5);
@@ -32,13 +32,13 @@ const SENT_BYTES: usize = BLOCK_BYTES_MAX - HEADER_BYTES - Control::CHANNEL_BYTE
 
 /// Another member that has agreed to an exchange.
 pub(super) struct Neighbour {
-    pub(super) ends: (Input, Output),
+    pub(super) ends: Ends,
     pub(super) abilities: Abilities,
 }
 
 /// One end of a connection.
 struct Connection {
-    running: Arc<Running>,
+    pieces: Arc<Pieces>,
     blob: Arc<SharedBlob>,
     node: NodeId,
     commands: mpsc::Sender<Command>,
@@ -71,15 +71,15 @@ impl SharedBlob {
     /// Exchanges pieces with another member until the connection ends.
     pub(super) async fn exchange_with(
         self: &Arc<Self>,
-        running: &Arc<Running>,
+        pieces: &Arc<Pieces>,
         node: NodeId,
         initiator: NodeId,
-        Neighbour { ends: (read, write), abilities }: Neighbour,
+        Neighbour { ends: Ends { input: read, output: write }, abilities }: Neighbour,
     ) {
         let Some((commands, received, replaced)) = self.join(node, initiator, abilities) else { return };
-        (0..replaced).for_each(|_| running.pieces.upload_ended());
+        (0..replaced).for_each(|_| pieces.upload_ended());
         let connection = Connection {
-            running: running.clone(),
+            pieces: pieces.clone(),
             blob: self.clone(),
             node,
             commands: commands.clone(),
@@ -91,15 +91,15 @@ impl SharedBlob {
         };
         let lied = matches!(end, Err(End::Lied));
         if let Err(End::Closed(error)) = &end {
-            tracing::debug!(digest = %self.digest, ?node, %error, "a connection for pieces ended");
+            tracing::debug!(digest = %self.digest, ?node, %error, "the piece exchange with a member ended; continuing without it");
         }
         if lied {
-            tracing::warn!(digest = %self.digest, ?node, "a member sent wrong pieces, or too many that were cancelled");
+            tracing::warn!(digest = %self.digest, ?node, "a member sent corrupt pieces or ignored cancellations; it is excluded from this exchange");
         }
         for _ in 0..self.leave(node, &commands, lied) {
-            running.pieces.upload_ended();
+            pieces.upload_ended();
         }
-        running.pieces.send_more();
+        pieces.send_more();
     }
 }
 
@@ -128,7 +128,7 @@ impl Connection {
                     if finished {
                         return Ok(());
                     }
-                    self.running.pieces.send_more();
+                    self.pieces.send_more();
                 }
                 Message::List { first, states } => self.blob.vote(self.node, first, states),
                 Message::Begin(piece) => {
@@ -156,7 +156,7 @@ impl Connection {
                     }
                     bytes.extend_from_slice(&block);
                     self.blob.arrived_bytes().fetch_add(block.len() as u64, Ordering::Relaxed);
-                    self.running.pieces.arrived.fetch_add(block.len() as u64, Ordering::Relaxed);
+                    self.pieces.arrived.fetch_add(block.len() as u64, Ordering::Relaxed);
                     if bytes.len() == length {
                         let bytes = std::mem::take(bytes).freeze();
                         arriving = None;
@@ -165,11 +165,11 @@ impl Connection {
                             return Err(End::Lied);
                         }
                         wanted += length;
-                        let now = self.running.runtime.clock.monotonic();
-                        self.running.pieces.relayed.insert(self.blob.digest.clone(), now);
-                        self.running.received_from(&self.node, length as u64);
+                        let now = self.pieces.peers.runtime.clock.monotonic();
+                        self.pieces.relayed.insert(self.blob.digest.clone(), now);
+                        self.pieces.peers.received_from(&self.node, length as u64);
                         self.blob.count_received(self.node, length);
-                        self.running.pieces.send_more();
+                        self.pieces.send_more();
                     }
                 }
                 Message::Stop => {
@@ -192,14 +192,14 @@ impl Connection {
                 Message::Asks(pieces) => {
                     // Without a status before, they are ignored: then all pieces may be sent.
                     self.blob.on_request(self.node, pieces);
-                    self.running.pieces.send_more();
+                    self.pieces.send_more();
                 }
             }
         }
     }
 
     async fn within<T>(&self, limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-        timeout(&*self.running.runtime.clock, limit, work).await.map_err(|_| ErrorKind::TimedOut)?
+        timeout(&*self.pieces.peers.runtime.clock, limit, work).await.map_err(|_| ErrorKind::TimedOut)?
     }
 
     fn tell(&self, message: Message) {
@@ -210,7 +210,7 @@ impl Connection {
     /// The other member has a piece, or does not want it.
     fn confirmed(&self, piece: usize) {
         self.blob.confirmed(self.node, &self.commands, piece);
-        self.running.pieces.send_more();
+        self.pieces.send_more();
     }
 
     fn current(&self) -> MutexGuard<'_, Current> {
@@ -230,12 +230,12 @@ impl Connection {
                 *self.current() = Current { piece: Some(piece), cancelled: false };
                 self.send(piece, &mut write, &mut commands, &mut waiting).await?;
                 if self.blob.written(self.node, &self.commands) {
-                    self.running.pieces.upload_ended();
+                    self.pieces.upload_ended();
                 }
                 if std::mem::take(&mut *self.current()).cancelled {
                     self.blob.confirmed(self.node, &self.commands, piece);
                 }
-                self.running.pieces.send_more();
+                self.pieces.send_more();
             }
             write.write(&mut waiting.bytes).await?;
         }
@@ -283,7 +283,7 @@ impl Connection {
             // A member that does not read must not keep a slot for uploads.
             self.within(STALL_MAX, write.write(&mut waiting.bytes)).await?;
             offset += block.len();
-            self.running.pieces.sent(block.len());
+            self.pieces.sent(block.len());
             self.blob.count_sent(self.node, block.len());
             self.collect(commands, waiting)?;
         }

@@ -141,7 +141,8 @@ impl SharedBlob {
         digest: Digest,
         repository: RepositoryName,
         size: u64,
-        (file, length): (PieceFile, u64),
+        file: PieceFile,
+        length: u64,
     ) -> Arc<Self> {
         let list = ChainList::partial(size, Vec::new());
         let have = PieceSet::empty(pieces_of(size));
@@ -665,7 +666,7 @@ impl SharedBlob {
             is_right?;
         }
         if recovered > 0 {
-            tracing::info!(digest = %self.digest, pieces = recovered, "an interrupted download goes on");
+            tracing::info!(digest = %self.digest, pieces = recovered, "resuming an interrupted download with its verified pieces");
         }
         Ok(())
     }
@@ -754,7 +755,8 @@ mod tests {
         let size = PIECES as u64 * piece_bytes(1);
         let file = simulation.block_on(PieceFile::open(&runtime, PathBuf::from("pieces"), &digest, size));
         let name = RepositoryName::parse("you/app").unwrap();
-        let blob = SharedBlob::partial(1, digest, name, size, file.unwrap());
+        let (file, length) = file.unwrap();
+        let blob = SharedBlob::partial(1, digest, name, size, file, length);
         (0..PIECES / 2).for_each(|piece| blob.grew(piece, None));
         blob
     }

@@ -99,6 +99,20 @@ mod tests {
     }
 
     #[test]
+    fn an_accepted_mutation_of_an_address_can_be_printed_and_read_again() {
+        let target: fn(&[u8]) = |bytes| {
+            if let Ok(address) = String::from_utf8_lossy(bytes).parse::<BesideAddress>() {
+                assert_eq!(address.to_string().parse(), Ok(address));
+            }
+        };
+        dockless_corpus::replay(
+            env!("CARGO_MANIFEST_DIR"),
+            &[("beside_address", target)],
+            dockless_corpus::TEXT,
+        );
+    }
+
+    #[test]
     fn other_addresses_are_rejected() {
         use BesideAddressError::{Elsewhere, Unreadable};
         for (text, expected) in [

@@ -1,0 +1,55 @@
+//! Fetches content from other members: a [`manifest`], a [`blob`], or [`ranges`] of a layer.
+//!
+//! For a blob, [`holder`] chooses the member, and the download changes to another one if that fails or misses its
+//! [`timeouts`]. When no member is left, the registry continues at its next source.
+
+mod blob;
+mod holder;
+mod manifest;
+mod ranges;
+mod timeouts;
+
+use std::sync::Arc;
+
+use dockless_oci::RepositoryName;
+use dockless_registry::SourceError;
+use dockless_transport::Member;
+
+use self::holder::Suspects;
+use self::ranges::PartHolders;
+use crate::client::PeerError;
+use crate::locator::{Locator, Search};
+use crate::names::NameResolver;
+use crate::peers::{Peers, label};
+use crate::pieces::Pieces;
+
+/// The downloads of this node from other members.
+pub(crate) struct Downloader {
+    peers: Arc<Peers>,
+    locator: Arc<Locator>,
+    names: Arc<NameResolver>,
+    pieces: Arc<Pieces>,
+    suspects: Suspects,
+    part_holders: PartHolders,
+}
+
+impl Downloader {
+    pub(crate) fn new(
+        peers: Arc<Peers>,
+        locator: Arc<Locator>,
+        names: Arc<NameResolver>,
+        pieces: Arc<Pieces>,
+    ) -> Arc<Self> {
+        let (suspects, part_holders) = Default::default();
+        Arc::new(Self { peers, locator, names, pieces, suspects, part_holders })
+    }
+
+    /// Begins a search for content. During a push, any member may have received its layers.
+    fn search_members<'a>(&'a self, repository: &'a RepositoryName, is_expected: bool) -> Search<'a> {
+        self.locator.search(repository, is_expected || self.names.is_pushing(repository))
+    }
+}
+
+fn unavailable(member: &Member, error: &PeerError) -> SourceError {
+    SourceError::Unavailable(format!("{}: {error}", label(member)))
+}

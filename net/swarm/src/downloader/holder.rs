@@ -1,0 +1,217 @@
+//! Chooses the member that sends a blob.
+
+use std::collections::HashMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_meta::NodeId;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::SourceError;
+use dockless_runtime::timeout;
+use dockless_transport::Member;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use http::{Method, StatusCode, header};
+
+use super::timeouts::{ANSWER_MAX, DownloadTimeouts};
+use super::{Downloader, unavailable};
+use crate::client::{PeerError, request};
+use crate::locator::ASKED_ALONE_FOR;
+use crate::pieces::EXCHANGED_BYTES_MIN;
+use crate::{compat, ledger, lock};
+
+/// How long only the member that offers a repository is asked for its blobs. It may be busy with many offers.
+const SENDER_ALONE_FOR: Duration = Duration::from_secs(2);
+
+/// The maximum number of remembered suspicions.
+const SUSPECTS_MAX: usize = 10_000;
+
+/// Members that sent wrong bytes of a blob. If several members sent parts of it, each is suspected. The next download
+/// uses only one member, which shows who is responsible.
+#[derive(Default)]
+pub(super) struct Suspects(Mutex<HashMap<(Digest, NodeId), u32>>);
+
+impl Suspects {
+    pub(super) fn add(&self, digest: &Digest, nodes: &[NodeId]) {
+        let weight = if nodes.len() == 1 { 100 } else { 1 };
+        let mut suspects = lock(&self.0);
+        if suspects.len() >= SUSPECTS_MAX {
+            suspects.clear();
+        }
+        for node in nodes {
+            *suspects.entry((digest.clone(), *node)).or_default() += weight;
+        }
+    }
+
+    fn weight(&self, digest: &Digest, node: &NodeId) -> u32 {
+        let suspects = lock(&self.0);
+        suspects.get(&(digest.clone(), *node)).copied().unwrap_or_default()
+    }
+}
+
+impl Downloader {
+    /// Like [`Downloader::find_holder`], but asks again for a blob of a known manifest while members are too slow to
+    /// answer. During a rollout the only holder is also the busiest member, and most clients give up after a 503.
+    pub(super) async fn find_first_holder(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        timeouts: &mut DownloadTimeouts,
+    ) -> Result<Option<(Member, u64)>, SourceError> {
+        let clock = &self.peers.runtime.clock;
+        loop {
+            let begun = clock.monotonic();
+            let found = self.find_holder(repository, digest, &[], timeouts).await;
+            let was_late = clock.monotonic() >= begun + ANSWER_MAX;
+            // The upstream registry of a mirror has the blob as well.
+            let is_needed = || {
+                !self.peers.registry.is_mirrored(repository)
+                    && ledger::stated(&self.peers.registry, repository, digest).is_some()
+            };
+            if matches!(found, Ok(Some(_)))
+                || !was_late
+                || !is_needed()
+                || !self.may_retry(repository, timeouts)
+            {
+                return found;
+            }
+        }
+    }
+
+    /// Finds a member that has a blob, and returns it with the stated size. Prefers members that are suspected less,
+    /// then those in the zone of this node, and ignores those in `without`.
+    pub(super) async fn find_holder(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        without: &[NodeId],
+        timeouts: &DownloadTimeouts,
+    ) -> Result<Option<(Member, u64)>, SourceError> {
+        let mut search = self
+            .search_members(repository, ledger::stated(&self.peers.registry, repository, digest).is_some());
+        let (mut absent, mut failed) = (false, None);
+        while let Some(mut members) = search.next().await {
+            members.retain(|member| !without.contains(&member.node));
+            match self.find_among(repository, digest, members, timeouts).await {
+                Ok(None) => absent = true,
+                Err(error) => failed = Some(error),
+                found => return found,
+            }
+        }
+        failed.filter(|_| !absent && !self.locator.was_answered(repository)).map_or(Ok(None), Err)
+    }
+
+    async fn find_among(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        mut members: Vec<Member>,
+        timeouts: &DownloadTimeouts,
+    ) -> Result<Option<(Member, u64)>, SourceError> {
+        let weight =
+            |member: &Member| (self.suspects.weight(digest, &member.node), !self.peers.is_near(member));
+        members.sort_by_key(weight);
+        let clock = &self.peers.runtime.clock;
+        let ask = async |member: &Member| {
+            let begun = clock.monotonic();
+            let size = self.size_on(member, repository, digest, timeouts.limit()).await.map_err(|error| {
+                timeouts.failed(member.node, clock.monotonic().saturating_sub(begun));
+                unavailable(member, &error)
+            })?;
+            Ok::<_, SourceError>(size.map(|size| (member.clone(), size)))
+        };
+        // Smaller blobs are not exchanged, and come from the member that answers first.
+        let is_exchanged = ledger::stated(&self.peers.registry, repository, digest)
+            .is_some_and(|(_, size)| size >= EXCHANGED_BYTES_MIN);
+        let (mut absent, mut failed) = (members.is_empty(), None);
+        let senders = self.locator.replicas().senders(repository);
+        for equals in members.chunk_by(|one, other| weight(one) == weight(other)) {
+            // A member that offers the repository almost always has the blob, which spares the others a request.
+            if let Some(sender) = equals.iter().find(|member| senders.contains(&member.node))
+                && let Ok(Ok(Some(found))) =
+                    timeout(&*self.peers.runtime.clock, SENDER_ALONE_FOR, ask(sender)).await
+            {
+                return Ok(Some(found));
+            }
+            let likeliest = self.locator.likeliest(repository, equals).filter(|_| is_exchanged);
+            let mut asking: FuturesUnordered<_> = likeliest.into_iter().map(ask).collect();
+            // Its request goes on beside the others: during a rollout, its answer waits behind pieces.
+            match timeout(&*self.peers.runtime.clock, ASKED_ALONE_FOR, asking.next()).await {
+                Ok(Some(Ok(None))) => absent = true,
+                Ok(Some(Err(error))) => failed = Some(error),
+                Ok(Some(Ok(found))) => return Ok(found),
+                Ok(None) | Err(_) => {}
+            }
+            asking.extend(
+                equals.iter().filter(|one| likeliest.is_none_or(|asked| asked.node != one.node)).map(ask),
+            );
+            while let Some(answer) = asking.next().await {
+                match answer {
+                    Ok(None) => absent = true,
+                    Err(error) => failed = Some(error),
+                    Ok(found) => return Ok(found),
+                }
+            }
+        }
+        if failed.is_some() {
+            self.names.lookup_failed(digest);
+        }
+        match failed {
+            Some(error) if !absent => Err(error),
+            _ => Ok(None),
+        }
+    }
+
+    /// The size of a blob on a member; `None` if it does not have it.
+    async fn size_on(
+        &self,
+        member: &Member,
+        repository: &RepositoryName,
+        digest: &Digest,
+        limit: Duration,
+    ) -> Result<Option<u64>, PeerError> {
+        let request = request(Method::HEAD, &blob_path(repository, digest), Bytes::new());
+        // In a rollout, each member asks all others about many layers at once, and cancels most requests. A connection
+        // for each would fill the links with handshakes.
+        let over_libp2p = if member.connected && compat::has_directories(member) {
+            Some(self.peers.client.ask_over_libp2p(&member.node, request.clone(), limit).await)
+        } else {
+            None
+        };
+        let answer = match over_libp2p {
+            // A member drops the streams for which its queue has no room.
+            None | Some(Err(PeerError::Connect(_) | PeerError::Http(_) | PeerError::Body(_))) => {
+                self.peers.client.ask(&member.node, request, limit).await
+            }
+            Some(answer) => answer,
+        };
+        match answer {
+            Ok(Some((head, _))) if head.status() == StatusCode::OK => {
+                let length = head.headers().get(header::CONTENT_LENGTH);
+                Ok(length.and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok()))
+            }
+            Err(PeerError::Status(status)) if !status.is_server_error() => Ok(None),
+            other => other.map(|_| None),
+        }
+    }
+
+    /// Whether another attempt may follow one that failed. A mirror does not wait for busy members, because its
+    /// upstream registry has the blob as well.
+    pub(super) fn may_retry(&self, repository: &RepositoryName, timeouts: &mut DownloadTimeouts) -> bool {
+        let is_connected =
+            |node: &NodeId| self.peers.discovery.member(node).is_some_and(|member| member.connected);
+        let waits = !self.peers.registry.is_mirrored(repository);
+        timeouts.retries(self.peers.runtime.clock.monotonic(), |node| waits && is_connected(node))
+    }
+
+    /// Whether a connected member is suspected of wrong bytes for a blob. Then one member must send all of it, so that
+    /// they can be attributed.
+    pub(super) fn has_suspects(&self, digest: &Digest) -> bool {
+        self.peers.connected().iter().any(|member| self.suspects.weight(digest, &member.node) > 0)
+    }
+}
+
+pub(super) fn blob_path(repository: &RepositoryName, digest: &Digest) -> String {
+    format!("/peer/v1/blobs/{digest}?repository={repository}")
+}

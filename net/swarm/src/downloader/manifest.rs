@@ -1,0 +1,91 @@
+//! Fetches a manifest from other members.
+
+use std::time::Duration;
+
+use dockless_oci::{Algorithm, Digest, Reference, RepositoryName};
+use dockless_registry::{Manifest, SourceError};
+use dockless_runtime::timeout;
+use dockless_transport::Member;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use http::header;
+
+use super::{Downloader, unavailable};
+use crate::ledger;
+use crate::locator::ASKED_ALONE_FOR;
+use crate::peers::label;
+
+/// The time limit for a manifest. An engine may have to create it first.
+const MANIFEST_MAX: Duration = Duration::from_secs(20);
+
+impl Downloader {
+    /// See [`dockless_registry::Source::manifest`].
+    pub(crate) async fn manifest(
+        &self,
+        repository: &RepositoryName,
+        reference: &Reference,
+    ) -> Result<Option<Manifest>, SourceError> {
+        let digest = if let Reference::Digest(digest) = reference { Some(digest) } else { None };
+        // The ledger already has the changes of other members. A tag that it knows as deleted stays deleted, although
+        // some members may not know that yet. Any other tag can only be one of an engine.
+        let view =
+            self.peers.registry.snapshot().map_err(|error| SourceError::Unavailable(error.to_string()))?;
+        if digest.is_none() && view.change(repository, reference).is_ok_and(|change| change.is_some()) {
+            return Ok(None);
+        }
+        drop(view);
+        // Any mirror may have a tag or digest of its upstream registry.
+        let is_expected = digest.is_some_and(|digest| {
+            ledger::must_exist(&self.peers.registry, repository, digest).unwrap_or(true)
+        }) || !self.peers.mirrors_of(repository).is_empty();
+        let path = format!("/v2/{repository}/manifests/{reference}");
+        let ask = async |member: &Member| {
+            let answer = self.peers.client.get(&member.node, &path, MANIFEST_MAX).await;
+            let Some((head, bytes)) = answer.map_err(|error| unavailable(member, &error))? else {
+                return Ok(None);
+            };
+            let text = |name| head.headers().get(name).and_then(|value| value.to_str().ok());
+            let media_type = text(header::CONTENT_TYPE).unwrap_or_default().to_owned();
+            let actual = Digest::of(digest.map_or(Algorithm::Sha256, Digest::algorithm), &bytes);
+            if digest.is_some_and(|digest| *digest != actual) {
+                return Err(SourceError::Refused(format!(
+                    "{} sent a manifest that does not match {reference}",
+                    label(member)
+                )));
+            }
+            self.locator.has_content(member.node, repository);
+            Ok(Some(Manifest { digest: actual, media_type, bytes }))
+        };
+        let (mut absent, mut failed) = (false, None);
+        let mut search = self.search_members(repository, is_expected);
+        while let Some(mut members) = search.next().await {
+            // Content with a digest can be verified. For a tag, the member must be trusted.
+            members.retain(|member| digest.is_some() || self.peers.may_resolve(member, repository));
+            // Of a tag, members may have different images.
+            if digest.is_some()
+                && let Some(likeliest) = self.locator.likeliest(repository, &members)
+                && let Ok(Ok(Some(manifest))) =
+                    timeout(&*self.peers.runtime.clock, ASKED_ALONE_FOR, ask(likeliest)).await
+            {
+                return Ok(Some(manifest));
+            }
+            let mut asking: FuturesUnordered<_> = members.iter().map(ask).collect();
+            while let Some(answer) = asking.next().await {
+                match answer {
+                    Ok(None) => absent = true,
+                    Err(error) => failed = Some(error),
+                    answer => return answer,
+                }
+            }
+        }
+        // Whether members that failed are a reason for doubt is decided with the answers of the directory.
+        absent |= self.locator.was_answered(repository);
+        if let (Some(digest), Some(_)) = (digest, &failed) {
+            self.names.lookup_failed(digest);
+        }
+        match failed {
+            Some(error) if !absent => Err(error),
+            _ => Ok(None),
+        }
+    }
+}

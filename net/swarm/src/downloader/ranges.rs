@@ -1,0 +1,163 @@
+//! Exchanges indexes and spans of layers with other members: `POST /peer/v1/layer-part`.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_meta::NodeId;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::{Error, INDEX_BYTES_MAX, LayerPart, PartRequest, SourceError};
+use dockless_runtime::{Clock, Lru, timeout};
+use dockless_transport::Member;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use http::StatusCode;
+use http_body_util::BodyExt as _;
+
+use super::Downloader;
+use crate::client::{PeerError, post};
+use crate::message::Response;
+use crate::peers::label;
+
+/// How long a member may take for the headers of its response, and between two parts of the body.
+const STALL_MAX: Duration = Duration::from_secs(5);
+/// The same for an index, which the member may have to build first.
+const BUILD_MAX: Duration = Duration::from_secs(300);
+/// How long a member is asked alone, before the next one is asked too (hedged request).
+const ALONE_FOR: Duration = Duration::from_millis(500);
+/// How long the members that may have a repository are remembered. A start reads hundreds of spans in this time.
+const HOLDERS_FOR: Duration = Duration::from_secs(2);
+/// Members that a background download tries before the one that is known to have the layer. When many nodes start one
+/// image, this spreads the load.
+const RANDOM_FIRST: usize = 2;
+const REMEMBERED_MAX: usize = 1_000;
+
+/// What the node remembers about the members that have layers.
+pub(super) struct PartHolders {
+    of_repository: Lru<RepositoryName, (Duration, Arc<[Member]>)>,
+    /// The member that sent the last part for which a reader waited.
+    last_sender: Lru<Digest, NodeId>,
+}
+
+impl Default for PartHolders {
+    fn default() -> Self {
+        Self { of_repository: Lru::new(REMEMBERED_MAX), last_sender: Lru::new(REMEMBERED_MAX) }
+    }
+}
+
+impl Downloader {
+    /// Asks members for a part until one sends bytes that `is_right` accepts.
+    pub(crate) async fn layer_part(
+        &self,
+        request: &PartRequest,
+        is_right: &(dyn Fn(&Bytes) -> bool + Sync),
+    ) -> Result<Option<Bytes>, SourceError> {
+        let (clock, members) = (&*self.peers.runtime.clock, self.members_for_part(request).await);
+        let is_index = matches!(request.part, LayerPart::Index { .. });
+        let (mut waiting, mut asking, mut failure) = (members.iter(), FuturesUnordered::new(), None);
+        // Only until a response begins: a second transfer would slow down the first.
+        loop {
+            asking.extend(waiting.next().map(|member| async move {
+                let limit = if is_index { BUILD_MAX } else { STALL_MAX };
+                (
+                    member,
+                    self.peers.client.send(&member.node, post("/peer/v1/layer-part", request), limit).await,
+                )
+            }));
+            let alone_for = if is_index { STALL_MAX } else { ALONE_FOR };
+            let Ok(next) = timeout(clock, alone_for, asking.next()).await else { continue };
+            let Some((member, response)) = next else { return failure.map_or(Ok(None), Err) };
+            let why = match receive(clock, response).await {
+                Ok(None) => continue,
+                Ok(Some(bytes)) if is_right(&bytes) => {
+                    if !matches!(request.part, LayerPart::Range { is_urgent: false, .. }) {
+                        self.part_holders.last_sender.insert(request.digest.clone(), member.node);
+                    }
+                    return Ok(Some(bytes));
+                }
+                Ok(Some(_)) => {
+                    tracing::warn!(member = %label(member), layer = %request.digest, "a part of a layer from a member failed verification; trying the next member");
+                    "its part of the layer failed verification".to_owned()
+                }
+                Err(error) => error.to_string(),
+            };
+            failure = Some(SourceError::Unavailable(format!("{}: {why}", label(member))));
+        }
+    }
+
+    /// The members to ask, in order.
+    async fn members_for_part(&self, request: &PartRequest) -> Vec<Member> {
+        let (repository, now) = (&request.repository, self.peers.runtime.clock.monotonic());
+        let mut members =
+            match self.part_holders.of_repository.get(repository).filter(|(until, _)| now < *until) {
+                Some((_, members)) => members.to_vec(),
+                None => {
+                    let members = self.locator.holders(repository).await;
+                    self.part_holders
+                        .of_repository
+                        .insert(repository.clone(), (now + HOLDERS_FOR, members.as_slice().into()));
+                    members
+                }
+            };
+        // Only a range can be verified. For the rest, the member's word ties the layer to the repository and to its
+        // index.
+        if !matches!(request.part, LayerPart::Range { .. }) {
+            members.retain(|member| self.peers.may_resolve(member, repository));
+        }
+        let mut first = 0;
+        if let LayerPart::Range { is_urgent: false, .. } = request.part {
+            let random = RandomState::new();
+            members.sort_by_cached_key(|member| (!self.peers.is_near(member), random.hash_one(member.node)));
+            first = RANDOM_FIRST;
+        }
+        let known = self.part_holders.last_sender.get(&request.digest);
+        let known = known.or_else(|| self.locator.likeliest(repository, &members).map(|member| member.node));
+        if let Some(position) =
+            members.iter().position(|member| Some(member.node) == known).filter(|at| *at > first)
+        {
+            members[first..=position].rotate_right(1);
+        }
+        members
+    }
+}
+
+/// The body of a response; `None` if the member does not have the part, or is too old to know the request.
+async fn receive(
+    clock: &dyn Clock,
+    response: Result<http::Response<hyper::body::Incoming>, PeerError>,
+) -> Result<Option<Bytes>, PeerError> {
+    let mut response = response?;
+    let status = response.status();
+    if status != StatusCode::OK && status != StatusCode::NOT_FOUND {
+        return Err(PeerError::Status(status));
+    }
+    // The body of a 404 is read too, so that the connection can be used again.
+    let mut bytes = Vec::new();
+    let stalled = |_| PeerError::Timeout(STALL_MAX);
+    while let Some(frame) = timeout(clock, STALL_MAX, response.frame()).await.map_err(stalled)? {
+        let frame = frame?;
+        bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+        if bytes.len() > INDEX_BYTES_MAX {
+            return Err(PeerError::Status(StatusCode::PAYLOAD_TOO_LARGE));
+        }
+    }
+    Ok((status == StatusCode::OK).then(|| bytes.into()))
+}
+
+impl Downloader {
+    /// Answers a member's request for a part.
+    pub(crate) async fn answer_layer_part(
+        &self,
+        member: Option<&Member>,
+        body: &[u8],
+    ) -> Result<Response, Error> {
+        let request: PartRequest = serde_json::from_slice(body).map_err(|_| Error::BlobUnknown)?;
+        self.peers.registry.check_visibility(&request.repository, None).await;
+        if !self.peers.sharing.may_read(member, &request.repository) {
+            return Err(Error::BlobUnknown);
+        }
+        let bytes = self.peers.registry.layer_part(&request).await?.ok_or(Error::BlobUnknown)?;
+        Ok(Response::Json(StatusCode::OK, bytes.into()))
+    }
+}

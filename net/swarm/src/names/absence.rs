@@ -1,0 +1,221 @@
+//! Decides whether content that was not found is absent (404), or may be on unreachable members (503).
+//!
+//! Not every unreachable member can be a reason for 503: clients ask for a manifest before they push it, and in a large
+//! swarm some member is always away.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_overlay::ASKED_MAX;
+use dockless_overlay::absence::{Presence, keepers_lost_together};
+use dockless_overlay::placement::Candidate;
+use dockless_registry::{Error, NamesError};
+use dockless_runtime::Lru;
+use dockless_transport::Member;
+
+use super::NameResolver;
+use crate::ledger;
+use crate::locator::NOTICED_WITHIN;
+use crate::peers::JOINED_WITHIN;
+use crate::wire::position;
+
+/// How long the outcome of a query or lookup counts for the request that caused it.
+const REUSED_FOR: Duration = Duration::from_secs(1);
+
+/// The number of remembered queries, lookups and announcements.
+const REMEMBERED_MAX: usize = 10_000;
+
+/// How long lost members cast doubt on names that nobody knows. After that, pushes of new names must work again.
+const DOUBTED_FOR_MS: u64 = 24 * 3_600_000;
+
+/// Which members a query about names has reached.
+#[derive(Clone, Default)]
+pub(super) struct Coverage {
+    pub(super) answered: usize,
+    /// Members that were asked in vain.
+    pub(super) silent: BTreeSet<NodeId>,
+    /// Whether another member reported that the holders may be away.
+    pub(super) holders_away: bool,
+    /// If too few directories have answered, the largest number of storage members that another one reaches.
+    pub(super) swarm_size: usize,
+}
+
+/// Recent observations that speak against the absence of content.
+pub(super) struct Evidence {
+    queries: Lru<(RepositoryName, Option<Reference>), (Duration, Coverage)>,
+    failed_lookups: Lru<Digest, Duration>,
+    /// The member that last announced a change of a name.
+    announced: Lru<(RepositoryName, Reference), NodeId>,
+}
+
+impl Default for Evidence {
+    fn default() -> Self {
+        Self {
+            queries: Lru::new(REMEMBERED_MAX),
+            failed_lookups: Lru::new(REMEMBERED_MAX),
+            announced: Lru::new(REMEMBERED_MAX),
+        }
+    }
+}
+
+impl NameResolver {
+    pub(super) fn note_coverage(
+        &self,
+        repository: &RepositoryName,
+        names: Option<&[Reference]>,
+        coverage: &Coverage,
+    ) {
+        let key = (repository.clone(), names.and_then(<[_]>::first).cloned());
+        self.evidence.queries.insert(key, (self.peers.runtime.clock.monotonic(), coverage.clone()));
+    }
+
+    /// A member failed to say whether it has a digest.
+    pub(crate) fn lookup_failed(&self, digest: &Digest) {
+        self.evidence.failed_lookups.insert(digest.clone(), self.peers.runtime.clock.monotonic());
+    }
+
+    /// A member is about to change a name.
+    pub(super) fn note_writer(&self, node: NodeId, repository: &RepositoryName, name: &Reference) {
+        self.evidence.announced.insert((repository.clone(), name.clone()), node);
+    }
+
+    /// The member that last announced a change of a name.
+    pub(super) fn writer_of(&self, repository: &RepositoryName, name: &Reference) -> Option<NodeId> {
+        self.evidence.announced.get(&(repository.clone(), name.clone()))
+    }
+
+    /// See [`dockless_registry::Names::confirm_absent`].
+    pub(crate) async fn confirm_absent(
+        &self,
+        repository: &RepositoryName,
+        name: Option<&Reference>,
+    ) -> Result<(), NamesError> {
+        if self.peers.is_only_member() {
+            return Ok(());
+        }
+        let digest = match name {
+            Some(Reference::Tag(tag)) => self.peers.registry.snapshot()?.tag(repository, tag)?,
+            Some(Reference::Digest(digest)) => Some(digest.clone()),
+            None => None,
+        };
+        let name = digest.clone().map(Reference::Digest).or_else(|| name.cloned());
+        let now = self.peers.runtime.clock.monotonic();
+        let coverage = match self.evidence.queries.get(&(repository.clone(), name.clone())) {
+            Some((at, coverage)) if now < at + REUSED_FOR => coverage,
+            _ => self.read_names(repository, name.as_ref().map(std::slice::from_ref)).await.coverage,
+        };
+        let view = self.peers.registry.snapshot()?;
+        let change = name.as_ref().map(|name| view.change(repository, name)).transpose()?.flatten();
+        if change.is_some_and(|change| change.target.is_none()) {
+            return Ok(());
+        }
+        // A node without connections lists what it has, as it serves the tags that it has.
+        let lists_own_copy = name.is_none() && view.usage(repository)?.manifests > 0;
+        if !lists_own_copy && (coverage.answered == 0 || self.is_joining(&coverage)) {
+            return Err(NamesError::NotConnected);
+        }
+        let mut is_doubtful =
+            coverage.holders_away || self.holders_may_be_away(repository, name.as_ref(), &coverage.silent);
+        if let Some(digest) = &digest
+            && ledger::must_exist(&self.peers.registry, repository, digest)?
+        {
+            is_doubtful |= self.misses_storage_member()
+                || !coverage.silent.is_empty()
+                || self.evidence.failed_lookups.get(digest).is_some_and(|at| now < at + REUSED_FOR);
+        }
+        if is_doubtful {
+            return Err(NamesError::HoldersUnreachable);
+        }
+        Ok(())
+    }
+
+    fn misses_storage_member(&self) -> bool {
+        !self.peers.discovery.select(|one| (!one.is_reachable() && !one.is_cache).then_some(())).is_empty()
+    }
+
+    /// Whether a name is a blob of a spread repository, whose replica holders may be away although this node is not.
+    pub(super) fn part_may_be_away(
+        &self,
+        repository: &RepositoryName,
+        name: Option<&Reference>,
+    ) -> Result<bool, Error> {
+        let Some(Reference::Digest(digest)) = name else { return Ok(false) };
+        Ok(self.locator.replicas().is_spread(repository)
+            && self.misses_storage_member()
+            && ledger::must_exist(&self.peers.registry, repository, digest)?)
+    }
+
+    /// Whether this node has just connected, and asked fewer members than others know.
+    fn is_joining(&self, coverage: &Coverage) -> bool {
+        let sessions =
+            self.peers.discovery.select(|member| member.is_reachable().then_some(member.session_ms));
+        let joined_ms =
+            sessions.into_iter().min().map(|first_ms| first_ms + JOINED_WITHIN.as_millis() as u64);
+        coverage.answered + coverage.silent.len() < coverage.swarm_size.min(ASKED_MAX)
+            && joined_ms.is_none_or(|joined_ms| self.peers.runtime.clock.unix_ms() < joined_ms)
+    }
+
+    /// Whether all replicas of something in a repository may be on members that are disconnected or `silent`: its
+    /// writer was lost before it replicated it, or the replica holders were lost together, before others could replace
+    /// them.
+    pub(super) fn holders_may_be_away(
+        &self,
+        repository: &RepositoryName,
+        name: Option<&Reference>,
+        silent: &BTreeSet<NodeId>,
+    ) -> bool {
+        let settings = &self.peers.sharing.settings;
+        let now_ms = self.peers.runtime.clock.unix_ms();
+        let together_ms = settings.absent_after.max(NOTICED_WITHIN).as_millis() as u64;
+        let seen_ms = |member: &Member| if member.is_reachable() { now_ms } else { member.seen_ms };
+        let is_lost = |member: &Member| {
+            (!member.is_reachable() || silent.contains(&member.node))
+                && now_ms < seen_ms(member) + DOUBTED_FOR_MS
+        };
+        // Members that others have named, and this node has never reached.
+        let unmet = silent.iter().filter(|node| {
+            self.peers.discovery.member(node).is_none() && !self.peers.departures.has_left(node)
+        });
+        let mut unmet: Vec<Member> = unmet.map(|node| self.peers.member(node)).collect();
+        unmet.iter_mut().for_each(|member| member.seen_ms = now_ms);
+        let mut lost =
+            self.peers.discovery.select(|member| is_lost(member).then(|| (member.node, seen_ms(member))));
+        lost.extend(unmet.iter().map(|member| (member.node, now_ms)));
+        let writer = name.and_then(|name| self.writer_of(repository, name));
+        if lost.iter().any(|(node, seen_ms)| Some(*node) == writer && now_ms < seen_ms + together_ms) {
+            return true;
+        }
+        if lost.len() < settings.copies {
+            return false;
+        }
+        let mut members = self.peers.discovery.members();
+        members.append(&mut unmet);
+        let presences = members.iter().filter(|member| !member.is_cache).map(|member| Presence {
+            candidate: Candidate {
+                node: member.node,
+                position: member.position,
+                zone: &member.zone,
+                is_crowded: false,
+            },
+            met_ms: member.met_ms,
+            seen_ms: seen_ms(member),
+            is_lost: is_lost(member),
+        });
+        let own = Candidate {
+            node: self.peers.discovery.id(),
+            position: self.peers.position,
+            zone: &settings.zone,
+            is_crowded: false,
+        };
+        let own = (!self.peers.is_cache()).then_some(Presence {
+            candidate: own,
+            met_ms: 0,
+            seen_ms: u64::MAX,
+            is_lost: false,
+        });
+        let presences: Vec<_> = presences.chain(own).collect();
+        keepers_lost_together(position(repository), &presences, settings.copies, together_ms)
+    }
+}

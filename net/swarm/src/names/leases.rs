@@ -1,0 +1,98 @@
+//! The leases of this node on hot tags.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_oci::{Reference, RepositoryName};
+use dockless_overlay::{Findings, Lease, Leasing, Purpose};
+use dockless_runtime::Lru;
+
+use super::NameResolver;
+use crate::locator::LookupRequest;
+use crate::lock;
+use crate::wire::position;
+
+/// The number of hot tags that are remembered.
+const LEASES_MAX: usize = 1_000;
+
+/// Leases by repository and tag.
+pub(super) struct Leases(Lru<(RepositoryName, Reference), Arc<Mutex<Lease>>>);
+
+impl Default for Leases {
+    fn default() -> Self {
+        Self(Lru::new(LEASES_MAX))
+    }
+}
+
+impl Leases {
+    fn find(&self, repository: &RepositoryName, name: &Reference) -> Option<Lease> {
+        self.0.get(&(repository.clone(), name.clone())).map(|lease| *lock(&lease))
+    }
+
+    fn change<T>(
+        &self,
+        repository: &RepositoryName,
+        name: &Reference,
+        change: impl FnOnce(&mut Lease) -> T,
+    ) -> T {
+        change(&mut lock(&self.0.get_or_insert_with(&(repository.clone(), name.clone()), 0, Arc::default)))
+    }
+
+    pub(crate) fn giver(&self, repository: &RepositoryName, name: &Reference) -> Option<NodeId> {
+        self.find(repository, name)?.giver
+    }
+
+    /// How much longer the ledger of this node is known to be current for a tag.
+    pub(crate) fn left(
+        &self,
+        repository: &RepositoryName,
+        name: &Reference,
+        now: Duration,
+    ) -> Option<Duration> {
+        self.find(repository, name)?.left(now)
+    }
+
+    /// Takes the result of a lookup whose changes are merged.
+    pub(crate) fn extend(
+        &self,
+        repository: &RepositoryName,
+        name: &Reference,
+        begun: Duration,
+        found: &Findings,
+    ) {
+        if found.lease.is_some() || self.find(repository, name).is_some() {
+            self.change(repository, name, |lease| lease.extend(begun, found.lease));
+        }
+    }
+}
+
+impl NameResolver {
+    /// The lease that this node passes on to a reader. With many readers it gets or renews one in the background, so
+    /// that no member waits for another on behalf of a third.
+    pub(super) fn lease_for_reader(
+        self: &Arc<Self>,
+        repository: &RepositoryName,
+        name: &Reference,
+        reader: Leasing,
+    ) -> Option<Duration> {
+        // A mirror does not merge what other members know.
+        if self.peers.registry.is_mirrored(repository) {
+            return None;
+        }
+        let (key, now) = (position(repository), self.peers.runtime.clock.monotonic());
+        let distance = key.distance(self.peers.position);
+        if self.locator.has_many_readers(repository, now)
+            && self.leases.change(repository, name, |lease| lease.begin_renewal(reader, distance, now))
+        {
+            let (resolver, repository, names) = (self.clone(), repository.clone(), [name.clone()]);
+            self.peers.spawn("lease on a tag", async move {
+                let read = LookupRequest::new(&repository, Some(&names), Purpose::Read);
+                resolver.look_up_names(LookupRequest { leasing: Leasing::Renews(distance), ..read }).await;
+                let now = resolver.peers.runtime.clock.monotonic();
+                resolver.leases.change(&repository, &names[0], |lease| lease.end_renewal(now));
+            });
+        }
+        self.leases.left(repository, name, now)
+    }
+}

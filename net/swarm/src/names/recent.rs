@@ -1,0 +1,117 @@
+//! The results of recent lookups of names, and the changes that members have announced.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_overlay::ANSWERS_REUSED_FOR;
+use dockless_registry::Freshness;
+
+use crate::lock;
+
+/// The maximum number of names whose answers are kept.
+const REMEMBERED_MAX: usize = 10_000;
+
+/// How long a change on this node may take after its announcement.
+const PUSHING_FOR: Duration = Duration::from_secs(60);
+
+/// How soon after its announcement another member has pushed or deleted a manifest.
+pub(super) const DONE_WITHIN: Duration = Duration::from_secs(2);
+
+/// Recent queries to other members about tags and manifests.
+#[derive(Default)]
+pub(super) struct RecentQueries(Mutex<Memory>);
+
+#[derive(Default)]
+struct Memory {
+    /// When members were asked about a name, or about all names of a repository, and whether they answered.
+    answered: HashMap<(RepositoryName, Option<Reference>), (Duration, Freshness)>,
+    /// Names that another member is about to change, and when it announced that.
+    expected: HashMap<(RepositoryName, Reference), Duration>,
+    /// When this node last announced a change that is not done yet.
+    pushing: HashMap<RepositoryName, Duration>,
+    /// Manifests that this node may be about to delete, and when it announced that.
+    deleting: BTreeMap<(RepositoryName, Digest), Duration>,
+}
+
+impl RecentQueries {
+    pub(super) fn fresh(
+        &self,
+        repository: &RepositoryName,
+        names: Option<&[Reference]>,
+        now: Duration,
+    ) -> Option<Freshness> {
+        let memory = lock(&self.0);
+        let one = |name: Option<&Reference>| {
+            let (at, freshness) = memory.answered.get(&(repository.clone(), name.cloned()))?;
+            (now.saturating_sub(*at) < ANSWERS_REUSED_FOR).then_some(*freshness)
+        };
+        if let Some(freshness) = one(None) {
+            return Some(freshness);
+        }
+        let each: Option<Vec<Freshness>> = names?.iter().map(|name| one(Some(name))).collect();
+        let confirmed = each?.iter().all(|freshness| *freshness == Freshness::Current);
+        Some(if confirmed { Freshness::Current } else { Freshness::Unconfirmed })
+    }
+
+    pub(super) fn note(
+        &self,
+        repository: &RepositoryName,
+        names: Option<&[Reference]>,
+        now: Duration,
+        freshness: Freshness,
+    ) {
+        let mut memory = lock(&self.0);
+        if memory.answered.len() >= REMEMBERED_MAX {
+            memory.answered.retain(|_, (at, _)| now.saturating_sub(*at) < ANSWERS_REUSED_FOR);
+        }
+        let names: Vec<Option<Reference>> =
+            names.map_or_else(|| vec![None], |names| names.iter().cloned().map(Some).collect());
+        for name in names {
+            memory.answered.insert((repository.clone(), name), (now, freshness));
+        }
+    }
+
+    /// This node is about to change names.
+    pub(super) fn begins_change(&self, repository: &RepositoryName, names: &[Reference], now: Duration) {
+        let mut memory = lock(&self.0);
+        memory.pushing.retain(|_, at| now < *at + PUSHING_FOR);
+        memory.pushing.insert(repository.clone(), now);
+        if let [Reference::Digest(digest)] = names {
+            memory.deleting.retain(|_, at| now < *at + PUSHING_FOR);
+            memory.deleting.insert((repository.clone(), digest.clone()), now);
+        }
+    }
+
+    /// This node has changed names. Returns the manifests that `is_done` is true for, of those that it announced alone.
+    pub(super) fn ends_change(
+        &self,
+        repository: &RepositoryName,
+        is_done: impl Fn(&Digest) -> bool,
+    ) -> Vec<Digest> {
+        let mut memory = lock(&self.0);
+        memory.pushing.remove(repository);
+        let done = memory.deleting.extract_if(.., |(of, digest), _| of == repository && is_done(digest));
+        done.map(|((_, digest), _)| digest).collect()
+    }
+
+    /// Whether a manifest is being pushed to this node, whose layers may have been uploaded to any member.
+    pub(super) fn is_pushing(&self, repository: &RepositoryName, now: Duration) -> bool {
+        lock(&self.0).pushing.get(repository).is_some_and(|at| now < *at + PUSHING_FOR)
+    }
+
+    /// Another member is about to change a name, and may not send the result.
+    pub(super) fn expect(&self, repository: &RepositoryName, name: &Reference, now: Duration) {
+        let mut memory = lock(&self.0);
+        // If there are too many, this node learns of the rest later, like nodes that were away.
+        if memory.expected.len() < REMEMBERED_MAX {
+            memory.expected.insert((repository.clone(), name.clone()), now);
+        }
+    }
+
+    /// Removes and returns names that should have been changed by now.
+    pub(super) fn take_done(&self, now: Duration) -> Vec<(RepositoryName, Reference)> {
+        lock(&self.0).expected.extract_if(|_, at| *at + DONE_WITHIN <= now).map(|(name, _)| name).collect()
+    }
+}

@@ -1,0 +1,129 @@
+//! Answers the lookups of other members with the changes of names that this node knows.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use dockless_meta::{NodeId, View};
+use dockless_oci::{Reference, RepositoryName};
+use dockless_overlay::{Leasing, Query};
+use dockless_registry::Error;
+
+use super::NameResolver;
+use crate::compat;
+use crate::ledger::{self, CHANGED_MAX, latest_changes};
+use crate::message::{Request, Response};
+use crate::wire::{Changes, PAGE_MAX, position};
+
+impl NameResolver {
+    /// Handles `GET /peer/v1/changes`. The response has only the names for which `is_wanted` is true.
+    pub(crate) fn on_changes_request(
+        self: &Arc<Self>,
+        node: &NodeId,
+        repository: &RepositoryName,
+        request: &Request,
+        is_wanted: impl Fn(&Reference) -> bool,
+    ) -> Result<Response, Error> {
+        let names: Vec<Reference> = request
+            .query
+            .iter()
+            .filter(|(key, _)| key == "name")
+            .filter_map(|(_, name)| Reference::parse(name).ok())
+            .collect();
+        let asker = self.peers.member(node);
+        let after = request.get("after").and_then(|after| Reference::parse(after).ok());
+        let lookup = request.get("lookup").filter(|_| after.is_none());
+        // The directory and the lease come before the ledger, so that no change falls between them.
+        let mut entry = lookup.map(|_| self.locator.entry_for(&asker, repository, request));
+        if request.get("changing").is_some() {
+            if entry.is_none() {
+                self.locator.consult(
+                    repository,
+                    *node,
+                    Query { is_notice: true, is_change: true, ..Query::default() },
+                );
+            }
+            self.note_announcement(*node, repository, &names);
+        }
+        if let (Some(entry), [name]) = (&mut entry, &names[..]) {
+            entry.announced_by = self.writer_of(repository, name).map(|writer| writer.to_string());
+            let reader = match request.get("renewing") {
+                Some(_) => Leasing::Renews(position(repository).distance(asker.position)),
+                None => Leasing::Takes,
+            };
+            let lease = request.get("leasing").and_then(|_| self.lease_for_reader(repository, name, reader));
+            entry.lease_ms = lease
+                .filter(|_| ledger::knows(&self.peers.registry, repository, Some(&names)))
+                .map(|left| left.as_millis() as u64);
+        }
+        let view = self.peers.registry.snapshot()?;
+        let reads_names = !matches!(lookup, Some("locate" | "register"));
+        let changed = match &names[..] {
+            [] if reads_names => changed_since(&view, repository, request)?,
+            [] => Some(BTreeSet::new()),
+            _ => None,
+        };
+        let (mut changes, next) = if let Some(changed) = changed {
+            (latest_changes(&view, repository, changed)?, None)
+        } else if names.is_empty() {
+            view.changes(repository, after.as_ref(), PAGE_MAX)?
+        } else {
+            let known = names.iter().map(|name| view.change(repository, name));
+            (known.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect(), None)
+        };
+        changes.retain(|change| is_wanted(&change.name));
+        if !compat::takes_offers(&asker) {
+            compat::protocol1::add_targets(&view, repository, &mut changes)?;
+        }
+        let mut writers = if entry.is_none() { self.locator.writers(repository) } else { BTreeSet::new() };
+        writers.retain(|writer| self.peers.member(writer).is_reachable());
+        let is_here = match (&names[..], changes.first().and_then(|change| change.target.as_ref())) {
+            ([_], Some(target)) => view.manifest_head(repository, target)?.is_some(),
+            _ => false,
+        };
+        let holders_away = reads_names
+            && !is_here
+            && (self.holders_may_be_away(repository, names.first(), &BTreeSet::new())
+                || self.part_may_be_away(repository, names.first())?);
+        let changes = changes.into_iter().map(|change| self.peers.signed(change));
+        let next = next.map(|next| next.to_string());
+        Ok(Response::json(&Changes {
+            now_ms: self.peers.runtime.clock.unix_ms(),
+            changes: changes.collect(),
+            position: Some(view.index()),
+            writers: writers.iter().map(ToString::to_string).collect(),
+            holders_away,
+            connected: self.peers.storage_members(),
+            entry,
+            next,
+        }))
+    }
+
+    /// A member is about to change names.
+    fn note_announcement(&self, node: NodeId, repository: &RepositoryName, names: &[Reference]) {
+        let now = self.peers.runtime.clock.monotonic();
+        for name in names {
+            self.note_writer(node, repository, name);
+            // A manifest that comes with a tag is not being deleted. With replication, the holders of a tag get its
+            // changes anyway.
+            let is_expected = match name {
+                Reference::Digest(_) => names.iter().all(|name| matches!(name, Reference::Digest(_))),
+                Reference::Tag(_) => self.peers.sharing.settings.copies == 1,
+            };
+            if is_expected {
+                self.asked.expect(repository, name, now);
+            }
+        }
+    }
+}
+
+/// The names that have changed since the position in a request; `None` if it wants all.
+fn changed_since(
+    view: &View,
+    repository: &RepositoryName,
+    request: &Request,
+) -> Result<Option<BTreeSet<Reference>>, Error> {
+    // A page after the first one belongs to a complete list.
+    let since = request.get("since").filter(|_| request.get("after").is_none());
+    let Some(since) = since.and_then(|since| since.parse().ok()) else { return Ok(None) };
+    Ok(view.names_since(repository, since, CHANGED_MAX)?)
+}

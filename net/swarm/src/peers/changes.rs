@@ -1,0 +1,102 @@
+//! Signs, requests, verifies and merges changes of names.
+
+use std::time::Duration;
+
+use dockless_meta::{NameChange, NodeId};
+use dockless_oci::{Reference, RepositoryName};
+use dockless_registry::Error;
+use dockless_transport::Member;
+
+use super::Peers;
+use crate::client::PeerError;
+use crate::wire::{Change, Changes, Entry};
+
+/// What a member is asked about a repository.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ChangesQuery<'a> {
+    /// Some names, or all.
+    pub(crate) names: Option<&'a [Reference]>,
+    /// Of all names, only what has changed since this position of the member.
+    pub(crate) since: Option<u64>,
+    /// Further parameters of the query, each with `&`.
+    pub(crate) parameters: &'a str,
+}
+
+/// The answer of one member.
+#[derive(Default)]
+pub(crate) struct MemberChanges {
+    /// The changes that it knows and this node accepts.
+    pub(crate) changes: Vec<NameChange>,
+    /// Its clock, if it has the repository.
+    pub(crate) clock: Option<u64>,
+    /// Its position before the answer.
+    pub(crate) position: Option<u64>,
+    /// See [`Changes`].
+    pub(crate) writers: Vec<NodeId>,
+    pub(crate) holders_away: bool,
+    pub(crate) connected: usize,
+    pub(crate) entry: Option<Entry>,
+}
+
+impl Peers {
+    /// Requests the changes of names that a member knows.
+    pub(crate) async fn changes_of(
+        &self,
+        member: &Member,
+        repository: &RepositoryName,
+        query: ChangesQuery<'_>,
+        limit: Duration,
+    ) -> Result<MemberChanges, PeerError> {
+        let mut path = format!("/peer/v1/changes?repository={repository}");
+        for name in query.names.unwrap_or_default() {
+            path.push_str(&format!("&name={name}"));
+        }
+        path.push_str(query.parameters);
+        if query.names.is_none()
+            && let Some(since) = query.since
+        {
+            path.push_str(&format!("&since={since}"));
+        }
+        let (mut answer, mut after) = (MemberChanges::default(), None);
+        loop {
+            let place = after.as_ref().map(|after| format!("&after={after}")).unwrap_or_default();
+            let page: Option<Changes> =
+                self.client.json(&member.node, &format!("{path}{place}"), limit).await?;
+            let Some(page) = page else { return Ok(answer) };
+            answer.clock = Some(page.now_ms);
+            if after.is_none() {
+                (answer.position, answer.entry) = (page.position, page.entry);
+            }
+            self.note_clock(member.node, page.now_ms);
+            answer.writers = page.writers.iter().filter_map(|writer| writer.parse().ok()).collect();
+            (answer.holders_away, answer.connected) = (page.holders_away, page.connected);
+            answer.changes.extend(self.accepted(repository, page.changes));
+            match page.next {
+                Some(next) => after = Some(next),
+                None => return Ok(answer),
+            }
+        }
+    }
+
+    /// The valid changes of a repository that this node accepts. Its own are among them, because it may have been
+    /// restored from a backup.
+    fn accepted(&self, repository: &RepositoryName, changes: Vec<Change>) -> Vec<NameChange> {
+        let verified = changes.into_iter().filter_map(Change::verified);
+        verified.filter(|change| change.repository == *repository && self.sharing.accepts(change)).collect()
+    }
+
+    /// Merges accepted changes. Returns false if some are from the future, and must be merged later.
+    pub(crate) async fn merge(&self, mut changes: Vec<NameChange>) -> Result<bool, Error> {
+        let (count, newest_ms) = (changes.len(), self.newest_plausible_ms());
+        changes.retain(|change| change.stamp.time_ms <= newest_ms);
+        let is_complete = changes.len() == count;
+        self.registry.merge_changes(changes).await?;
+        Ok(is_complete)
+    }
+
+    /// Prepares a change for sending. One of this node is signed with the key that the node had then.
+    pub(crate) fn signed(&self, change: NameChange) -> Change {
+        let key = self.retired_keys.iter().find(|key| key.id() == change.stamp.node).unwrap_or(&self.key);
+        Change::of(change, |bytes| key.sign(bytes))
+    }
+}

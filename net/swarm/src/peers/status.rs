@@ -1,0 +1,111 @@
+//! The status that members report, and which of them have stopped responding.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_runtime::Lru;
+use dockless_transport::Member;
+
+use super::Peers;
+use crate::lock;
+use crate::wire::NodeStatus;
+
+/// How long a node needs from its first connection until it has met its neighbours, and they have handed over to it.
+pub(crate) const JOINED_WITHIN: Duration = Duration::from_secs(10);
+
+/// The number of members whose status is remembered: more than a node knows.
+const REMEMBERED_MAX: usize = 2_048;
+
+/// A member is short of space if less than this multiple of `storage.reserve` is free. The rest is left for the
+/// repositories that it keeps already.
+const CROWDED_BELOW: u64 = 2;
+
+/// The status of other members and of this node.
+pub(crate) struct NodeStatuses {
+    /// Each with the session in which it was given.
+    others: Lru<NodeId, (u64, NodeStatus)>,
+    /// Connected members that have let a request time out, and have not been heard since.
+    silent: Mutex<BTreeSet<NodeId>>,
+    own: Mutex<Own>,
+}
+
+#[derive(Default)]
+struct Own {
+    /// Since when this node has reached other members without a break.
+    joined_at: Option<Duration>,
+    /// When the last complete round of registrations began, in milliseconds since 1970.
+    registered_ms: Option<u64>,
+    is_crowded: bool,
+}
+
+impl Default for NodeStatuses {
+    fn default() -> Self {
+        Self { others: Lru::new(REMEMBERED_MAX), silent: Mutex::default(), own: Mutex::default() }
+    }
+}
+
+impl NodeStatuses {
+    /// What a member has said in its current session. Earlier releases say nothing.
+    pub(crate) fn of(&self, member: &Member) -> NodeStatus {
+        let given = self.others.get(&member.node).filter(|(session_ms, _)| *session_ms == member.session_ms);
+        given.map(|(_, status)| status).unwrap_or_default()
+    }
+
+    pub(crate) fn note(&self, member: &Member, status: NodeStatus) {
+        self.others.insert(member.node, (member.session_ms, status));
+    }
+
+    /// A member was late, so it gets the next heartbeat.
+    pub(crate) fn doubt(&self, node: &NodeId) {
+        self.others.remove(node);
+    }
+
+    pub(crate) fn note_silence(&self, node: NodeId) {
+        lock(&self.silent).insert(node);
+    }
+
+    pub(crate) fn note_heard(&self, node: &NodeId) {
+        lock(&self.silent).remove(node);
+    }
+
+    pub(crate) fn silent(&self) -> BTreeSet<NodeId> {
+        lock(&self.silent).clone()
+    }
+
+    /// A round of registrations that began at a time is complete.
+    pub(crate) fn note_registered(&self, begun_ms: u64) {
+        lock(&self.own).registered_ms = Some(begun_ms);
+    }
+}
+
+impl Peers {
+    /// Updates the status of this node.
+    pub(crate) fn update_status(&self) {
+        let has_others = !self.discovery.select(|member| member.is_reachable().then_some(())).is_empty();
+        let disk = self.registry.disk();
+        let mut own = lock(&self.statuses.own);
+        if has_others {
+            own.joined_at.get_or_insert(self.runtime.clock.monotonic());
+        } else {
+            (own.joined_at, own.registered_ms) = (None, None);
+        }
+        own.is_crowded = disk.is_some_and(|disk| disk.free < disk.reserve.saturating_mul(CROWDED_BELOW));
+    }
+
+    /// The status of this node, as it tells a member.
+    pub(crate) fn own_status(&self, asker: Option<&Member>) -> NodeStatus {
+        let own = lock(&self.statuses.own);
+        let has_joined = own.joined_at.is_some_and(|at| at + JOINED_WITHIN <= self.runtime.clock.monotonic());
+        // The directories on the side of a member that was cut off know nothing of what happened here meanwhile.
+        let returned = asker.filter(|asker| asker.session_ms > asker.met_ms + 1_000);
+        let returned_ms = returned.map_or(0, |asker| asker.session_ms);
+        NodeStatus {
+            is_established: has_joined && !self.is_cache(),
+            is_registered: has_joined && own.registered_ms.is_some_and(|at_ms| at_ms > returned_ms),
+            has_engines: !self.engines.is_empty(),
+            is_crowded: own.is_crowded,
+        }
+    }
+}

@@ -1,0 +1,484 @@
+//! Ensures that enough members have a confirmed replica of everything that this node has.
+//!
+//! Every node that has content of a repository makes an [`offer`] to its replica holders, whether or not it is one of
+//! them, and they [`receive`] it. A replica counts only once the [`tracker`] has its confirmation. Acknowledgements,
+//! the status, leaving and the eviction of surplus replicas ([`release`]) all rely on these confirmations.
+
+mod expiries;
+mod offer;
+mod receive;
+mod release;
+mod spread;
+mod state;
+mod summary;
+mod tracker;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dockless_meta::event::Event;
+use dockless_meta::{LedgerError, View};
+use dockless_oci::RepositoryName;
+use dockless_overlay::Purpose;
+use dockless_overlay::spread::Parts;
+use dockless_registry::{Error, NamesError};
+use dockless_runtime::metric::Counter;
+use dockless_runtime::{Backoff, timeout};
+use dockless_transport::Member;
+use tokio::sync::Notify;
+
+pub(crate) use self::expiries::Expiries;
+pub(crate) use self::state::ReplicaState;
+pub(crate) use self::summary::Differences;
+use self::tracker::{Confirmation, Replica};
+use crate::locator::{LocalReplicas as _, Locator, LookupRequest, Members};
+use crate::lock;
+use crate::names::NameResolver;
+use crate::peers::{Peers, label};
+use crate::sessions::Sessions;
+use crate::state::State;
+use crate::wire::position;
+
+/// The time limit for copying the content of one request: 100 GB at 30 MB/s.
+const COPIED_WITHIN: Duration = Duration::from_secs(3600);
+
+/// The minimum and maximum time between two attempts with one member.
+const RETRY_MIN: Duration = Duration::from_millis(500);
+const RETRY_MAX: Duration = Duration::from_secs(60);
+
+/// How often the node looks for changes of its content and of the members.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// The delay before content from other members is offered. Their own offers usually make the replicas meanwhile.
+const PASSED_ON_AFTER: Duration = Duration::from_secs(1);
+
+/// How often a replica holder confirms everything again, because files can get lost.
+const CONFIRMED_EVERY: Duration = Duration::from_secs(6 * 3600);
+
+/// The number of events that are read at once.
+const PAGE: usize = 1_000;
+
+/// How long a push waits for `swarm.acknowledge` replicas, and how long if a member is still copying. Many proxies give
+/// up after a minute, and would hide the reason.
+const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(50);
+const ACKNOWLEDGED_WHILE_COPYING: Duration = Duration::from_secs(600);
+
+/// How often saving the expiries and the spread repositories is retried, and how long changes are collected for one
+/// write.
+const SAVED_EVERY: Duration = Duration::from_secs(30);
+const SAVED_AFTER: Duration = Duration::from_secs(1);
+
+/// Replicates the repositories of this node, and stores the replicas that other members offer.
+pub(crate) struct Replication {
+    peers: Arc<Peers>,
+    locator: Arc<Locator>,
+    names: Arc<NameResolver>,
+    state: Arc<ReplicaState>,
+    expiries: Mutex<Expiries>,
+    files: State,
+    /// Notified when the expiries or the spread repositories must be saved.
+    state_changed: Notify,
+    /// Whether this node is a cache that has never held replicas for this swarm.
+    is_pure_cache: bool,
+    /// Counts the names and manifests in offers to other members.
+    offered: Counter,
+}
+
+/// What [`Replication`] is built from.
+pub(crate) struct ReplicationParts {
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) locator: Arc<Locator>,
+    pub(crate) names: Arc<NameResolver>,
+    /// The state that `locator` reads.
+    pub(crate) state: Arc<ReplicaState>,
+    pub(crate) files: State,
+    pub(crate) is_pure_cache: bool,
+    pub(crate) offered: Counter,
+}
+
+/// A repository with too few replicas on connected members.
+pub(crate) struct UnderReplicated {
+    pub(crate) repository: RepositoryName,
+    /// Including those on members that are away for less than `swarm.absent_after`.
+    pub(crate) copies: usize,
+    pub(crate) problem: Option<String>,
+}
+
+impl Replication {
+    /// Loads the saved state, and starts the background tasks.
+    pub(crate) async fn start(parts: ReplicationParts) -> Arc<Self> {
+        let ReplicationParts { peers, locator, names, state, files, is_pure_cache, offered } = parts;
+        let (expiries, state_changed) = (Mutex::new(files.load("expiries").await), Notify::new());
+        let replication = Arc::new(Self {
+            peers,
+            locator,
+            names,
+            state,
+            expiries,
+            files,
+            state_changed,
+            is_pure_cache,
+            offered,
+        });
+        replication.peers.spawn("replication", replication.clone().maintain_replicas());
+        replication.peers.spawn("surplus replicas", replication.clone().keep_evicting_surplus());
+        replication.peers.spawn("state of replication", replication.clone().save_changes());
+        replication
+    }
+
+    /// Saves the expiries and the spread repositories when they change, until the node leaves the swarm.
+    async fn save_changes(self: Arc<Self>) {
+        let clock = &*self.peers.runtime.clock;
+        let mut saved_expiries = lock(&self.expiries).clone();
+        let mut saved_spread = lock(&self.state.spread).clone();
+        if let Ok(view) = self.peers.registry.snapshot() {
+            lock(&self.state.spread).retain(|name| view.repository_exists(name).unwrap_or(true));
+        }
+        loop {
+            let expiries = lock(&self.expiries).clone();
+            if expiries != saved_expiries {
+                match self.files.save("expiries", &expiries).await {
+                    Ok(()) => saved_expiries = expiries,
+                    Err(error) => {
+                        tracing::warn!(%error, "saving the expiry times of replicas failed; retrying")
+                    }
+                }
+            }
+            let spread = lock(&self.state.spread).clone();
+            if spread != saved_spread {
+                match self.files.save("spread", &spread).await {
+                    Ok(()) => saved_spread = spread,
+                    Err(error) => {
+                        tracing::warn!(%error, "saving the list of spread repositories failed; retrying")
+                    }
+                }
+            }
+            // A change or the time limit both start the next round.
+            let _ = timeout(clock, SAVED_EVERY, self.state_changed.notified()).await;
+            clock.sleep(SAVED_AFTER).await;
+        }
+    }
+
+    /// Ensures that there are enough replicas, until the node leaves the swarm.
+    async fn maintain_replicas(self: Arc<Self>) {
+        let clock = &*self.peers.runtime.clock;
+        let (mut progress, mut membership) =
+            (self.state.progress.subscribe(), self.peers.discovery.changes());
+        let (mut sessions, mut listed_at) = (Sessions::default(), clock.monotonic());
+        loop {
+            self.peers.forget_departed();
+            let (members, now) = (self.locator.present(), clock.monotonic());
+            let moved = sessions.changed(members.values());
+            if !moved.is_empty() {
+                // Members often arrive together, and the first of them would get replicas that they need not keep.
+                lock(&self.state.tracker).schedule_affected(&moved, now + CHECK_EVERY);
+            }
+            // A repository can become shared without a change of its content.
+            let lists = now > listed_at + RETRY_MAX;
+            if lists {
+                listed_at = now;
+            }
+            if let Err(error) = self.track_changes(lists) {
+                tracing::warn!(%error, "reading the changed repositories from the ledger failed; their replication is delayed");
+            }
+            let next_due = || lock(&self.state.tracker).next_due(now);
+            while let Some(repository) = next_due() {
+                self.replicate(&repository, &members);
+                tokio::task::yield_now().await;
+            }
+            tokio::select! {
+                _ = progress.changed() => {}
+                _ = membership.changed() => {}
+                () = clock.sleep(CHECK_EVERY) => {}
+            }
+        }
+    }
+
+    /// Replicates a change that a client made here. Returns when `swarm.acknowledge` nodes have it.
+    pub(crate) async fn acknowledge(self: &Arc<Self>, repository: &RepositoryName) -> Result<(), NamesError> {
+        let required = self.peers.sharing.settings.acknowledge;
+        if required > 1 && self.peers.sharing.is_withheld_as_private(repository) {
+            return Err(NamesError::PrivateNotReplicated { required, repository: repository.clone() });
+        }
+        if !self.needs_replicas(repository) {
+            return Ok(());
+        }
+        let index = self.peers.registry.snapshot()?.index();
+        lock(&self.state.tracker).note_change(repository, index, Duration::ZERO);
+        self.state.progress.send_replace(());
+        // The replica of a node that is leaving is not enough, and that of a cache does not count.
+        let own = usize::from(!self.peers.is_cache());
+        let wanted = self.peers.sharing.settings.acknowledge.max(own + usize::from(self.state.is_leaving()));
+        if wanted == own {
+            return Ok(());
+        }
+        let clock = &*self.peers.runtime.clock;
+        let (begun, mut progress) = (clock.monotonic(), self.state.progress.subscribe());
+        loop {
+            let members = self.locator.present();
+            let (copies, copying_at, problem) = {
+                let mut tracker = lock(&self.state.tracker);
+                let tracked = tracker.repositories.entry(repository.clone()).or_default();
+                let others = tracked.fewest_replicas(&members, index, Member::is_reachable);
+                // A cache owes nothing if the request has changed nothing.
+                (if tracked.is_exempt { wanted } else { own + others }, tracked.copying_at, tracked.problem())
+            };
+            if copies >= wanted {
+                return Ok(());
+            }
+            let until = copying_at.unwrap_or(begun).max(begun) + ACKNOWLEDGED_WITHIN;
+            if clock.monotonic() > until.min(begun + ACKNOWLEDGED_WHILE_COPYING) {
+                let problem = problem.unwrap_or_else(|| "too few members respond".to_owned());
+                return Err(NamesError::TooFewReplicas { confirmed: copies, required: wanted, problem });
+            }
+            self.replicate(repository, &members);
+            if self.peers.until_stopped(timeout(clock, RETRY_MIN, progress.changed())).await.is_none() {
+                return Err(NamesError::Reconnecting);
+            }
+        }
+    }
+
+    /// The repositories of this node with fewer than `swarm.copies` confirmed replicas on connected members.
+    pub(crate) fn under_replicated(&self) -> Result<Vec<UnderReplicated>, Error> {
+        self.track_changes(true)?;
+        let (members, view) = (self.locator.present(), self.peers.registry.snapshot()?);
+        let mut missing = Vec::new();
+        for (repository, tracked) in &lock(&self.state.tracker).repositories {
+            let is_receiving = !self.state.senders(repository).is_empty();
+            let short = tracked.shares().into_iter().filter_map(|share| {
+                let confirmed = tracked.confirmed(&members, tracked.changed, share);
+                let (whole, partial): (Vec<_>, Vec<_>) =
+                    confirmed.partition(|(_, confirmation)| confirmation.incomplete.is_empty());
+                // A node that is no replica holder may have pulled only some layers.
+                let is_whole_here = partial.is_empty()
+                    && match tracked.own_parts {
+                        Some(parts) => parts.contains(share) && !is_receiving,
+                        None => whole.is_empty() || tracked.is_holder && !is_receiving,
+                    };
+                let own = usize::from(is_whole_here && !self.peers.is_cache());
+                let reachable = own + whole.iter().filter(|(member, _)| member.is_reachable()).count();
+                let image = partial.first().and_then(|(_, confirmation)| confirmation.incomplete.first());
+                (reachable < self.peers.sharing.settings.copies).then_some((own + whole.len(), image))
+            });
+            if let Some((copies, image)) = short.min_by_key(|(copies, _)| *copies)
+                && !tracked.is_exempt
+                && self.needs_replicas(repository)
+                && view.usage(repository)?.manifests > 0
+            {
+                let problem =
+                    image.map(|image| format!("layers of {image} are missing")).or_else(|| tracked.problem());
+                missing.push(UnderReplicated { repository: repository.clone(), copies, problem });
+            }
+        }
+        Ok(missing)
+    }
+
+    fn needs_replicas(&self, repository: &RepositoryName) -> bool {
+        // Content mirrored from another registry can be pulled again.
+        (self.peers.sharing.settings.copies > 1 || self.state.is_leaving() || self.peers.is_cache())
+            && self.peers.sharing.is_shared(repository)
+            && !self.peers.registry.is_mirrored(repository)
+    }
+
+    /// Reads from the ledger which repositories have changed, by whatever operation. With `lists`, also looks for
+    /// repositories that are not tracked.
+    fn track_changes(&self, lists: bool) -> Result<(), Error> {
+        let mut tracker = lock(&self.state.tracker);
+        let view = self.peers.registry.snapshot()?;
+        let at = self.peers.runtime.clock.monotonic() + PASSED_ON_AFTER;
+        while let Some(read) = tracker.read.filter(|read| *read < view.index()) {
+            let events = match view.events(read, PAGE) {
+                Err(LedgerError::Trimmed { .. }) => {
+                    tracker.read = None;
+                    break;
+                }
+                events => events?,
+            };
+            for (index, event) in &events {
+                let Some(repository) = changed_repository(&view, event)? else { continue };
+                self.locator.note_change(repository);
+                if self.needs_replicas(repository) && view.usage(repository)?.manifests > 0 {
+                    tracker.note_change(repository, *index, at);
+                }
+            }
+            tracker.read = Some(events.last().map_or(view.index(), |(index, _)| *index));
+        }
+        if lists || tracker.read.is_none() {
+            for repository in
+                self.peers.sharing.shared_here()?.iter().filter(|name| self.needs_replicas(name))
+            {
+                if tracker.read.is_none() || !tracker.repositories.contains_key(repository) {
+                    tracker.note_change(repository, view.index(), at);
+                }
+            }
+            tracker.read = Some(view.index());
+        }
+        Ok(())
+    }
+
+    /// Whether this node has lately met the members closest to a repository.
+    fn is_placed(&self, repository: &RepositoryName) -> bool {
+        let located_at =
+            lock(&self.state.tracker).repositories.get(repository).and_then(|one| one.located_at);
+        let at = located_at.max(self.locator.registered_at(repository));
+        at.is_some_and(|at| self.peers.runtime.clock.monotonic() < at + CONFIRMED_EVERY)
+    }
+
+    /// Whether a cache has nothing of a repository that it must hand over. If so, notes that.
+    fn exempt(&self, repository: &RepositoryName) -> bool {
+        let Some(view) = self.peers.registry.snapshot().ok().filter(|_| self.is_pure_cache) else {
+            return false;
+        };
+        if self.locator.has_own_changes(repository).unwrap_or(true) {
+            return false;
+        }
+        let mut tracker = lock(&self.state.tracker);
+        let tracked = tracker.repositories.entry(repository.clone()).or_default();
+        // After a later change it is scheduled again.
+        if tracked.changed <= view.index() {
+            (tracked.is_exempt, tracked.is_settled, tracked.is_handed_over) = (true, true, true);
+        }
+        true
+    }
+
+    /// Looks for the members closest to a repository, and then checks it again.
+    fn locate(self: &Arc<Self>, repository: &RepositoryName) {
+        let mut tracker = lock(&self.state.tracker);
+        if std::mem::replace(
+            &mut tracker.repositories.entry(repository.clone()).or_default().is_locating,
+            true,
+        ) {
+            return;
+        }
+        tracker.active += 1;
+        let (replication, repository) = (self.clone(), repository.clone());
+        self.peers.spawn("find the replica holders", async move {
+            replication.locator.look_up(LookupRequest::new(&repository, Some(&[]), Purpose::Register)).await;
+            {
+                let mut tracker = lock(&replication.state.tracker);
+                tracker.active -= 1;
+                let tracked = tracker.schedule(&repository, Duration::ZERO);
+                (tracked.is_locating, tracked.located_at) =
+                    (false, Some(replication.peers.runtime.clock.monotonic()));
+            }
+            replication.state.progress.send_replace(());
+        });
+    }
+
+    /// Starts an offer to each replica holder of a repository whose confirmation is missing or outdated.
+    fn replicate(self: &Arc<Self>, repository: &RepositoryName, members: &Members) {
+        if !self.needs_replicas(repository) {
+            lock(&self.state.tracker).repositories.remove(repository);
+            return;
+        }
+        if self.exempt(repository) {
+            return;
+        }
+        self.spread_if_large(repository);
+        let begins_spreading = self.state.is_spread(repository) && {
+            let mut tracker = lock(&self.state.tracker);
+            let own_parts = &mut tracker.repositories.entry(repository.clone()).or_default().own_parts;
+            own_parts.is_none() && own_parts.replace(Parts::NONE).is_none()
+        };
+        if begins_spreading || !self.is_placed(repository) {
+            return self.locate(repository);
+        }
+        let now = self.peers.runtime.clock.monotonic();
+        let placement = self.locator.placement(repository, members);
+        let mut tracker = lock(&self.state.tracker);
+        let Ok(placement) = placement else {
+            tracker.schedule(repository, now + RETRY_MAX);
+            return;
+        };
+        let tracked = tracker.repositories.entry(repository.clone()).or_default();
+        let before = (tracked.is_holder, tracked.is_handed_over, tracked.has_parts());
+        let wanted = tracked.choose_holders(
+            position(repository),
+            &placement,
+            members,
+            self.peers.sharing.settings.copies,
+        );
+        if before != (tracked.is_holder, tracked.is_handed_over, tracked.has_parts()) {
+            self.locator.note_change(repository);
+        }
+        // Other members may remove their replicas as surplus.
+        tracked.replicas.retain(|node, replica| replica.is_active || wanted.contains_key(node));
+        let (mut offers, mut next) = (Vec::new(), now + CONFIRMED_EVERY);
+        for (member, parts) in wanted.iter().filter_map(|(node, parts)| Some((members.get(node)?, *parts))) {
+            let replica = tracked.replicas.entry(member.node).or_default();
+            if (member.idle || member.connected && member.protocol > 0) && !replica.is_active {
+                let confirmation = replica
+                    .confirmation_of(parts)
+                    .filter(|confirmation| confirmation.covers(member, tracked.changed));
+                let due = confirmation.map_or(Duration::ZERO, Confirmation::due).max(replica.retry_at);
+                if due <= now {
+                    replica.is_active = true;
+                    offers.push((
+                        member.clone(),
+                        tracked.own_parts.map(|_| parts),
+                        replica.confirmation.clone(),
+                    ));
+                } else {
+                    next = next.min(due);
+                }
+            }
+        }
+        tracker.schedule(repository, next);
+        tracker.active += offers.len();
+        drop(tracker);
+        for (member, parts, earlier) in offers {
+            let offer = self.clone().renew_confirmation(repository.clone(), member, parts, earlier);
+            self.peers.spawn("offer a repository", offer);
+        }
+    }
+
+    async fn renew_confirmation(
+        self: Arc<Self>,
+        repository: RepositoryName,
+        member: Member,
+        parts: Option<Parts>,
+        earlier: Option<Confirmation>,
+    ) {
+        let was_leaving = self.state.is_leaving();
+        let confirmation = self.replicate_to(&member, &repository, parts, earlier).await;
+        let now = self.peers.runtime.clock.monotonic();
+        {
+            let mut tracker = lock(&self.state.tracker);
+            tracker.active -= 1;
+            let replica =
+                tracker.schedule(&repository, Duration::ZERO).replicas.entry(member.node).or_default();
+            *replica = match confirmation {
+                // Leaving needs confirmations from after the moment at which this node stopped giving its own.
+                Ok(_) if was_leaving != self.state.is_leaving() => Replica::default(),
+                // The member has said that the repository is spread, which is no failure of it.
+                Err(_) if parts.is_none() && self.state.is_spread(&repository) => Replica::default(),
+                Ok(confirmation) => Replica { confirmation: Some(confirmation), ..Replica::default() },
+                Err(error) => {
+                    tracing::debug!(%repository, member = ?member.node, %error, "replicating a repository to a member failed; retrying with back-off");
+                    let wait = Backoff::new(RETRY_MIN, RETRY_MAX).delay(replica.failures);
+                    Replica {
+                        failures: replica.failures.saturating_add(1),
+                        retry_at: now + wait,
+                        problem: Some(format!("{}: {error}", label(&member))),
+                        ..Replica::default()
+                    }
+                }
+            };
+        }
+        self.state.progress.send_replace(());
+    }
+}
+
+/// The repository in which an event changed something that is replicated.
+fn changed_repository<'a>(view: &View, event: &'a Event) -> Result<Option<&'a RepositoryName>, Error> {
+    Ok(match event {
+        Event::ManifestPut { repository, .. }
+        | Event::ManifestDeleted { repository, .. }
+        | Event::TagSet { repository, .. }
+        | Event::TagDeleted { repository, .. } => Some(repository),
+        Event::BlobLinked { repository, digest, .. } => {
+            view.referenced_by(repository, digest)?.map(|_| repository)
+        }
+        _ => None,
+    })
+}

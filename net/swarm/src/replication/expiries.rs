@@ -1,0 +1,101 @@
+//! How long manifests without a tag are replicated.
+//!
+//! Garbage collection counts from the time of a replica. If a replica were offered for that long too, members would
+//! return an expired image to each other for ever. So a replica is only offered as long as its original, unless it is
+//! used.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dockless_meta::View;
+use dockless_oci::manifest::ReferenceKind;
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_registry::Error;
+use serde::{Deserialize, Serialize};
+
+use super::Replication;
+use crate::lock;
+use crate::wire::OfferedManifest;
+
+/// The maximum number of entries, which fit in a state file. Further replicas are offered for their own lifetime.
+const EXPIRIES_MAX: usize = 8_000;
+
+/// A replica that outlives its original by less than this needs no entry, like those made right after a push.
+const NEGLIGIBLE: Duration = Duration::from_secs(2);
+
+/// The expiry of the originals, by `REPOSITORY@DIGEST`.
+pub(crate) type Expiries = BTreeMap<String, Expiry>;
+
+/// Times in milliseconds since 1970.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Expiry {
+    copied_ms: u64,
+    until_ms: u64,
+}
+
+impl Replication {
+    /// A manifest as it is offered; `None` if this node does not have it, or it has expired.
+    pub(crate) fn offer_of(
+        &self,
+        view: &View,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Option<OfferedManifest>, Error> {
+        let Some(head) = view.manifest_head(repository, digest)? else { return Ok(None) };
+        let expires_in_ms = self.peers.registry.lifetime(view, repository, digest)?.map(|own| {
+            let original = lock(&self.expiries).get(&format!("{repository}@{}", own.root)).copied();
+            let original = original.filter(|original| own.used_ms <= original.copied_ms);
+            original
+                .map_or(own.until_ms, |original| original.until_ms)
+                .saturating_sub(self.peers.runtime.clock.unix_ms())
+        });
+        let offered = OfferedManifest { digest: digest.clone(), media_type: head.media_type, expires_in_ms };
+        Ok((expires_in_ms != Some(0)).then_some(offered))
+    }
+
+    /// Whether an offered manifest was pushed again, so that the replica here would expire before it.
+    pub(super) fn needs_renewal(
+        &self,
+        repository: &RepositoryName,
+        offered: &OfferedManifest,
+    ) -> Result<bool, Error> {
+        let (view, digest) = (self.peers.registry.snapshot()?, &offered.digest);
+        let Some(unused) = view.unused_since(ReferenceKind::Manifest, repository, digest)? else {
+            return Ok(false);
+        };
+        let change = view.change(repository, &Reference::Digest(digest.clone()))?;
+        if change.is_none_or(|change| change.stamp.time_ms <= unused.since_ms) {
+            return Ok(false);
+        }
+        // Without this comparison, members with slow clocks would renew each other's replicas again and again.
+        let left = |one: &OfferedManifest| one.expires_in_ms.map_or(Duration::MAX, Duration::from_millis);
+        let own = self.offer_of(&view, repository, digest)?.as_ref().map_or(Duration::ZERO, left);
+        Ok(own.saturating_add(NEGLIGIBLE) < left(offered))
+    }
+
+    /// Records the remaining lifetime of a manifest that was just copied.
+    pub(super) fn inherit_expiry(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        expires_in_ms: Option<u64>,
+    ) {
+        let (Some(left_ms), Some(lifetime)) =
+            (expires_in_ms, self.peers.registry.settings().gc_untagged_after)
+        else {
+            return;
+        };
+        if Duration::from_millis(left_ms) + NEGLIGIBLE >= lifetime {
+            return;
+        }
+        let now_ms = self.peers.runtime.clock.unix_ms();
+        let mut expiries = lock(&self.expiries);
+        expiries
+            .retain(|_, expiry| Duration::from_millis(now_ms.saturating_sub(expiry.copied_ms)) < lifetime);
+        if expiries.len() < EXPIRIES_MAX {
+            let expiry = Expiry { copied_ms: now_ms, until_ms: now_ms.saturating_add(left_ms) };
+            expiries.insert(format!("{repository}@{digest}"), expiry);
+            self.state_changed.notify_one();
+        }
+    }
+}

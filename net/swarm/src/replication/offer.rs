@@ -1,0 +1,355 @@
+//! Offers the content of a repository to a member, and compares its receipts with what this node has.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_meta::{Keeper, LedgerError, NameChange, View};
+use dockless_oci::manifest::ReferenceKind;
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_overlay::spread::Parts;
+use dockless_transport::Member;
+use http::{Request, StatusCode};
+use http_body_util::Full;
+
+use super::summary::Differences;
+use super::tracker::Confirmation;
+use super::{CONFIRMED_EVERY, COPIED_WITHIN, RETRY_MIN, Replication};
+use crate::client::{PeerError, post};
+use crate::error::ReplicationError;
+use crate::ledger::{CHANGED_MAX, blobs_in, blobs_of, latest_changes};
+use crate::peers::ChangesQuery;
+use crate::wire::{Offer, OfferedManifest, Receipt};
+use crate::{compat, lock};
+
+/// The time limit for a response. A member that is still copying says so after five seconds.
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(15);
+
+/// The number of manifests or names in one offer: at most some 300 KiB.
+pub(super) const BATCH: usize = 200;
+
+/// The number of blobs from which an offer takes no further manifest, which limits the size of its receipt.
+const BLOBS_MAX: usize = 10_000;
+
+/// The maximum length of a problem that a member reports.
+const PROBLEM_CHARS_MAX: usize = 300;
+
+impl Replication {
+    /// Makes a member copy what this node has of a repository, of a spread one only the blobs of `parts`. With an
+    /// `earlier` confirmation, only the changes are offered, else the differences.
+    pub(super) async fn replicate_to(
+        &self,
+        member: &Member,
+        repository: &RepositoryName,
+        parts: Option<Parts>,
+        earlier: Option<Confirmation>,
+    ) -> Result<Confirmation, ReplicationError> {
+        // An idle member may have restarted, or have other rules by now.
+        let reached = self.peers.discovery.reach(&member.node).await;
+        let member = &reached.ok_or(PeerError::NotConnected)?;
+        if member.is_cache || !self.peers.sharing.may_read(Some(member), repository) {
+            return Err(ReplicationError::NotEligible);
+        }
+        if parts.is_some() && !compat::stores_parts(member) {
+            return Err(ReplicationError::PartsUnsupported);
+        }
+        let now = self.peers.runtime.clock.monotonic();
+        let earlier = earlier.filter(|confirmation| {
+            confirmation.covers(member, 0)
+                && confirmation.parts().contains(parts.unwrap_or(Parts::ALL))
+                && now < confirmation.full_at + CONFIRMED_EVERY
+        });
+        // What changes here during the comparison is in no bucket, and is offered afterwards.
+        let (compared_at, mut differences) = (self.peers.registry.snapshot()?.index(), Differences::all());
+        if earlier.is_none() {
+            differences = self.differences(member, repository, parts).await?;
+            self.catch_up(member, repository, &differences).await?;
+        }
+        let view = self.peers.registry.snapshot()?;
+        let mut confirmation = Confirmation {
+            session_ms: member.session_ms,
+            index: view.index(),
+            full_at: now,
+            renewed_at: now,
+            parts,
+            incomplete: BTreeSet::new(),
+        };
+        let mut changed = None;
+        if let Some(earlier) = earlier
+            && earlier.incomplete.len() < BATCH
+            && let Some(names) = view.names_since(repository, earlier.index, CHANGED_MAX)?
+        {
+            confirmation.full_at = earlier.full_at;
+            let manifests = images_of(&view, repository, &names, earlier.incomplete)?;
+            changed = Some((manifests, latest_changes(&view, repository, names)?));
+        }
+        let mut late = BTreeSet::new();
+        if !differences.is_all() {
+            match view.names_since(repository, compared_at, CHANGED_MAX)? {
+                Some(names) => {
+                    let images = images_of(&view, repository, &names, BTreeSet::new())?;
+                    late.extend(images.into_iter().map(Reference::Digest));
+                    late.extend(
+                        latest_changes(&view, repository, names)?.into_iter().map(|change| change.name),
+                    );
+                }
+                None => differences = Differences::all(),
+            }
+        }
+        let is_due = |name: &Reference| differences.contains(name) || late.contains(name);
+        drop(view);
+        if !compat::takes_offers(member) {
+            let request = compat::protocol1::copy_request(repository);
+            self.poll(member, repository, request, compat::protocol1::COPY_ANSWER_MAX).await?;
+        }
+        // Content goes first, so that a tag does not move to an image that is lost if this node fails now.
+        if let Some((manifests, changes)) = changed {
+            self.offer_manifests(member, repository, &manifests, &mut confirmation).await?;
+            self.offer_names(member, repository, &changes, parts).await?;
+            return Ok(confirmation);
+        }
+        let (mut after, mut due) = (None, Vec::new());
+        loop {
+            let page = self.peers.registry.snapshot()?.manifests(repository, after.as_ref(), BATCH)?;
+            after = page.last().cloned();
+            due.extend(page.into_iter().filter(|digest| is_due(&Reference::Digest(digest.clone()))));
+            if due.len() >= BATCH || after.is_none() {
+                self.offer_manifests(member, repository, &std::mem::take(&mut due), &mut confirmation)
+                    .await?;
+            }
+            if after.is_none() {
+                break;
+            }
+        }
+        if !compat::takes_offers(member) {
+            return Ok(confirmation);
+        }
+        let (mut after, mut offered) = (None, confirmation.index);
+        loop {
+            let view = self.peers.registry.snapshot()?;
+            let (mut page, next) = view.changes(repository, after.as_ref(), BATCH)?;
+            page.retain(|change| is_due(&change.name));
+            // The page may have tags that were pushed during this offer.
+            let later = view.names_since(repository, offered, CHANGED_MAX)?.unwrap_or_default();
+            let manifests = images_of(&view, repository, &later, BTreeSet::new())?;
+            offered = view.index();
+            drop(view);
+            self.offer_manifests(member, repository, &manifests, &mut confirmation).await?;
+            self.offer_names(member, repository, &page, parts).await?;
+            after = next;
+            if after.is_none() {
+                return Ok(confirmation);
+            }
+        }
+    }
+
+    /// Merges a member's changes of the names that this node has, so that it does not offer what was deleted.
+    async fn catch_up(
+        &self,
+        member: &Member,
+        repository: &RepositoryName,
+        differences: &Differences,
+    ) -> Result<(), ReplicationError> {
+        if differences.is_empty() {
+            return Ok(());
+        }
+        let query = ChangesQuery { parameters: &differences.parameter(), ..ChangesQuery::default() };
+        let mut changes = self.peers.changes_of(member, repository, query, ANSWER_MAX).await?.changes;
+        let view = self.peers.registry.snapshot()?;
+        changes.retain(|change| {
+            change.target.is_none()
+                || view.change(repository, &change.name).is_ok_and(|known| known.is_some())
+        });
+        self.peers.merge(changes).await?;
+        Ok(())
+    }
+
+    async fn offer_manifests(
+        &self,
+        member: &Member,
+        repository: &RepositoryName,
+        digests: &[Digest],
+        confirmation: &mut Confirmation,
+    ) -> Result<(), ReplicationError> {
+        let mut digests = digests.iter();
+        loop {
+            let view = self.peers.registry.snapshot()?;
+            let (mut manifests, mut changes, mut blobs) = (Vec::new(), Vec::new(), 0);
+            while manifests.len() < BATCH
+                && blobs < BLOBS_MAX
+                && let Some(digest) = digests.next()
+            {
+                let Some(offered) = self.offer_of(&view, repository, digest)? else { continue };
+                manifests.push(offered);
+                blobs += blobs_of(&view, repository, digest)?.len();
+                // The time of its push overrides an earlier deletion.
+                changes.extend(view.change(repository, &Reference::Digest(digest.clone()))?);
+            }
+            drop(view);
+            if manifests.is_empty() {
+                return Ok(());
+            }
+            let receipt =
+                self.send_offer(member, repository, &changes, &manifests, confirmation.parts).await?;
+            for OfferedManifest { digest, .. } in manifests {
+                self.require_manifest(repository, &digest, &receipt)?;
+                let blobs =
+                    blobs_in(&self.peers.registry.snapshot()?, repository, &digest, confirmation.parts)?;
+                for blob in blobs.difference(&receipt.blobs) {
+                    if self.peers.registry.stores_blob(repository, blob).await? {
+                        return Err(unconfirmed(blob, &receipt));
+                    }
+                    if confirmation.incomplete.len() < BATCH
+                        && !confirmation.incomplete.contains(&digest)
+                        && !self.was_collected(repository, &digest, blob).await?
+                    {
+                        confirmation.incomplete.insert(digest.clone());
+                    }
+                }
+            }
+        }
+    }
+
+    /// Whether a blob that a manifest lacks went with a deleted image. A node can receive a manifest, by a pull or an
+    /// offer, without ever learning of the tag or index whose deletion released it. No replica can be made of that.
+    async fn was_collected(
+        &self,
+        repository: &RepositoryName,
+        manifest: &Digest,
+        blob: &Digest,
+    ) -> Result<bool, ReplicationError> {
+        let view = self.peers.registry.snapshot()?;
+        let is_tagged = matches!(view.keeper(repository, manifest)?, Some(Keeper::Tag { .. }));
+        // A link without a file means that this node had the blob and lost it.
+        if is_tagged || view.blob(repository, blob)?.is_some() {
+            return Ok(false);
+        }
+        drop(view);
+        Ok(self.names.confirm_absent(repository, Some(&Reference::Digest(blob.clone()))).await.is_ok())
+    }
+
+    async fn offer_names(
+        &self,
+        member: &Member,
+        repository: &RepositoryName,
+        changes: &[NameChange],
+        parts: Option<Parts>,
+    ) -> Result<(), ReplicationError> {
+        // Older members fetch the names themselves.
+        if !compat::takes_offers(member) {
+            return Ok(());
+        }
+        for changes in changes.chunks(BATCH) {
+            let receipt = self.send_offer(member, repository, changes, &[], parts).await?;
+            // Its garbage collection may have removed a manifest before the tag arrived.
+            for target in changes.iter().filter_map(|change| change.target.as_ref()) {
+                self.require_manifest(repository, target, &receipt)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a receipt lacks a manifest that still needs replicas.
+    fn require_manifest(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        receipt: &Receipt,
+    ) -> Result<(), ReplicationError> {
+        if receipt.manifests.contains(digest)
+            || self.offer_of(&self.peers.registry.snapshot()?, repository, digest)?.is_none()
+        {
+            return Ok(());
+        }
+        Err(unconfirmed(digest, receipt))
+    }
+
+    async fn send_offer(
+        &self,
+        member: &Member,
+        repository: &RepositoryName,
+        changes: &[NameChange],
+        manifests: &[OfferedManifest],
+        parts: Option<Parts>,
+    ) -> Result<Receipt, ReplicationError> {
+        if !compat::takes_offers(member) {
+            return compat::protocol1::inspect(&self.peers, member, repository, manifests).await;
+        }
+        self.offered.inc_by((changes.len() + manifests.len()) as u64);
+        let offer = Offer {
+            repository: repository.clone(),
+            now_ms: self.peers.runtime.clock.unix_ms(),
+            changes: changes.iter().map(|change| self.peers.signed(change.clone())).collect(),
+            manifests: manifests.to_vec(),
+            parts,
+        };
+        let body = self.poll(member, repository, post("/peer/v1/replicas", &offer), ANSWER_MAX).await?;
+        let receipt: Receipt = serde_json::from_slice(&body).map_err(PeerError::Json)?;
+        if receipt.is_spread {
+            self.note_spread(repository);
+            return Err(ReplicationError::Spread);
+        }
+        Ok(receipt)
+    }
+
+    /// Repeats a request while the member responds that it is still copying.
+    pub(super) async fn poll(
+        &self,
+        member: &Member,
+        repository: &RepositoryName,
+        request: Request<Full<Bytes>>,
+        limit: Duration,
+    ) -> Result<Bytes, PeerError> {
+        let clock = &self.peers.runtime.clock;
+        let until = clock.monotonic() + COPIED_WITHIN;
+        while clock.monotonic() < until {
+            let response = self.peers.client.ask(&member.node, request.clone(), limit).await?;
+            let (head, body) = response.ok_or(PeerError::Status(StatusCode::NOT_FOUND))?;
+            if head.status() == StatusCode::OK {
+                return Ok(body);
+            }
+            if let Some(tracked) = lock(&self.state.tracker).repositories.get_mut(repository) {
+                tracked.copying_at = Some(clock.monotonic());
+            }
+            clock.sleep(RETRY_MIN).await;
+        }
+        Err(PeerError::Timeout(COPIED_WITHIN))
+    }
+}
+
+fn unconfirmed(digest: &Digest, receipt: &Receipt) -> ReplicationError {
+    let Some(problem) = &receipt.problem else { return ReplicationError::Unconfirmed(digest.clone()) };
+    // The text is shown in terminals.
+    ReplicationError::Reported(
+        problem.chars().filter(|letter| !letter.is_control()).take(PROBLEM_CHARS_MAX).collect(),
+    )
+}
+
+/// `manifests` and those of `names`, with their platforms and referrers, which a new tag may have saved from expiry.
+fn images_of(
+    view: &View,
+    repository: &RepositoryName,
+    names: &BTreeSet<Reference>,
+    mut manifests: BTreeSet<Digest>,
+) -> Result<Vec<Digest>, LedgerError> {
+    let mut open = Vec::new();
+    for name in names {
+        match name {
+            Reference::Tag(tag) => open.extend(view.tag(repository, tag)?),
+            Reference::Digest(digest) => open.push(digest.clone()),
+        }
+    }
+    while let Some(digest) = open.pop() {
+        if manifests.insert(digest.clone()) {
+            let references = view.facts(repository, &digest)?.unwrap_or_default().references;
+            open.extend(
+                references
+                    .into_iter()
+                    .filter(|one| one.kind == ReferenceKind::Manifest)
+                    .map(|one| one.digest),
+            );
+            open.extend(view.referrers(repository, &digest, None, BATCH)?.into_iter().map(|one| one.digest));
+        }
+    }
+    Ok(manifests.into_iter().collect())
+}

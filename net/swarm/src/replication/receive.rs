@@ -1,0 +1,224 @@
+//! Stores what other members offer, and confirms what is durable here.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_meta::{NameChange, NodeId};
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_overlay::spread::Parts;
+use dockless_registry::{Error, Manifest, RequestContext};
+use dockless_runtime::{BoxFuture, timeout};
+use futures_util::stream::{self, StreamExt as _};
+use http::StatusCode;
+use serde_json::json;
+use tokio::sync::watch;
+
+use super::offer::ANSWER_MAX;
+use super::state::{Job, JobKey};
+use super::{COPIED_WITHIN, Replication};
+use crate::error::ReplicationError;
+use crate::ledger::blobs_in;
+use crate::locator::LocalReplicas as _;
+use crate::message::Response;
+use crate::wire::{Change, CopyRequest, Offer, OfferedManifest, Receipt};
+use crate::{compat, lock};
+
+/// How long a response waits for the replica, and how long a result waits for the next request.
+pub(super) const WAIT: Duration = Duration::from_secs(5);
+
+/// The maximum number of offers in progress. Further senders are told to ask again.
+const JOBS_MAX: usize = 128;
+
+/// The number of manifests or blobs of one offer that are copied at the same time.
+const AT_ONCE: usize = 4;
+
+impl Replication {
+    /// Handles `POST /peer/v1/replicas`.
+    pub(crate) async fn on_offer(self: &Arc<Self>, sender: NodeId, body: &[u8]) -> Response {
+        let Ok(offer) = serde_json::from_slice::<Offer>(body) else {
+            return Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid offer");
+        };
+        let (replication, repository, parts) = (self.clone(), offer.repository.clone(), offer.parts);
+        let store = async move { Ok(Response::json(&replication.store(sender, offer).await?)) };
+        self.run_job(JobKey::new(sender, body), repository, parts, WAIT, Box::pin(store)).await
+    }
+
+    /// Handles `POST /peer/v1/copies`, which members of protocol 1 send instead of an offer.
+    pub(crate) async fn on_copy_request(self: &Arc<Self>, sender: NodeId, body: &[u8]) -> Response {
+        let Ok(CopyRequest { repository }) = serde_json::from_slice(body) else {
+            return Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid copy request");
+        };
+        // A replica that began earlier may lack the change that this request is about.
+        if self.state.senders(&repository).contains(&sender) {
+            return Response::Json(StatusCode::ACCEPTED, b"{}".to_vec());
+        }
+        let key = JobKey::new(sender, body);
+        lock(&self.state.jobs).remove(&key);
+        let (replication, name) = (self.clone(), repository.clone());
+        let copy = async move {
+            compat::protocol1::copy_from(&replication.peers, &replication.peers.member(&sender), &name)
+                .await?;
+            Ok(Response::json(&json!({ "copied": true })))
+        };
+        self.run_job(key, repository, None, compat::protocol1::COPY_WAIT, Box::pin(copy)).await
+    }
+
+    /// Starts a job, or waits for the one that the same request has started before.
+    pub(super) async fn run_job(
+        self: &Arc<Self>,
+        key: JobKey,
+        repository: RepositoryName,
+        parts: Option<Parts>,
+        wait: Duration,
+        copy: BoxFuture<'static, Result<Response, ReplicationError>>,
+    ) -> Response {
+        let refusal = || {
+            Response::refusal(StatusCode::FORBIDDEN, "this node does not accept a replica of this repository")
+        };
+        let in_progress = || Response::Json(StatusCode::ACCEPTED, b"{}".to_vec());
+        if !self.peers.sharing.is_shared(&repository)
+            || !self.peers.sharing.trusts_names_of(&self.peers.member(&key.sender))
+            || self.peers.registry.settings().read_only
+            || self.peers.is_cache()
+            || self.state.is_giving_up(&repository, parts)
+        {
+            return refusal();
+        }
+        let clock = &*self.peers.runtime.clock;
+        let mut response = {
+            let mut jobs = lock(&self.state.jobs);
+            jobs.retain(|_, job| job.finished_at.is_none_or(|at| clock.monotonic() < at + WAIT));
+            if jobs.len() >= JOBS_MAX && !jobs.contains_key(&key) {
+                return in_progress();
+            }
+            let start = || {
+                let (done, response) = watch::channel(None);
+                let (replication, key) = (self.clone(), key.clone());
+                self.peers.spawn("store a replica", async move {
+                    let clock = &*replication.peers.runtime.clock;
+                    let response = match timeout(clock, COPIED_WITHIN, copy).await {
+                        Ok(Ok(response)) => response,
+                        Ok(Err(error)) => {
+                            Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string())
+                        }
+                        Err(_) => Response::refusal(
+                            StatusCode::SERVICE_UNAVAILABLE,
+                            "storing the replica timed out",
+                        ),
+                    };
+                    if let Some(job) = lock(&replication.state.jobs).get_mut(&key) {
+                        job.finished_at = Some(clock.monotonic());
+                    }
+                    done.send_replace(Some(response));
+                });
+                Job { repository: repository.clone(), response, finished_at: None }
+            };
+            jobs.entry(key.clone()).or_insert_with(start).response.clone()
+        };
+        // Without a result by then, the sender asks again.
+        let _ = timeout(clock, wait, response.changed()).await;
+        let Some(response) = response.borrow().clone() else { return in_progress() };
+        lock(&self.state.jobs).remove(&key);
+        if self.state.is_giving_up(&repository, parts) { refusal() } else { response }
+    }
+
+    async fn store(&self, sender: NodeId, offer: Offer) -> Result<Receipt, ReplicationError> {
+        let Offer { repository, now_ms, changes, manifests, parts } = offer;
+        let repository = &repository;
+        if parts.is_some() {
+            self.note_spread(repository);
+        } else if self.state.is_spread(repository) && compat::stores_parts(&self.peers.member(&sender)) {
+            return Ok(Receipt { is_spread: true, ..Receipt::default() });
+        }
+        let mut digests: BTreeSet<Digest> =
+            changes.iter().filter_map(|change| change.target.clone()).collect();
+        digests.extend(manifests.iter().map(|manifest| manifest.digest.clone()));
+        self.peers.note_clock(sender, now_ms);
+        let changes = self.accepted_in_offer(repository, changes)?;
+        if self.peers.registry.is_mirrored(repository) {
+            // A mirror ignores and evicts what was pushed under the names of its upstream registry.
+            let mut mirrors = self.peers.mirrors_of(repository);
+            mirrors.push(self.peers.discovery.id());
+            if changes.iter().any(|change| !mirrors.contains(&change.stamp.node)) {
+                return Err(ReplicationError::Mirrored);
+            }
+        }
+        if !self.peers.merge(changes).await? {
+            return Err(ReplicationError::FutureChange);
+        }
+        let (mut receipt, mut blobs) = (Receipt::default(), BTreeSet::new());
+        // Manifests go first: they have the sizes of the blobs, and keep them from garbage collection.
+        let storing =
+            manifests.into_iter().map(|offered| self.store_manifest(sender, repository, offered, parts));
+        let mut storing = stream::iter(storing).buffer_unordered(AT_ONCE);
+        while let Some(stored) = storing.next().await {
+            match stored {
+                Ok(needed) => blobs.extend(needed),
+                Err(error) => receipt.problem = Some(error.to_string()),
+            }
+        }
+        let context = &RequestContext::by_owner(repository);
+        let storing = blobs.into_iter().map(|blob| async move {
+            self.peers.registry.replicate_blob(context, &blob).await.map(|()| blob)
+        });
+        let mut storing = stream::iter(storing).buffer_unordered(AT_ONCE);
+        while let Some(stored) = storing.next().await {
+            match stored {
+                Ok(blob) => receipt.blobs.extend([blob]),
+                Err(error) => receipt.problem = Some(error.to_string()),
+            }
+        }
+        let view = self.peers.registry.snapshot()?;
+        for digest in digests {
+            receipt.manifests.extend(view.manifest_head(repository, &digest)?.map(|_| digest));
+        }
+        Ok(receipt)
+    }
+
+    /// Like [`Peers::accepted`](crate::peers::Peers::accepted), plus the tags of open nodes that the trusted sender
+    /// holds, such as those from before it had users. Without them the replica would expire. They never replace a
+    /// change that this node trusts.
+    fn accepted_in_offer(
+        &self,
+        repository: &RepositoryName,
+        changes: Vec<Change>,
+    ) -> Result<Vec<NameChange>, ReplicationError> {
+        let (view, mut accepted) = (self.peers.registry.snapshot()?, Vec::new());
+        for change in changes.into_iter().filter_map(Change::verified) {
+            let is_unprotected = matches!(change.name, Reference::Tag(_))
+                && view
+                    .change(repository, &change.name)?
+                    .is_none_or(|known| !self.peers.sharing.accepts(&known));
+            if change.repository == *repository && (self.peers.sharing.accepts(&change) || is_unprotected) {
+                accepted.push(change);
+            }
+        }
+        Ok(accepted)
+    }
+
+    /// Copies a manifest from the sender unless it is intact here and needs no renewal. Returns its blobs in `parts`.
+    async fn store_manifest(
+        &self,
+        sender: NodeId,
+        repository: &RepositoryName,
+        offered: OfferedManifest,
+        parts: Option<Parts>,
+    ) -> Result<BTreeSet<Digest>, ReplicationError> {
+        let needs_renewal = self.needs_renewal(repository, &offered)?;
+        let OfferedManifest { digest, media_type, expires_in_ms } = offered;
+        let is_intact = |bytes: &[u8]| Digest::of(digest.algorithm(), bytes) == digest;
+        let held = self.peers.registry.snapshot()?.manifest(repository, &digest)?;
+        if needs_renewal || !held.is_some_and(|held| is_intact(&held.bytes)) {
+            let path = format!("/peer/v1/manifest?repository={repository}&digest={digest}");
+            let response = self.peers.client.get(&sender, &path, ANSWER_MAX).await?;
+            let (_, bytes) = response.filter(|(_, bytes)| is_intact(bytes)).ok_or(Error::ManifestUnknown)?;
+            self.peers
+                .registry
+                .keep_copy(repository, &Manifest { digest: digest.clone(), media_type, bytes })
+                .await?;
+            self.inherit_expiry(repository, &digest, expires_in_ms);
+        }
+        Ok(blobs_in(&self.peers.registry.snapshot()?, repository, &digest, parts)?)
+    }
+}

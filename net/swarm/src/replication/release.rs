@@ -1,0 +1,211 @@
+//! Gives up replicas, as surplus or by leaving the swarm. Both need new confirmations for all that is given up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use dockless_oci::{Digest, RepositoryName};
+use dockless_overlay::Purpose;
+use dockless_overlay::placement::guarantors;
+use dockless_overlay::spread::Parts;
+
+use super::Replication;
+use super::state::ReplicaState;
+use super::tracker::Replica;
+use crate::error::{HandOverError, ReplicationError};
+use crate::ledger::blobs_of;
+use crate::locator::{LocalReplicas as _, LookupRequest, Placement};
+use crate::lock;
+
+/// The limits of the time between two searches for surplus replicas, which is `swarm.surplus_after` / 24.
+const SURPLUS_EVERY_MIN: Duration = Duration::from_secs(5);
+const SURPLUS_EVERY_MAX: Duration = Duration::from_secs(3600);
+
+/// How long a member that is short of space keeps unused surplus replicas of a spread repository.
+const CROWDED_SURPLUS_AFTER: Duration = Duration::from_secs(60);
+
+/// The time limit for copying content to others before a member leaves, and the polling interval meanwhile.
+const HANDED_OVER_WITHIN: Duration = Duration::from_secs(600);
+const POLL_EVERY: Duration = Duration::from_millis(200);
+
+/// The number of repositories that an error names.
+const NAMED_MAX: usize = 5;
+
+/// While this exists, the node is no replica holder and accepts no changes.
+pub(crate) struct Leaving<'a>(&'a ReplicaState);
+
+impl Drop for Leaving<'_> {
+    fn drop(&mut self) {
+        self.0.leaving.store(false, Ordering::SeqCst);
+        lock(&self.0.tracker).schedule_all(Duration::ZERO);
+    }
+}
+
+impl Replication {
+    /// Removes replicas that are not used here and that the replica holders have, until the node leaves the swarm.
+    pub(super) async fn keep_evicting_surplus(self: Arc<Self>) {
+        let surplus_after = self.peers.sharing.settings.surplus_after;
+        let interval = (surplus_after / 24).clamp(SURPLUS_EVERY_MIN, SURPLUS_EVERY_MAX);
+        let (clock, mut searched_at) = (&self.peers.runtime.clock, self.peers.runtime.clock.monotonic());
+        loop {
+            clock.sleep(interval.min(CROWDED_SURPLUS_AFTER)).await;
+            let is_crowded = self.peers.own_status(None).is_crowded;
+            let repositories = if clock.monotonic() >= searched_at + interval {
+                searched_at = clock.monotonic();
+                self.peers.sharing.shared_here().unwrap_or_default()
+            } else {
+                lock(&self.state.spread)
+                    .iter()
+                    .filter(|name| is_crowded && self.peers.sharing.is_shared(name))
+                    .cloned()
+                    .collect()
+            };
+            for repository in repositories {
+                // The writer of a spread repository may be sent more than its disk holds.
+                let is_urgent = is_crowded && self.state.is_spread(&repository);
+                let unused_for =
+                    if is_urgent { surplus_after.min(CROWDED_SURPLUS_AFTER) } else { surplus_after };
+                if let Err(error) = self.evict_surplus(&repository, unused_for).await {
+                    tracing::debug!(%repository, %error, "evicting a surplus replica failed; it is kept until the next check");
+                }
+                *lock(&self.state.releasing) = None;
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    async fn evict_surplus(
+        &self,
+        repository: &RepositoryName,
+        unused_for: Duration,
+    ) -> Result<(), ReplicationError> {
+        let mut members = self.locator.present();
+        members.retain(|_, member| member.is_reachable());
+        let Placement { ranking, parts, .. } = self.locator.placement(repository, &members)?;
+        let (copies, own) = (self.peers.sharing.settings.copies, self.peers.discovery.id());
+        // The members that must confirm each share that this node does not keep.
+        let mut shares: Vec<_> = parts
+            .iter()
+            .filter_map(|(part, nodes)| Some((*part, guarantors(nodes, copies, &own)?)))
+            .collect();
+        let holders = guarantors(&ranking.nodes, copies, &own).filter(|_| shares.len() == parts.len());
+        if self.state.is_leaving() || holders.is_none() && shares.is_empty() {
+            return Ok(());
+        }
+        let mut idle = self.idle_manifests(repository, unused_for)?;
+        let (mut blobs, mut released) = (BTreeSet::new(), None);
+        if let Some(holders) = holders {
+            shares.push((Parts::NONE, holders));
+        } else {
+            blobs = self.blobs_only_of(repository, &idle)?;
+            blobs.retain(|blob| shares.iter().any(|(part, _)| *part == Parts::of(blob.hex())));
+            let parts = released.insert(Parts::NONE);
+            blobs.iter().for_each(|blob| *parts |= Parts::of(blob.hex()));
+            shares.retain(|(part, _)| parts.contains(*part));
+        }
+        if idle.is_empty() || shares.is_empty() {
+            return Ok(());
+        }
+        if !self.is_placed(repository) {
+            // The members that this node knows may be far from the replica holders.
+            self.locator.look_up(LookupRequest::new(repository, Some(&[]), Purpose::Register)).await;
+            return Ok(());
+        }
+        let mut wanted = BTreeMap::<_, Parts>::new();
+        for (share, holders) in shares {
+            holders.iter().for_each(|holder| *wanted.entry(holder).or_default() |= share);
+        }
+        *lock(&self.state.releasing) = Some((repository.clone(), released));
+        for (holder, share) in wanted {
+            let share = (!parts.is_empty()).then_some(share);
+            let confirmation = self.replicate_to(&self.peers.member(holder), repository, share, None).await?;
+            idle.retain(|digest| !confirmation.incomplete.contains(digest));
+        }
+        let idle = &idle & &self.idle_manifests(repository, unused_for)?;
+        if released.is_none() {
+            tracing::info!(%repository, manifests = idle.len(), "evicting surplus content that the replica holders have confirmed");
+            return Ok(self.peers.registry.drop_copies(repository, idle).await?);
+        }
+        let blobs = &blobs & &self.blobs_only_of(repository, &idle)?;
+        tracing::info!(%repository, blobs = blobs.len(), "evicting surplus content that the replica holders have confirmed");
+        Ok(self.peers.registry.drop_blob_copies(repository, blobs).await?)
+    }
+
+    /// The manifests that were not used here for a time. Nobody confirms expired ones, so they are left to garbage
+    /// collection.
+    fn idle_manifests(
+        &self,
+        repository: &RepositoryName,
+        unused_for: Duration,
+    ) -> Result<BTreeSet<Digest>, ReplicationError> {
+        let mut idle = self.peers.registry.idle_manifests(repository, unused_for)?;
+        let view = self.peers.registry.snapshot()?;
+        idle.retain(|digest| matches!(self.offer_of(&view, repository, digest), Ok(Some(_))));
+        Ok(idle)
+    }
+
+    /// The blobs on this node that some of `manifests` reference, and no others.
+    fn blobs_only_of(
+        &self,
+        repository: &RepositoryName,
+        manifests: &BTreeSet<Digest>,
+    ) -> Result<BTreeSet<Digest>, ReplicationError> {
+        let (view, mut blobs) = (self.peers.registry.snapshot()?, BTreeSet::new());
+        for manifest in manifests {
+            blobs.extend(blobs_of(&view, repository, manifest)?);
+        }
+        let mut found = BTreeSet::new();
+        for blob in blobs {
+            if view.blob(repository, &blob)?.is_some()
+                && view
+                    .referencing(repository, &blob, manifests.len() + 1)?
+                    .iter()
+                    .all(|by| manifests.contains(by))
+            {
+                found.insert(blob);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Copies everything to the members that are replica holders without this node. Fails unless at least one of them
+    /// has confirmed each repository.
+    pub(crate) async fn hand_over(&self) -> Result<Leaving<'_>, HandOverError> {
+        self.state.leaving.store(true, Ordering::SeqCst);
+        let leaving = Leaving(&self.state);
+        self.track_changes(true)?;
+        {
+            let mut tracker = lock(&self.state.tracker);
+            for replica in tracker.repositories.values_mut().flat_map(|tracked| tracked.replicas.values_mut())
+            {
+                *replica = Replica { is_active: replica.is_active, ..Replica::default() };
+            }
+            tracker.schedule_all(Duration::ZERO);
+        }
+        self.state.progress.send_replace(());
+        let clock = &self.peers.runtime.clock;
+        let until = clock.monotonic() + HANDED_OVER_WITHIN;
+        loop {
+            clock.sleep(POLL_EVERY).await;
+            self.track_changes(false)?;
+            let members = self.locator.present();
+            let tracker = lock(&self.state.tracker);
+            if clock.monotonic() < until && tracker.repositories.values().any(|tracked| !tracked.is_settled) {
+                continue;
+            }
+            let unconfirmed = tracker.repositories.iter().filter(|(_, tracked)| {
+                !tracked.is_exempt && tracked.fewest_replicas(&members, tracked.changed, |_| true) == 0
+            });
+            let unconfirmed: Vec<_> = unconfirmed.collect();
+            let Some((_, first)) = unconfirmed.first() else { return Ok(leaving) };
+            return Err(HandOverError::Unconfirmed {
+                count: unconfirmed.len(),
+                examples: unconfirmed.iter().take(NAMED_MAX).map(|(name, _)| name.to_string()).collect(),
+                problem: first
+                    .problem()
+                    .unwrap_or_else(|| "no member that could hold a replica responds".to_owned()),
+            });
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Which repositories are spread: each of their replica holders has all names and manifests, but only some of the
+//! blobs.
+//!
+//! A node that has more of a repository than `swarm.spread_above` begins to spread it, and the others learn that from
+//! its offers and receipts. A node that does not know it yet only causes surplus replicas.
+
+use std::collections::BTreeSet;
+
+use dockless_oci::RepositoryName;
+
+use super::Replication;
+use crate::{compat, lock};
+
+/// The maximum number of spread repositories on one node, whose names fit in a state file.
+const SPREAD_MAX: usize = 10_000;
+
+/// The spread repositories of a node. They stay spread when they shrink.
+pub(super) type Spread = BTreeSet<RepositoryName>;
+
+impl Replication {
+    pub(super) fn note_spread(&self, repository: &RepositoryName) {
+        let mut spread = lock(&self.state.spread);
+        if spread.len() < SPREAD_MAX && spread.insert(repository.clone()) {
+            tracing::info!(%repository, "a repository exceeds `swarm.spread_above`; its blobs are spread over more members");
+            self.state_changed.notify_one();
+        }
+    }
+
+    /// Begins to spread a repository that has become large, unless a member of an earlier release is connected.
+    pub(super) fn spread_if_large(&self, repository: &RepositoryName) {
+        let settings = &self.peers.sharing.settings;
+        let usage = self.peers.registry.snapshot().and_then(|view| Ok(view.usage(repository)?));
+        let earlier =
+            || self.peers.discovery.select(|one| (one.connected && !compat::stores_parts(one)).then_some(()));
+        if settings.copies > 1
+            && usage.is_ok_and(|usage| usage.bytes > settings.spread_above)
+            && earlier().is_empty()
+        {
+            self.note_spread(repository);
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The state of replication. Only [`Replication`](super::Replication) changes it; lookups read it as [`LocalReplicas`].
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_overlay::spread::Parts;
+use tokio::sync::watch;
+
+use super::spread::Spread;
+use super::tracker::{Tracked, Tracker};
+use crate::locator::{LocalReplicas, ReplicaRole};
+use crate::lock;
+use crate::message::Response;
+use crate::state::State;
+
+/// All but `spread` is rebuilt after a restart.
+#[derive(Default)]
+pub(crate) struct ReplicaState {
+    pub(super) tracker: Mutex<Tracker>,
+    /// Notified when an offer or a lookup ends, or a push waits.
+    pub(super) progress: watch::Sender<()>,
+    /// The requests of other members that are in progress.
+    pub(super) jobs: Mutex<HashMap<JobKey, Job>>,
+    pub(super) leaving: AtomicBool,
+    /// The repository whose surplus replica is being evicted, and the parts if its manifests stay.
+    pub(super) releasing: Mutex<Option<(RepositoryName, Option<Parts>)>>,
+    pub(super) spread: Mutex<Spread>,
+}
+
+/// Identifies a request that its sender repeats until it gets the result.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct JobKey {
+    pub(super) sender: NodeId,
+    /// The digest of its body.
+    request: Digest,
+}
+
+pub(super) struct Job {
+    pub(super) repository: RepositoryName,
+    pub(super) response: watch::Receiver<Option<Response>>,
+    pub(super) finished_at: Option<Duration>,
+}
+
+impl JobKey {
+    pub(super) fn new(sender: NodeId, body: &[u8]) -> Self {
+        Self { sender, request: Digest::sha256(body) }
+    }
+}
+
+impl ReplicaState {
+    pub(crate) async fn load(files: &State) -> Arc<Self> {
+        let spread = Mutex::new(files.load("spread").await);
+        Arc::new(Self { spread, ..Self::default() })
+    }
+
+    /// A node confirms nothing that it is giving up: two nodes could otherwise rely on each other.
+    pub(super) fn is_giving_up(&self, repository: &RepositoryName, parts: Option<Parts>) -> bool {
+        self.is_leaving()
+            || lock(&self.releasing).as_ref().is_some_and(|(name, released)| {
+                name == repository
+                    && released.zip(parts).is_none_or(|(one, other)| one & other != Parts::NONE)
+            })
+    }
+}
+
+impl LocalReplicas for ReplicaState {
+    fn role_in(&self, repository: &RepositoryName) -> ReplicaRole {
+        let role = |tracked: &Tracked| ReplicaRole {
+            is_holder: tracked.is_holder,
+            is_handed_over: tracked.is_handed_over,
+            has_parts: tracked.has_parts(),
+        };
+        lock(&self.tracker).repositories.get(repository).map(role).unwrap_or_default()
+    }
+
+    fn confirmed_holders(&self, repository: &RepositoryName) -> BTreeSet<NodeId> {
+        let tracker = lock(&self.tracker);
+        let replicas = tracker.repositories.get(repository).into_iter().flat_map(|tracked| &tracked.replicas);
+        replicas.filter(|(_, replica)| replica.confirmation.is_some()).map(|(node, _)| *node).collect()
+    }
+
+    fn partners(&self) -> BTreeMap<NodeId, bool> {
+        let mut partners = BTreeMap::new();
+        for tracked in lock(&self.tracker).repositories.values() {
+            for node in tracked.replicas.keys() {
+                *partners.entry(*node).or_default() |= !tracked.is_handed_over || tracked.has_parts();
+            }
+        }
+        partners
+    }
+
+    fn senders(&self, repository: &RepositoryName) -> Vec<NodeId> {
+        let jobs = lock(&self.jobs);
+        let active =
+            jobs.iter().filter(|(_, job)| job.repository == *repository && job.finished_at.is_none());
+        active.map(|(key, _)| key.sender).collect()
+    }
+
+    fn is_spread(&self, repository: &RepositoryName) -> bool {
+        lock(&self.spread).contains(repository)
+    }
+
+    fn is_leaving(&self) -> bool {
+        self.leaving.load(Ordering::SeqCst)
+    }
+}

@@ -1,0 +1,262 @@
+//! Tracks the replicas of each repository, and chooses the members that get offers. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_overlay::Position;
+use dockless_overlay::placement::{self, CopyState, WINDOW};
+use dockless_overlay::spread::Parts;
+use dockless_transport::Member;
+
+use super::{CONFIRMED_EVERY, RETRY_MAX};
+use crate::locator::{Members, Placement};
+
+/// After this many failures in a row, such as a full disk, the next member gets a replica as well.
+const FAILURES_MAX: u32 = 2;
+
+/// The number of running offers from which only those for waiting pushes are started.
+const AT_ONCE: usize = 12;
+
+#[derive(Default)]
+pub(super) struct Tracker {
+    pub(super) repositories: BTreeMap<RepositoryName, Tracked>,
+    /// Repositories by the time of their next check.
+    pub(super) queue: BTreeSet<(Duration, RepositoryName)>,
+    /// The ledger index up to which events were read.
+    pub(super) read: Option<u64>,
+    /// The number of running offers.
+    pub(super) active: usize,
+}
+
+/// The replicas of one repository.
+#[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub(super) struct Tracked {
+    /// The ledger index of its last change.
+    pub(super) changed: u64,
+    pub(super) due: Option<Duration>,
+    pub(super) replicas: BTreeMap<NodeId, Replica>,
+    pub(super) is_holder: bool,
+    /// Of a spread repository, the blobs that this node keeps.
+    pub(super) own_parts: Option<Parts>,
+    /// Whether each replica holder has confirmed its replica or has failed repeatedly.
+    pub(super) is_settled: bool,
+    /// Whether enough other members are replica holders and have confirmed their replicas.
+    pub(super) is_handed_over: bool,
+    /// Whether this node is a cache and has only pulled it.
+    pub(super) is_exempt: bool,
+    /// The position of the repository and the horizon of its ranking.
+    pub(super) reach: Option<(Position, u64)>,
+    pub(super) writer: Option<NodeId>,
+    /// Whether a lookup for the closest members is running, and when the last one ended.
+    pub(super) is_locating: bool,
+    pub(super) located_at: Option<Duration>,
+    /// When a member last reported that it is still copying.
+    pub(super) copying_at: Option<Duration>,
+}
+
+/// The replica on one member.
+#[derive(Default)]
+pub(super) struct Replica {
+    pub(super) confirmation: Option<Confirmation>,
+    pub(super) is_active: bool,
+    pub(super) failures: u32,
+    pub(super) retry_at: Duration,
+    pub(super) problem: Option<String>,
+}
+
+/// A member has confirmed that it durably holds the names, manifests and blobs that this node had of a repository.
+#[derive(Clone)]
+pub(super) struct Confirmation {
+    /// The session of the member.
+    pub(super) session_ms: u64,
+    /// The ledger index of this node.
+    pub(super) index: u64,
+    /// When the member last confirmed everything, and when the latest changes.
+    pub(super) full_at: Duration,
+    pub(super) renewed_at: Duration,
+    /// Of a spread repository, the only blobs that it has confirmed.
+    pub(super) parts: Option<Parts>,
+    /// Manifests with blobs that neither node has.
+    pub(super) incomplete: BTreeSet<Digest>,
+}
+
+impl Confirmation {
+    /// Whether it is valid for everything up to a ledger index.
+    pub(super) fn covers(&self, member: &Member, index: u64) -> bool {
+        self.session_ms == member.session_ms && self.index >= index
+    }
+
+    /// The blobs that it is about.
+    pub(super) fn parts(&self) -> Parts {
+        self.parts.unwrap_or(Parts::ALL)
+    }
+
+    /// When it must be renewed although nothing has changed.
+    pub(super) fn due(&self) -> Duration {
+        if self.incomplete.is_empty() {
+            self.full_at + CONFIRMED_EVERY
+        } else {
+            self.renewed_at + RETRY_MAX / 4
+        }
+    }
+}
+
+impl Tracker {
+    /// Checks a repository at `at`, unless that is planned earlier.
+    pub(super) fn schedule(&mut self, repository: &RepositoryName, at: Duration) -> &mut Tracked {
+        let tracked = self.repositories.entry(repository.clone()).or_default();
+        if tracked.due.is_none_or(|due| at < due) {
+            if let Some(due) = tracked.due.replace(at) {
+                self.queue.remove(&(due, repository.clone()));
+            }
+            self.queue.insert((at, repository.clone()));
+        }
+        tracked
+    }
+
+    pub(super) fn note_change(&mut self, repository: &RepositoryName, index: u64, at: Duration) {
+        let tracked = self.schedule(repository, at);
+        tracked.changed = tracked.changed.max(index);
+        (tracked.is_settled, tracked.is_handed_over, tracked.is_exempt) = (false, false, false);
+    }
+
+    /// Checks the repositories whose replica holders may change with some members.
+    pub(super) fn schedule_affected(&mut self, moved: &[(NodeId, Position)], at: Duration) {
+        let is_affected = |tracked: &Tracked| {
+            moved.iter().any(|(node, position)| {
+                tracked.reach.is_none_or(|(key, horizon)| key.distance(*position) <= horizon)
+                    || tracked.writer == Some(*node)
+                    || tracked.replicas.contains_key(node)
+            })
+        };
+        let affected =
+            self.repositories.iter().filter(|(_, tracked)| !tracked.is_exempt && is_affected(tracked));
+        for repository in affected.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            self.schedule(&repository, at).is_settled = false;
+        }
+    }
+
+    pub(super) fn schedule_all(&mut self, at: Duration) {
+        for repository in self.repositories.keys().cloned().collect::<Vec<_>>() {
+            self.schedule(&repository, at).is_settled = false;
+        }
+    }
+
+    pub(super) fn next_due(&mut self, now: Duration) -> Option<RepositoryName> {
+        if self.active >= AT_ONCE || self.queue.first()?.0 > now {
+            return None;
+        }
+        let (_, repository) = self.queue.pop_first()?;
+        self.repositories.entry(repository.clone()).or_default().due = None;
+        Some(repository)
+    }
+}
+
+impl Tracked {
+    pub(super) fn has_parts(&self) -> bool {
+        self.own_parts.is_some_and(|parts| parts != Parts::NONE)
+    }
+
+    /// The sets of blobs whose replicas are counted apart.
+    pub(super) fn shares(&self) -> Vec<Parts> {
+        if self.own_parts.is_some() { Parts::each().collect() } else { vec![Parts::ALL] }
+    }
+
+    /// The members that are confirmed to have names, manifests and a share of the blobs up to a ledger index.
+    pub(super) fn confirmed<'a>(
+        &'a self,
+        members: &'a Members,
+        index: u64,
+        share: Parts,
+    ) -> impl Iterator<Item = (&'a Member, &'a Confirmation)> {
+        let confirmations = self
+            .replicas
+            .iter()
+            .filter_map(|(node, replica)| members.get(node).zip(replica.confirmation.as_ref()));
+        confirmations.filter(move |(member, confirmation)| {
+            confirmation.covers(member, index) && confirmation.parts().contains(share)
+        })
+    }
+
+    /// The confirmed replicas on other members for which `counts` is true, of the share that has the fewest.
+    pub(super) fn fewest_replicas(
+        &self,
+        members: &Members,
+        index: u64,
+        counts: impl Fn(&Member) -> bool,
+    ) -> usize {
+        let copies =
+            |share| self.confirmed(members, index, share).filter(|(member, _)| counts(member)).count();
+        self.shares().into_iter().map(copies).min().unwrap_or(0)
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        self.replicas.values().find_map(|replica| replica.problem.clone())
+    }
+
+    /// Sets the role of this node. Returns the members that get offers, each with its blobs.
+    pub(super) fn choose_holders(
+        &mut self,
+        key: Position,
+        placement: &Placement,
+        members: &Members,
+        copies: usize,
+    ) -> BTreeMap<NodeId, Parts> {
+        let is_spread = !placement.parts.is_empty();
+        let whole = (if is_spread { Parts::NONE } else { Parts::ALL }, &placement.ranking.nodes);
+        let shares = std::iter::once(whole).chain(placement.parts.iter().map(|(part, nodes)| (*part, nodes)));
+        let (mut wanted, mut own, mut moving) = (BTreeMap::<_, Parts>::new(), Parts::NONE, Parts::NONE);
+        let (mut is_full, mut is_waiting, mut is_within) = (true, false, true);
+        for (share, ranking) in shares {
+            let plan = placement::plan(ranking, copies, |node| {
+                let Some(member) = members.get(node) else { return CopyState::Own };
+                let replica = self.replicas.entry(*node).or_default();
+                let confirmation = replica.confirmation_of(share);
+                if confirmation.is_some_and(|confirmation| confirmation.covers(member, self.changed)) {
+                    return CopyState::Proven;
+                }
+                if !member.is_reachable() || replica.failures >= FAILURES_MAX {
+                    return CopyState::Unavailable;
+                }
+                if confirmation.is_none() {
+                    moving |= share;
+                }
+                CopyState::Awaited
+            });
+            plan.chosen.iter().for_each(|node| *wanted.entry(*node).or_default() |= share);
+            if share == whole.0 {
+                self.is_holder = plan.is_keeper;
+            } else if plan.is_keeper {
+                own |= share;
+            }
+            is_full &= plan.is_full;
+            is_waiting |= plan.is_waiting;
+            is_within &= plan.chosen.len() < WINDOW;
+        }
+        if is_spread {
+            self.own_parts = Some(own);
+            // A part stays current on its earlier replica holders until the new ones have it, so that pushes need not
+            // wait for that.
+            for (node, replica) in &self.replicas {
+                let kept = replica.confirmation.as_ref().map_or(Parts::NONE, Confirmation::parts) & moving;
+                if kept != Parts::NONE {
+                    *wanted.entry(*node).or_default() |= kept;
+                }
+            }
+        }
+        self.is_handed_over = is_full && !self.is_holder && !is_waiting;
+        (self.is_settled, self.writer) = (!is_waiting, placement.writer);
+        self.reach = (is_full && is_within).then_some((key, placement.ranking.horizon));
+        wanted
+    }
+}
+
+impl Replica {
+    /// Its confirmation, if that is about these blobs.
+    pub(super) fn confirmation_of(&self, parts: Parts) -> Option<&Confirmation> {
+        self.confirmation.as_ref().filter(|confirmation| confirmation.parts().contains(parts))
+    }
+}

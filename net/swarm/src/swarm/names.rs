@@ -1,0 +1,87 @@
+//! The swarm as the [`Names`] of the registry.
+
+use async_trait::async_trait;
+use dockless_meta::NodeId;
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_registry::{Freshness, Names, NamesError};
+
+use super::Swarm;
+
+#[async_trait]
+impl Names for Swarm {
+    async fn refresh(&self, repository: &RepositoryName, names: Option<&[Reference]>) -> Freshness {
+        let Some(running) = self.running() else {
+            return if self.is_reconnecting() { Freshness::Unconfirmed } else { Freshness::Current };
+        };
+        if !running.peers.sharing.is_shared(repository) {
+            return Freshness::Current;
+        }
+        running.names.refresh(repository, names).await
+    }
+
+    async fn before_change(
+        &self,
+        repository: &RepositoryName,
+        names: &[Reference],
+    ) -> Result<(), NamesError> {
+        let Some(running) = self.running() else { return Ok(()) };
+        if !running.peers.sharing.is_shared(repository) {
+            return Ok(());
+        }
+        if running.locator.replicas().is_leaving() {
+            return Err(NamesError::Leaving);
+        }
+        running.names.before_change(repository, names).await
+    }
+
+    async fn changed(&self, repository: &RepositoryName) -> Result<(), NamesError> {
+        match self.running() {
+            Some(running) => {
+                running.locator.note_own_change(repository);
+                running.names.announce_deletions(repository);
+                let (clock, leased_until) =
+                    (&running.peers.runtime.clock, running.locator.leased_until(repository));
+                let acknowledged = running.replication.acknowledge(repository).await;
+                if let Some(until) = leased_until {
+                    clock.sleep(until.saturating_sub(clock.monotonic())).await;
+                }
+                acknowledged
+            }
+            None if self.is_reconnecting() && self.settings.acknowledge > 1 => Err(NamesError::Reconnecting),
+            None if self.settings.acknowledge > 1 && !self.is_in_cluster() => {
+                Err(NamesError::NoSwarm(self.settings.acknowledge))
+            }
+            None => Ok(()),
+        }
+    }
+
+    async fn confirm_absent(
+        &self,
+        repository: &RepositoryName,
+        name: Option<&Reference>,
+    ) -> Result<(), NamesError> {
+        match self.running() {
+            Some(running) if running.peers.sharing.is_shared(repository) => {
+                running.names.confirm_absent(repository, name).await
+            }
+            None if self.is_reconnecting() => Err(NamesError::Reconnecting),
+            _ => Ok(()),
+        }
+    }
+
+    fn mirrors_of(&self, repository: &RepositoryName) -> Vec<NodeId> {
+        self.running().map(|running| running.peers.mirrors_of(repository)).unwrap_or_default()
+    }
+
+    async fn gather_referrers(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+    ) -> Result<(), NamesError> {
+        let Some(running) = self.running() else { return Ok(()) };
+        if !running.peers.sharing.is_shared(repository) {
+            return Ok(());
+        }
+        running.names.gather_referrers(repository, subject).await
+    }
+}
