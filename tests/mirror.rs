@@ -1,6 +1,7 @@
 //! A node that mirrors another one.
 
 mod network;
+mod prefetch;
 mod swarm;
 
 use std::path::Path;

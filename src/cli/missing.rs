@@ -18,7 +18,11 @@ pub(super) async fn explain(client: &mut AdminClient, target: &Target, failure: 
         return failure;
     }
     let repository = &target.repository;
-    let Ok(tags) = client.tags(repository).await else { return no_repository(client, repository).await };
+    let tags = match client.tags(repository).await {
+        Ok(tags) => tags,
+        Err(error) if error.exit == Exit::NotFound => return no_repository(client, repository).await,
+        Err(_) => return failure,
+    };
     let wanted = match &target.reference {
         Some(Reference::Digest(digest)) => format!("`{repository}` holds nothing with the digest {digest}"),
         Some(Reference::Tag(tag)) if tags.iter().any(|row| row.tag == *tag) => {

@@ -6,13 +6,15 @@ use std::path::Path;
 use clap::Args;
 use dockless_oci::{Digest, Platform, RepositoryName, Tag};
 use futures_util::stream::{self, StreamExt as _};
+use http::Method;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::NodeArgs;
 use super::admin_client::AdminClient;
 use super::target::without_host;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::output;
 
 /// The number of blobs that are fetched at the same time, like clients do.
@@ -25,7 +27,8 @@ Examples:
   dockless prefetch docker.io/library/alpine:3.20 quay.io/org/app
   dockless prefetch --dry-run 'docker.io/library/debian:bookworm*'
 
-`sync` in the configuration file prefetches images periodically.")]
+An image that cannot be fetched completely is named, and the command fails after it
+has fetched the others. `sync` in the configuration file prefetches images periodically.")]
 pub(crate) struct Prefetch {
     #[command(flatten)]
     node: NodeArgs,
@@ -49,6 +52,8 @@ pub(crate) struct Prefetch {
 #[derive(Deserialize)]
 struct Images {
     images: Vec<Image>,
+    #[serde(default)]
+    unlisted: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -61,6 +66,8 @@ struct Image {
 struct Plan {
     digest: Digest,
     blobs: Vec<Blob>,
+    #[serde(default)]
+    problems: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -77,22 +84,39 @@ struct Progress {
 }
 
 impl Prefetch {
-    /// Fetches the images one after another.
+    /// Fetches the images one after another. A failure does not keep the others from being fetched.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let data = self.node.data()?;
         let mut client = AdminClient::connect(&data).await?;
-        let mut fetched: Vec<Value> = Vec::new();
+        let (mut fetched, mut failures) = (Vec::new(), Vec::new());
         for pattern in &self.images {
-            let body = json!({ "pattern": without_host(pattern) });
-            let Images { images } = client.post("prefetch/images", &body).await?;
-            if images.is_empty() {
-                output::note(&format!("no image matches `{pattern}`"));
-            }
+            let images = match matching(&mut client, pattern).await {
+                Ok(Images { images, unlisted }) => {
+                    failures.extend(unlisted.into_iter().map(Failure::failed));
+                    images
+                }
+                Err(failure) => {
+                    failures.push(about(pattern, failure)?);
+                    continue;
+                }
+            };
             for image in images {
-                fetched.push(self.fetch(&data, &mut client, &image).await?);
+                match self.fetch(&data, &mut client, &image).await {
+                    Ok(done) => fetched.push(done),
+                    Err(failure) => {
+                        failures.push(about(&format!("{}:{}", image.repository, image.tag), failure)?)
+                    }
+                }
             }
         }
-        if self.node.json { output::json(&json!({ "images": fetched })) } else { Ok(()) }
+        if self.node.json {
+            let errors: Vec<&str> = failures.iter().map(|failure| failure.message.as_str()).collect();
+            output::json(&json!({ "images": fetched, "errors": errors }))?;
+        }
+        let is_only_missing = failures.iter().all(|failure| failure.exit == Exit::NotFound);
+        let Some(last) = failures.pop() else { return Ok(()) };
+        failures.iter().for_each(output::failure);
+        Err(Failure { exit: if is_only_missing { Exit::NotFound } else { Exit::Failed }, ..last })
     }
 
     async fn fetch(&self, data: &Path, client: &mut AdminClient, image: &Image) -> Result<Value, Failure> {
@@ -103,7 +127,7 @@ impl Prefetch {
             "platforms": self.platforms(),
             "referrers": self.referrers,
         });
-        let plan: Plan = client.post("prefetch/plan", &body).await?;
+        let plan: Plan = ask(client, "prefetch/plan", &body).await?;
         let missing: Vec<&Blob> = plan.blobs.iter().filter(|blob| !blob.here).collect();
         let size = missing.iter().map(|blob| blob.size).sum::<u64>();
         let name = format!("{repository}:{tag}");
@@ -111,10 +135,15 @@ impl Prefetch {
             let bar = Bar::new(&name, size);
             let fetch = missing.iter().map(|blob| bar.fetch(data, repository, blob));
             let mut fetching = stream::iter(fetch).buffer_unordered(AT_ONCE);
+            let mut result = Ok(());
             while let Some(done) = fetching.next().await {
-                done?;
+                result = result.and(done);
             }
             bar.end();
+            result?;
+        }
+        if !plan.problems.is_empty() {
+            return Err(Failure::failed(plan.problems.join("; ")));
         }
         if !self.node.json {
             let verb = if self.dry_run { "to fetch" } else { "fetched" };
@@ -131,6 +160,27 @@ impl Prefetch {
             (false, platforms) => platforms.to_vec(),
         }
     }
+}
+
+/// The images of a pattern. It is an error if there is none.
+async fn matching(client: &mut AdminClient, pattern: &str) -> Result<Images, Failure> {
+    let found: Images = ask(client, "prefetch/images", &json!({ "pattern": without_host(pattern) })).await?;
+    if found.images.is_empty() && found.unlisted.is_empty() {
+        return Err(Failure { exit: Exit::NotFound, ..Failure::failed("no image matches") });
+    }
+    Ok(found)
+}
+
+/// Sends a request that takes as long as the upstream registry needs for all pages or manifests.
+async fn ask<T: DeserializeOwned>(client: &mut AdminClient, path: &str, body: &Value) -> Result<T, Failure> {
+    serde_json::from_value(client.without_limit(Method::POST, path, body).await?)
+        .map_err(|error| Failure::failed(format!("the node sent an invalid response for {path}: {error}")))
+}
+
+/// Adds the name of an image to its failure. If the node is gone, that ends the command.
+fn about(image: &str, failure: Failure) -> Result<Failure, Failure> {
+    let failure = Failure { message: format!("`{image}`: {}", failure.message), ..failure };
+    if failure.exit == Exit::Unreachable { Err(failure) } else { Ok(failure) }
 }
 
 /// The progress of an image, as one line on the terminal.
@@ -153,7 +203,11 @@ impl<'a> Bar<'a> {
         let body = json!({ "repository": repository, "digest": blob.digest });
         let mut before = 0;
         loop {
-            let Progress { received, done } = client.post("prefetch/blob", &body).await?;
+            let progress = client.post("prefetch/blob", &body).await;
+            let Progress { received, done } = progress.map_err(|failure| Failure {
+                message: format!("{}: {}", blob.digest, failure.message),
+                ..failure
+            })?;
             let received = received.max(before);
             self.received.set(self.received.get() + received - before);
             before = received;

@@ -1,9 +1,10 @@
-//! `dockless tag`: adds tags to a manifest, without copying content.
+//! `dockless tag`: adds tags to a manifest, in its own repository or in others.
 
 use std::str::FromStr;
 
 use clap::Args;
 use dockless_oci::{Reference, RepositoryName, Tag as TagName};
+use http::Method;
 use serde_json::{Value, json};
 
 use super::target::Target;
@@ -15,7 +16,10 @@ use crate::output;
 #[derive(Args)]
 #[command(after_help = "\
 For example: dockless tag you/app:1.4.2 1.4 1 latest
-             dockless tag you/app:1.4.2 production/app:1.4.2")]
+             dockless tag you/app:1.4.2 production/app:1.4.2
+
+For a name in another repository, the node first fetches the platforms and layers
+that only a mirrored registry or other members have.")]
 pub(crate) struct Tag {
     /// The manifest: REPOSITORY:TAG or REPOSITORY@DIGEST
     source: Target,
@@ -67,7 +71,7 @@ impl Tag {
         };
         let mut client = self.node.connect().await?;
         let (mut digest, mut tags, mut names) = (Value::Null, Vec::new(), Vec::new());
-        for NewName { repository, tag } in &self.names {
+        for (number, NewName { repository, tag }) in self.names.iter().enumerate() {
             let repository = repository.as_ref().unwrap_or(source);
             let mut body = json!({ "tag": tag, key: reference });
             if repository == source {
@@ -75,9 +79,18 @@ impl Tag {
             } else {
                 body["from_repository"] = source.as_str().into();
             }
-            let answer: Value = match client.post(&format!("repositories/{repository}/tags"), &body).await {
+            let path = format!("repositories/{repository}/tags");
+            let answer = match client.without_limit(Method::POST, &path, &body).await {
                 Ok(answer) => answer,
-                Err(failure) => return Err(missing::explain(&mut client, &self.source, failure).await),
+                Err(failure) => {
+                    let failure = missing::explain(&mut client, &self.source, failure).await;
+                    let full = |name: &NewName| {
+                        format!("{}:{}", name.repository.as_ref().unwrap_or(source), name.tag)
+                    };
+                    let unset: Vec<String> = self.names[number..].iter().map(full).collect();
+                    let message = format!("{}; not set: {}", failure.message, unset.join(", "));
+                    return Err(Failure { message, ..failure });
+                }
             };
             digest = answer["digest"].clone();
             if !self.node.json {

@@ -33,7 +33,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::{BoxFuture, MetricRegistry};
 use futures_util::FutureExt as _;
-use futures_util::future::join_all;
 
 use self::download::Downloads;
 use self::lists::TagLists;
@@ -50,7 +49,7 @@ use crate::content::{BlobBody, BlobContent, Manifest};
 use crate::error::Error;
 use crate::local::LocalStorage;
 use crate::names::NameSync;
-use crate::source::{RequestContext, Source, SourceKind, Upstream, UpstreamName};
+use crate::source::{RequestContext, Source, SourceKind, UpstreamName};
 
 /// The sources of a node and the running lookups.
 pub(crate) struct Mirror {
@@ -139,12 +138,6 @@ impl Mirror {
     /// Whether the repository mirrors an upstream registry.
     pub(crate) fn is_mirrored(&self, repository: &RepositoryName) -> bool {
         self.upstream_of(repository).is_some()
-    }
-
-    /// The repositories that upstream registries list.
-    pub(crate) async fn catalogs(&self) -> Vec<RepositoryName> {
-        let upstreams = self.sources.iter().filter_map(|tracked| tracked.source.upstream());
-        join_all(upstreams.map(Upstream::catalog)).await.into_iter().flatten().collect()
     }
 
     /// The repository of an upstream registry that a client may mean: by its host, or the default for names without

@@ -12,6 +12,7 @@ use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
 use crate::access::Pattern;
 use crate::error::Error;
+use crate::names::Freshness;
 use crate::registry::Registry;
 use crate::signature_tag::signature_tags;
 use crate::source::RequestContext;
@@ -22,8 +23,8 @@ const DEPTH_MAX: usize = 3;
 /// The maximum number of manifests of one image. An index has a few dozen, and each may have signatures.
 const MANIFESTS_MAX: usize = 1_000;
 
-/// The maximum number of repositories of this node that are compared with a pattern.
-const REPOSITORIES_MAX: usize = 10_000;
+/// The number of repositories that are read from the ledger at once.
+const REPOSITORIES_AT_ONCE: usize = 1_000;
 
 /// The number of blobs of an image that are fetched concurrently, like clients do.
 const AT_ONCE: usize = 3;
@@ -46,6 +47,8 @@ pub struct ImagePlan {
     pub digest: Digest,
     /// Its blobs, each once.
     pub blobs: Vec<PlannedBlob>,
+    /// Why the image will not be as requested even with these blobs, one sentence for each reason.
+    pub problems: Vec<String>,
 }
 
 /// A blob of an image.
@@ -70,11 +73,30 @@ pub struct Progress {
 
 impl Selection {
     fn wants(&self, platform: Option<&Platform>) -> bool {
-        let Some(Platform { os, architecture, variant, .. }) = platform else { return true };
-        let short = format!("{os}/{architecture}");
-        let full = variant.as_ref().map(|variant| format!("{short}/{variant}"));
-        let is_this = |wanted: &String| *wanted == short || Some(wanted) == full.as_ref();
-        self.platforms.is_empty() || self.platforms.iter().any(is_this)
+        self.platforms.is_empty() || self.platforms.iter().any(|wanted| may_be(platform, wanted))
+    }
+
+    /// The selected platforms that an index does not list.
+    fn absent_from<'a>(&'a self, index: &'a Index) -> impl Iterator<Item = &'a String> {
+        let is_listed =
+            move |wanted: &str| index.manifests.iter().any(|entry| may_be(entry.platform.as_ref(), wanted));
+        self.platforms.iter().filter(move |wanted| !index.manifests.is_empty() && !is_listed(wanted))
+    }
+}
+
+/// Whether an entry of an index is for the platform `wanted`, or does not state one.
+fn may_be(platform: Option<&Platform>, wanted: &str) -> bool {
+    let Some(Platform { os, architecture, variant, .. }) = platform else { return true };
+    let short = format!("{os}/{architecture}");
+    wanted == short || variant.as_ref().is_some_and(|variant| wanted == format!("{short}/{variant}"))
+}
+
+/// The name of a part of a manifest for messages: its platform if `index` states one, and its digest.
+pub(crate) fn part_name(index: &Index, digest: &Digest) -> String {
+    let entry = index.manifests.iter().find(|entry| entry.digest == *digest);
+    match entry.and_then(|entry| entry.platform.as_ref()) {
+        Some(platform) => format!("the platform {platform} ({digest})"),
+        None => digest.to_string(),
     }
 }
 
@@ -83,6 +105,7 @@ impl Selection {
 struct Walk {
     manifests: BTreeSet<Digest>,
     blobs: Vec<PlannedBlob>,
+    problems: Vec<String>,
 }
 
 impl Registry {
@@ -95,10 +118,23 @@ impl Registry {
     ) -> Result<ImagePlan, Error> {
         let meant = self.meant(&RequestContext::by_owner(repository), Some(reference)).await?;
         let context = meant.into_iter().next().ok_or(Error::NameUnknown)?;
-        let digest = self.fetch_manifest(&context, reference).await?;
+        let freshness = self.refresh(&context.repository, reference).await?;
+        let manifest = self.use_manifest(&context, reference).await?;
         let mut walk = Walk::default();
-        self.walk_image(&context, digest.clone(), selection, DEPTH_MAX, &mut walk).await?;
-        Ok(ImagePlan { repository: context.repository, digest, blobs: walk.blobs })
+        if freshness == Freshness::Stale {
+            walk.problems.push(
+                "its registry does not answer or deliver, so the cached tag may be outdated".to_owned(),
+            );
+        }
+        let index: Index = serde_json::from_slice(&manifest.bytes).unwrap_or_default();
+        walk.problems
+            .extend(selection.absent_from(&index).map(|absent| format!("it has no platform {absent}")));
+        self.walk_image(&context, manifest.digest.clone(), selection, DEPTH_MAX, &mut walk).await?;
+        if walk.manifests.len() > MANIFESTS_MAX {
+            walk.problems.push(format!("it has more than {MANIFESTS_MAX} manifests"));
+        }
+        let Walk { blobs, problems, .. } = walk;
+        Ok(ImagePlan { repository: context.repository, digest: manifest.digest, blobs, problems })
     }
 
     async fn fetch_manifest(&self, context: &RequestContext, reference: &Reference) -> Result<Digest, Error> {
@@ -115,7 +151,7 @@ impl Registry {
         walk: &'a mut Walk,
     ) -> BoxFuture<'a, Result<(), Error>> {
         async move {
-            if walk.manifests.len() >= MANIFESTS_MAX || !walk.manifests.insert(digest.clone()) {
+            if !walk.manifests.insert(digest.clone()) || walk.manifests.len() > MANIFESTS_MAX {
                 return Ok(());
             }
             let manifest = self.use_manifest(context, &Reference::Digest(digest.clone())).await?;
@@ -126,9 +162,15 @@ impl Registry {
                 let entry = index.manifests.iter().find(|entry| entry.digest == reference.digest);
                 let wanted = selection.wants(entry.and_then(|entry| entry.platform.as_ref()));
                 if reference.kind == ReferenceKind::Manifest {
-                    if wanted && depth > 0 {
+                    let name = part_name(&index, &reference.digest);
+                    if wanted && depth == 0 {
+                        walk.problems.push(format!("{name} is below more than {DEPTH_MAX} indexes"));
+                    } else if wanted {
                         let digest = reference.digest.clone();
-                        self.walk_image(context, digest, selection, depth - 1, walk).await?;
+                        if let Err(error) = self.walk_image(context, digest, selection, depth - 1, walk).await
+                        {
+                            walk.problems.push(format!("cannot fetch {name}: {error}"));
+                        }
                     }
                 } else if walk.blobs.iter().all(|blob| blob.digest != reference.digest) {
                     let here = self.local.view()?.blob(&context.repository, &reference.digest)?.is_some();
@@ -215,41 +257,73 @@ impl std::str::FromStr for ImagePattern {
     }
 }
 
+/// The images that match a pattern.
+#[derive(Debug, Default)]
+pub struct Matches {
+    /// Those that were found, sorted.
+    pub images: Vec<(RepositoryName, Tag)>,
+    /// The lists that could not be read, one sentence for each. They may have more images.
+    pub unlisted: Vec<String>,
+}
+
 impl Registry {
     /// The images of upstream registries that match a pattern. Finds repositories that the registry lists (docker.io
     /// does not) and those that this node has copies of.
-    pub async fn matching_images(&self, pattern: &ImagePattern) -> Result<Vec<(RepositoryName, Tag)>, Error> {
-        let ImagePattern { repositories, tags } = pattern;
+    pub async fn matching_images(&self, pattern: &ImagePattern) -> Result<Matches, Error> {
+        let (ImagePattern { repositories, tags }, mut found) = (pattern, Matches::default());
         let names = match RepositoryName::parse(repositories.as_str()) {
-            Ok(name) => vec![name],
-            Err(_) => {
-                let prefix = repositories.literal_prefix();
-                let mut names = self.mirror.catalogs().await;
-                names.extend(self.local.view()?.repositories(Some(prefix), REPOSITORIES_MAX)?);
-                names.retain(|name| repositories.matches(name.as_str()) && self.is_mirrored(name));
-                names.sort_unstable();
-                names.dedup();
-                names
-            }
+            Ok(name) => BTreeSet::from([name]),
+            Err(_) => self.matching_repositories(repositories, &mut found.unlisted).await?,
         };
-        let mut images = Vec::new();
         for name in names {
             let context = self.meant(&RequestContext::by_owner(&name), None).await?.into_iter().next();
             let context = context.ok_or(Error::NameUnknown)?;
             if let Ok(tag) = Tag::parse(tags.as_str()) {
-                images.push((context.repository, tag));
+                found.images.push((context.repository, tag));
                 continue;
             }
-            let known = self.mirror.tags(&context).await?;
-            let wanted = known.into_iter().filter(|tag| tags.matches(tag.as_str()));
-            images.extend(wanted.map(|tag| (context.repository.clone(), tag)));
+            match self.mirror.tags(&context).await {
+                Ok(known) => {
+                    let wanted = known.into_iter().filter(|tag| tags.matches(tag.as_str()));
+                    found.images.extend(wanted.map(|tag| (context.repository.clone(), tag)));
+                }
+                // Catalogs also list repositories whose tags were all deleted.
+                Err(Error::NameUnknown) => {}
+                Err(error) => found.unlisted.push(format!("cannot list the tags of {name}: {error}")),
+            }
         }
-        images.sort_unstable();
-        images.dedup();
-        Ok(images)
+        found.images.sort_unstable();
+        found.images.dedup();
+        Ok(found)
+    }
+
+    async fn matching_repositories(
+        &self,
+        pattern: &Pattern,
+        unlisted: &mut Vec<String>,
+    ) -> Result<BTreeSet<RepositoryName>, Error> {
+        let (prefix, mut names) = (pattern.literal_prefix(), BTreeSet::new());
+        let is_wanted = |name: &RepositoryName| pattern.matches(name.as_str()) && self.is_mirrored(name);
+        for (upstream, catalog) in self.mirror.catalogs(prefix).await {
+            match catalog {
+                Ok(catalog) => names.extend(catalog.into_iter().filter(is_wanted)),
+                Err(error) => unlisted.push(format!("cannot list the repositories of {upstream}: {error}")),
+            }
+        }
+        // The prefix may be a name itself, so the list begins before it.
+        let mut after = Some(prefix[..prefix.len().saturating_sub(1)].to_owned());
+        while let Some(last) = after {
+            let page = self.local.view()?.repositories(Some(&last), REPOSITORIES_AT_ONCE)?;
+            let may_continue = |name: &String| name.as_str() < prefix || name.starts_with(prefix);
+            after = page.last().map(ToString::to_string).filter(may_continue);
+            names.extend(page.into_iter().filter(is_wanted));
+        }
+        Ok(names)
     }
 
     /// Fetches an image with its blobs; returns the number of received bytes.
+    ///
+    /// [`Error::Unavailable`] with the [`ImagePlan::problems`], after the rest was fetched.
     pub async fn prefetch(
         &self,
         repository: &RepositoryName,
@@ -264,6 +338,10 @@ impl Registry {
             async move { registry.mirror.copy(&context, &blob.digest).await }
         });
         let sizes: Vec<u64> = stream::iter(fetch).buffer_unordered(AT_ONCE).try_collect().await?;
-        Ok(sizes.iter().sum())
+        if plan.problems.is_empty() {
+            Ok(sizes.iter().sum())
+        } else {
+            Err(Error::Unavailable(plan.problems.join("; ")))
+        }
     }
 }

@@ -284,7 +284,10 @@ pub trait Upstream: Send + Sync {
     fn fresh_for(&self) -> Duration;
 
     /// The repositories in the catalog of the registry, with their names here; empty if it has no catalog.
-    async fn catalog(&self) -> Vec<RepositoryName>;
+    ///
+    /// # Errors
+    /// [`SourceError`]: the list is not complete for the logins of this node.
+    async fn catalog(&self) -> Result<Vec<RepositoryName>, SourceError>;
 
     /// The referrers of a digest; empty if the registry does not list them.
     ///

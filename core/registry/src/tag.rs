@@ -1,13 +1,20 @@
 //! Tags: listing them, and setting them to existing manifests.
 
+use std::collections::BTreeSet;
+
 use dockless_meta::command::Command;
-use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
+use dockless_oci::{Digest, Index, Reference, RepositoryName, Tag};
 
 use crate::error::Error;
 use crate::page::{PAGE_ITEMS_MAX, Page};
+use crate::prefetch::part_name;
 use crate::registry::Registry;
 use crate::source::RequestContext;
 use crate::statistics::Content;
+
+/// The maximum number of manifests of an image that is copied. An index has a few dozen.
+const MANIFESTS_MAX: usize = 10_000;
 
 impl Registry {
     /// One page of the tags of a repository, in byte order, after `last` (which need not exist). It has at most `n`
@@ -81,6 +88,60 @@ impl Registry {
             _ => None,
         };
         Ok(Page { items, next })
+    }
+
+    /// Fetches the parts of an image that only sources have, before it is copied to another repository, where they
+    /// would not be found. A part that exists nowhere cannot be pulled under the old name either, and stays missing.
+    ///
+    /// [`Error::Unavailable`] names a part that may exist, but could not be fetched.
+    pub(crate) async fn fetch_parts(&self, context: &RequestContext, image: &Digest) -> Result<(), Error> {
+        if self.mirror.is_empty() {
+            return Ok(());
+        }
+        let (repository, mut seen) = (&context.repository, BTreeSet::new());
+        let mut open = vec![(image.clone(), image.to_string())];
+        while let Some((digest, name)) = open.pop() {
+            if !seen.insert(digest.clone()) {
+                continue;
+            }
+            if seen.len() > MANIFESTS_MAX {
+                return Err(Error::ManifestInvalid(format!(
+                    "the image has more than {MANIFESTS_MAX} manifests"
+                )));
+            }
+            match self.fetch_manifest_and_blobs(context, digest).await {
+                Ok(children) => open.extend(children),
+                Err(Error::ManifestUnknown) => {}
+                Err(Error::Unavailable(why) | Error::Denied(why)) => {
+                    return Err(Error::Unavailable(format!("cannot fetch {name} of {repository}: {why}")));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the manifests that it references, with their names for messages.
+    async fn fetch_manifest_and_blobs(
+        &self,
+        context: &RequestContext,
+        digest: Digest,
+    ) -> Result<Vec<(Digest, String)>, Error> {
+        let (manifest, _) = self.mirror.find_manifest(context, &Reference::Digest(digest)).await?;
+        let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
+            .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
+        for (blob, kind) in self.local.missing_references(&context.repository, &parsed.facts).await? {
+            if kind == ReferenceKind::Blob {
+                let (copied, name) = (self.mirror.copy(context, &blob).await, Reference::Digest(blob));
+                match self.mirror.unless_unreachable(&context.repository, Some(&name), copied).await {
+                    Ok(_) | Err(Error::BlobUnknown) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        let index: Index = serde_json::from_slice(&manifest.bytes).unwrap_or_default();
+        let children = parsed.facts.references.iter().filter(|part| part.kind == ReferenceKind::Manifest);
+        Ok(children.map(|part| (part.digest.clone(), part_name(&index, &part.digest))).collect())
     }
 
     /// Sets a tag to a manifest of the repository.

@@ -6,7 +6,7 @@ use dockless_common::body::request::RequestBody;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
-use dockless_registry::{ImagePattern, Registry, Selection};
+use dockless_registry::{ImagePattern, Matches, Registry, Selection};
 use http::Response;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -65,9 +65,9 @@ pub(super) async fn answer(
             let Images { pattern } = read(body).await?;
             let pattern: ImagePattern =
                 pattern.parse().map_err(|error: String| ApiError::bad(ErrorCode::NameInvalid, error))?;
-            let images = registry.matching_images(&pattern).await?;
+            let Matches { images, unlisted } = registry.matching_images(&pattern).await?;
             let row = |(repository, tag)| json!({ "repository": repository, "tag": tag });
-            json(&json!({ "images": images.into_iter().map(row).collect::<Vec<_>>() }))
+            json(&json!({ "images": images.into_iter().map(row).collect::<Vec<_>>(), "unlisted": unlisted }))
         }
         Step::Plan => {
             let Plan { repository, reference, platforms, referrers } = read(body).await?;
@@ -82,6 +82,7 @@ pub(super) async fn answer(
                 "repository": plan.repository,
                 "digest": plan.digest,
                 "blobs": blobs.collect::<Vec<_>>(),
+                "problems": plan.problems,
             }))
         }
         Step::Blob => {

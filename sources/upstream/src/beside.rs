@@ -113,7 +113,9 @@ impl Source for Beside {
     }
 
     async fn repositories(&self, _: &Principal) -> Result<Vec<RepositoryName>, SourceError> {
-        let names = self.registry.list("", "_catalog", |page: Catalog| page.repositories).await?;
+        let names =
+            UpstreamRegistry::list(&self.registry.client, "", "_catalog", |page: Catalog| page.repositories)
+                .await?;
         Ok(names.iter().flatten().filter_map(|name| RepositoryName::parse(name).ok()).collect())
     }
 

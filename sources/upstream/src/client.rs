@@ -36,6 +36,15 @@ const SPOOL_MAX: Duration = Duration::from_secs(10 * 60);
 /// The maximum pause in the body of a response. A download then continues on another connection.
 pub(crate) const STALL_MAX: Duration = Duration::from_secs(8);
 
+/// How long a request waits in total for pauses of the registry. Most clients give up if they get an error instead.
+const PAUSED_MAX: Duration = Duration::from_secs(3);
+
+/// How often a request is repeated after 429.
+const RETRIES_MAX: u32 = 2;
+
+/// The path of the list of repositories, below `/v2/`.
+pub(crate) const CATALOG: &str = "_catalog";
+
 /// The maximum number of redirects for a request. Storage services need one or two.
 const REDIRECTS_MAX: usize = 5;
 
@@ -69,6 +78,15 @@ pub(crate) struct Request<'a> {
 }
 
 impl Request<'_> {
+    /// `GET /v2/`
+    fn ping() -> Self {
+        Self { method: Method::GET, repository: "", rest: "", headers: HeaderMap::new() }
+    }
+
+    fn is_catalog(&self) -> bool {
+        self.repository.is_empty() && self.rest.starts_with(CATALOG)
+    }
+
     fn operation(&self) -> Operation {
         match self.rest.split('/').next() {
             Some("manifests") if self.method == Method::HEAD => Operation::HeadManifest,
@@ -194,8 +212,10 @@ impl UpstreamClient {
                     Some(account) => account.credentials.owner(),
                     None => "a node without a login".to_owned(),
                 };
-                let why = format!("{who} may not read {repository}, or it does not exist");
-                Err(SourceError::Denied(why))
+                Err(SourceError::Denied(match request.is_catalog() {
+                    true => format!("{who} may not list the repositories"),
+                    false => format!("{who} may not read {repository}, or it does not exist"),
+                }))
             }
             StatusCode::LOOP_DETECTED => {
                 Err(self
@@ -205,15 +225,31 @@ impl UpstreamClient {
         }
     }
 
-    /// Sends a request within the rate limits and a time limit, and returns the response whatever its status.
+    /// Sends a request within the rate limits and a time limit, and returns the response whatever its status. It waits
+    /// for short pauses.
     pub(crate) async fn exchange(&self, request: &Request<'_>) -> Result<Response, SourceError> {
-        let operation = request.operation();
-        if let Some(pause) = self.limits.pause(operation, self.runtime.clock.monotonic()) {
-            let seconds = pause.as_secs().max(1);
+        let (operation, clock) = (request.operation(), &self.runtime.clock);
+        let limit = if operation == Operation::Blob { self.spool_max() } else { ANSWER_MAX };
+        let pause = || self.limits.pause(operation, clock.monotonic()).unwrap_or_default();
+        let (mut wait, mut wait_left, mut retries) = (pause(), PAUSED_MAX, 0);
+        if wait > wait_left {
+            let seconds = wait.as_secs();
             return Err(self.refused(&format!("accepts no more requests of this kind for {seconds} s")));
         }
-        let limit = if operation == Operation::Blob { self.spool_max() } else { ANSWER_MAX };
-        self.within(limit, Box::pin(self.follow(request))).await.map_err(|why| self.unavailable(&why))
+        loop {
+            if !wait.is_zero() {
+                clock.sleep(wait).await;
+                wait_left -= wait;
+            }
+            let answer = self.within(limit, Box::pin(self.follow(request))).await;
+            let answer = answer.map_err(|why| self.unavailable(&why))?;
+            wait = pause();
+            let is_limited = answer.status() == StatusCode::TOO_MANY_REQUESTS;
+            if !is_limited || wait.is_zero() || wait > wait_left || retries == RETRIES_MAX {
+                return Ok(answer);
+            }
+            retries += 1;
+        }
     }
 
     /// How long a blob may take to begin. The registry beside a node has its blobs, and never spools.
@@ -296,11 +332,17 @@ impl UpstreamClient {
             |answer: &Response| matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
         let repository = request.repository;
         let cached = self.logins.find(url, repository, self.runtime.clock.monotonic());
+        // Without a login, a registry may list its public repositories instead of sending a challenge.
+        let needs_login = request.is_catalog() && self.is_own(url) && self.account(repository).is_some();
+        let cached = match cached {
+            None if needs_login => self.log_in_for_catalog().await?,
+            cached => cached,
+        };
         let mut answer = self.send_once(request, url, cached.as_ref()).await?;
         if cached.is_some() && is_rejected(&answer) {
             self.logins.forget(url, repository);
             // Amazon ECR answers an expired password with 403, and challenges only requests without one.
-            if !answer.headers().contains_key(header::WWW_AUTHENTICATE) {
+            if !needs_login && !answer.headers().contains_key(header::WWW_AUTHENTICATE) {
                 answer = self.send_once(request, url, None).await?;
             }
         }

@@ -71,6 +71,9 @@ pub enum RequestError {
     /// The registry has no token server that could take the identity token.
     #[error("requires a password, but the node has only an identity token")]
     PasswordRequired,
+    /// The login of this user is not accepted.
+    #[error("rejects the login of {0}")]
+    LoginRejected(String),
     /// The realm of the challenge is not a URL.
     #[error("does not name a valid token server")]
     InvalidRealm,

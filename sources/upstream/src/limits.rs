@@ -4,10 +4,11 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use dockless_runtime::Backoff;
 use http::{HeaderMap, StatusCode, header};
 
-/// The pause after a registry returned 429 without `Retry-After`.
-const PAUSE: Duration = Duration::from_secs(30);
+/// The pauses after 429 without `Retry-After`. public.ecr.aws allows one pull per second.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 /// The maximum pause. docker.io counts pulls over six hours.
 const PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
@@ -23,6 +24,8 @@ pub(crate) struct Limits(Mutex<State>);
 struct State {
     pulls: Option<Pulls>,
     paused_until: HashMap<Operation, Duration>,
+    /// The number of pauses since a request last succeeded.
+    pauses: HashMap<Operation, u32>,
 }
 
 /// The kinds of requests that registries limit separately. docker.io counts only [`Operation::GetManifest`] as a pull.
@@ -66,10 +69,22 @@ impl Limits {
             SINCE_1970.. => Duration::from_secs(seconds.saturating_sub(unix_ms / 1_000)),
             _ => Duration::from_secs(seconds),
         });
-        let pause = match status {
-            StatusCode::TOO_MANY_REQUESTS => retry.unwrap_or(PAUSE),
-            StatusCode::SERVICE_UNAVAILABLE => retry.unwrap_or_default(),
-            _ => return,
+        let is_paused = state.paused_until.get(&operation).is_some_and(|until| now < *until);
+        let pauses = state.pauses.entry(operation).or_default();
+        let pause = match (status, retry) {
+            (StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE, Some(retry)) => retry,
+            // Requests that were sent together count as one refusal.
+            (StatusCode::TOO_MANY_REQUESTS, None) if is_paused => return,
+            (StatusCode::TOO_MANY_REQUESTS, None) => {
+                *pauses = pauses.saturating_add(1);
+                BACKOFF.delay(*pauses - 1)
+            }
+            _ => {
+                if status.is_success() || status.is_redirection() {
+                    *pauses = 0;
+                }
+                return;
+            }
         };
         let until = now + pause.min(PAUSE_MAX);
         // A `GET` would only be a more expensive way to ask the same.
@@ -132,7 +147,7 @@ mod tests {
             (429, "120", Some(120)),
             (429, "1700000060", Some(60)),
             (429, "99999999999", Some(6 * 3600)),
-            (429, "soon", Some(30)),
+            (429, "soon", Some(1)),
             (503, "5", Some(5)),
             (503, "", None),
             (500, "5", None),
@@ -145,6 +160,22 @@ mod tests {
             );
         }
         assert_eq!(pauses(429, "7", Operation::HeadManifest), [Some(7), Some(7), None]);
+    }
+
+    #[test]
+    fn pauses_without_a_stated_length_double_until_a_request_succeeds() {
+        let (limits, operation, mut now) = (Limits::default(), Operation::GetManifest, NOW.0);
+        let mut pause_after = |statuses: &[u16]| {
+            for status in statuses {
+                let status = StatusCode::from_u16(*status).unwrap();
+                limits.learn(operation, status, &HeaderMap::new(), now, NOW.1);
+            }
+            let pause = limits.pause(operation, now).unwrap();
+            now += pause;
+            pause.as_secs()
+        };
+        assert_eq!([(); 7].map(|()| pause_after(&[429, 429, 429])), [1, 2, 4, 8, 16, 30, 30]);
+        assert_eq!(pause_after(&[200, 429]), 1);
     }
 
     #[test]

@@ -24,7 +24,7 @@ use serde::de::DeserializeOwned;
 
 use crate::address::UpstreamAddress;
 use crate::blob::{self, Download};
-use crate::client::{Request, UpstreamClient, is_web_page};
+use crate::client::{CATALOG, Request, UpstreamClient, is_web_page};
 use crate::error::UpstreamSetupError;
 use crate::limits::Pulls;
 use crate::login::secret;
@@ -135,7 +135,7 @@ impl UpstreamRegistry {
     /// Reads all pages of a list of names and removes duplicates. `None` if there is no such list. `read` extracts the
     /// names of a page. A list that cannot be read to its end is an error.
     pub(crate) async fn list<T: DeserializeOwned>(
-        &self,
+        client: &UpstreamClient,
         repository: &str,
         list: &str,
         read: fn(T) -> Option<Vec<String>>,
@@ -144,23 +144,19 @@ impl UpstreamRegistry {
         let mut visited = BTreeSet::new();
         while names.len() <= LISTED_MAX && visited.len() < PAGES_MAX && visited.insert(rest.clone()) {
             let request = Request { method: Method::GET, repository, rest: &rest, headers: HeaderMap::new() };
-            let Some(answer) = self.client.send(request).await? else {
-                return if rest == list {
-                    Ok(None)
-                } else {
-                    Err(self.client.refused("lacks a page of a list"))
-                };
+            let Some(answer) = client.send(request).await? else {
+                return if rest == list { Ok(None) } else { Err(client.refused("lacks a page of a list")) };
             };
             let next = next_page(answer.headers());
-            let page = self.client.collect(answer, PAGE_BYTES_MAX).await;
-            let page = page.map_err(|why| self.client.unavailable(&why))?;
+            let page = client.collect(answer, PAGE_BYTES_MAX).await;
+            let page = page.map_err(|why| client.unavailable(&why))?;
             let page: T = serde_json::from_slice(&page)
-                .map_err(|error| self.client.unavailable(&format!("returned an invalid list: {error}")))?;
+                .map_err(|error| client.unavailable(&format!("returned an invalid list: {error}")))?;
             names.extend(read(page).unwrap_or_default());
             let Some(query) = next else { return Ok(Some(names)) };
             rest = format!("{list}?{query}");
         }
-        Err(self.client.refused(&format!("returned a list that does not end after {} names", names.len())))
+        Err(client.refused(&format!("returned a list that does not end after {} names", names.len())))
     }
 
     /// The index that lists the referrers of a digest; empty if there is none.
@@ -240,16 +236,30 @@ impl dockless_registry::Upstream for UpstreamRegistry {
         self.fresh_for
     }
 
-    async fn catalog(&self) -> Vec<RepositoryName> {
-        let names = self.list("", "_catalog", |page: Catalog| page.repositories).await;
-        let names = names.ok().flatten().unwrap_or_default();
+    async fn catalog(&self) -> Result<Vec<RepositoryName>, SourceError> {
+        let (partial, mut names) = (self.client.with_each_partial_account(), BTreeSet::new());
+        let mut answers = Vec::new();
+        for client in partial.iter().chain([&*self.client]) {
+            answers.push(Self::list(client, "", CATALOG, |page: Catalog| page.repositories).await);
+        }
+        // A node whose logins all have a path need not be allowed to list without one.
+        if !partial.is_empty() && self.client.account("").is_none() {
+            answers.pop_if(|answer| matches!(answer, Err(SourceError::Denied(_))));
+        }
+        for answer in answers {
+            match answer {
+                // docker.io has no catalog, and denies it to everybody.
+                Err(SourceError::Denied(_)) if name::is_docker(&self.traits.label) => {}
+                answer => names.extend(answer?.unwrap_or_default()),
+            }
+        }
         let prefix = self.client.address.url.path().trim_matches('/');
         let here = |name: &String| {
             let inner =
                 if prefix.is_empty() { name } else { name.strip_prefix(prefix)?.strip_prefix('/')? };
             RepositoryName::parse(&format!("{}/{inner}", self.traits.label)).ok()
         };
-        names.iter().filter_map(here).collect()
+        Ok(names.iter().filter_map(here).collect())
     }
 
     async fn referrers(
@@ -396,7 +406,7 @@ impl Source for UpstreamRegistry {
 
     async fn tags(&self, context: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {
         let Some(repository) = self.there(&context.repository) else { return Ok(None) };
-        let names = self.list(&repository, "tags/list", |page: Tags| page.tags).await?;
+        let names = Self::list(&self.client, &repository, "tags/list", |page: Tags| page.tags).await?;
         Ok(names.map(|names| names.iter().filter_map(|tag| Tag::parse(tag).ok()).collect()))
     }
 

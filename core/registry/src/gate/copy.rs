@@ -17,8 +17,8 @@ use crate::source::RequestContext;
 const DEPTH_MAX: usize = 3;
 
 impl<'a> Gate<'a> {
-    /// Adds a manifest of `from` to `repository`, with everything that it references and its signatures. What is missing
-    /// in `from` is missing in the copy too.
+    /// Adds a manifest of `from` to `repository`, with everything that it references and its signatures. What only
+    /// sources have is fetched first.
     ///
     /// [`Error::ManifestUnknown`] if `from` does not have the manifest, [`Error::Denied`] if the caller could not pull
     /// all of it.
@@ -33,6 +33,9 @@ impl<'a> Gate<'a> {
             self.require(repository, Action::Push)?;
             let copy = ImageCopy { source: self.for_source(), from, repository };
             copy.source.require(&from.repository, Action::Pull)?;
+            copy.check_all(digest).await?;
+            self.registry.fetch_parts(from, digest).await?;
+            // The policy applies to the fetched platforms too.
             copy.check_all(digest).await?;
             copy.copy(digest.clone(), DEPTH_MAX).await
         })

@@ -118,6 +118,23 @@ impl Mirror {
         collected.lists.into_iter().flatten().collect()
     }
 
+    /// The catalogs of the upstream registries whose repositories can begin with `prefix`, by the name of each.
+    pub(crate) async fn catalogs(
+        &self,
+        prefix: &str,
+    ) -> Vec<(&str, Result<Vec<RepositoryName>, SourceError>)> {
+        let mut catalogs = Vec::new();
+        for tracked in self.sources.iter() {
+            let (label, own) = (tracked.traits.label.as_str(), format!("{}/", tracked.traits.label));
+            if let Some(upstream) = tracked.source.upstream()
+                && (own.starts_with(prefix) || prefix.starts_with(&own))
+            {
+                catalogs.push((label, upstream.catalog().await));
+            }
+        }
+        catalogs
+    }
+
     /// The repositories that other members of the swarm offer to everybody.
     pub(crate) async fn repositories_of_members(&self) -> Vec<RepositoryName> {
         let members = |tracked: &TrackedSource| tracked.traits.kind == SourceKind::Member;

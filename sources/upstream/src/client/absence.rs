@@ -1,6 +1,6 @@
 //! Tells the "unknown" of a registry from the 404 of a gateway whose backend is down.
 
-use http::{HeaderMap, Method, StatusCode};
+use http::StatusCode;
 use reqwest::Response;
 use serde_json::Value;
 
@@ -29,8 +29,7 @@ impl UpstreamClient {
         {
             return true;
         }
-        let ping = Request { method: Method::GET, repository: "", rest: "", headers: HeaderMap::new() };
-        let status = self.exchange(&ping).await.map(|answer| answer.status());
+        let status = self.exchange(&Request::ping()).await.map(|answer| answer.status());
         matches!(status, Ok(StatusCode::OK | StatusCode::UNAUTHORIZED))
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use http::{HeaderValue, StatusCode, header};
 use reqwest::{Response, Url};
 
-use super::{UpstreamClient, lock};
+use super::{Request, UpstreamClient, lock};
 use crate::challenge::Challenge;
 use crate::error::RequestError;
 use crate::login::{Account, Credentials, Issued, is_trusted};
@@ -19,10 +19,31 @@ const TOKEN_BYTES_MAX: usize = 64 << 10;
 
 impl UpstreamClient {
     /// The account with the longest path that matches a repository.
-    pub(super) fn account(&self, repository: &str) -> Option<Account> {
+    pub(crate) fn account(&self, repository: &str) -> Option<Account> {
         let accounts = lock(&self.accounts);
         let matching = accounts.iter().filter(|account| account.is_for(repository));
         matching.min_by_key(|account| Reverse(account.path.len())).cloned()
+    }
+
+    /// A client for each login that applies only to some repositories, which uses it for the catalog too.
+    pub(crate) fn with_each_partial_account(&self) -> Vec<Self> {
+        let accounts = lock(&self.accounts).clone();
+        let partial = accounts.into_iter().filter(|account| !account.path.is_empty());
+        partial.map(|account| self.with_account(Account { path: String::new(), ..account })).collect()
+    }
+
+    /// Logs in with the challenge for `/v2/`; `None` if a credential helper has no login.
+    pub(super) async fn log_in_for_catalog(&self) -> Result<Option<HeaderValue>, RequestError> {
+        let Some(credentials) = self.credentials("").await? else { return Ok(None) };
+        let ping = Request::ping();
+        let answer = self.send_once(&ping, &self.url(&ping)?, None).await?;
+        if Challenge::of(answer.headers()).is_none() {
+            return Ok(credentials.basic());
+        }
+        let rejected = || RequestError::LoginRejected(credentials.owner());
+        let (authorization, until) = self.log_in("", &answer).await?.ok_or_else(rejected)?;
+        self.logins.keep(&self.address.url, "", authorization.clone(), until);
+        Ok(Some(authorization))
     }
 
     /// The current credentials for a repository. Files are read and helpers are run each time, because passwords expire.
@@ -63,7 +84,8 @@ impl UpstreamClient {
             }
             Challenge::Bearer { realm, service, scope } => {
                 let realm = url.join(&realm).map_err(|_| RequestError::InvalidRealm)?;
-                let scope = scope.unwrap_or_else(|| default_scope(url));
+                // In the challenge for `/v2/`, ghcr.io has a placeholder as the scope.
+                let scope = scope.filter(|_| url.path() != "/v2/").unwrap_or_else(|| default_scope(url));
                 let issued = self.token(&realm, service.as_deref(), &scope, credentials.as_ref()).await?;
                 let Some(issued) = issued else { return Ok(None) };
                 Ok(Some(issued.authorization(now).ok_or(RequestError::InvalidToken)?))

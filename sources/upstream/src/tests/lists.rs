@@ -1,4 +1,4 @@
-//! Tag lists are complete or an error.
+//! Lists of tags and repositories are complete or an error.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use dockless_registry::conformance::Offer;
 
 use super::fixture::{Node, answer, context, settings};
 use super::mock::{Mock, Reply};
+use crate::{Account, Settings};
 
 const PAGES: usize = 10;
 
@@ -54,5 +55,56 @@ async fn a_wildcard_finds_the_repositories_below_the_path_of_an_address() {
     let mock = Mock::start(|_| Reply::new(200, r#"{"repositories":["team/app","teams/no","other"]}"#)).await;
     let node = Node::new(vec![settings(&format!("hub={}/team", mock.url()))]);
     let images = node.registry.matching_images(&"hub/**".parse().unwrap()).await.unwrap();
-    assert_eq!(images.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["hub/app"]);
+    assert_eq!(images.images.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["hub/app"]);
+}
+
+/// The images that match a pattern, and the lists that could not be read.
+async fn matching(node: &Node, pattern: &str) -> (Vec<String>, Vec<String>) {
+    let found = node.registry.matching_images(&pattern.parse().unwrap()).await.unwrap();
+    (found.images.iter().map(|(name, tag)| format!("{name}:{tag}")).collect(), found.unlisted)
+}
+
+#[tokio::test]
+async fn the_catalog_is_read_with_the_login_even_if_it_is_public() {
+    const BASIC: &str = "Basic eW91Omh1bnRlcjI=";
+    let bearer = "Bearer realm=\"/token\",scope=\"repository:user/image:pull\"";
+    for (challenge, path) in [(bearer, ""), (bearer, "team"), ("Basic", ""), ("", "")] {
+        let mock = Mock::start(move |head| match (head.target.as_str(), head.header("authorization")) {
+            ("/v2/", _) if challenge.is_empty() => Reply::new(200, "{}"),
+            ("/token?scope=registry%3Acatalog%3A*", BASIC) => Reply::new(200, r#"{"token":"good"}"#),
+            ("/v2/_catalog", "") => Reply::new(200, r#"{"repositories":["public"]}"#),
+            ("/v2/_catalog", BASIC | "Bearer good") => {
+                Reply::new(200, r#"{"repositories":["public","team/private"]}"#)
+            }
+            _ => Reply::new(401, "{}").header("www-authenticate", challenge),
+        })
+        .await;
+        let node = |password| {
+            let accounts = vec![Account::with_password(path, "you", password)];
+            Node::new(vec![Settings { accounts, ..settings(&format!("hub={}", mock.url())) }])
+        };
+        let (images, unlisted) = matching(&node("hunter2"), "hub/**:1").await;
+        assert_eq!(images, ["hub/public:1", "hub/team/private:1"], "{challenge} {unlisted:?}");
+        let (_, unlisted) = matching(&node("wrong"), "hub/**:1").await;
+        assert!(unlisted[0].contains("the user you"), "{challenge} {unlisted:?}");
+    }
+}
+
+#[tokio::test]
+async fn lists_that_fail_are_named_and_the_others_are_used() {
+    let working = Mock::start(|head| match head.target.as_str() {
+        "/v2/_catalog" => Reply::new(200, r#"{"repositories":["a","b","empty"]}"#),
+        "/v2/a/tags/list" => Reply::new(500, "{}"),
+        "/v2/b/tags/list" => Reply::new(200, r#"{"tags":["1"]}"#),
+        _ => Reply::unknown(),
+    })
+    .await;
+    let denying = Mock::start(|_| Reply::new(401, "{}")).await;
+    let upstreams = [("hub", &working), ("closed", &denying), ("docker.io", &denying)];
+    let node = Node::new(upstreams.map(|(name, mock)| settings(&format!("{name}={}", mock.url()))).into());
+    let (images, unlisted) = matching(&node, "**:*").await;
+    assert_eq!(images, ["hub/b:1"]);
+    let named: Vec<_> = unlisted.iter().map(|problem| problem.split_once(':').unwrap().0).collect();
+    assert_eq!(named, ["cannot list the repositories of closed", "cannot list the tags of hub/a"]);
+    assert_eq!(matching(&node, "hub/b*:*").await, (images, Vec::new()));
 }

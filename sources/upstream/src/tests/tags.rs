@@ -108,6 +108,19 @@ async fn a_pause_requested_by_the_registry_is_respected() {
 }
 
 #[tokio::test]
+async fn a_request_is_repeated_after_a_short_refusal() {
+    let (offers, is_first) = ([Offer::new("app").image("1", &[])], Mutex::new(true));
+    let mock = Mock::start(move |head| {
+        let is_refused = head.method == "GET" && std::mem::take(&mut *is_first.lock().unwrap());
+        if is_refused { Reply::new(429, "{}") } else { answer(&offers, head) }
+    })
+    .await;
+    let node = Node::hurried(vec![settings(&format!("hub={}", mock.url()))], 2);
+    assert_eq!(node.manifest("hub/app", "1").await.unwrap().1, Freshness::Current);
+    assert_eq!(mock.count("GET", "/manifests/"), 2);
+}
+
+#[tokio::test]
 async fn rate_limits_of_the_registry_are_shown() {
     let registry = Changing::start().await;
     let node = registry.node();
