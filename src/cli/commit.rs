@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
-use dockless_mount::kernel::{self, Options};
+use dockless_mount::kernel::{self, Options, Uncovered};
 use dockless_mount::pack::{Packed, pack};
 use dockless_oci::digest::Hasher;
 use dockless_oci::target::Target;
@@ -31,7 +31,7 @@ const CONFIG_BYTES_MAX: usize = 4 << 20;
 The image has one layer with all files. If DIR is an image from `dockless mount`,
 the new image has that image's layers and configuration, and one more layer with
 the changes. The same files with the same times give the same digest. Sockets and the content
-of other file systems below DIR are left out.")]
+of other file systems below DIR are left out. Files of the image that a mount hides stay in it.")]
 pub(crate) struct Commit {
     /// The directory
     #[arg(value_name = "DIR")]
@@ -80,6 +80,8 @@ pub(super) async fn commit(node: &NodeArgs, directory: &Path, image: &Target) ->
             let data = node.data().map_err(|failure| {
                 failure.hint("commit a mounted image to the node that mounted it, without `--host`")
             })?;
+            let uncovered = Uncovered::of(&Runtime::real(), &directory)?;
+            let directory = uncovered.as_ref().map_or(directory, Uncovered::path);
             let base = read_base(&mut client, &name).await?;
             // The layers below must be in the repository before anything refers to them.
             for layer in base.manifest["layers"].as_array().into_iter().flatten() {
@@ -89,6 +91,9 @@ pub(super) async fn commit(node: &NodeArgs, directory: &Path, image: &Target) ->
             (Some(base), push_layer(&mut client, repository, directory, Some(unchanged.0.clone())).await?)
         }
     };
+    for point in &packed.mount_points {
+        output::note(&format!("`{}` is another file system, so its content is left out", point.display()));
+    }
     let empty = json!({ "architecture": Platform::own_architecture(), "os": "linux", "config": {}, "rootfs": { "type": "layers" } });
     let (mut manifest, mut config) = base
         .map_or((json!({ "mediaType": media_type::OCI_MANIFEST }), empty), |base| {
@@ -160,13 +165,19 @@ async fn share_layer(
     let (mut reader, (sender, pieces)) = (node.connect().await?, channel(QUEUE));
     let mut body = reader.blob(from, &digest).await?;
     let copy = async move {
-        while let Some(Ok(frame)) = body.frame().await {
-            if sender.send(frame.into_data().unwrap_or_default()).await.is_err() {
+        while let Some(frame) = body.frame().await {
+            if sender
+                .send(frame.map_err(|error| error.to_string())?.into_data().unwrap_or_default())
+                .await
+                .is_err()
+            {
                 break;
             }
         }
+        Ok::<_, String>(())
     };
-    let (upload, ()) = tokio::join!(client.append(&upload, pieces), copy);
+    let (upload, read) = tokio::join!(client.append(&upload, pieces), copy);
+    read.map_err(|error| Failure::failed(format!("cannot read the layer {digest} of {from}: {error}")))?;
     client.finish_upload(&upload?, &digest).await
 }
 

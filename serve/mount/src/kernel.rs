@@ -15,7 +15,9 @@ use std::{fs, io};
 use dockless_fuse::MountOptions;
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
-use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount};
+use rustix::mount::{
+    MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind, mount_change, unmount,
+};
 
 use crate::client::Client;
 use crate::{Error, Form};
@@ -156,12 +158,52 @@ impl Drop for Staging {
     }
 }
 
+/// A second mount of a directory, without the mounts below it, so that the files that they hide can be read.
+pub struct Uncovered(Staging);
+
+impl Uncovered {
+    /// `None` if nothing is mounted below `directory`, which must be canonical.
+    ///
+    /// # Errors
+    /// This process may not mount. The message names a mount point.
+    pub fn of(runtime: &Runtime, directory: &Path) -> Result<Option<Self>, Error> {
+        let table = mount_table()?;
+        let mut points = table.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape);
+        let Some(point) = points.find(|point| point != directory && point.starts_with(directory)) else {
+            return Ok(None);
+        };
+        let bind = || -> Result<Self, Error> {
+            let uncovered = Self(Staging::new(runtime)?);
+            fs::create_dir(uncovered.path())?;
+            mount_bind(directory, uncovered.path()).map_err(io::Error::from)?;
+            mount_change(uncovered.path(), MountPropagationFlags::PRIVATE).map_err(io::Error::from)?;
+            Ok(uncovered)
+        };
+        bind().map(Some).map_err(|error| {
+            let point = point.display();
+            Error::Failed(format!(
+                "the mount on `{point}` hides files of the image: unmount it first ({error})"
+            ))
+        })
+    }
+
+    /// The root of the second mount.
+    #[must_use]
+    pub fn path(&self) -> PathBuf {
+        self.0.0.join("root")
+    }
+}
+
+fn mount_table() -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned())
+}
+
 /// The image that [`mount_image`] has mounted on a directory, as `REPOSITORY@DIGEST`. `directory` must be canonical.
 ///
 /// # Errors
 /// The mount table cannot be read.
 pub fn mounted_image(directory: &Path) -> io::Result<Option<String>> {
-    let table = String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned();
+    let table = mount_table()?;
     let top = table
         .lines()
         .rev()

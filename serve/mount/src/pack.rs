@@ -10,7 +10,7 @@ use std::fs;
 use std::io::{self, Read as _, Write};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use dockless_oci::digest::Hasher;
 use dockless_oci::{Algorithm, Digest};
@@ -28,6 +28,8 @@ pub struct Packed {
     pub diff_id: Digest,
     /// Its entries.
     pub entries: u64,
+    /// The directories on which other file systems are mounted. Their content is left out.
+    pub mount_points: Vec<PathBuf>,
 }
 
 /// Writes `directory` to `output` as a tar archive in gzip. With `base`, an unchanged mount of the image that
@@ -48,11 +50,16 @@ pub fn pack(directory: &Path, base: Option<&Path>, output: impl Write) -> io::Re
         links: HashMap::new(),
         pending: Vec::new(),
         entries: 0,
+        mount_points: Vec::new(),
     };
     packer.add(Path::new(""), base)?;
     packer.archive.write_all(&[0; END_BYTES])?;
     packer.archive.gzip.finish()?.flush()?;
-    Ok(Packed { diff_id: packer.archive.diff_id.finish(), entries: packer.entries })
+    Ok(Packed {
+        diff_id: packer.archive.diff_id.finish(),
+        entries: packer.entries,
+        mount_points: packer.mount_points,
+    })
 }
 
 struct Archive<W: Write> {
@@ -81,6 +88,7 @@ struct Packer<'a, W: Write> {
     /// Unchanged directories above the current file, which are written if something in them is.
     pending: Vec<Entry>,
     entries: u64,
+    mount_points: Vec<PathBuf>,
 }
 
 impl<W: Write> Packer<'_, W> {
@@ -90,9 +98,18 @@ impl<W: Write> Packer<'_, W> {
         let named = |error: io::Error| io::Error::new(error.kind(), format!("`{}`: {error}", path.display()));
         let metadata = fs::symlink_metadata(&path).map_err(named)?;
         let Some(mut entry) = describe(&path, relative, &metadata).map_err(named)? else { return Ok(()) };
-        let before = base
-            .map(|base| base.join(relative))
-            .and_then(|path| Some((fs::symlink_metadata(&path).ok()?, path)));
+        let before =
+            match base.map(|base| base.join(relative)).map(|path| (fs::symlink_metadata(&path), path)) {
+                None => None,
+                Some((Err(error), _)) if error.kind() == io::ErrorKind::NotFound => None,
+                // Without the earlier state of a directory, deletions in it would be lost.
+                Some((before, path)) => Some((before.map_err(named)?, path)),
+            };
+        if metadata.is_dir() && metadata.dev() != self.device {
+            self.mount_points.push(path);
+            // What the image has there is hidden, not deleted.
+            return if before.is_some() { Ok(()) } else { self.write(&entry) };
+        }
         // An overlay copies a file up before any change, which gives it a new change time.
         let is_unchanged = before.as_ref().is_some_and(|(before, path)| {
             (metadata.is_dir()
@@ -134,7 +151,7 @@ impl<W: Write> Packer<'_, W> {
             self.write(&entry)?
         }
         let before = before.filter(|(before, _)| before.is_dir()).map(|(_, path)| path);
-        let own = if metadata.dev() == self.device { names(&path).map_err(named)? } else { BTreeSet::new() };
+        let own = names(&path).map_err(named)?;
         for gone in before.as_deref().map(names).transpose()?.unwrap_or_default().difference(&own) {
             let whiteout = relative.join(std::ffi::OsString::from_vec([b".wh.", &gone[..]].concat()));
             self.write(&Entry::new(whiteout.as_os_str().as_bytes(), Kind::File, 0, 0))?;
