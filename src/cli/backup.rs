@@ -27,7 +27,7 @@ htpasswd or configuration file. DIR must be empty or hold a backup of the same
 node. A second backup verifies the blobs in DIR, copies what is new or damaged,
 and then removes what was deleted.
 
-A blob that is damaged on the node is reported and skipped. The command then
+A blob or volume that is damaged on the node is reported and skipped. The command then
 exits with 1, and DIR keeps its previous state beside the new one.")]
 pub(crate) struct Backup {
     /// The directory for the backup
@@ -44,13 +44,13 @@ pub(crate) struct Backup {
 #[derive(Args)]
 #[command(after_help = "\
 The target must hold no data yet: give a new data directory with --data, and
-start a node there afterwards. A damaged blob is reported and skipped, the rest is
-restored, and the command exits with 1.")]
+start a node there afterwards. Each blob or volume that the backup lacks is named,
+the rest is restored, and the command exits with 1.")]
 pub(crate) struct Restore {
     /// The directory that `dockless backup` wrote
     #[arg(value_name = "DIR")]
     from: PathBuf,
-    /// Restore the last complete state, if later backups skipped damaged blobs
+    /// Restore the last complete state, if later backups skipped damaged blobs or volumes
     #[arg(long)]
     previous: bool,
     #[command(flatten)]
@@ -96,7 +96,7 @@ fn report(copied: &Copied, place: &Path, json: bool, hint: &str) -> Result<(), F
     for LeftOut { item, error } in &copied.left_out {
         output::note(&format!("{item}: {error}"));
     }
-    let count = output::count(copied.left_out.len() as u64, "file");
+    let count = output::count(copied.left_out.len() as u64, "item");
     Err(Failure::failed(format!("{count} left out; everything else was copied")).hint(hint))
 }
 
@@ -121,12 +121,14 @@ impl Backup {
             directory: volumes.directory.clone(),
             previous: false,
         });
-        let to = destination::open(&*disk, &self.to, &origin)?;
-        let mut copied = copy(&origin, &to, self.quick).map_err(not_written(&self.to))?;
         let not_frozen = volumes.into_iter().flat_map(|volumes| volumes.left_out.clone());
-        copied.left_out.extend(not_frozen.map(|(item, error)| LeftOut { item, error }));
-        origin.remove_earlier(&disk, &to, &copied).map_err(not_written(&self.to))?;
-        let hint = "if a blob was deleted or still arriving, run the command again; otherwise push its image again or delete it";
+        origin.left_out = not_frozen.map(|(item, error)| LeftOut { item, error }).collect();
+        let to = destination::open(&*disk, &self.to, &origin)?;
+        let progress = Progress::of(origin.blobs.values().sum());
+        let copied = origin.back_up(&disk, &to, self.quick, move |bytes| progress.add(bytes));
+        let copied = copied.map_err(not_written(&self.to))?;
+        let hint = "if a blob was deleted or still arriving, run the command again; otherwise push its image again or delete it, \
+                    and restore or remove a damaged volume";
         report(&copied, &self.to, self.node.json, hint)
     }
 }
@@ -142,13 +144,11 @@ impl Restore {
                 .hint("name a new directory with --data, or move the old one away"));
         }
         let to = DataDirectory::open(disk, &data).map_err(|error| Failure::failed(error.to_string()))?;
-        let copied = copy(&origin, &to, false).map_err(not_written(&data))?;
-        report(&copied, &data, self.node.json, "start the node, and push the images with these blobs again")
+        let progress = Progress::of(origin.blobs.values().sum());
+        let copied =
+            origin.copy(&(Arc::new(RealDisk) as Arc<dyn Disk>), &to, false, move |bytes| progress.add(bytes));
+        let hint = "start the node, and push the images with these blobs again; after an incomplete backup, \
+                    --previous restores the last complete state into another directory";
+        report(&copied.map_err(not_written(&data))?, &data, self.node.json, hint)
     }
-}
-
-/// Copies with a progress bar.
-fn copy(origin: &Origin, to: &DataDirectory, quick: bool) -> io::Result<Copied> {
-    let progress = Progress::of(origin.blobs.values().sum());
-    origin.copy(&(Arc::new(RealDisk) as Arc<dyn Disk>), to, quick, |bytes| progress.add(bytes))
 }

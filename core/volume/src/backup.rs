@@ -215,6 +215,12 @@ pub fn copy(disk: &Arc<dyn Disk>, from: Option<&Origin>, to: &Path, quick: bool)
     Ok(copied)
 }
 
+/// Whether a backup has kept the volumes of an earlier state. Blocks.
+#[must_use]
+pub fn has_previous(disk: &dyn Disk, backup: &Path) -> bool {
+    disk.stat(&backup.join(PREVIOUS_FILE)).is_ok()
+}
+
 /// Removes from a backup what its catalog does not need. Unless the backup `is_complete`, the last complete one stays.
 /// Blocks.
 ///

@@ -76,6 +76,13 @@ pub fn check(disk: &Arc<dyn Disk>, directory: &Path, repair: bool) -> Result<Che
         }
     }
     for lease in LeaseFile::read_all(&**disk, &directory.join(LOGS))? {
+        let lease = match lease {
+            Ok(lease) => lease,
+            Err(file) => {
+                checked.findings.push(Finding { state: "damaged", file, volumes: Vec::new() });
+                continue;
+            }
+        };
         let log = directory.join(LOGS).join(lease.directory());
         for first in segments_in(&**disk, &log)? {
             let file = segment_path(&log, first);

@@ -362,6 +362,7 @@ impl Volumes for Engine {
             storage.runtime.blocking("volumes-resume", move || LeaseFile::read_all(&*disk, &logs)).await??;
         let mut file = files
             .into_iter()
+            .flatten()
             .find(|file| file.fence.name == *name && file.fence.token == token)
             .ok_or_else(lost)?;
         let tail = {

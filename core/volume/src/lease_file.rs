@@ -2,7 +2,7 @@
 //! its cluster.
 
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dockless_runtime::disk::{read_file, write_file_durable};
@@ -51,11 +51,16 @@ impl LeaseFile {
         write_file_durable(disk, &directory.join(FILE), &envelope::encode(self, []), true)
     }
 
-    /// The files of all logs that can be read. Blocks.
-    pub(crate) fn read_all(disk: &dyn Disk, logs: &Path) -> io::Result<Vec<Self>> {
+    /// The files of all logs, or the path of one that is damaged. A new log has none yet. Blocks.
+    pub(crate) fn read_all(disk: &dyn Disk, logs: &Path) -> io::Result<Vec<Result<Self, PathBuf>>> {
         let read = |name| {
-            let bytes = read_file(disk, &logs.join(name).join(FILE), FILE_BYTES_MAX).ok()?;
-            Some(envelope::decode(&bytes.into())?.0)
+            let path = logs.join(name).join(FILE);
+            match read_file(disk, &path, FILE_BYTES_MAX) {
+                Err(error) if error.kind() == ErrorKind::NotFound => None,
+                read => Some(
+                    read.ok().and_then(|bytes| Some(envelope::decode::<Self>(&bytes.into())?.0)).ok_or(path),
+                ),
+            }
         };
         Ok(directories_in(disk, logs)?.into_iter().filter_map(read).collect())
     }

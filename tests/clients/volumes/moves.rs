@@ -61,3 +61,30 @@ fn a_mounted_volume_is_backed_up_checked_and_restored() {
     host.command("backup").arg(&backup).ok();
     fsck().ok();
 }
+
+#[test]
+fn a_backup_that_lacks_a_volume_says_so_and_keeps_its_good_copy() {
+    let (mut host, mut restored) = (Host::start(""), Host::start(""));
+    host.volume("create data --size 64MiB").ok();
+    write_synced(&host.mount("data", "mount").join("file"), &noise(1, 3 << 20));
+    host.volume("unmount data").ok();
+    let (backup, first) = (host.path("backup"), host.path("first"));
+    host.command("backup").arg(&backup).ok();
+    host.stop();
+    let chunks = Tool::new("/usr/bin/find").arg(host.path("data/volumes")).words("-size +900k").ok();
+    chunks.lines().for_each(|chunk| fs::remove_file(chunk).unwrap());
+    host.start_again();
+    restored.stop();
+    let restore = |from: &std::path::Path| {
+        fs::remove_dir_all(restored.path("data")).unwrap();
+        restored.command("restore").arg(from)
+    };
+    for directory in [&backup, &backup, &first, &first] {
+        contains_all(&host.command("backup").arg(directory).fails(), &["the volume data"]);
+        contains_all(&restore(directory).fails(), &["the volume data", "--previous"]);
+    }
+    contains_all(&restore(&first).arg("--previous").fails(), &["the volume data"]);
+    restore(&backup).arg("--previous").ok();
+    restored.start_again();
+    assert_has_file(&restored, "data");
+}

@@ -2,6 +2,7 @@
 //! backup is also a data directory, so a node can be started with it.
 
 pub mod destination;
+mod incomplete;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -20,8 +21,9 @@ use dockless_runtime::disk::{
 use dockless_runtime::{Disk, DiskFile, OpenMode};
 use dockless_store::{DataDirectory, blob_path, quarantine_path};
 use dockless_volume::backup as volumes;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
+use self::incomplete::Incomplete;
 use crate::error::Error;
 
 /// The number of bytes that are copied at once.
@@ -47,6 +49,8 @@ pub struct Origin {
     pub blobs: BTreeMap<Digest, u64>,
     /// The volumes, if there are any.
     pub volumes: Option<volumes::Origin>,
+    /// What it is known to lack, such as volumes that the node could not read.
+    pub left_out: Vec<LeftOut>,
 }
 
 /// The result of a copy.
@@ -66,8 +70,8 @@ pub struct Copied {
     pub left_out: Vec<LeftOut>,
 }
 
-/// A blob or file that could not be read from the origin.
-#[derive(Debug, Serialize)]
+/// A blob, volume or file that could not be read from the origin.
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct LeftOut {
     /// The digest or the path.
     pub item: String,
@@ -112,7 +116,7 @@ impl Origin {
     pub fn new(disk: &dyn Disk, data: &Path, snapshots: &Path, index: u64) -> Result<Self, Error> {
         let blobs = snapshot::blobs(disk, snapshots, index).map_err(unreadable)?;
         let snapshot = disk.open(&snapshot::path_of(snapshots, index), OpenMode::Read).map_err(unreadable)?;
-        Ok(Self { data: data.to_owned(), snapshot, index, blobs, volumes: None })
+        Ok(Self { data: data.to_owned(), snapshot, index, blobs, volumes: None, left_out: Vec::new() })
     }
 
     /// Uses the newest state of a backup, or the `previous` one that an incomplete backup has kept.
@@ -122,15 +126,40 @@ impl Origin {
             return Err(Error::failed(format!("`{place}` is the data directory of a node, not a backup"))
                 .hint("start the node there, then `dockless backup` copies it"));
         }
+        let directory = data.join(dockless_volume::DIRECTORY);
+        let incomplete = Incomplete::read(disk, data).map_err(unreadable)?;
+        // Both states have the same snapshot if only volumes changed between them.
+        let has_previous = incomplete.previous.is_some() || volumes::has_previous(disk, &directory);
         let origin = match (&snapshot::list(disk, &snapshots).map_err(unreadable)?[..], previous) {
             ([], _) => Err(Error::failed(format!("there is no backup in `{place}`"))),
-            ([_], true) => {
+            ([_], true) if !has_previous => {
                 Err(Error::failed(format!("`{place}` holds only one state")).hint("leave out --previous"))
             }
             ([index, ..], true) | ([.., index], false) => Self::new(disk, data, &snapshots, *index),
         };
-        let volumes = volumes::Origin { directory: data.join(dockless_volume::DIRECTORY), previous };
-        Ok(Self { volumes: Some(volumes), ..origin? })
+        let left_out = if previous { incomplete.previous.unwrap_or_default() } else { incomplete.newest };
+        Ok(Self { volumes: Some(volumes::Origin { directory, previous }), left_out, ..origin? })
+    }
+
+    /// Makes this the newest state of the backup `to`, as [`Origin::copy`] does, and removes earlier states.
+    pub fn back_up(
+        &self,
+        machine: &Arc<dyn Disk>,
+        to: &DataDirectory,
+        quick: bool,
+        progress: impl Fn(u64),
+    ) -> io::Result<Copied> {
+        let (disk, place) = (&**machine, to.path());
+        let before = Incomplete::read(disk, place)?;
+        let has_state = !snapshot::list(disk, &snapshots_in(place)).map_err(io::Error::other)?.is_empty();
+        let previous = before.previous.or_else(|| has_state.then(|| before.newest.clone()));
+        // The volumes take effect during the copy, which may be interrupted afterwards.
+        let newest = [&self.left_out[..], &before.newest[..]].concat();
+        Incomplete { newest, previous: previous.clone() }.write(disk, place)?;
+        let copied = self.copy(machine, to, quick, progress)?;
+        Incomplete { newest: copied.left_out.clone(), previous }.write(disk, place)?;
+        self.remove_earlier(machine, to, &copied)?;
+        Ok(copied)
     }
 
     /// Adds everything to `to` and removes nothing. The new state takes effect last, with its snapshot. Blobs that `to`
@@ -172,6 +201,11 @@ impl Origin {
         for folder in SMALL {
             self.copy_small(disk, Path::new(folder), to.path(), &mut copied)?;
         }
+        let mut left_out = self.left_out.clone();
+        // A restore finds the missing blobs of its backup again.
+        left_out.retain(|known| copied.left_out.iter().all(|found| found.item != known.item));
+        left_out.append(&mut copied.left_out);
+        copied.left_out = left_out;
         mark_uses_unknown(disk, to.path())?;
         let path = snapshot::path_of(&snapshots_in(to.path()), self.index);
         let write =
@@ -185,12 +219,7 @@ impl Origin {
 
     /// Removes earlier states from a backup after a copy. If the copy is incomplete, the oldest stays, which is the last
     /// complete one.
-    pub fn remove_earlier(
-        &self,
-        disk: &Arc<dyn Disk>,
-        to: &DataDirectory,
-        copied: &Copied,
-    ) -> io::Result<()> {
+    fn remove_earlier(&self, disk: &Arc<dyn Disk>, to: &DataDirectory, copied: &Copied) -> io::Result<()> {
         let place = to.path().join(dockless_volume::DIRECTORY);
         volumes::remove_earlier(disk, &place, copied.left_out.is_empty()).map_err(io::Error::other)?;
         let disk = &**disk;
@@ -210,7 +239,11 @@ impl Origin {
             }
         }
         // A restored node must not return to a swarm that it has left.
-        for entry in disk.list(&to.swarm()).unwrap_or_default().into_iter().filter(|entry| !entry.is_dir) {
+        let entries = match disk.list(&to.swarm()) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            entries => entries?,
+        };
+        for entry in entries.into_iter().filter(|entry| !entry.is_dir) {
             let original = disk.stat(&self.data.join("swarm").join(&entry.name));
             if original.is_err_and(|error| error.kind() == ErrorKind::NotFound) {
                 remove_durable(disk, &to.swarm().join(&entry.name))?;

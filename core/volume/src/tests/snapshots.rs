@@ -185,3 +185,13 @@ async fn a_backup_has_a_volume_that_is_in_use_and_keeps_its_last_complete_state(
     assert!(checked.findings.is_empty() && checked.files == 4);
     assert_eq!(crate::store::Store::new(disk.clone(), backup.path()).list(false).unwrap().len(), 4);
 }
+
+#[tokio::test]
+async fn a_check_names_a_log_whose_lease_file_is_damaged() {
+    let (disk, directory) = (Runtime::real().disk, tempfile::tempdir().unwrap());
+    let log = directory.path().join(crate::storage::LOGS).join("one");
+    disk.create_dir_all(&log).unwrap();
+    assert!(check(&disk, directory.path(), false).unwrap().findings.is_empty());
+    dockless_runtime::disk::write_file_durable(&*disk, &log.join("lease"), b"damaged", false).unwrap();
+    assert_eq!(check(&disk, directory.path(), false).unwrap().findings[0].file, log.join("lease"));
+}
