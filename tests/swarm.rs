@@ -359,8 +359,15 @@ async fn a_node_joins_and_leaves_with_commands() {
     let token = created.trim().strip_prefix("dockless swarm join ").unwrap().to_owned();
     on(&b.process.data(), &["swarm", "join", &token[..30]]).expect(1).assert_stderr("cut off");
     assert_eq!(b.status()["joined"], false);
-    on(&b.process.data(), &["swarm", "join", &token]).expect(0);
-    b.knows(1).await;
+    let nowhere = format!("127.0.0.1:{}", free_port());
+    let mistyped = format!("{}@{nowhere}", token.split_once('@').unwrap().0);
+    on(&b.process.data(), &["swarm", "join", &mistyped])
+        .expect(1)
+        .assert_stderr(&format!("no member was reached at {nowhere}"));
+    assert_eq!(b.status()["joined"], false);
+    on(&a.process.data(), &["swarm", "join", &token]).expect(0);
+    let joined = on(&b.process.data(), &["swarm", "join", &token, "--json"]).expect(0).json();
+    assert_eq!(joined["members"][0]["connected"], true);
     let image = ImageBuilder::new(1).build();
     b.client().push_image("app", Some("v1"), &image).await;
     let found = on(&a.process.data(), &["swarm", "lookup", "app"]).expect(0).stdout;

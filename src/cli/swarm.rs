@@ -2,11 +2,20 @@
 
 mod top;
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
+use dockless_runtime::Runtime;
 use serde_json::{Value, json};
 
+use super::admin_client::AdminClient;
 use super::output::{self, Table};
 use super::{Failure, NodeArgs};
+
+/// How long `join` waits for a member. Multicast DNS may need five seconds.
+const JOIN_MAX: Duration = Duration::from_secs(15);
+
+const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// `dockless swarm`.
 #[derive(Args)]
@@ -103,9 +112,7 @@ impl Swarm {
         let (node, method, path, body) = match &self.action {
             Action::Top(top) => return top.run().await,
             Action::Create(plain) => (&plain.node, "POST", "swarm/create".to_owned(), json!({})),
-            Action::Join(join) => {
-                (&join.node, "POST", "swarm/join".to_owned(), json!({ "token": join.token }))
-            }
+            Action::Join(join) => return join.run().await,
             Action::Status(plain) => (&plain.node, "GET", "swarm".to_owned(), Value::Null),
             Action::Token(plain) => (&plain.node, "GET", "swarm/token".to_owned(), Value::Null),
             Action::Rotate(rotate) => {
@@ -137,9 +144,9 @@ impl Swarm {
                 "left the swarm; the images of this node stay here\n{}",
                 unshared(&answer)
             )),
-            Action::Join(_) | Action::Status(_) => output::text(&status(&answer)),
+            Action::Status(_) => output::text(&status(&answer)),
             Action::Forget(forget) => output::text(&format!("forgot {}\n", forget.member)),
-            Action::Top(_) => Ok(()),
+            Action::Top(_) | Action::Join(_) => Ok(()),
             Action::Lookup(lookup) => {
                 let providers = answer["providers"].as_array().map(Vec::as_slice).unwrap_or_default();
                 if providers.is_empty() {
@@ -150,6 +157,52 @@ impl Swarm {
             }
         }
     }
+}
+
+impl Join {
+    /// Joins, and waits for a member. Without one the node leaves again, so that a corrected token can be given.
+    async fn run(&self) -> Result<(), Failure> {
+        let mut client = self.node.connect().await?;
+        let was_joined = client.get::<Value>("swarm").await?["joined"] == true;
+        let mut answer: Value = client.post("swarm/join", &json!({ "token": self.token })).await?;
+        // The token of this node names no other member.
+        if !was_joined || client.get::<Value>("swarm/token").await?["token"] != self.token.trim() {
+            let Some(reached) = wait_for_member(&mut client).await? else {
+                if !was_joined {
+                    client.post::<Value>("swarm/leave", &json!({ "force": true })).await?;
+                }
+                let place = self
+                    .token
+                    .split_once('@')
+                    .map_or("on this network".to_owned(), |(_, at)| format!("at {at}"));
+                let result = if was_joined {
+                    "this node stays in the swarm and keeps trying"
+                } else {
+                    "this node has not joined"
+                };
+                let seconds = JOIN_MAX.as_secs();
+                return Err(Failure::failed(format!("no member was reached {place} within {seconds} s; {result}"))
+                    .hint("check that a member runs, that its port is open, and that `dockless swarm token` there prints this token"));
+            };
+            answer = reached;
+        }
+        if self.node.json { output::json(&answer) } else { output::text(&status(&answer)) }
+    }
+}
+
+/// The state of the swarm, once the node has reached another member.
+async fn wait_for_member(client: &mut AdminClient) -> Result<Option<Value>, Failure> {
+    let clock = Runtime::real().clock;
+    let until = clock.monotonic() + JOIN_MAX;
+    while clock.monotonic() < until {
+        let answer: Value = client.get("swarm").await?;
+        let is_reached = |member: &Value| member["connected"] == true || member["idle"] == true;
+        if answer["members"].as_array().is_some_and(|members| members.iter().any(is_reached)) {
+            return Ok(Some(answer));
+        }
+        clock.sleep(POLL_EVERY).await;
+    }
+    Ok(None)
 }
 
 /// The state of the swarm as text.
