@@ -201,7 +201,8 @@ impl Driver for Containerd {
     async fn manifest(&self, image: &Image) -> Result<Option<Manifest>, SourceError> {
         let blobs = self.blobs(image).await?;
         let found = in_time(&self.resources, self.walk(blobs).complete(&image.id)).await?;
-        Ok(self.resources.incomplete.noted(image, found))
+        let incomplete = &self.resources.incomplete;
+        incomplete.noted(image, found).map(Some).ok_or_else(|| incomplete.refusal(image))
     }
 
     async fn child(&self, image: &Image, digest: &Digest) -> Result<Option<Manifest>, SourceError> {

@@ -88,6 +88,15 @@ impl Docker {
         Ok(Some(Parts { config, layers }))
     }
 
+    /// The result after an export gave nothing: `None` only if the image is gone.
+    async fn not_exported<T>(&self, image: &Image) -> Result<Option<T>, SourceError> {
+        if self.names.layers(&image.id).await?.is_none() {
+            return Ok(None);
+        }
+        let name = image.names.first().cloned().unwrap_or_else(|| image.id.to_string());
+        Err(SourceError::Refused(format!("the engine lists {name}, but does not export it")))
+    }
+
     /// Remembers the diffIDs of an image.
     fn learned(&self, id: &Digest, layers: Vec<Digest>) -> Arc<[Digest]> {
         let layers: Arc<[Digest]> = layers.into();
@@ -229,7 +238,9 @@ impl Driver for Docker {
             Err(Problem::Failed(error)) => return Err(error),
             Err(Problem::NeedsExport(reason)) => reason,
         };
-        let Some(saved) = self.exporter.save(image, &parts, reason).await? else { return Ok(None) };
+        let Some(saved) = self.exporter.save(image, &parts, reason).await? else {
+            return self.not_exported(image).await;
+        };
         let made = self.manifest_of(image, &parts, &saved).await?;
         self.resources.manifests.insert(image.id.clone(), made.clone());
         Ok(Some(made))
@@ -258,7 +269,12 @@ impl Driver for Docker {
         match self.blob_in_place(image, &parts, digest).await {
             Ok(blob) => Ok(Some(blob)),
             Err(Problem::Failed(error)) => Err(error),
-            Err(Problem::NeedsExport(reason)) => self.exporter.blob(image, &parts, digest, reason).await,
+            Err(Problem::NeedsExport(reason)) => {
+                match self.exporter.blob(image, &parts, digest, reason).await? {
+                    None => self.not_exported(image).await,
+                    found => Ok(found),
+                }
+            }
         }
     }
 

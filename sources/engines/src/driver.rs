@@ -50,8 +50,8 @@ pub(crate) trait Driver: Send + Sync {
     /// The images that have this name now, in order of preference. An engine with namespaces may have several.
     async fn named(&self, name: &str) -> Result<Vec<Image>, SourceError>;
 
-    /// The manifest or index that a tag of the image resolves to. `None` if the image is incomplete. May be slow, as
-    /// the image may have to be exported.
+    /// The manifest or index that a tag of the image resolves to. `None` if the image is gone, and
+    /// [`SourceError::Refused`] if it is incomplete. May be slow, as the image may have to be exported.
     async fn manifest(&self, image: &Image) -> Result<Option<Manifest>, SourceError>;
 
     /// The manifest with this digest, if it belongs to the image: the result of [`Driver::manifest`], or a manifest in

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use dockless_oci::Reference;
 use dockless_runtime::{BoxFuture, TRACES, timeout};
 use futures_util::FutureExt as _;
 use futures_util::future::poll_fn;
@@ -18,7 +19,7 @@ use super::selection::Selection;
 use super::tracked_source::{Probe, TrackedSource};
 use crate::error::Error;
 use crate::local::LocalStorage;
-use crate::source::SourceError;
+use crate::source::{SourceError, SourceKind};
 
 /// The maximum time without an answer. Sources have shorter timeouts of their own, and this one covers the rest: an
 /// engine's export may wait ten minutes for a permit and 15 minutes for its first byte.
@@ -188,9 +189,15 @@ impl<T: Send + 'static> RunningLookup<T> {
         let mut upstreams = self.sources.iter().filter(|tracked| tracked.source.upstream().is_some());
         let is_unproven =
             upstreams.any(|tracked| self.problems.iter().any(|(label, _)| *label == tracked.traits.label));
+        // An engine refuses a tag only if it has the image.
+        let is_withheld = matches!(self.key.reference, Reference::Tag(_))
+            && self.problems.iter().any(|(label, error)| {
+                let mut engines = self.sources.iter().filter(|one| one.traits.kind == SourceKind::Engine);
+                matches!(error, SourceError::Refused(_)) && engines.any(|one| one.traits.label == *label)
+            });
         match (outcome, self.won.take()) {
             (Outcome::Won(source), Some(content)) => Ok(Won { content, source, from: None }),
-            (Outcome::Absent, _) if !is_unproven => {
+            (Outcome::Absent, _) if !is_unproven && !is_withheld => {
                 let error = match self.key.kind {
                     Kind::Manifest => Error::ManifestUnknown,
                     Kind::Blob => Error::BlobUnknown,

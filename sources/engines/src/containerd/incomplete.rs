@@ -1,8 +1,8 @@
-//! Images that lack a blob, such as layers that containerd discarded after unpacking. They are reported in the log and
-//! in the engine's status.
+//! Images that lack a blob, such as layers that containerd discarded after unpacking. They are reported to the client, in
+//! the log and in the engine's status.
 
 use dockless_oci::Digest;
-use dockless_registry::Manifest;
+use dockless_registry::{Manifest, SourceError};
 use dockless_runtime::Lru;
 
 use super::super::driver::Image;
@@ -32,6 +32,13 @@ impl Incomplete {
             self.0.insert(image.id.clone(), missing);
         }
         found.ok()
+    }
+
+    /// The error for an image that lacked something. The engine lists it, so it is not unknown.
+    pub(crate) fn refusal(&self, image: &Image) -> SourceError {
+        let name = image.names.first().cloned().unwrap_or_else(|| image.id.to_string());
+        let missing = self.0.get(&image.id).flatten().unwrap_or_else(|| "a part is missing".to_owned());
+        SourceError::Refused(format!("{name} is incomplete and cannot be pulled: {missing}"))
     }
 
     /// Notes about those of the images that are incomplete.

@@ -100,7 +100,7 @@ impl DockerOverContainerd {
             // docker 26 does not export images that are only for other platforms.
             let refused = "docker does not export it; is it for another platform?".to_owned();
             self.resources.incomplete.noted(image, Err(Missing(refused)));
-            return Ok(None);
+            return Err(self.resources.incomplete.refusal(image));
         };
         let found = look.await?;
         if found.is_none() {
@@ -166,9 +166,10 @@ impl Driver for DockerOverContainerd {
     }
 
     async fn manifest(&self, image: &Image) -> Result<Option<Manifest>, SourceError> {
+        let incomplete = &self.resources.incomplete;
         if let Some(directory) = self.in_place(image).await? {
             let found = in_time(&self.resources, self.walk(directory).complete(&image.id)).await?;
-            return Ok(self.resources.incomplete.noted(image, found));
+            return incomplete.noted(image, found).map(Some).ok_or_else(|| incomplete.refusal(image));
         }
         let exported = self.walk(&self.spool);
         if let Ok(manifest) = in_time(&self.resources, exported.complete(&image.id)).await? {
@@ -176,9 +177,9 @@ impl Driver for DockerOverContainerd {
         }
         let look = async {
             let found = in_time(&self.resources, exported.complete(&image.id)).await?;
-            Ok(self.resources.incomplete.noted(image, found))
+            Ok(incomplete.noted(image, found))
         };
-        self.exported(image, &image.id, look).await
+        self.exported(image, &image.id, look).await?.map(Some).ok_or_else(|| incomplete.refusal(image))
     }
 
     async fn child(&self, image: &Image, digest: &Digest) -> Result<Option<Manifest>, SourceError> {

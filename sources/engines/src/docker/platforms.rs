@@ -68,7 +68,11 @@ impl Docker {
         let (platforms, mut manifests) = (self.platforms_of(image).await?, Vec::new());
         for (image, platform) in platforms {
             let Some(parts) = self.parts(&image).await? else { continue };
-            let Ok(manifest) = self.manifest_at_hand(&image, &parts).await else { continue };
+            let manifest = match self.manifest_at_hand(&image, &parts).await {
+                Ok(manifest) => manifest,
+                Err(super::Problem::NeedsExport(_)) => continue,
+                Err(super::Problem::Failed(error)) => return Err(error),
+            };
             if manifest.digest == *digest {
                 return Ok(Some(manifest));
             }

@@ -215,18 +215,23 @@ async fn names_are_listed_as_clients_use_them() {
     assert_eq!(node.get("ghcr.io/x/y", "2").await, Ok(Some(served(&app.index, OCI_INDEX))));
 }
 
+#[track_caller]
+fn assert_incomplete(found: Result<Option<Manifest>, SourceError>) {
+    assert!(matches!(&found, Err(SourceError::Refused(why)) if why.contains("is incomplete")), "{found:?}");
+}
+
 #[tokio::test]
 async fn incomplete_images_are_not_offered() {
     let (node, app) = with_app();
     for missing in [&app.layers[0].0, &app.layers[1].0, &app.config, &app.manifest.0] {
         let taken = node.fake.blobs.lock().unwrap().remove(missing).unwrap();
-        assert_eq!(node.get("app", "1").await, Ok(None), "only what says how it was made is whole");
-        assert_eq!(node.get("ghcr.io/x/y", "2").await, Ok(None));
+        assert_incomplete(node.get("app", "1").await);
+        assert_incomplete(node.get("ghcr.io/x/y", "2").await);
         assert_eq!(node.get("app", app.manifest.0.as_str()).await, Ok(None));
         // A size that differs from the manifest.
         node.fake.blobs.lock().unwrap().insert(missing.clone(), vec![b'x'; taken.len() + 1]);
         if missing != &app.manifest.0 {
-            assert_eq!(node.get("app", "1").await, Ok(None));
+            assert_incomplete(node.get("app", "1").await);
         }
         node.fake.blobs.lock().unwrap().insert(missing.clone(), taken);
         assert!(node.get("app", "1").await.unwrap().is_some());
@@ -408,7 +413,7 @@ async fn walking_a_very_large_index_is_bounded() {
     let index = node.fake.put(&index_of(&(0..5000).map(child).collect::<Vec<_>>()));
     node.fake.name("default", "docker.io/library/wide:1", &index);
     let node = node.in_place();
-    assert_eq!(node.get("wide", "1").await, Ok(None));
+    assert_incomplete(node.get("wide", "1").await);
     assert_eq!(node.read("wide", &Digest::sha256(b"x")).await, None);
 }
 
@@ -430,7 +435,7 @@ async fn incomplete_images_are_reported_and_hide_no_complete_one() {
     let app = App::put(&node.fake);
     let old = node.fake.put(&manifest_of(b"{\"a\":1}", &[b"discarded".to_vec()]));
     node.fake.name("k8s.io", "docker.io/library/app:1", &old);
-    assert_eq!(node.get("app", "1").await, Ok(None));
+    assert_incomplete(node.get("app", "1").await);
     let note = node.engine.status().await.note.unwrap();
     let words = format!(
         "docker.io/library/app:1 is incomplete and cannot be pulled: the engine has no {}",

@@ -83,6 +83,14 @@ async fn failed_exports_leave_nothing_and_can_be_repeated() {
 }
 
 #[tokio::test]
+async fn a_listed_image_that_is_not_exported_is_not_unknown() {
+    let place = Place::new(vec![app()]);
+    place.fake.behave(Behaviour::Says("/get", 404));
+    let words = refused(place.tagged("app", "1").await);
+    assert!(words.contains("app:1, but does not export it"), "{words}");
+}
+
+#[tokio::test]
 async fn an_image_larger_than_the_spool_is_refused() {
     let place = Place::new(vec![app()]);
     let engine = Place::engine(place.directory.path(), place.clock.clone(), Share::All, 1_000_000);

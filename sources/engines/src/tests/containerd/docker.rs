@@ -88,6 +88,10 @@ impl Docker {
                 self.root
             ),
             "/images/json" => format!("[{}]", images.iter().map(row).collect::<Vec<_>>().join(",")),
+            _ if path.ends_with("/get") && self.exported.lock().unwrap().is_empty() => {
+                let refused = r#"{"message":"no match for platform in manifest: not found"}"#;
+                return Response::builder().status(404).body(refused.into()).unwrap();
+            }
             _ if path.ends_with("/get") => {
                 self.saves.fetch_add(1, Ordering::SeqCst);
                 let mut archive = Vec::new();
@@ -197,9 +201,17 @@ async fn docker_images_with_missing_content_are_not_offered() {
     let (node, docker, app) = docker(true);
     #[expect(clippy::disallowed_methods, reason = "somebody removes it")]
     std::fs::remove_file(content(Path::new(&docker.root)).join(app.layers[1].0.hex())).unwrap();
-    assert_eq!(node.get("app", "1").await, Ok(None));
-    assert_eq!(node.get("y", "2").await, Ok(None));
+    assert_incomplete(node.get("app", "1").await);
+    assert_incomplete(node.get("y", "2").await);
     assert_eq!(docker.saves.load(Ordering::SeqCst), 0, "docker has no more of it");
+}
+
+#[tokio::test]
+async fn an_image_that_docker_does_not_export_is_not_unknown() {
+    let (node, docker, _) = docker(false);
+    docker.exported.lock().unwrap().clear();
+    let found = node.get("app", "1").await;
+    assert!(matches!(&found, Err(SourceError::Refused(why)) if why.contains("does not export")), "{found:?}");
 }
 
 #[tokio::test]
@@ -208,7 +220,7 @@ async fn incomplete_exports_are_refused_and_evicted_ones_repeated() {
     let all = docker.exported.lock().unwrap().clone();
     docker.exported.lock().unwrap().retain(|file| *file != app.layers[1].1);
     for _ in 0..5 {
-        assert_eq!(node.get("app", "1").await, Ok(None));
+        assert_incomplete(node.get("app", "1").await);
         assert_eq!(node.read("app", &app.layers[1].0).await, None);
     }
     assert_eq!(docker.saves.load(Ordering::SeqCst), 2, "once for the manifest, once for the layer");
