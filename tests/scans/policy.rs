@@ -87,6 +87,11 @@ async fn a_result_stays_in_force_while_the_scanner_is_broken() {
         scan(&node, "app:1 --again").expect(i32::from(*text == broken || *text == found));
         check(&node, "app/manifests/1", reason).await;
     }
+    for silent in ["exit 1", "exit 0", r#"echo '{"SchemaVersion":2,"ArtifactName":"a","Results":['"#] {
+        fs::write(&script, silent).unwrap();
+        scan(&node, "app:1 --again").expect(1).assert_stderr("could not examine");
+        check(&node, "app/manifests/1", "CVE-1").await;
+    }
 }
 
 #[tokio::test]

@@ -173,6 +173,19 @@ async fn an_error_of_the_scanner_is_a_state_with_its_output() {
 }
 
 #[tokio::test]
+async fn exit_code_1_without_a_report_is_an_error_of_grype_and_trivy() {
+    let fatal = "echo 2026-01-01T00:00:00Z FATAL no database >&2; exit 1";
+    for (script, name, state) in
+        [("exit 1", "/usr/bin/grype", "error"), (fatal, "trivy", "error"), ("exit 1", "own", "failed")]
+    {
+        let command = format!("command = ['sh', '-c', '{script}', '{name}']");
+        let node = start(&format!("[[scan]]\nname = 'a'\nrepositories = '**'\nfailure_code = 1\n{command}"));
+        push(&node, "app:1", scripted("")).await;
+        assert_eq!(scan(&node, "app:1 --json").expect(1).json()["state"], state, "{name}");
+    }
+}
+
+#[tokio::test]
 async fn a_schedule_replaces_results_and_a_backup_keeps_them() {
     let node = start(&format!("{SCRIPTED}rescan_every = '1s'"));
     let flag = node.directory().path().join("known");

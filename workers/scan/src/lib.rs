@@ -308,7 +308,13 @@ impl Scanner {
             let written =
                 layout::write(&self.runtime, &self.registry, context, manifest.clone(), &self.directory);
             let result = match written.await {
-                Ok(()) => program::run(&self.runtime, scan, &self.directory, repository, &image.digest).await,
+                Ok(()) => {
+                    let before = self.registry.image_scans(repository, &image.digest)?;
+                    let had_report =
+                        before.completed(&scan.name).is_some_and(|result| result.table.is_some());
+                    program::run(&self.runtime, scan, &self.directory, repository, &image.digest, had_report)
+                        .await
+                }
                 Err(error) => unexamined(format!("{UNREADABLE}: {error}")),
             };
             let (digest, outcome) = (&image.digest, result.outcome.as_str());

@@ -30,13 +30,15 @@ const DRAIN_MAX: Duration = Duration::from_secs(5);
 
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
-/// Runs a program in the directory of an image.
+/// Runs a program in the directory of an image. `had_report` says that its last result for the image lists
+/// vulnerabilities.
 pub(crate) async fn run(
     runtime: &Runtime,
     scan: &Scan,
     directory: &Path,
     repository: &RepositoryName,
     digest: &Digest,
+    had_report: bool,
 ) -> NewResult {
     let path = directory.to_string_lossy();
     let mut words = scan.command.iter().map(|word| word.replace("{directory}", &path));
@@ -71,10 +73,25 @@ pub(crate) async fn run(
     let (output, log) = (output.take(), log.take());
     let (failure_code, time_max) = (scan.failure_code, scan.time_max);
     let has_looked = report::looks_for_vulnerabilities(&scan.command);
+    let is_grype = report::runs_grype(&scan.command);
     let judge = move || {
         let vulnerabilities = if has_looked { report::parse(&output) } else { Ok(None) };
         let ending = status.ok_or_else(|| format!("did not end within {time_max:?}"));
-        let outcome = ending.and_then(|status| outcome(status, failure_code, &output, &log));
+        let outcome = ending.and_then(|status| {
+            let outcome = outcome(status, failure_code, &output, &log)?;
+            match status.code() {
+                // Grype with `--quiet` prints nothing about its errors, and Trivy only a line to standard error.
+                Some(1) if output.trim_ascii().is_empty() && (is_grype || report::is_fatal(&log)) => {
+                    Err("ended with exit code 1, without a report".to_owned())
+                }
+                // A script around a scanner may hide its name and its exit code.
+                Some(0 | 1) if had_report && has_looked && report::is_cut_off(&output) => Err(
+                    "printed no complete report, unlike before; if the program was replaced, rename the scan"
+                        .to_owned(),
+                ),
+                _ => Ok(outcome),
+            }
+        });
         match outcome.and_then(|outcome| Ok((outcome, vulnerabilities?))) {
             Ok((outcome, vulnerabilities)) => {
                 NewResult { outcome, problem: None, output, log, vulnerabilities }

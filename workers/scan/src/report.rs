@@ -111,6 +111,23 @@ pub(crate) fn looks_for_vulnerabilities(command: &[String]) -> bool {
     chosen.peek().is_none() || chosen.any(|pair| pair[1].contains("vuln"))
 }
 
+/// Whether a command runs Grype: directly, in a shell or in a container.
+pub(crate) fn runs_grype(command: &[String]) -> bool {
+    let mut words = command.iter().flat_map(|word| word.split_whitespace());
+    words.any(|word| word.split([':', '@']).any(|path| path.rsplit('/').next() == Some("grype")))
+}
+
+/// Whether the standard error has the line with which Trivy gives up.
+pub(crate) fn is_fatal(log: &[u8]) -> bool {
+    String::from_utf8_lossy(log).lines().any(|line| line.split_whitespace().nth(1) == Some("FATAL"))
+}
+
+/// Whether an output is empty, or a JSON object that does not end.
+pub(crate) fn is_cut_off(output: &[u8]) -> bool {
+    output.trim_ascii_start().first().is_none_or(|first| *first == b'{')
+        && serde_json::from_slice::<IgnoredAny>(output).is_err_and(|error| error.is_eof())
+}
+
 fn of_trivy(entry: TrivyEntry) -> Vulnerability {
     Vulnerability {
         id: entry.id,
