@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dockless_runtime::{Runtime, timeout};
 use dockless_volumes::{CreateRequest, Error, Status, User, VolumeName, VolumeService};
 use http::{HeaderValue, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -59,24 +59,40 @@ pub async fn serve_plugin(runtime: Runtime, listener: UnixListener, volumes: Arc
     crate::accept(&runtime, listener, serve).await;
 }
 
+/// Reads the body of a request. The error is a status and a reason.
+async fn arguments<B>(body: B) -> Result<Arguments, (StatusCode, String)>
+where
+    B: hyper::body::Body<Error: std::error::Error + Send + Sync + 'static>,
+{
+    let body = match Limited::new(body, REQUEST_BYTES_MAX).collect().await {
+        Ok(body) => body.to_bytes(),
+        Err(error) if error.is::<LengthLimitError>() => {
+            return Err((
+                StatusCode::PAYLOAD_TOO_LARGE,
+                format!("it has more than {REQUEST_BYTES_MAX} bytes"),
+            ));
+        }
+        Err(error) => return Err((StatusCode::BAD_REQUEST, error.to_string())),
+    };
+    let arguments: Option<Arguments> = match body.trim_ascii() {
+        b"" => None,
+        text => serde_json::from_slice(text).map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?,
+    };
+    Ok(arguments.unwrap_or_default())
+}
+
 impl Plugin {
     async fn respond(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
         let (head, body) = request.into_parts();
-        let answer = async {
-            let invalid = |reason: String| Error::Invalid(format!("the request cannot be read: {reason}"));
-            let body = Limited::new(body, REQUEST_BYTES_MAX).collect().await;
-            let body = body.map_err(|error| invalid(error.to_string()))?.to_bytes();
-            let arguments: Option<Arguments> = match body.trim_ascii() {
-                b"" => None,
-                text => serde_json::from_slice(text).map_err(|error| invalid(error.to_string()))?,
-            };
-            self.answer(head.uri.path(), arguments.unwrap_or_default()).await
-        };
+        let error = |status, message: String| (status, json!({ "Err": message }));
         // podman looks at `Err` only if the status is an error.
-        let (status, body) = match answer.await {
-            Ok(Some(body)) => (StatusCode::OK, body),
-            Ok(None) => (StatusCode::NOT_FOUND, json!({ "Err": "this plugin only provides volumes" })),
-            Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, json!({ "Err": error.to_string() })),
+        let (status, body) = match arguments(body).await {
+            Err((status, reason)) => error(status, format!("the request cannot be read: {reason}")),
+            Ok(arguments) => match self.answer(head.uri.path(), arguments).await {
+                Ok(Some(body)) => (StatusCode::OK, body),
+                Ok(None) => error(StatusCode::NOT_FOUND, "this plugin only provides volumes".to_owned()),
+                Err(failure) => error(StatusCode::INTERNAL_SERVER_ERROR, failure.to_string()),
+            },
         };
         let mut response = Response::new(body.to_string().into());
         *response.status_mut() = status;
@@ -155,4 +171,21 @@ fn described(Status { volume, mountpoint, problem, .. }: &Status) -> Value {
         "CreatedAt": created.to_string(),
         "Status": status,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_unreadable_request_is_an_error_of_the_client() {
+        for (body, status) in [
+            (" ".repeat(REQUEST_BYTES_MAX + 1), Some(413)),
+            ("{".to_owned(), Some(400)),
+            (String::new(), None),
+        ] {
+            let read = arguments(Full::new(Bytes::from(body))).await;
+            assert_eq!(read.err().map(|(status, _)| status.as_u16()), status);
+        }
+    }
 }

@@ -10,6 +10,7 @@ use s3s::{S3Result, s3_error};
 
 use crate::acl;
 use crate::checksum::{self, ALGORITHMS};
+use crate::payload::BodyFailure;
 use crate::request::Query;
 
 type Names = &'static [&'static str];
@@ -124,6 +125,11 @@ pub(crate) struct AllowList;
 impl S3Access for AllowList {
     async fn check(&self, context: &mut S3AccessContext<'_>) -> S3Result<()> {
         let owner = context.extensions_mut().get::<Caller>().map(|caller| caller.subject().to_owned());
+        if !matches!(context.s3_op().name(), "PutObject" | "UploadPart")
+            && let Some(body) = context.extensions_mut().get::<BodyFailure>()
+        {
+            body.expect_xml();
+        }
         let operation = context.s3_op().name();
         let (parameters, headers) =
             options(operation).ok_or_else(|| s3_error!(NotImplemented, "{operation} is not implemented"))?;

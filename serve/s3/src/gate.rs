@@ -20,14 +20,11 @@ use crate::form::{self, Form};
 use crate::host::{Hosts, Target};
 use crate::input::Input;
 use crate::name::{self, BUCKET};
-use crate::payload::{self, BodyFailure};
+use crate::payload::{self, BodyFailure, XML_BYTES_MAX};
 use crate::request::{Query, header, normalise};
 use crate::service::RequestBody;
 use crate::signature::{Signed, Verifier};
 use crate::store::ObjectStore;
-
-/// The largest XML in a request: the list of 10,000 parts with their checksums has about 2 MiB.
-const XML_BYTES_MAX: usize = 4 << 20;
 
 /// Checks requests and passes them to the operations.
 pub(crate) struct Gate {
@@ -126,6 +123,7 @@ impl Gate {
         }
         request.extensions.insert(caller);
         let failure = BodyFailure::default();
+        request.extensions.insert(failure.clone());
         let mut response = self.operations.call(Request::from_parts(request, failure.watch(data))).await?;
         if let Some(error) = failure.take() {
             return Err(error.into());

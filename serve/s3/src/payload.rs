@@ -3,6 +3,7 @@
 //! `s3s` holds each chunk of `aws-chunked` in memory, and a chunk can be the whole object. Here data is passed on at
 //! once, and a wrong signature ends the stream with an error, before anything is committed.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use base64::Engine as _;
@@ -33,22 +34,45 @@ const TRAILER_BYTES_MAX: usize = 16 << 10;
 #[derive(Clone, Default)]
 pub(crate) struct Trailers(pub(crate) Arc<OnceLock<Checksums>>);
 
-/// Keeps the error of a body, which `s3s` would report as an internal one.
+/// The largest XML in a request: the list of 10,000 parts with their checksums has about 2 MiB.
+pub(crate) const XML_BYTES_MAX: usize = 4 << 20;
+
+/// Limits a body and keeps its error, which `s3s` would report as an internal one. An extension of the request.
 #[derive(Clone, Default)]
-pub(crate) struct BodyFailure(Arc<Mutex<Option<S3Error>>>);
+pub(crate) struct BodyFailure {
+    error: Arc<Mutex<Option<S3Error>>>,
+    is_xml: Arc<AtomicBool>,
+}
 
 impl BodyFailure {
     pub(crate) fn watch(&self, data: ByteStream) -> Body {
-        let slot = self.0.clone();
-        Body::http_body_unsync(StreamBody::new(data.map_ok(Frame::data).map_err(move |error| {
+        let (Self { error: slot, is_xml }, mut received) = (self.clone(), 0_usize);
+        let limited = data.map(move |bytes| {
+            let bytes = bytes?;
+            received = received.saturating_add(bytes.len());
+            if received > XML_BYTES_MAX && is_xml.load(Ordering::Relaxed) {
+                let mib = XML_BYTES_MAX >> 20;
+                return Err(s3_error!(
+                    MaxMessageLengthExceeded,
+                    "the XML of a request has at most {mib} MiB"
+                ));
+            }
+            Ok(Frame::data(bytes))
+        });
+        Body::http_body_unsync(StreamBody::new(limited.map_err(move |error: S3Error| {
             let text = StdError::from(error.to_string());
             *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
             text
         })))
     }
 
+    /// Applies [`XML_BYTES_MAX`].
+    pub(crate) fn expect_xml(&self) {
+        self.is_xml.store(true, Ordering::Relaxed);
+    }
+
     pub(crate) fn take(&self) -> Option<S3Error> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.error.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 

@@ -330,3 +330,19 @@ async fn the_audit_log_learns_a_bucket_and_key_outside_the_path() {
     assert_eq!(response.extensions().get::<RepositoryName>().unwrap().as_str(), "s3/photos");
     assert_eq!(response.extensions().get::<crate::ChangedKeys>().unwrap().0, ["a"]);
 }
+
+#[tokio::test]
+async fn xml_above_the_limit_is_an_error_of_the_client() {
+    let (node, large) = (Node::with_bucket().await, Bytes::from(vec![b' '; 4 * MIB + 1]));
+    for (method, path) in [
+        ("POST", "/photos?delete"),
+        ("PUT", "/photos?cors"),
+        ("PUT", "/photos?lifecycle"),
+        ("PUT", "/photos/a?tagging"),
+        ("POST", "/photos/a?uploadId=1"),
+        ("PUT", "/other"),
+    ] {
+        node.ask(method, path, &[], large.clone()).await.expect(400, "MaxMessageLengthExceeded");
+    }
+    node.ask("PUT", "/photos/a", &[], large).await.expect(200, "");
+}
