@@ -19,7 +19,8 @@ const FILE_BYTES_MAX: usize = 64 << 10;
 /// Whether the node that keeps its raft in `directory` is in a cluster. Blocks.
 #[must_use]
 pub fn is_member(disk: &dyn Disk, directory: &Path) -> bool {
-    disk.stat(&directory.join(FILE)).is_ok()
+    // After any other error it must not run alone with the data of a member.
+    !disk.stat(&directory.join(FILE)).is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
 
 /// Who a node is in its cluster.

@@ -1,5 +1,6 @@
 //! The environment variables of "Docker Registry over NDN".
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::str::FromStr;
 
@@ -21,8 +22,11 @@ impl Variables {
     /// Reads them.
     pub(super) fn read() -> Result<Self, Failure> {
         let mut variables = config::environment()?;
-        if let Ok(text) = disk::read_file(&RealDisk, Path::new(FILE), FILE_BYTES_MAX) {
-            variables.extend(parse(&String::from_utf8_lossy(&text)));
+        match disk::read_file(&RealDisk, Path::new(FILE), FILE_BYTES_MAX) {
+            Ok(text) => variables.extend(parse(&String::from_utf8_lossy(&text))),
+            // A directory of this name is a virtual environment of Python.
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => {}
+            Err(error) => return Err(Failure::usage(format!("cannot read `{FILE}`: {error}"))),
         }
         Ok(Self(variables))
     }

@@ -61,8 +61,8 @@ pub struct Webhook {
 enum Ended {
     /// Another node delivers from now on.
     Inactive,
-    /// The ledger has ended.
-    Stopped,
+    /// The ledger has ended, or cannot be read at present.
+    Ledger(LedgerError),
 }
 
 impl Webhook {
@@ -99,10 +99,16 @@ impl Webhook {
 
     /// Delivers changes from now on, or from where it stopped, until the ledger ends.
     pub async fn run(self) {
+        let mut backoff = RETRY;
         loop {
             match self.deliver().await {
-                Ok(()) | Err(Ended::Stopped) => return,
+                Ok(()) | Err(Ended::Ledger(LedgerError::Stopped)) => return,
                 Err(Ended::Inactive) => {}
+                Err(Ended::Ledger(error)) => {
+                    let pause = backoff.next_delay(&*self.runtime.entropy);
+                    tracing::warn!(url = self.settings.url, %error, again_in = ?pause, "cannot read the changes for a webhook");
+                    self.runtime.clock.sleep(pause).await;
+                }
             }
         }
     }
@@ -111,7 +117,7 @@ impl Webhook {
         match self.ledger.view() {
             // A node that is joining a cluster has no view yet.
             Ok(_) | Err(LedgerError::Unavailable(_)) => Ok(()),
-            Err(_) => Err(Ended::Stopped),
+            Err(error) => Err(Ended::Ledger(error)),
         }
     }
 
@@ -134,7 +140,7 @@ impl Webhook {
                     after = first.saturating_sub(1);
                     continue;
                 }
-                Err(_) => return Err(Ended::Stopped),
+                Err(error) => return Err(Ended::Ledger(error)),
             };
             if events.is_empty() {
                 // Waits for a change, and looks at times whether another node delivers now.
@@ -155,8 +161,8 @@ impl Webhook {
 
     /// Tells the changes of one command; whether there were any.
     async fn tell(&self, index: u64, events: Vec<Event>) -> Result<bool, Ended> {
-        let view = self.ledger.view().map_err(|_| Ended::Stopped)?;
-        let changes = changes(events, &view).map_err(|_| Ended::Stopped)?;
+        let view = self.ledger.view().map_err(Ended::Ledger)?;
+        let changes = changes(events, &view).map_err(Ended::Ledger)?;
         drop(view);
         let mut told = false;
         for (number, change) in changes.into_iter().enumerate().filter(|(_, change)| self.wants(change)) {
@@ -205,7 +211,7 @@ impl Webhook {
 
     /// The last command that was told. A new webhook begins after `now`.
     async fn progress(&self, now: u64) -> Result<u64, Ended> {
-        match self.ledger.view().and_then(|view| self.cursor.position(&view)).map_err(|_| Ended::Stopped)? {
+        match self.ledger.view().and_then(|view| self.cursor.position(&view)).map_err(Ended::Ledger)? {
             Some(index) => Ok(index),
             None => {
                 self.note(now).await?;
@@ -217,8 +223,8 @@ impl Webhook {
     /// Remembers how far the webhook has got.
     async fn note(&self, index: u64) -> Result<(), Ended> {
         let command = self.ledger.view().and_then(|view| self.cursor.move_to(&view, index));
-        match self.ledger.submit(command.map_err(|_| Ended::Stopped)?).await {
-            Err(LedgerError::Stopped) => Err(Ended::Stopped),
+        match self.ledger.submit(command.map_err(Ended::Ledger)?).await {
+            Err(LedgerError::Stopped) => Err(Ended::Ledger(LedgerError::Stopped)),
             Err(error) => {
                 tracing::debug!(%error, "the progress of a webhook is not stored: some changes may be told twice");
                 Ok(())

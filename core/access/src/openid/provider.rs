@@ -297,7 +297,11 @@ impl IdentityProvider for OpenIdProvider {
                 Ok(Some(user)) => claims.complete(user)?,
                 // A new account would keep a substitute name for good.
                 Err(why) if !has_name => return Err(why),
-                Ok(None) | Err(_) => {}
+                Err(why) => tracing::warn!(
+                    why,
+                    "cannot read the OpenID user info; the login has only the groups of its token"
+                ),
+                Ok(None) => {}
             }
         }
         let (name, proof) = name_of(&claims, name_claim, domains);

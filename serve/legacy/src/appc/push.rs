@@ -321,8 +321,10 @@ async fn layers_of(
     let own = name.strip_prefix(host).and_then(|rest| rest.strip_prefix('/'));
     let own = own.and_then(|name| RepositoryName::parse(name).ok()).ok_or_else(|| refused("is elsewhere"))?;
     let tag = Tag::parse(version).map_err(|_| refused("has no valid version"))?;
-    let found =
-        image::find(call, &own, &Reference::Tag(tag), platform).await.map_err(|_| refused("is not here"))?;
+    let found = match image::find(call, &own, &Reference::Tag(tag), platform).await {
+        Err(error) if error.status.is_client_error() => return Err(refused("is not here")),
+        found => found?,
+    };
     for (layer, _) in &found.image.layers {
         if !call.gate().mount(repository, &layer.digest, Some(&found.context.repository)).await? {
             return Err(refused("is not complete"));

@@ -32,7 +32,10 @@ pub(super) async fn search(call: &Call<'_>, kind: Kind) -> Answer {
         let fits = |wanted: &str, own: &str| wanted.is_empty() || wanted == own;
         if fits(&namespace, own_namespace) && fits(&repository, own_name) {
             // Repositories whose tag belongs to something else have no files.
-            let files = artifact::read(call, &call.context(name), kind).await.unwrap_or_default();
+            let files = match artifact::read(call, &call.context(name), kind).await {
+                Err(error) if error.status.is_client_error() => continue,
+                files => files?,
+            };
             names.extend(files.meta.items.iter().map(|item| format!("{name}/{}", item.name)));
         }
     }
