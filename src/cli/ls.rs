@@ -33,13 +33,13 @@ impl Ls {
         let mut repositories = client.repositories().await?;
         let others = repositories.len() as u64;
         repositories.retain(|repository| repository.name.as_str().starts_with(prefix));
-        if self.node.json {
-            return output::json(&Repositories { repositories, next: None });
-        }
         // For a node on another machine, only administrators can list its engines.
         let engines = client.get("engines").await.unwrap_or_default();
         for engine in left_out(&engines) {
             output::note(&format!("without the images of {engine}"));
+        }
+        if self.node.json {
+            return output::json(&Repositories { repositories, next: None });
         }
         if repositories.is_empty() {
             output::note(&match others {

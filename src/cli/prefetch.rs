@@ -8,7 +8,6 @@ use dockless_oci::{Digest, Platform, RepositoryName, Tag};
 use futures_util::stream::{self, StreamExt as _};
 use http::Method;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::NodeArgs;
@@ -127,7 +126,7 @@ impl Prefetch {
             "platforms": self.platforms(),
             "referrers": self.referrers,
         });
-        let plan: Plan = ask(client, "prefetch/plan", &body).await?;
+        let plan: Plan = client.without_limit(Method::POST, "prefetch/plan", &body).await?;
         let missing: Vec<&Blob> = plan.blobs.iter().filter(|blob| !blob.here).collect();
         let size = missing.iter().map(|blob| blob.size).sum::<u64>();
         let name = format!("{repository}:{tag}");
@@ -164,17 +163,13 @@ impl Prefetch {
 
 /// The images of a pattern. It is an error if there is none.
 async fn matching(client: &mut AdminClient, pattern: &str) -> Result<Images, Failure> {
-    let found: Images = ask(client, "prefetch/images", &json!({ "pattern": without_host(pattern) })).await?;
+    let found: Images = client
+        .without_limit(Method::POST, "prefetch/images", &json!({ "pattern": without_host(pattern) }))
+        .await?;
     if found.images.is_empty() && found.unlisted.is_empty() {
         return Err(Failure { exit: Exit::NotFound, ..Failure::failed("no image matches") });
     }
     Ok(found)
-}
-
-/// Sends a request that takes as long as the upstream registry needs for all pages or manifests.
-async fn ask<T: DeserializeOwned>(client: &mut AdminClient, path: &str, body: &Value) -> Result<T, Failure> {
-    serde_json::from_value(client.without_limit(Method::POST, path, body).await?)
-        .map_err(|error| Failure::failed(format!("the node sent an invalid response for {path}: {error}")))
 }
 
 /// Adds the name of an image to its failure. If the node is gone, that ends the command.

@@ -80,7 +80,7 @@ impl Tag {
                 body["from_repository"] = source.as_str().into();
             }
             let path = format!("repositories/{repository}/tags");
-            let answer = match client.without_limit(Method::POST, &path, &body).await {
+            let answer: Value = match client.without_limit(Method::POST, &path, &body).await {
                 Ok(answer) => answer,
                 Err(failure) => {
                     let failure = missing::explain(&mut client, &self.source, failure).await;

@@ -31,7 +31,7 @@ struct Leave {
 }
 
 #[derive(Default, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 struct Rotate {
     without: Vec<String>,
 }
@@ -39,6 +39,9 @@ struct Rotate {
 impl Swarm {
     /// Handles a request of the owner of this node.
     pub async fn administer(&self, request: Request) -> Response {
+        if let Err(error) = check_body(&request.path, &request.body) {
+            return Response::refusal(StatusCode::BAD_REQUEST, &format!("the body cannot be read: {error}"));
+        }
         match self.try_administer(&request).await {
             Ok(Some(value)) => Response::json(&value),
             Ok(None) => Response::refusal(StatusCode::NOT_FOUND, "no such endpoint"),
@@ -147,6 +150,18 @@ impl Swarm {
     }
 }
 
+/// An unreadable body must not count as an empty one: `rotate` would then exclude nobody.
+fn check_body(path: &str, body: &[u8]) -> serde_json::Result<()> {
+    match path {
+        _ if body.is_empty() => Ok(()),
+        "join" => serde_json::from_slice::<Join>(body).map(drop),
+        "leave" => serde_json::from_slice::<Leave>(body).map(drop),
+        "forget" => serde_json::from_slice::<Forget>(body).map(drop),
+        "rotate" => serde_json::from_slice::<Rotate>(body).map(drop),
+        _ => Ok(()),
+    }
+}
+
 fn role(is_cache: bool) -> &'static str {
     if is_cache { "cache" } else { "storage" }
 }
@@ -207,5 +222,22 @@ impl Running {
             }
         }
         json!({ "providers": providers })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rotation_with_an_unreadable_exclusion_is_refused() {
+        for (body, is_valid) in [
+            ("", true),
+            (r#"{"without":["a"]}"#, true),
+            (r#"{"without":"a"}"#, false),
+            (r#"{"withuot":["a"]}"#, false),
+        ] {
+            assert_eq!(check_body("rotate", body.as_bytes()).is_ok(), is_valid, "{body}");
+        }
     }
 }
