@@ -20,6 +20,7 @@ use self::manifest::Image;
 use crate::content::{BlobContent, Manifest};
 use crate::error::Error;
 use crate::gate::Gate;
+use crate::policy::PolicyViolation;
 use crate::pulls::{ClientInfo, Delivery};
 use crate::registry::Registry;
 use crate::settings::DecryptionRule;
@@ -112,7 +113,7 @@ struct Found {
 struct Rejected {
     tried: HashSet<Digest>,
     /// The first refusal by the trust policy.
-    refusal: Option<String>,
+    refusal: Option<PolicyViolation>,
     /// The first error, such as a layer that fails its verification.
     failure: Option<Error>,
 }
@@ -217,7 +218,7 @@ impl Decrypted<'_> {
         origin: Digest,
         digest: &Digest,
         wanted: Wanted,
-    ) -> Result<Option<Result<Found, String>>, Error> {
+    ) -> Result<Option<Result<Found, PolicyViolation>>, Error> {
         let encrypted = self.encrypted(&origin).await?;
         if wanted == Wanted::Manifest {
             if self.decrypt(encrypted, 0).await?.digest != *digest {
@@ -267,7 +268,7 @@ impl Decrypted<'_> {
         match (self.search(digest, wanted, &mut rejected).await, rejected.failure, rejected.refusal) {
             (Ok(Some(found)), ..) => Ok(Some(found)),
             (_, Some(error), _) | (Err(error), None, _) => Err(error),
-            (Ok(None), None, Some(refusal)) => Err(self.registry.refuse(refusal)),
+            (Ok(None), None, Some(refusal)) => Err(self.registry.refuse(&refusal)),
             (Ok(None), None, None) => Ok(None),
         }
     }

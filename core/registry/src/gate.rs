@@ -19,6 +19,7 @@ pub(crate) use self::read_back::RecentPushes;
 use crate::access::{Action, Caller};
 use crate::content::{BlobContent, Manifest, ManifestHead};
 use crate::error::Error;
+use crate::policy::PolicyViolation;
 use crate::pulls::{ClientInfo, Delivery};
 use crate::push::{PutDone, PutRequest};
 use crate::registry::Registry;
@@ -288,7 +289,7 @@ impl<'a> Gate<'a> {
             let Some(refusal) = self.blob_refusal(context, digest).await? else { return Ok(()) };
             // A blob that does not exist is unknown, not refused.
             self.registry.blob_size(context, digest).await?;
-            Err(self.registry.refuse(refusal))
+            Err(self.registry.refuse(&refusal))
         })
     }
 
@@ -313,7 +314,7 @@ impl<'a> Gate<'a> {
         self,
         context: &RequestContext,
         digest: &Digest,
-    ) -> Result<Option<String>, Error> {
+    ) -> Result<Option<PolicyViolation>, Error> {
         let repository = &context.repository;
         self.require(repository, self.permission)?;
         let Some(rule) = self.rule(repository, Part::Layer).filter(|rule| rule.mode == PolicyMode::Enforce)

@@ -82,6 +82,26 @@ enum Finding {
     Violation(String),
 }
 
+/// A refusal by an enforced rule.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("the trust policy for `{pattern}` refuses {name}: {reason}")]
+pub(crate) struct PolicyViolation {
+    pattern: String,
+    /// The image or blob.
+    name: String,
+    reason: String,
+}
+
+impl PolicyViolation {
+    fn new(rule: &PolicyRule, name: &str, reason: &str) -> Self {
+        Self {
+            pattern: rule.repositories.as_str().to_owned(),
+            name: name.to_owned(),
+            reason: reason.to_owned(),
+        }
+    }
+}
+
 struct Decision {
     finding: Finding,
     /// The newest command of the ledger when it was made.
@@ -101,7 +121,7 @@ type Verification = (Arc<[Checked]>, Duration);
 pub(crate) struct PolicyCaches {
     decisions: Lru<InRepository<(Digest, Wanted)>, Arc<Decision>>,
     /// Why a blob is refused, with the newest command of the ledger then, and until when that holds.
-    refused_blobs: Lru<InRepository<Digest>, (Arc<str>, u64, Duration)>,
+    refused_blobs: Lru<InRepository<Digest>, (PolicyViolation, u64, Duration)>,
     /// By the image and the manifest of its signatures.
     verifications: Lru<InRepository<(Digest, Digest)>, Verification>,
     /// The manifest that is tried first for a blob or manifest that it references.
@@ -167,7 +187,7 @@ impl Registry {
         &self,
         context: &RequestContext,
         digest: &Digest,
-    ) -> Result<Option<String>, Error> {
+    ) -> Result<Option<PolicyViolation>, Error> {
         let Some(rule) =
             self.policy_rule(&context.repository).filter(|rule| rule.mode == PolicyMode::Enforce)
         else {
@@ -175,7 +195,7 @@ impl Registry {
         };
         let decision = Box::pin(self.evaluate(rule, context, digest, Wanted::Digest, Reach::Sources)).await?;
         let Finding::Violation(reason) = &decision.finding else { return Ok(None) };
-        Ok(Some(refusal(rule, &format!("{}@{digest}", context.repository), reason)))
+        Ok(Some(PolicyViolation::new(rule, &format!("{}@{digest}", context.repository), reason)))
     }
 
     /// Refuses to store a manifest with a plain layer in `repository` if its rule requires encryption. `context` is where
@@ -197,14 +217,14 @@ impl Registry {
     }
 
     /// Counts a refusal, and returns its error.
-    pub(crate) fn refuse(&self, message: String) -> Error {
+    pub(crate) fn refuse(&self, violation: &PolicyViolation) -> Error {
         self.local.statistics.policy_violation(true);
-        Error::Denied(message)
+        Error::Denied(violation.to_string())
     }
 
     fn violated(&self, rule: &PolicyRule, name: &str, reason: &str) -> Result<Option<Arc<str>>, Error> {
         if rule.mode == PolicyMode::Enforce {
-            return Err(self.refuse(refusal(rule, name, reason)));
+            return Err(self.refuse(&PolicyViolation::new(rule, name, reason)));
         }
         self.local.statistics.policy_violation(false);
         let pattern = rule.repositories.as_str();
@@ -305,8 +325,4 @@ impl Registry {
     async fn read_manifest(&self, context: &RequestContext, digest: &Digest) -> Result<Manifest, Error> {
         self.find_manifest(context, &Reference::Digest(digest.clone())).await
     }
-}
-
-fn refusal(rule: &PolicyRule, name: &str, reason: &str) -> String {
-    format!("the trust policy for `{}` refuses {name}: {reason}", rule.repositories.as_str())
 }

@@ -1,12 +1,10 @@
 //! The verdict on a blob: it is served if one of its users, the manifests that reference it, meets the whole rule.
 
-use std::sync::Arc;
-
 use dockless_oci::Digest;
 
 use super::attachments::{Layers, is_empty_config};
 use super::evidence::ASKED_MAX;
-use super::{Finding, PolicyRule, REFUSED_FOR, Reach, Wanted, refusal};
+use super::{Finding, PolicyRule, PolicyViolation, REFUSED_FOR, Reach, Wanted};
 use crate::error::Error;
 use crate::registry::Registry;
 use crate::source::RequestContext;
@@ -36,7 +34,7 @@ impl Registry {
         rule: &PolicyRule,
         context: &RequestContext,
         blob: &Digest,
-    ) -> Result<Option<String>, Error> {
+    ) -> Result<Option<PolicyViolation>, Error> {
         let (repository, clock) = (&context.repository, &self.local.runtime.clock);
         let key = (repository.clone(), blob.clone());
         let mut search = Search { registry: self, rule, context, blob, reason: None, failure: None };
@@ -45,10 +43,10 @@ impl Registry {
         }
         let ledger_index = self.local.view()?.index();
         let known = self.policy.refused_blobs.get(&key);
-        if let Some((message, ..)) =
+        if let Some((violation, ..)) =
             known.filter(|known| known.1 == ledger_index && clock.monotonic() < known.2)
         {
-            return Ok(Some(message.to_string()));
+            return Ok(Some(violation));
         }
         if search.run().await? {
             return Ok(None);
@@ -64,10 +62,10 @@ impl Registry {
             None if serves_unscanned(rule) => return Ok(None),
             None => {}
         }
-        let message = refusal(rule, &format!("the blob {blob} of {repository}"), &reason);
+        let violation = PolicyViolation::new(rule, &format!("the blob {blob} of {repository}"), &reason);
         let holds_until = clock.monotonic() + REFUSED_FOR;
-        self.policy.refused_blobs.insert(key, (Arc::from(message.as_str()), ledger_index, holds_until));
-        Ok(Some(message))
+        self.policy.refused_blobs.insert(key, (violation.clone(), ledger_index, holds_until));
+        Ok(Some(violation))
     }
 
     /// Whether a blob is the config of a manifest in the repository.
@@ -160,9 +158,18 @@ impl Search<'_> {
         Ok(is_image || !self.is_config_of_image().await?)
     }
 
+    /// Saves reading all users of a large artifact's chunks. A blob that is not in the store may be anything.
+    async fn may_be_json(&self) -> bool {
+        let Ok((content, _)) = self.registry.local.blob(&self.context.repository, self.blob).await else {
+            return true;
+        };
+        let Ok(start) = content.read(0).await else { return true };
+        start.trim_ascii_start().first().is_none_or(|byte| *byte == b'{')
+    }
+
     async fn is_config_of_image(&self) -> Result<bool, Error> {
         let (registry, context) = (self.registry, self.context);
-        if is_empty_config(self.blob) {
+        if is_empty_config(self.blob) || !self.may_be_json().await {
             return Ok(false);
         }
         for user in registry.parents_of(&context.repository, self.blob)? {
