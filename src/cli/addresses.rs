@@ -85,12 +85,9 @@ async fn is_address_of(node: &NodeArgs, address: &str) -> Result<bool, Failure> 
     if node.remote.as_ref().is_some_and(|remote| remote.address().eq_ignore_ascii_case(address)) {
         return Ok(true);
     }
-    let status = node.connect().await?.get::<Status>("status").await;
+    let status = node.connect().await?.get_optional::<Status>("status").await?;
     // On another machine only administrators get the status; the others have the address in `--host`.
-    let (names, listeners) = match status {
-        Err(_) if node.remote.is_some() => (Vec::new(), Vec::new()),
-        status => status.map(|status| (status.names, status.listeners))?,
-    };
+    let (names, listeners) = status.map(|status| (status.names, status.listeners)).unwrap_or_default();
     if names.iter().any(|name| name.eq_ignore_ascii_case(address)) {
         return Ok(true);
     }

@@ -85,6 +85,19 @@ impl AdminClient {
         self.ask(Method::GET, &format!("{}/{path}", self.api), Bytes::new()).await
     }
 
+    /// Like [`AdminClient::get`], for a part of the output that is left out if the node has none, or if this user may
+    /// not see it. Every other failure is an error.
+    pub(crate) async fn get_optional<T: DeserializeOwned>(
+        &mut self,
+        path: &str,
+    ) -> Result<Option<T>, Failure> {
+        match self.send(Method::GET, &format!("{}/{path}", self.api), Bytes::new()).await? {
+            (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND, _) => Ok(None),
+            (status, answer) if status.is_success() => decode(path, &answer).map(Some),
+            (status, answer) => Err(refusal(status, &answer)),
+        }
+    }
+
     /// `GET`s `path` of the API without a time limit.
     pub(crate) async fn download(&mut self, path: &str) -> Result<Incoming, Failure> {
         let empty = Full::new(Bytes::new()).map_err(|never| match never {}).boxed_unsync();

@@ -5,9 +5,9 @@ use dockless_rest::repositories::{RepositoryRow, Totals};
 use dockless_rest::storage::Unused;
 use serde::Serialize;
 
-use super::NodeArgs;
 use super::gc;
 use super::target::Target;
+use super::{NodeArgs, missing};
 use crate::failure::Failure;
 use crate::output::{self, Table};
 
@@ -38,16 +38,16 @@ impl Du {
         let repository = self.repository.as_ref().map(Target::whole).transpose()?;
         let mut client = self.node.connect().await?;
         if let Some(repository) = repository {
-            let repository = client.usage(repository).await?;
+            let repository = client.usage(repository).await.map_err(missing::about(repository))?;
             if self.node.json {
                 return output::json(&repository);
             }
             return output::text(&one(&repository));
         }
         // On another machine, only administrators may see the whole node.
-        let (totals, unused) = match client.totals().await {
-            Err(_) if self.node.remote.is_some() => (None, Unused::default()),
-            totals => (Some(totals?), client.get("gc").await?),
+        let (totals, unused) = match client.totals().await? {
+            None => (None, Unused::default()),
+            totals => (totals, client.get("gc").await?),
         };
         let mut repositories = client.repositories().await?;
         repositories.retain(|repository| repository.held);

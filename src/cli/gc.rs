@@ -4,9 +4,9 @@ use clap::Args;
 use dockless_rest::storage::{Collect, Collected, Deleted, Freed, Plan, PlannedManifest, Unused};
 use serde::Serialize;
 
-use super::NodeArgs;
 use super::admin_client::AdminClient;
 use super::target::Target;
+use super::{NodeArgs, missing};
 use crate::failure::Failure;
 use crate::output::{self, Table};
 
@@ -30,7 +30,7 @@ pub(crate) struct Gc {
     #[arg(long)]
     dry_run: bool,
     /// With --dry-run: only these repositories
-    #[arg(requires = "dry_run", value_name = "REPOSITORY")]
+    #[arg(requires = "dry_run", conflicts_with = "now", value_name = "REPOSITORY")]
     repositories: Vec<Target>,
     #[command(flatten)]
     node: NodeArgs,
@@ -101,7 +101,7 @@ impl Gc {
             let mut after = String::new();
             loop {
                 let path = format!("gc/plan?repository={repository}&n={PAGE_ITEMS}&after={after}");
-                let page: Plan = client.get(&path).await?;
+                let page: Plan = client.get(&path).await.map_err(missing::about(&repository))?;
                 let whole = page.manifests.len() < PAGE_ITEMS;
                 plan.manifests.extend(page.manifests);
                 match plan.manifests.last() {

@@ -34,7 +34,7 @@ impl Ls {
         let others = repositories.len() as u64;
         repositories.retain(|repository| repository.name.as_str().starts_with(prefix));
         // For a node on another machine, only administrators can list its engines.
-        let engines = client.get("engines").await.unwrap_or_default();
+        let engines = client.get_optional("engines").await?.unwrap_or_default();
         for engine in left_out(&engines) {
             output::note(&format!("without the images of {engine}"));
         }

@@ -36,6 +36,14 @@ pub(super) async fn explain(client: &mut AdminClient, target: &Target, failure: 
     Failure { message: wanted, ..failure }.hint(existing(repository, &names))
 }
 
+/// Puts the name of what does not exist before the node's error. Other errors are returned unchanged.
+pub(super) fn about(name: impl std::fmt::Display) -> impl FnOnce(Failure) -> Failure {
+    move |failure| match failure.exit {
+        Exit::NotFound => Failure { message: format!("{name}: {}", failure.message), ..failure },
+        _ => failure,
+    }
+}
+
 /// A hint with the existing tags; only the first and last one if there are many.
 fn existing(repository: &RepositoryName, tags: &[&str]) -> String {
     match tags {

@@ -4,7 +4,7 @@ use clap::Args;
 use dockless_rest::storage::{self, Pruned};
 
 use super::target::Target;
-use super::{NodeArgs, reach};
+use super::{NodeArgs, missing, reach};
 use crate::config::units::Period;
 use crate::failure::Failure;
 use crate::output;
@@ -48,7 +48,7 @@ impl Prune {
             older_than_ms: self.older_than.map(|time| u64::try_from(time.0.as_millis()).unwrap_or(u64::MAX)),
             dry_run: self.dry_run,
         };
-        let answer: Pruned = client.post("prune", &body).await?;
+        let answer: Pruned = client.post("prune", &body).await.map_err(missing::about(repository))?;
         if self.node.json {
             return output::json(&answer);
         }

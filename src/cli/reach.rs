@@ -24,7 +24,8 @@ pub(super) async fn announce(
     manifest: Option<&Digest>,
     is_confirmed: bool,
 ) -> Result<(), Failure> {
-    if !client.is_in_swarm().await? {
+    // Only administrators get the status.
+    if client.get_optional::<SwarmStatus>("swarm").await?.is_none_or(|swarm| !swarm.joined) {
         return Ok(());
     }
     // In this order, because listing the tags copies their names to the node.
@@ -52,16 +53,4 @@ pub(super) async fn announce(
     ));
     let goes_on = is_confirmed || in_swarm <= listed || !std::io::stdin().is_terminal();
     consent("Delete on all members?", goes_on, "--yes")
-}
-
-impl AdminClient {
-    /// Whether the node is in a swarm, as far as this user may know.
-    async fn is_in_swarm(&mut self) -> Result<bool, Failure> {
-        match self.get::<SwarmStatus>("swarm").await {
-            Ok(status) => Ok(status.joined),
-            Err(failure) if failure.exit == Exit::Unreachable => Err(failure),
-            // Only administrators get the status.
-            Err(_) => Ok(false),
-        }
-    }
 }

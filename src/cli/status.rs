@@ -32,7 +32,7 @@ impl Status {
         let mut client = self.node.connect().await?;
         let status: Received<node::Status> = client.get("status").await?;
         // A node without TLS has no certificate authority.
-        let trust = client.get("trust").await.ok();
+        let trust = client.get_optional("trust").await?;
         if self.node.json {
             return output::json(&Output { status, trust });
         }

@@ -130,9 +130,14 @@ impl Verify {
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
+        let is_verified = checked.iter().any(Checked::is_valid);
         let refusal = match failure {
-            _ if checked.iter().any(Checked::is_valid) => None,
-            Some(failure) => return Err(failure),
+            Some(failure) if failure.exit == Exit::Unreachable || !is_verified => return Err(failure),
+            Some(failure) => {
+                output::note(&format!("there may be further signatures: {}", failure.message));
+                None
+            }
+            None if is_verified => None,
             None => Some(signatures::explain(&checked)),
         };
         let row = |one: Checked| Row {

@@ -59,6 +59,10 @@ fn rows(kinds: &[&str]) -> Vec<Row> {
 
 const KINDS: [&str; 6] = ["works", "refuses", "final", "local", "missing", "damaged"];
 
+fn with_accounts() -> Options {
+    Options { arguments: vec!["--accounts".to_owned()], ..Options::default() }
+}
+
 /// A node with an image and accounts, and a working directory with files for the commands.
 struct Site {
     node: Process,
@@ -67,8 +71,7 @@ struct Site {
 
 impl Site {
     async fn new() -> Self {
-        let node =
-            Process::start(&Options { arguments: vec!["--accounts".to_owned()], ..Options::default() });
+        let node = Process::start(&with_accounts());
         let site = Self { node, home: tempfile::tempdir().unwrap() };
         let keys = Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/trust/fixtures/keys");
         std::os::unix::fs::symlink(keys, site.home.path().join("keys")).unwrap();
@@ -175,7 +178,13 @@ async fn a_foreign_address_changes_nothing_here() {
             faults.expect(result.code == Some(2) && result.stderr.contains(&address), &line, &result);
         }
     }
-    for line in ["user rm alice?x", "user rm alice/identity", "org rm acme#x", "org rm acme/members/alice"] {
+    for line in [
+        "gc --now team/app",
+        "user rm alice?x",
+        "user rm alice/identity",
+        "org rm acme#x",
+        "org rm acme/members/alice",
+    ] {
         let result = site.run(line);
         faults.expect(result.code == Some(2), line, &result);
     }
@@ -200,6 +209,8 @@ async fn the_addresses_of_the_node_are_accepted() {
     ];
     for (address, code) in table {
         on(&node.data(), &["tags", &format!("{address}/app")]).expect(code);
+        // Only an administrator learns the declared names over the network.
+        let code = if address.contains(".invalid") { 2 } else { code };
         run(&["--host", &own, "tags", &format!("{address}/app")]).expect(code);
     }
 }
@@ -247,6 +258,8 @@ async fn a_damaged_source_is_an_error() {
             std::fs::write(&file, &bytes[..bytes.len() / 2]).unwrap();
         }
     }
+    // The node has the small blobs in memory.
+    let site = Site { node: Process::start_in(site.node.stop().1, &with_accounts()), home: site.home };
     for row in rows(&["damaged"]) {
         let result = site.run(&row.line());
         faults.expect(
@@ -310,10 +323,10 @@ async fn a_node_that_fails_half_way_fails_the_command() {
     std::fs::create_dir(&front).unwrap();
     cutter.listen(&front.join("admin.sock"), &site.node.data().join("admin.sock"));
     for row in rows(&["works", "refuses"]) {
-        // A repetition finds its name taken, so `N` is different in each.
+        // A repetition finds its name taken, so `nth` is different in each.
         for passing in 0..RESPONSES_MAX {
             cutter.passing.store(passing, Ordering::SeqCst);
-            let line = row.line().replace("-N", &format!("-{passing}"));
+            let line = row.line().replace("-nth", &format!("-{passing}"));
             let result = site.run_at(&front, &line);
             if cutter.passing.load(Ordering::SeqCst) >= 0 {
                 faults.expect(

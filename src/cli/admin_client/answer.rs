@@ -85,8 +85,8 @@ impl AdminClient {
         self.get(&format!("usage?repository={repository}")).await
     }
 
-    /// The contents of the node.
-    pub(crate) async fn totals(&mut self) -> Result<Totals, Failure> {
-        Ok(self.get::<NodeUsage>("usage").await?.totals)
+    /// The contents of the node; `None` if this user may not see them.
+    pub(crate) async fn totals(&mut self) -> Result<Option<Totals>, Failure> {
+        Ok(self.get_optional::<NodeUsage>("usage").await?.map(|usage| usage.totals))
     }
 }
