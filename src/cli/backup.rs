@@ -6,14 +6,13 @@ use std::sync::Arc;
 
 use clap::Args;
 use dockless_backup::backup::{Copied, LeftOut, Origin, destination};
+use dockless_rest::storage::{BackupSnapshot, BackupVolumes};
 use dockless_runtime::Disk;
 use dockless_runtime::disk::{RealDisk, remove_tree};
 use dockless_store::DataDirectory;
-use serde::Deserialize;
-use serde_json::json;
 
 use super::NodeArgs;
-use super::admin_client::AdminClient;
+use super::admin_client::{AdminClient, NoArguments};
 use super::progress::Progress;
 use crate::failure::Failure;
 use crate::output;
@@ -57,20 +56,6 @@ pub(crate) struct Restore {
     node: NodeArgs,
 }
 
-/// The response of the node to a backup request.
-#[derive(Deserialize)]
-struct Snapshot {
-    directory: PathBuf,
-    snapshot: u64,
-    volumes: Option<FrozenVolumes>,
-}
-
-#[derive(Deserialize)]
-struct FrozenVolumes {
-    directory: PathBuf,
-    left_out: Vec<(String, String)>,
-}
-
 fn not_written(place: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::failed(format!("cannot copy to `{}`: {error}", place.display()))
 }
@@ -105,7 +90,7 @@ impl Backup {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let (disk, data) = (&RealDisk, self.node.data()?);
         let mut client = AdminClient::connect(&data).await?;
-        let Snapshot { directory, snapshot, volumes } = client.post("backup", &json!({})).await?;
+        let BackupSnapshot { directory, snapshot, volumes } = client.post("backup", &NoArguments {}).await?;
         let origin = Origin::new(disk, &data, &directory, snapshot);
         // An error is ignored, because the snapshot is small and the next backup replaces it.
         let _left_behind = remove_tree(disk, &directory);
@@ -115,7 +100,7 @@ impl Backup {
         done
     }
 
-    fn copy(&self, mut origin: Origin, volumes: Option<&FrozenVolumes>) -> Result<(), Failure> {
+    fn copy(&self, mut origin: Origin, volumes: Option<&BackupVolumes>) -> Result<(), Failure> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         origin.volumes = volumes.map(|volumes| dockless_volume::backup::Origin {
             directory: volumes.directory.clone(),

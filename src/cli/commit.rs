@@ -85,7 +85,7 @@ pub(super) async fn commit(node: &NodeArgs, directory: &Path, image: &Target) ->
             let base = read_base(&mut client, &name).await?;
             // The layers below must be in the repository before anything refers to them.
             for layer in base.manifest["layers"].as_array().into_iter().flatten() {
-                share_layer(node, &mut client, (&base.repository, repository), layer).await?;
+                share_layer(node, &mut client, &base.repository, repository, layer).await?;
             }
             let unchanged = Unchanged::mount(&data, &name).await?;
             (Some(base), push_layer(&mut client, repository, directory, Some(unchanged.0.clone())).await?)
@@ -154,7 +154,8 @@ async fn read_base(client: &mut AdminClient, name: &str) -> Result<Base, Failure
 async fn share_layer(
     node: &NodeArgs,
     client: &mut AdminClient,
-    (from, to): (&RepositoryName, &RepositoryName),
+    from: &RepositoryName,
+    to: &RepositoryName,
     layer: &Value,
 ) -> Result<(), Failure> {
     use http_body_util::BodyExt as _;
@@ -166,15 +167,11 @@ async fn share_layer(
     let mut body = reader.blob(from, &digest).await?;
     let copy = async move {
         while let Some(frame) = body.frame().await {
-            if sender
-                .send(frame.map_err(|error| error.to_string())?.into_data().unwrap_or_default())
-                .await
-                .is_err()
-            {
+            if sender.send(frame?.into_data().unwrap_or_default()).await.is_err() {
                 break;
             }
         }
-        Ok::<_, String>(())
+        Ok::<_, hyper::Error>(())
     };
     let (upload, read) = tokio::join!(client.append(&upload, pieces), copy);
     read.map_err(|error| Failure::failed(format!("cannot read the layer {digest} of {from}: {error}")))?;

@@ -4,11 +4,14 @@ use std::io::{IsTerminal as _, Write as _};
 use std::path::Path;
 
 use clap::Args;
-use dockless_oci::{Digest, Platform, RepositoryName, Tag};
+use dockless_oci::{Digest, Platform, RepositoryName};
+use dockless_rest::prefetch::{
+    Blob, BlobProgress, FetchBlob, FindImages, Image, ImageBlobs, Images, PlanImage,
+};
 use futures_util::stream::{self, StreamExt as _};
 use http::Method;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
 use super::NodeArgs;
 use super::admin_client::AdminClient;
@@ -48,38 +51,13 @@ pub(crate) struct Prefetch {
     dry_run: bool,
 }
 
-#[derive(Deserialize)]
-struct Images {
-    images: Vec<Image>,
-    #[serde(default)]
-    unlisted: Vec<String>,
-}
-
-#[derive(Deserialize)]
-struct Image {
-    repository: RepositoryName,
-    tag: Tag,
-}
-
-#[derive(Deserialize)]
-struct Plan {
+/// An image in the output with `--json`, with the blobs that the node lacked.
+#[derive(Serialize)]
+struct Fetched {
+    image: String,
     digest: Digest,
-    blobs: Vec<Blob>,
-    #[serde(default)]
-    problems: Vec<String>,
-}
-
-#[derive(Deserialize)]
-struct Blob {
-    digest: Digest,
-    size: u64,
-    here: bool,
-}
-
-#[derive(Deserialize)]
-struct Progress {
-    received: u64,
-    done: bool,
+    blobs: usize,
+    bytes: u64,
 }
 
 impl Prefetch {
@@ -118,15 +96,15 @@ impl Prefetch {
         Err(Failure { exit: if is_only_missing { Exit::NotFound } else { Exit::Failed }, ..last })
     }
 
-    async fn fetch(&self, data: &Path, client: &mut AdminClient, image: &Image) -> Result<Value, Failure> {
+    async fn fetch(&self, data: &Path, client: &mut AdminClient, image: &Image) -> Result<Fetched, Failure> {
         let Image { repository, tag } = image;
-        let body = json!({
-            "repository": repository,
-            "reference": tag,
-            "platforms": self.platforms(),
-            "referrers": self.referrers,
-        });
-        let plan: Plan = client.without_limit(Method::POST, "prefetch/plan", &body).await?;
+        let body = PlanImage {
+            repository: repository.clone(),
+            reference: tag.to_string(),
+            platforms: self.platforms(),
+            referrers: self.referrers,
+        };
+        let plan: ImageBlobs = client.without_limit(Method::POST, "prefetch/plan", &body).await?;
         let missing: Vec<&Blob> = plan.blobs.iter().filter(|blob| !blob.here).collect();
         let size = missing.iter().map(|blob| blob.size).sum::<u64>();
         let name = format!("{repository}:{tag}");
@@ -149,7 +127,7 @@ impl Prefetch {
             let (count, size) = (output::count(missing.len() as u64, "blob"), output::size(size));
             output::line(&format!("{name}  {}  {count}, {size} {verb}", plan.digest))?;
         }
-        Ok(json!({ "image": name, "digest": plan.digest, "blobs": missing.len(), "bytes": size }))
+        Ok(Fetched { image: name, digest: plan.digest, blobs: missing.len(), bytes: size })
     }
 
     fn platforms(&self) -> Vec<String> {
@@ -164,7 +142,11 @@ impl Prefetch {
 /// The images of a pattern. It is an error if there is none.
 async fn matching(client: &mut AdminClient, pattern: &str) -> Result<Images, Failure> {
     let found: Images = client
-        .without_limit(Method::POST, "prefetch/images", &json!({ "pattern": without_host(pattern) }))
+        .without_limit(
+            Method::POST,
+            "prefetch/images",
+            &FindImages { pattern: without_host(pattern).to_owned() },
+        )
         .await?;
     if found.images.is_empty() && found.unlisted.is_empty() {
         return Err(Failure { exit: Exit::NotFound, ..Failure::failed("no image matches") });
@@ -195,11 +177,11 @@ impl<'a> Bar<'a> {
     /// Fetches a blob on a separate connection.
     async fn fetch(&self, data: &Path, repository: &RepositoryName, blob: &Blob) -> Result<(), Failure> {
         let mut client = AdminClient::connect(data).await?;
-        let body = json!({ "repository": repository, "digest": blob.digest });
+        let body = FetchBlob { repository: repository.clone(), digest: blob.digest.clone() };
         let mut before = 0;
         loop {
             let progress = client.post("prefetch/blob", &body).await;
-            let Progress { received, done } = progress.map_err(|failure| Failure {
+            let BlobProgress { received, done } = progress.map_err(|failure| Failure {
                 message: format!("{}: {}", blob.digest, failure.message),
                 ..failure
             })?;

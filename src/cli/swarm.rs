@@ -5,10 +5,11 @@ mod top;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use dockless_rest::nodes::{self, Forgotten, JoinToken, Left, Provider, Providers, SwarmMember, SwarmStatus};
 use dockless_runtime::Runtime;
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::admin_client::AdminClient;
+use super::admin_client::{AdminClient, NoArguments, Received};
 use super::output::{self, Table};
 use super::{Failure, NodeArgs};
 
@@ -109,53 +110,57 @@ struct Lookup {
 impl Swarm {
     /// Sends the request and prints the result.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
-        let (node, method, path, body) = match &self.action {
-            Action::Top(top) => return top.run().await,
-            Action::Create(plain) => (&plain.node, "POST", "swarm/create".to_owned(), json!({})),
-            Action::Join(join) => return join.run().await,
-            Action::Status(plain) => (&plain.node, "GET", "swarm".to_owned(), Value::Null),
-            Action::Token(plain) => (&plain.node, "GET", "swarm/token".to_owned(), Value::Null),
-            Action::Rotate(rotate) => {
-                (&rotate.node, "POST", "swarm/rotate".to_owned(), json!({ "without": rotate.without }))
-            }
-            Action::Leave(leave) => {
-                (&leave.node, "POST", "swarm/leave".to_owned(), json!({ "force": leave.force }))
-            }
-            Action::Forget(forget) => {
-                (&forget.node, "POST", "swarm/forget".to_owned(), json!({ "member": forget.member }))
-            }
-            Action::Lookup(lookup) => {
-                let kind = if lookup.what.contains(':') { "providers" } else { "repositories" };
-                (&lookup.node, "GET", format!("swarm/{kind}/{}", lookup.what), Value::Null)
-            }
-        };
-        let mut client = node.connect().await?;
-        let answer: Value =
-            if method == "POST" { client.post(&path, &body).await? } else { client.get(&path).await? };
-        if node.json {
-            return output::json(&answer);
-        }
         match &self.action {
-            Action::Create(_) | Action::Token(_) | Action::Rotate(_) => output::text(&format!(
-                "dockless swarm join {}\n",
-                answer["token"].as_str().unwrap_or_default()
-            )),
-            Action::Leave(_) => output::text(&format!(
-                "left the swarm; the images of this node stay here\n{}",
-                unshared(&answer)
-            )),
-            Action::Status(_) => output::text(&status(&answer)),
-            Action::Forget(forget) => output::text(&format!("forgot {}\n", forget.member)),
-            Action::Top(_) | Action::Join(_) => Ok(()),
-            Action::Lookup(lookup) => {
-                let providers = answer["providers"].as_array().map(Vec::as_slice).unwrap_or_default();
-                if providers.is_empty() {
-                    output::note(&format!("no member that answers has {}", lookup.what));
-                    return Ok(());
-                }
-                output::text(&members(providers))
+            Action::Top(top) => top.run().await,
+            Action::Join(join) => join.run().await,
+            Action::Lookup(lookup) => lookup.run().await,
+            Action::Create(Plain { node }) => {
+                print_token(node, &node.connect().await?.post("swarm/create", &NoArguments {}).await?)
+            }
+            Action::Token(Plain { node }) => {
+                print_token(node, &node.connect().await?.get("swarm/token").await?)
+            }
+            Action::Rotate(Rotate { without, node }) => {
+                let body = nodes::Rotate { without: without.clone() };
+                print_token(node, &node.connect().await?.post("swarm/rotate", &body).await?)
+            }
+            Action::Status(Plain { node }) => {
+                let answer: Received<SwarmStatus> = node.connect().await?.get("swarm").await?;
+                print(node, &answer, &status(&answer))
+            }
+            Action::Leave(Leave { force, node }) => {
+                let body = nodes::Leave { force: *force };
+                let answer: Received<Left> = node.connect().await?.post("swarm/leave", &body).await?;
+                let warning = unshared(answer.unshared);
+                print(node, &answer, &format!("left the swarm; the images of this node stay here\n{warning}"))
+            }
+            Action::Forget(Forget { member, node }) => {
+                let body = nodes::Forget { member: member.clone() };
+                let answer: Forgotten = node.connect().await?.post("swarm/forget", &body).await?;
+                print(node, &answer, &format!("forgot {member}\n"))
             }
         }
+    }
+}
+
+fn print(node: &NodeArgs, answer: &impl Serialize, text: &str) -> Result<(), Failure> {
+    if node.json { output::json(answer) } else { output::text(text) }
+}
+
+fn print_token(node: &NodeArgs, answer: &JoinToken) -> Result<(), Failure> {
+    print(node, answer, &format!("dockless swarm join {}\n", answer.token))
+}
+
+impl Lookup {
+    async fn run(&self) -> Result<(), Failure> {
+        let kind = if self.what.contains(':') { "providers" } else { "repositories" };
+        let answer: Received<Providers> =
+            self.node.connect().await?.get(&format!("swarm/{kind}/{}", self.what)).await?;
+        if answer.providers.is_empty() && !self.node.json {
+            output::note(&format!("no member that answers has {}", self.what));
+            return Ok(());
+        }
+        print(&self.node, &answer, &members(answer.providers.iter().cloned()))
     }
 }
 
@@ -163,13 +168,14 @@ impl Join {
     /// Joins, and waits for a member. Without one the node leaves again, so that a corrected token can be given.
     async fn run(&self) -> Result<(), Failure> {
         let mut client = self.node.connect().await?;
-        let was_joined = client.get::<Value>("swarm").await?["joined"] == true;
-        let mut answer: Value = client.post("swarm/join", &json!({ "token": self.token })).await?;
+        let was_joined = client.get::<SwarmStatus>("swarm").await?.joined;
+        let mut answer: Received<SwarmStatus> =
+            client.post("swarm/join", &JoinToken { token: self.token.clone() }).await?;
         // The token of this node names no other member.
-        if !was_joined || client.get::<Value>("swarm/token").await?["token"] != self.token.trim() {
+        if !was_joined || client.get::<JoinToken>("swarm/token").await?.token != self.token.trim() {
             let Some(reached) = wait_for_member(&mut client).await? else {
                 if !was_joined {
-                    client.post::<Value>("swarm/leave", &json!({ "force": true })).await?;
+                    client.post::<Left>("swarm/leave", &nodes::Leave { force: true }).await?;
                 }
                 let place = self
                     .token
@@ -186,18 +192,18 @@ impl Join {
             };
             answer = reached;
         }
-        if self.node.json { output::json(&answer) } else { output::text(&status(&answer)) }
+        print(&self.node, &answer, &status(&answer))
     }
 }
 
 /// The state of the swarm, once the node has reached another member.
-async fn wait_for_member(client: &mut AdminClient) -> Result<Option<Value>, Failure> {
+async fn wait_for_member(client: &mut AdminClient) -> Result<Option<Received<SwarmStatus>>, Failure> {
     let clock = Runtime::real().clock;
     let until = clock.monotonic() + JOIN_MAX;
     while clock.monotonic() < until {
-        let answer: Value = client.get("swarm").await?;
-        let is_reached = |member: &Value| member["connected"] == true || member["idle"] == true;
-        if answer["members"].as_array().is_some_and(|members| members.iter().any(is_reached)) {
+        let answer: Received<SwarmStatus> = client.get("swarm").await?;
+        let is_reached = |member: &SwarmMember| member.connected || member.idle;
+        if answer.membership.as_ref().is_some_and(|swarm| swarm.members.iter().any(is_reached)) {
             return Ok(Some(answer));
         }
         clock.sleep(POLL_EVERY).await;
@@ -206,44 +212,42 @@ async fn wait_for_member(client: &mut AdminClient) -> Result<Option<Value>, Fail
 }
 
 /// The state of the swarm as text.
-fn status(answer: &Value) -> String {
-    if answer["joined"] != Value::Bool(true) {
-        return "this node is in no swarm; `dockless swarm create` begins one\n".to_owned();
-    }
-    let word = |name: &str| answer[name].as_str().unwrap_or_default();
-    let addresses = answer["addresses"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let addresses = addresses.collect::<Vec<_>>().join(" ");
-    let id = &word("id")[..word("id").len().min(8)];
-    let mut text = format!("this node is {} {id} at {addresses}\n", word("name"));
-    let others = answer["members"].as_array().map(Vec::as_slice).unwrap_or_default();
-    if others.is_empty() {
+fn status(answer: &SwarmStatus) -> String {
+    let swarm = match &answer.membership {
+        Some(swarm) => swarm,
+        None if answer.joined => {
+            return "this node is in a swarm; only `--json` shows the status of its release\n".to_owned();
+        }
+        None => return "this node is in no swarm; `dockless swarm create` creates one\n".to_owned(),
+    };
+    let mut text = format!("this node is {} {:.8} at {}\n", swarm.name, swarm.id, swarm.addresses.join(" "));
+    if swarm.members.is_empty() {
         text.push_str("no other member yet; `dockless swarm token` prints the command for others\n");
     } else {
         text.push('\n');
-        text.push_str(&members(others));
+        text.push_str(&members(swarm.members.iter().cloned().map(Provider::Member)));
     }
-    let repositories = answer["repositories"].as_array().map(Vec::as_slice).unwrap_or_default();
-    if !repositories.is_empty() {
-        let wanted = answer["copies"].as_u64().unwrap_or_default();
+    if !swarm.repositories.is_empty() {
         text.push_str(&format!(
-            "\n{} repositories have fewer than {wanted} copies:\n",
-            answer["too_few_copies"]
+            "\n{} repositories have fewer than {} replicas:\n",
+            swarm.too_few_copies, swarm.copies
         ));
-        for one in repositories {
-            let name = one["name"].as_str().unwrap_or_default();
-            let problem = one["problem"].as_str().map(|problem| format!(": {problem}")).unwrap_or_default();
-            text.push_str(&format!("  {name} ({}){problem}\n", one["copies"]));
+        for one in &swarm.repositories {
+            let problem = one.problem.as_ref().map(|problem| format!(": {problem}")).unwrap_or_default();
+            text.push_str(&format!("  {} ({}){problem}\n", one.name, one.copies));
         }
     }
-    if let Some(count @ 1..) = answer["copies_away"].as_u64() {
-        text.push_str(&format!("\n{count} repositories rely on copies on members that are away\n"));
+    if let count @ 1.. = swarm.copies_away {
+        text.push_str(&format!("\n{count} repositories rely on replicas on members that are away\n"));
     }
-    text + &unshared(answer)
+    text + &unshared(swarm.unshared)
 }
 
 /// A warning about repositories that are never replicated; empty if there are none.
-fn unshared(answer: &Value) -> String {
-    let Some(count @ 1..) = answer["unshared"].as_u64() else { return String::new() };
+fn unshared(count: usize) -> String {
+    if count == 0 {
+        return String::new();
+    }
     format!(
         "\n{count} repositories are not replicated, because they are private (`swarm.private`) or not in \
          `swarm.share`: keep this node's disk or a backup\n"
@@ -251,26 +255,28 @@ fn unshared(answer: &Value) -> String {
 }
 
 /// A table of members.
-fn members(members: &[Value]) -> String {
-    let has_zones = members.iter().any(|member| member["zone"].as_str().is_some_and(|zone| !zone.is_empty()));
+fn members(nodes: impl Iterator<Item = Provider>) -> String {
+    let members = nodes.map(|node| match node {
+        Provider::Node { id, name, own } => (SwarmMember { id, name, ..SwarmMember::default() }, own),
+        Provider::Member(member) => (member, false),
+    });
+    let members: Vec<_> = members.collect();
+    let has_zones = members.iter().any(|(member, _)| !member.zone.is_empty());
     let columns = ["NODE", "ID", "STATE", ">PING", "ADDRESS", "ZONE"];
     let mut table = Table::new(&columns[..if has_zones { 6 } else { 5 }]);
-    for member in members {
-        let word = |name: &str| member[name].as_str().unwrap_or_default().to_owned();
-        let state = match (&member["own"], &member["connected"], &member["relayed"]) {
-            (Value::Bool(true), ..) => "this node",
-            (_, Value::Bool(true), Value::Bool(true)) => "relayed",
-            (_, Value::Bool(true), _) => "connected",
-            _ if member["idle"] == true => "idle",
+    for (member, is_own) in members {
+        let state = match (member.connected, member.relayed) {
+            _ if is_own => "this node",
+            (true, true) => "relayed",
+            (true, false) => "connected",
+            _ if member.idle => "idle",
             _ => "away",
         };
-        let ping =
-            member["round_trip_ms"].as_f64().map_or_else(|| "-".to_owned(), |time| format!("{time:.1} ms"));
-        let address = member["addresses"][0].as_str().unwrap_or("-").to_owned();
-        let state = if member["role"] == "cache" { format!("{state} (cache)") } else { state.to_owned() };
-        let id = word("id");
-        let mut row = vec![word("name"), id[..id.len().min(8)].to_owned(), state, ping, address];
-        row.extend(has_zones.then(|| word("zone")));
+        let ping = member.round_trip_ms.map_or_else(|| "-".to_owned(), |time| format!("{time:.1} ms"));
+        let address = member.addresses.first().map_or("-", String::as_str).to_owned();
+        let state = if member.role == "cache" { format!("{state} (cache)") } else { state.to_owned() };
+        let mut row = vec![member.name, format!("{:.8}", member.id), state, ping, address];
+        row.extend(has_zones.then_some(member.zone));
         table.row(row);
     }
     table.render()
@@ -278,23 +284,27 @@ fn members(members: &[Value]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
 
     #[test]
-    fn the_status_lists_members_and_missing_copies() {
+    fn the_status_lists_members_and_missing_replicas() {
+        // Only the fields that all releases send.
         let answer = json!({
-            "joined": true, "id": "0123456789", "name": "a", "addresses": ["192.0.2.1:5001"], "copies": 3,
+            "joined": true, "id": "0123456789", "name": "a", "zone": "", "addresses": ["192.0.2.1:5001"], "copies": 3,
             "too_few_copies": 1, "repositories": [{ "name": "you/app", "copies": 1 }],
-            "members": [{ "id": "abcdef012345", "name": "b", "connected": true, "relayed": false,
-                          "round_trip_ms": 0.53, "addresses": ["192.0.2.2:5001"] }],
+            "members": [{ "id": "abcdef012345", "name": "b", "accounts": false, "zone": "", "connected": true,
+                          "relayed": false, "seen_ms": 0, "round_trip_ms": 0.53, "addresses": ["192.0.2.2:5001"] }],
         });
-        let text = status(&answer);
+        let text = status(&from_value(answer).unwrap());
         assert!(text.starts_with("this node is a 01234567 at 192.0.2.1:5001\n"), "{text}");
         let row: Vec<&str> = text.lines().nth(3).unwrap().split_whitespace().collect();
         assert_eq!(row, ["b", "abcdef01", "connected", "0.5", "ms", "192.0.2.2:5001"]);
-        assert!(text.ends_with("1 repositories have fewer than 3 copies:\n  you/app (1)\n"), "{text}");
-        let zones = members(&[json!({ "id": "a", "name": "b", "zone": "east" }), json!({ "id": "c" })]);
+        assert!(text.ends_with("1 repositories have fewer than 3 replicas:\n  you/app (1)\n"), "{text}");
+        let east = SwarmMember { zone: "east".to_owned(), ..SwarmMember::default() };
+        let zones = members([east, SwarmMember::default()].into_iter().map(Provider::Member));
         assert!(zones.lines().nth(1).unwrap().ends_with(" east"), "{zones}");
-        assert!(status(&json!({ "joined": false })).contains("in no swarm"));
+        assert!(status(&from_value(json!({ "joined": false })).unwrap()).contains("in no swarm"));
     }
 }

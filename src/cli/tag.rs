@@ -4,8 +4,9 @@ use std::str::FromStr;
 
 use clap::Args;
 use dockless_oci::{Reference, RepositoryName, Tag as TagName};
+use dockless_rest::repositories::{NewTag, SetTag};
 use http::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::target::Target;
 use super::{NodeArgs, missing};
@@ -61,26 +62,29 @@ impl Tag {
     /// Sets the tags one after another.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let source = &self.source.repository;
-        let (key, reference) = match &self.source.reference {
-            Some(Reference::Digest(digest)) => ("digest", digest.to_string()),
-            Some(Reference::Tag(tag)) => ("from", tag.to_string()),
+        let (by_digest, by_tag) = match &self.source.reference {
+            Some(Reference::Digest(digest)) => (Some(digest), None),
+            Some(Reference::Tag(tag)) => (None, Some(tag)),
             None => {
                 return Err(Failure::usage(format!("which manifest of `{source}`?"))
                     .hint(format!("write `{source}:TAG` or `{source}@DIGEST`")));
             }
         };
         let mut client = self.node.connect().await?;
-        let (mut digest, mut tags, mut names) = (Value::Null, Vec::new(), Vec::new());
+        let (mut digest, mut tags, mut names) = (None, Vec::new(), Vec::new());
         for (number, NewName { repository, tag }) in self.names.iter().enumerate() {
             let repository = repository.as_ref().unwrap_or(source);
-            let mut body = json!({ "tag": tag, key: reference });
+            let body = NewTag {
+                tag: tag.clone(),
+                digest: by_digest.cloned(),
+                from: by_tag.cloned(),
+                from_repository: (repository != source).then(|| source.clone()),
+            };
             if repository == source {
                 tags.push(tag);
-            } else {
-                body["from_repository"] = source.as_str().into();
             }
             let path = format!("repositories/{repository}/tags");
-            let answer: Value = match client.without_limit(Method::POST, &path, &body).await {
+            let answer: SetTag = match client.without_limit(Method::POST, &path, &body).await {
                 Ok(answer) => answer,
                 Err(failure) => {
                     let failure = missing::explain(&mut client, &self.source, failure).await;
@@ -92,10 +96,10 @@ impl Tag {
                     return Err(Failure { message, ..failure });
                 }
             };
-            digest = answer["digest"].clone();
             if !self.node.json {
-                output::line(&format!("{repository}:{tag} is {}", digest.as_str().unwrap_or_default()))?;
+                output::line(&format!("{repository}:{tag} is {}", answer.digest))?;
             }
+            digest = Some(answer.digest);
             names.push(format!("{repository}:{tag}"));
         }
         if self.node.json {

@@ -133,14 +133,14 @@ pub struct Membership {
     #[serde(default)]
     pub copies_away: usize,
     /// The first hundred under-replicated repositories.
-    pub repositories: Vec<UnderReplicated>,
+    pub repositories: Vec<ReplicaCount>,
 }
 
 /// The other members that a node knows.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SwarmMembers {
-    /// Empty outside a swarm.
-    pub members: Vec<SwarmMember>,
+    /// Null outside a swarm.
+    pub members: Option<Vec<SwarmMember>>,
 }
 
 /// Another member of the swarm.
@@ -176,7 +176,7 @@ pub struct SwarmMember {
 
 /// A repository with too few replicas.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct UnderReplicated {
+pub struct ReplicaCount {
     /// Its name.
     pub name: RepositoryName,
     /// The number of its replicas.
@@ -250,7 +250,7 @@ pub struct Forgotten {
 
 /// A request to replace the secret of the swarm.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct Rotate {
     /// Members that do not get the new one, by name or a prefix of the id.
     pub without: Vec<String>,

@@ -17,6 +17,9 @@ pub struct FindImages {
 pub struct Images {
     /// Their names.
     pub images: Vec<Image>,
+    /// The lists that could not be read, one sentence for each. They may have more images.
+    #[serde(default)]
+    pub unlisted: Vec<String>,
 }
 
 /// The name of an image.
@@ -53,6 +56,9 @@ pub struct ImageBlobs {
     pub digest: Digest,
     /// Configs and layers.
     pub blobs: Vec<Blob>,
+    /// Why the image will not be as requested even with these blobs, one sentence for each reason.
+    #[serde(default)]
+    pub problems: Vec<String>,
 }
 
 /// A blob of an image.

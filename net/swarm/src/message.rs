@@ -1,7 +1,8 @@
 //! The requests that the HTTP server passes to the swarm, and their responses.
 
 use bytes::Bytes;
-use dockless_oci::{Digest, RepositoryName};
+use dockless_oci::error_code::ErrorBody;
+use dockless_oci::{Digest, ErrorCode, RepositoryName};
 use http::{Method, StatusCode};
 use serde::Serialize;
 
@@ -36,8 +37,7 @@ impl Response {
     }
 
     pub(crate) fn refusal(status: StatusCode, message: &str) -> Self {
-        let body = serde_json::json!({ "errors": [{ "code": "DENIED", "message": message }] });
-        Self::Json(status, body.to_string().into_bytes())
+        Self::Json(status, ErrorBody::one(ErrorCode::Denied, message).to_json())
     }
 
     pub(crate) fn unknown() -> Self {

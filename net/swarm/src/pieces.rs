@@ -24,9 +24,9 @@ use std::time::Duration;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_pieces::Slots;
+use dockless_rest::nodes::Transfer;
 use dockless_runtime::Lru;
 use dockless_transport::PeerStream;
-use serde_json::Value;
 
 use self::connect::{INTRODUCED_WITHIN, Links};
 pub(crate) use self::download::PieceDownload;
@@ -186,7 +186,7 @@ impl Pieces {
     }
 
     /// The blobs that are exchanged now.
-    pub(crate) fn transfers(&self, name: impl Fn(&NodeId) -> String) -> Vec<Value> {
+    pub(crate) fn transfers(&self, name: impl Fn(&NodeId) -> String) -> Vec<Transfer> {
         let blobs: Vec<_> = self.blobs().values().filter_map(Weak::upgrade).collect();
         blobs.iter().map(|blob| blob.progress(&name)).collect()
     }

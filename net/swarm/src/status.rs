@@ -2,48 +2,28 @@
 
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
+use dockless_rest::nodes::{
+    Forget, Forgotten, JoinToken, Leave, Left, Membership, Provider, Providers, ReplicaCount, Rotate,
+    SwarmMember, SwarmMembers, SwarmRepositories, SwarmStatus, Transfers,
+};
 use dockless_transport::{Member, PROTOCOL};
 use http::{Method, StatusCode};
-use serde::Deserialize;
-use serde_json::{Value, json};
 
 use crate::message::{Request, Response};
 use crate::peers::label;
 use crate::swarm::{Running, Swarm, SwarmError};
 
-/// The maximum number of repositories with too few copies in a status.
+/// The maximum number of under-replicated repositories in a status.
 const TOO_FEW_MAX: usize = 100;
-
-#[derive(Deserialize)]
-struct Join {
-    token: String,
-}
-
-#[derive(Deserialize)]
-struct Forget {
-    member: String,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Leave {
-    force: bool,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct Rotate {
-    without: Vec<String>,
-}
 
 impl Swarm {
     /// Handles a request of the owner of this node.
     pub async fn administer(&self, request: Request) -> Response {
         if let Err(error) = check_body(&request.path, &request.body) {
-            return Response::refusal(StatusCode::BAD_REQUEST, &format!("the body cannot be read: {error}"));
+            return Response::refusal(StatusCode::BAD_REQUEST, &format!("invalid request body: {error}"));
         }
         match self.try_administer(&request).await {
-            Ok(Some(value)) => Response::json(&value),
+            Ok(Some(response)) => response,
             Ok(None) => Response::refusal(StatusCode::NOT_FOUND, "no such endpoint"),
             Err(error) => {
                 let status = match &error {
@@ -61,37 +41,39 @@ impl Swarm {
         }
     }
 
-    async fn try_administer(&self, request: &Request) -> Result<Option<Value>, SwarmError> {
+    async fn try_administer(&self, request: &Request) -> Result<Option<Response>, SwarmError> {
         let reading = request.method == Method::GET || request.method == Method::HEAD;
         let writing = request.method == Method::POST;
         Ok(Some(match request.path.as_str() {
-            "" if reading => self.status()?,
-            "token" if reading => json!({ "token": self.token()?.to_string() }),
-            "create" if writing => json!({ "token": self.create().await?.to_string() }),
+            "" if reading => Response::json(&self.status()?),
+            "token" if reading => Response::json(&JoinToken { token: self.token()?.to_string() }),
+            "create" if writing => Response::json(&JoinToken { token: self.create().await?.to_string() }),
             "join" if writing => {
-                let Ok(Join { token }) = serde_json::from_slice(&request.body) else { return Ok(None) };
+                let Ok(JoinToken { token }) = serde_json::from_slice(&request.body) else { return Ok(None) };
                 self.join(token.parse()?).await?;
-                self.status()?
+                Response::json(&self.status()?)
             }
             "leave" if writing => {
                 let Leave { force } = serde_json::from_slice(&request.body).unwrap_or_default();
                 let unshared = self.running().ok_or(SwarmError::Alone)?.peers.sharing.unshared_here()?.len();
                 self.leave(force).await?;
-                json!({ "left": true, "unshared": unshared })
+                Response::json(&Left { left: true, unshared })
             }
             "forget" if writing => {
                 let Ok(Forget { member }) = serde_json::from_slice(&request.body) else { return Ok(None) };
-                json!({ "forgotten": self.forget(&member).await?.to_string() })
+                Response::json(&Forgotten { forgotten: self.forget(&member).await?.to_string() })
             }
             "rotate" if writing => {
                 let Rotate { without } = serde_json::from_slice(&request.body).unwrap_or_default();
-                json!({ "token": self.rotate(&without).await?.to_string() })
+                Response::json(&JoinToken { token: self.rotate(&without).await?.to_string() })
             }
-            "members" if reading => json!({ "members": self.status()?["members"] }),
+            "members" if reading => Response::json(&SwarmMembers {
+                members: self.running().map(|running| running.known_members()),
+            }),
             "transfers" if reading => {
                 let running = self.running().ok_or(SwarmError::Alone)?;
                 let name = |node: &NodeId| label(&running.peers.member(node));
-                json!({ "transfers": running.pieces.transfers(name) })
+                Response::json(&Transfers { transfers: running.pieces.transfers(name) })
             }
             "repositories" if reading => {
                 let running = self.running().ok_or(SwarmError::Alone)?;
@@ -99,17 +81,17 @@ impl Swarm {
                 names.extend(running.peers.registry.repositories(TOO_FEW_MAX * 100, None).await?.items);
                 names.sort_unstable();
                 names.dedup();
-                json!({ "repositories": names.iter().map(ToString::to_string).collect::<Vec<_>>() })
+                Response::json(&SwarmRepositories { repositories: names })
             }
             path if reading => {
                 let running = self.running().ok_or(SwarmError::Alone)?;
                 if let Some(digest) =
                     path.strip_prefix("providers/").and_then(|text| Digest::parse(text).ok())
                 {
-                    running.providers_of_digest(&digest).await
+                    Response::json(&running.providers_of_digest(&digest).await)
                 } else if let Some(name) = path.strip_prefix("repositories/") {
                     match RepositoryName::parse(name) {
-                        Ok(repository) => running.providers_of_repository(&repository).await,
+                        Ok(repository) => Response::json(&running.providers_of_repository(&repository).await),
                         Err(_) => return Ok(None),
                     }
                 } else {
@@ -120,33 +102,36 @@ impl Swarm {
         }))
     }
 
-    /// The state of this node, the known members, and the repositories with too few copies.
-    fn status(&self) -> Result<Value, SwarmError> {
-        let Some(running) = self.running() else { return Ok(json!({ "joined": false })) };
-        let members: Vec<Value> = running.peers.discovery.members().iter().map(member).collect();
-        let wanted = running.peers.sharing.settings.copies;
+    /// The state of this node, the known members, and the under-replicated repositories.
+    fn status(&self) -> Result<SwarmStatus, SwarmError> {
+        let Some(running) = self.running() else {
+            return Ok(SwarmStatus { joined: false, membership: None });
+        };
+        let (peers, own) = (&running.peers, running.peers.own_status(None));
+        let settings = &peers.sharing.settings;
         let (too_few, away): (Vec<_>, Vec<_>) =
-            running.replication.under_replicated()?.into_iter().partition(|one| one.copies < wanted);
-        let listed = too_few.iter().take(TOO_FEW_MAX);
-        Ok(json!({
-            "joined": true,
-            "protocol": PROTOCOL,
-            "id": running.peers.discovery.id().to_string(),
-            "name": running.peers.sharing.settings.name,
-            "role": role(running.peers.is_cache()),
-            "established": running.peers.own_status(None).is_registered,
-            "crowded": running.peers.own_status(None).is_crowded,
-            "zone": running.peers.sharing.settings.zone,
-            "addresses": running.peers.discovery.addresses(),
-            "members": members,
-            "copies": wanted,
-            "too_few_copies": too_few.len(),
-            "unshared": running.peers.sharing.unshared_here()?.len(),
-            "copies_away": away.len(),
-            "repositories": listed
-                .map(|one| json!({ "name": one.repository.as_str(), "copies": one.copies, "problem": one.problem }))
-                .collect::<Vec<_>>(),
-        }))
+            running.replication.under_replicated()?.into_iter().partition(|one| one.copies < settings.copies);
+        let too_few_copies = too_few.len();
+        let listed = too_few.into_iter().take(TOO_FEW_MAX);
+        let membership = Membership {
+            protocol: PROTOCOL,
+            id: peers.discovery.id().to_string(),
+            name: settings.name.clone(),
+            role: role(peers.is_cache()),
+            established: own.is_registered,
+            crowded: own.is_crowded,
+            zone: settings.zone.clone(),
+            addresses: peers.discovery.addresses().iter().map(ToString::to_string).collect(),
+            members: running.known_members(),
+            copies: settings.copies,
+            too_few_copies,
+            unshared: peers.sharing.unshared_here()?.len(),
+            copies_away: away.len(),
+            repositories: listed
+                .map(|one| ReplicaCount { name: one.repository, copies: one.copies, problem: one.problem })
+                .collect(),
+        };
+        Ok(SwarmStatus { joined: true, membership: Some(membership) })
     }
 }
 
@@ -154,7 +139,7 @@ impl Swarm {
 fn check_body(path: &str, body: &[u8]) -> serde_json::Result<()> {
     match path {
         _ if body.is_empty() => Ok(()),
-        "join" => serde_json::from_slice::<Join>(body).map(drop),
+        "join" => serde_json::from_slice::<JoinToken>(body).map(drop),
         "leave" => serde_json::from_slice::<Leave>(body).map(drop),
         "forget" => serde_json::from_slice::<Forget>(body).map(drop),
         "rotate" => serde_json::from_slice::<Rotate>(body).map(drop),
@@ -162,30 +147,34 @@ fn check_body(path: &str, body: &[u8]) -> serde_json::Result<()> {
     }
 }
 
-fn role(is_cache: bool) -> &'static str {
-    if is_cache { "cache" } else { "storage" }
+fn role(is_cache: bool) -> String {
+    if is_cache { "cache" } else { "storage" }.to_owned()
 }
 
-fn member(member: &Member) -> Value {
-    json!({
-        "id": member.node.to_string(),
-        "name": member.name,
-        "accounts": member.accounts,
-        "role": role(member.is_cache),
-        "zone": member.zone,
-        "protocol": (member.protocol > 0).then_some(member.protocol),
-        "addresses": member.addresses,
-        "connected": member.connected,
-        "idle": member.idle,
-        "relayed": member.relayed,
-        "seen_ms": member.seen_ms,
-        "round_trip_ms": member.round_trip.map(|time| time.as_secs_f64() * 1000.0),
-    })
+fn member(member: &Member) -> SwarmMember {
+    SwarmMember {
+        id: member.node.to_string(),
+        name: member.name.clone(),
+        accounts: member.accounts,
+        role: role(member.is_cache),
+        zone: member.zone.clone(),
+        protocol: (member.protocol > 0).then_some(member.protocol),
+        addresses: member.addresses.iter().map(ToString::to_string).collect(),
+        connected: member.connected,
+        idle: member.idle,
+        relayed: member.relayed,
+        seen_ms: member.seen_ms,
+        round_trip_ms: member.round_trip.map(|time| time.as_secs_f64() * 1000.0),
+    }
 }
 
 impl Running {
+    fn known_members(&self) -> Vec<SwarmMember> {
+        self.peers.discovery.members().iter().map(member).collect()
+    }
+
     /// The members that have a manifest or blob with this digest, including this node.
-    async fn providers_of_digest(&self, digest: &Digest) -> Value {
+    async fn providers_of_digest(&self, digest: &Digest) -> Providers {
         let own = self.peers.registry.snapshot().ok().is_some_and(|view| {
             view.blob_holders(digest, None, 1).is_ok_and(|holders| !holders.is_empty())
                 || view.manifest_holders(digest, 1).is_ok_and(|holders| !holders.is_empty())
@@ -195,7 +184,7 @@ impl Running {
     }
 
     /// The members that have content of a repository.
-    async fn providers_of_repository(&self, repository: &RepositoryName) -> Value {
+    async fn providers_of_repository(&self, repository: &RepositoryName) -> Providers {
         let own = self.peers.registry.snapshot().ok().is_some_and(|view| {
             view.manifests(repository, None, 1).is_ok_and(|manifests| !manifests.is_empty())
         });
@@ -207,21 +196,21 @@ impl Running {
         self.providers(own, &holders, &format!("/peer/v1/holds?repository={repository}")).await
     }
 
-    async fn providers(&self, own: bool, members: &[Member], path: &str) -> Value {
+    async fn providers(&self, own: bool, members: &[Member], path: &str) -> Providers {
         let mut providers = Vec::new();
         if own {
-            let name = &self.peers.sharing.settings.name;
-            providers.push(json!({ "id": self.peers.discovery.id().to_string(), "name": name, "own": true }));
+            let name = self.peers.sharing.settings.name.clone();
+            providers.push(Provider::Node { id: self.peers.discovery.id().to_string(), name, own: true });
         }
         let limit = std::time::Duration::from_secs(2);
         let asking = members.iter().map(|member| self.peers.client.get(&member.node, path, limit));
         let answers = futures_util::future::join_all(asking).await;
         for (one, answer) in members.iter().zip(answers) {
             if matches!(answer, Ok(Some(_))) {
-                providers.push(member(&self.peers.member(&one.node)));
+                providers.push(Provider::Member(member(&self.peers.member(&one.node))));
             }
         }
-        json!({ "providers": providers })
+        Providers { providers }
     }
 }
 

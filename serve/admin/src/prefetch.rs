@@ -5,14 +5,14 @@ use std::time::Duration;
 use dockless_common::body::request::RequestBody;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
-use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
+use dockless_oci::{ErrorCode, Reference};
 use dockless_registry::{ImagePattern, Matches, Registry, Selection};
+use dockless_rest::prefetch::{
+    Blob, BlobProgress, FetchBlob, FindImages, Image, ImageBlobs, Images, PlanImage,
+};
 use http::Response;
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::json;
 
-use super::json;
+use super::{json, parse_body};
 
 /// The maximum length of a request body.
 const BODY_BYTES_MAX: usize = 64 << 10;
@@ -31,70 +31,43 @@ pub enum Step {
     Blob,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Images {
-    pattern: String,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Plan {
-    repository: RepositoryName,
-    reference: String,
-    #[serde(default)]
-    platforms: Vec<String>,
-    #[serde(default)]
-    referrers: bool,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Blob {
-    repository: RepositoryName,
-    digest: Digest,
-}
-
 pub(super) async fn answer(
     registry: &Registry,
     step: Step,
     body: &mut RequestBody,
 ) -> Result<Response<ResponseBody>, ApiError> {
+    let body = body.collect(BODY_BYTES_MAX).await?;
     match step {
         Step::Images => {
-            let Images { pattern } = read(body).await?;
+            let FindImages { pattern } = parse_body(&body)?;
             let pattern: ImagePattern =
                 pattern.parse().map_err(|error: String| ApiError::bad(ErrorCode::NameInvalid, error))?;
             let Matches { images, unlisted } = registry.matching_images(&pattern).await?;
-            let row = |(repository, tag)| json!({ "repository": repository, "tag": tag });
-            json(&json!({ "images": images.into_iter().map(row).collect::<Vec<_>>(), "unlisted": unlisted }))
+            let images = images.into_iter().map(|(repository, tag)| Image { repository, tag }).collect();
+            json(&Images { images, unlisted })
         }
         Step::Plan => {
-            let Plan { repository, reference, platforms, referrers } = read(body).await?;
+            let PlanImage { repository, reference, platforms, referrers } = parse_body(&body)?;
             let reference = Reference::parse(&reference)
                 .map_err(|error| ApiError::bad(ErrorCode::TagInvalid, error.to_string()))?;
             let selection = Selection { platforms, referrers };
             let plan = registry.plan_image(&repository, &reference, &selection).await?;
-            let blobs = plan.blobs.iter();
-            let blobs =
-                blobs.map(|blob| json!({ "digest": blob.digest, "size": blob.size, "here": blob.here }));
-            json(&json!({
-                "repository": plan.repository,
-                "digest": plan.digest,
-                "blobs": blobs.collect::<Vec<_>>(),
-                "problems": plan.problems,
-            }))
+            let blobs = plan
+                .blobs
+                .into_iter()
+                .map(|blob| Blob { digest: blob.digest, size: blob.size, here: blob.here })
+                .collect();
+            json(&ImageBlobs {
+                repository: plan.repository,
+                digest: plan.digest,
+                blobs,
+                problems: plan.problems,
+            })
         }
         Step::Blob => {
-            let Blob { repository, digest } = read(body).await?;
+            let FetchBlob { repository, digest } = parse_body(&body)?;
             let progress = registry.fetch_blob(&repository, &digest, REPORT_EVERY).await?;
-            json(&json!({ "received": progress.received, "done": progress.done }))
+            json(&BlobProgress { received: progress.received, done: progress.done })
         }
     }
-}
-
-async fn read<T: DeserializeOwned>(body: &mut RequestBody) -> Result<T, ApiError> {
-    let bytes = body.collect(BODY_BYTES_MAX).await?;
-    serde_json::from_slice(&bytes)
-        .map_err(|error| ApiError::bad(ErrorCode::Unsupported, format!("the body cannot be read: {error}")))
 }

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_pieces::{Due, Exchange, Message, PieceSet, Status, Urgency};
+use dockless_rest::nodes::Transfer;
 use dockless_runtime::timeout;
 use dockless_store::{Blob, BlobRead, ChainList, READ_BYTES_MAX, VerifiedFile, piece_bytes, piece_length};
-use serde_json::{Map, Value, json};
 use tokio::sync::{mpsc, watch};
 
 use super::file::PieceFile;
@@ -273,21 +273,21 @@ impl SharedBlob {
     }
 
     /// What has arrived and left so far, with the names of the nodes.
-    pub(super) fn progress(&self, name: &dyn Fn(&NodeId) -> String) -> Value {
+    pub(super) fn progress(&self, name: &dyn Fn(&NodeId) -> String) -> Transfer {
         let state = self.state();
         let have = state.exchange.have();
         let held: u64 = have.iter().map(|piece| piece_length(self.size, piece)).sum();
-        let named = |nodes: &BTreeMap<NodeId, u64>| -> Value {
-            nodes.iter().map(|(node, bytes)| (name(node), json!(bytes))).collect::<Map<_, _>>().into()
+        let named = |nodes: &BTreeMap<NodeId, u64>| -> BTreeMap<String, u64> {
+            nodes.iter().map(|(node, bytes)| (name(node), *bytes)).collect()
         };
-        json!({
-            "digest": self.digest.as_str(),
-            "repository": self.repository.as_str(),
-            "size": self.size,
-            "held": held,
-            "received": named(&state.received),
-            "sent": named(&state.sent),
-        })
+        Transfer {
+            digest: self.digest.clone(),
+            repository: self.repository.clone(),
+            size: self.size,
+            held,
+            received: named(&state.received),
+            sent: named(&state.sent),
+        }
     }
 
     /// The number of connections.
