@@ -104,7 +104,7 @@ fn several_tags_are_set_at_once() {
             .run(machine.registry.owner_gate().manifest_head(
                 &context("a"),
                 &Reference::Tag(tag("a")),
-                &crate::ClientInfo::default(),
+                &ClientInfo::default(),
             ))
             .unwrap();
         assert_eq!(head.digest, digest, "with the algorithm of the push");
@@ -332,7 +332,7 @@ fn an_immutable_tag_keeps_the_media_type_of_its_manifest() {
         .run(machine.registry.owner_gate().manifest_head(
             &context("a"),
             &Reference::Tag(tag("v1")),
-            &crate::ClientInfo::default(),
+            &ClientInfo::default(),
         ))
         .unwrap();
     assert_eq!(head.media_type, "application/vnd.one+json");
@@ -367,7 +367,7 @@ fn concurrent_puts_never_move_an_immutable_tag() {
             .run(machine.registry.owner_gate().manifest_head(
                 &context("a"),
                 &Reference::Tag(tag("v1")),
-                &crate::ClientInfo::default(),
+                &ClientInfo::default(),
             ))
             .unwrap();
         assert_eq!(head.digest, accepted[0].digest);

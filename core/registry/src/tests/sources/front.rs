@@ -12,18 +12,18 @@ use super::fixture::{check_nothing_is_left, faulty, memory, offers};
 use crate::conformance::{Bring, PrivateSource, SourceFault, Subject, cases};
 use crate::tests::fixture::Machine;
 use crate::{
-    Action, BlobBody, Caller, Error, Manifest, Principal, Registry, RequestContext, Rule, Settings, Source,
+    Action, BlobBody, Caller, Error, Manifest, Principal, InternalRegistry, RequestContext, Rule, Settings, Source,
     SourceBlob, SourceError, SourceKind, SourceStatus, SourceTraits,
 };
 
 /// Makes a registry available as a source, with the same results as for its clients.
 struct Front {
-    registry: Registry,
+    registry: InternalRegistry,
     traits: SourceTraits,
 }
 
 impl Front {
-    fn new(registry: Registry) -> Arc<Self> {
+    fn new(registry: InternalRegistry) -> Arc<Self> {
         let traits = SourceTraits {
             label: "front".to_owned(),
             kind: SourceKind::Upstream,
