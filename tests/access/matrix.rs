@@ -174,9 +174,10 @@ async fn each_credential_allows_exactly_what_was_granted() {
 }
 
 async fn sweep_under(policy: Policy) {
-    let site = Site::start().await.with_policy(policy);
-    sweep(&site, &site.credentials("1d").await, tier::count(16, 1), |credential| credential.origin.level())
-        .await;
+    let site = Site::start().await;
+    // No torrent link is issued for a refused image.
+    let credentials = site.credentials("1d").await;
+    sweep(&site.with_policy(policy), &credentials, tier::count(16, 1), |one| one.origin.level()).await;
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dockless_oci::Algorithm;
 use dockless_runtime::clock::real::RealClock;
-use dockless_runtime::disk::RealDisk;
+use dockless_runtime::disk::{RealDisk, write_file_durable};
 use dockless_runtime::{Clock as _, Disk as _};
 use dockless_testkit::Process;
 use dockless_testkit::image::index;
@@ -70,17 +70,11 @@ async fn a_push_does_not_take_the_layers_of_a_refused_mirrored_image() {
     let upstream = start("");
     let image = pushed(&upstream.client(), "library/app", Some("1"), 1).await;
     let directory = std::sync::Arc::new(tempfile::tempdir().unwrap());
-    super::write_file_durable(
-        &super::RealDisk,
-        &directory.path().join("users"),
-        super::USERS.as_bytes(),
-        true,
-    )
-    .unwrap();
+    write_file_durable(&RealDisk, &directory.path().join("users"), super::USERS.as_bytes(), true).unwrap();
     let rules = "[access]\nhtpasswd = 'users'\n\
                  [[access.rules]]\nusers = ['you']\nrepositories = ['library/**']\nactions = ['pull', 'push']\n\
                  [[access.rules]]\nusers = ['you']\nrepositories = ['docker.io/**']\nactions = ['pull']\n";
-    let mirror = super::start_in(directory, &format!("{rules}{}", mirror_of(&upstream, "enforce")));
+    let mirror = start_in(directory, &format!("{rules}{}", mirror_of(&upstream, "enforce")));
     let (client, path) = (
         mirror.client().with_basic("you", "secret"),
         format!("/v2/library/app/blobs/{}", image.layers[0].digest),

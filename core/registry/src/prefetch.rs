@@ -110,31 +110,33 @@ struct Walk {
 
 impl Registry {
     /// Fetches the manifests of an image and lists its blobs.
-    pub async fn plan_image(
-        &self,
-        repository: &RepositoryName,
-        reference: &Reference,
-        selection: &Selection,
-    ) -> Result<ImagePlan, Error> {
-        let meant = self.meant(&RequestContext::by_owner(repository), Some(reference)).await?;
-        let context = meant.into_iter().next().ok_or(Error::NameUnknown)?;
-        let freshness = self.refresh(&context.repository, reference).await?;
-        let manifest = self.use_manifest(&context, reference).await?;
-        let mut walk = Walk::default();
-        if freshness == Freshness::Stale {
-            walk.problems.push(
-                "its registry does not answer or deliver, so the cached tag may be outdated".to_owned(),
-            );
-        }
-        let index: Index = serde_json::from_slice(&manifest.bytes).unwrap_or_default();
-        walk.problems
-            .extend(selection.absent_from(&index).map(|absent| format!("it has no platform {absent}")));
-        self.walk_image(&context, manifest.digest.clone(), selection, DEPTH_MAX, &mut walk).await?;
-        if walk.manifests.len() > MANIFESTS_MAX {
-            walk.problems.push(format!("it has more than {MANIFESTS_MAX} manifests"));
-        }
-        let Walk { blobs, problems, .. } = walk;
-        Ok(ImagePlan { repository: context.repository, digest: manifest.digest, blobs, problems })
+    pub fn plan_image<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        reference: &'a Reference,
+        selection: &'a Selection,
+    ) -> BoxFuture<'a, Result<ImagePlan, Error>> {
+        Box::pin(async move {
+            let meant = self.meant(&RequestContext::by_owner(repository), Some(reference)).await?;
+            let context = meant.into_iter().next().ok_or(Error::NameUnknown)?;
+            let freshness = self.refresh(&context.repository, reference).await?;
+            let manifest = self.use_manifest(&context, reference).await?;
+            let mut walk = Walk::default();
+            if freshness == Freshness::Stale {
+                walk.problems.push(
+                    "its registry does not answer or deliver, so the cached tag may be outdated".to_owned(),
+                );
+            }
+            let index: Index = serde_json::from_slice(&manifest.bytes).unwrap_or_default();
+            walk.problems
+                .extend(selection.absent_from(&index).map(|absent| format!("it has no platform {absent}")));
+            self.walk_image(&context, manifest.digest.clone(), selection, DEPTH_MAX, &mut walk).await?;
+            if walk.manifests.len() > MANIFESTS_MAX {
+                walk.problems.push(format!("it has more than {MANIFESTS_MAX} manifests"));
+            }
+            let Walk { blobs, problems, .. } = walk;
+            Ok(ImagePlan { repository: context.repository, digest: manifest.digest, blobs, problems })
+        })
     }
 
     async fn fetch_manifest(&self, context: &RequestContext, reference: &Reference) -> Result<Digest, Error> {
@@ -199,38 +201,42 @@ impl Registry {
     }
 
     /// The chain list of a blob that is being received. It lags up to 2 MiB behind what can be read, except at the end.
-    pub async fn arriving_chain_list(
-        &self,
-        repository: &RepositoryName,
-        digest: &Digest,
-    ) -> Option<ChainList> {
-        let list = match self.mirror.downloads.find(repository, digest) {
-            Some(download) => download.chain_list(digest).await,
-            None => self.local.blobs.chain_list(digest).await,
-        };
-        list.ok()?
+    pub fn arriving_chain_list<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Option<ChainList>> {
+        Box::pin(async move {
+            let list = match self.mirror.downloads.find(repository, digest) {
+                Some(download) => download.chain_list(digest).await,
+                None => self.local.blobs.chain_list(digest).await,
+            };
+            list.ok()?
+        })
     }
 
     /// Fetches a blob of an image and waits for up to `limit`. The transfer then continues for a while; call again to
     /// wait for the rest.
-    pub async fn fetch_blob(
-        &self,
-        repository: &RepositoryName,
-        digest: &Digest,
+    pub fn fetch_blob<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        digest: &'a Digest,
         limit: Duration,
-    ) -> Result<Progress, Error> {
-        if let Some(received) = self.local.view()?.blob(repository, digest)? {
-            return Ok(Progress { received, done: true });
-        }
-        let context = RequestContext::by_owner(repository);
-        let copy = self.mirror.copy(&context, digest);
-        match timeout(&*self.local.runtime.clock, limit, copy).await {
-            Ok(size) => Ok(Progress { received: size?, done: true }),
-            Err(_) => {
-                let received = self.mirror.downloads.received(repository, digest);
-                Ok(Progress { received, done: false })
+    ) -> BoxFuture<'a, Result<Progress, Error>> {
+        Box::pin(async move {
+            if let Some(received) = self.local.view()?.blob(repository, digest)? {
+                return Ok(Progress { received, done: true });
             }
-        }
+            let context = RequestContext::by_owner(repository);
+            let copy = self.mirror.copy(&context, digest);
+            match timeout(&*self.local.runtime.clock, limit, copy).await {
+                Ok(size) => Ok(Progress { received: size?, done: true }),
+                Err(_) => {
+                    let received = self.mirror.downloads.received(repository, digest);
+                    Ok(Progress { received, done: false })
+                }
+            }
+        })
     }
 }
 
@@ -269,32 +275,34 @@ pub struct Matches {
 impl Registry {
     /// The images of upstream registries that match a pattern. Finds repositories that the registry lists (docker.io
     /// does not) and those that this node has copies of.
-    pub async fn matching_images(&self, pattern: &ImagePattern) -> Result<Matches, Error> {
-        let (ImagePattern { repositories, tags }, mut found) = (pattern, Matches::default());
-        let names = match RepositoryName::parse(repositories.as_str()) {
-            Ok(name) => BTreeSet::from([name]),
-            Err(_) => self.matching_repositories(repositories, &mut found.unlisted).await?,
-        };
-        for name in names {
-            let context = self.meant(&RequestContext::by_owner(&name), None).await?.into_iter().next();
-            let context = context.ok_or(Error::NameUnknown)?;
-            if let Ok(tag) = Tag::parse(tags.as_str()) {
-                found.images.push((context.repository, tag));
-                continue;
-            }
-            match self.mirror.tags(&context).await {
-                Ok(known) => {
-                    let wanted = known.into_iter().filter(|tag| tags.matches(tag.as_str()));
-                    found.images.extend(wanted.map(|tag| (context.repository.clone(), tag)));
+    pub fn matching_images<'a>(&'a self, pattern: &'a ImagePattern) -> BoxFuture<'a, Result<Matches, Error>> {
+        Box::pin(async move {
+            let (ImagePattern { repositories, tags }, mut found) = (pattern, Matches::default());
+            let names = match RepositoryName::parse(repositories.as_str()) {
+                Ok(name) => BTreeSet::from([name]),
+                Err(_) => self.matching_repositories(repositories, &mut found.unlisted).await?,
+            };
+            for name in names {
+                let context = self.meant(&RequestContext::by_owner(&name), None).await?.into_iter().next();
+                let context = context.ok_or(Error::NameUnknown)?;
+                if let Ok(tag) = Tag::parse(tags.as_str()) {
+                    found.images.push((context.repository, tag));
+                    continue;
                 }
-                // Catalogs also list repositories whose tags were all deleted.
-                Err(Error::NameUnknown) => {}
-                Err(error) => found.unlisted.push(format!("cannot list the tags of {name}: {error}")),
+                match self.mirror.tags(&context).await {
+                    Ok(known) => {
+                        let wanted = known.into_iter().filter(|tag| tags.matches(tag.as_str()));
+                        found.images.extend(wanted.map(|tag| (context.repository.clone(), tag)));
+                    }
+                    // Catalogs also list repositories whose tags were all deleted.
+                    Err(Error::NameUnknown) => {}
+                    Err(error) => found.unlisted.push(format!("cannot list the tags of {name}: {error}")),
+                }
             }
-        }
-        found.images.sort_unstable();
-        found.images.dedup();
-        Ok(found)
+            found.images.sort_unstable();
+            found.images.dedup();
+            Ok(found)
+        })
     }
 
     async fn matching_repositories(
@@ -324,24 +332,26 @@ impl Registry {
     /// Fetches an image with its blobs; returns the number of received bytes.
     ///
     /// [`Error::Unavailable`] with the [`ImagePlan::problems`], after the rest was fetched.
-    pub async fn prefetch(
-        &self,
-        repository: &RepositoryName,
-        reference: &Reference,
-        selection: &Selection,
-    ) -> Result<u64, Error> {
-        let plan = self.plan_image(repository, reference, selection).await?;
-        let context = RequestContext::by_owner(&plan.repository);
-        let missing = plan.blobs.into_iter().filter(|blob| !blob.here);
-        let fetch = missing.map(|blob| {
-            let (registry, context) = (self.clone(), context.clone());
-            async move { registry.mirror.copy(&context, &blob.digest).await }
-        });
-        let sizes: Vec<u64> = stream::iter(fetch).buffer_unordered(AT_ONCE).try_collect().await?;
-        if plan.problems.is_empty() {
-            Ok(sizes.iter().sum())
-        } else {
-            Err(Error::Unavailable(plan.problems.join("; ")))
-        }
+    pub fn prefetch<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        reference: &'a Reference,
+        selection: &'a Selection,
+    ) -> BoxFuture<'a, Result<u64, Error>> {
+        Box::pin(async move {
+            let plan = self.plan_image(repository, reference, selection).await?;
+            let context = RequestContext::by_owner(&plan.repository);
+            let missing = plan.blobs.into_iter().filter(|blob| !blob.here);
+            let fetch = missing.map(|blob| {
+                let (registry, context) = (self.clone(), context.clone());
+                async move { registry.mirror.copy(&context, &blob.digest).await }
+            });
+            let sizes: Vec<u64> = stream::iter(fetch).buffer_unordered(AT_ONCE).try_collect().await?;
+            if plan.problems.is_empty() {
+                Ok(sizes.iter().sum())
+            } else {
+                Err(Error::Unavailable(plan.problems.join("; ")))
+            }
+        })
     }
 }

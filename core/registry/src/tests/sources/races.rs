@@ -14,7 +14,9 @@ use tokio::sync::oneshot;
 use super::fixture::{check_nothing_is_left, layer, offers};
 use crate::conformance::{Bring, FaultySource, MemorySource, Offer, PrivateSource, SourceFault};
 use crate::tests::fixture::{Machine, context};
-use crate::{BlobBody, Caller, Error, Principal, PutRequest, InternalRegistry, RequestContext, Settings, Source};
+use crate::{
+    BlobBody, Caller, Error, InternalRegistry, Principal, PutRequest, RequestContext, Settings, Source,
+};
 
 /// The time limit of a request: two stalls and two timeouts for each of three sources, and the time of their answers.
 const REQUEST_MAX: Duration = Duration::from_secs(3 * 2 * (20 + 30) + 60);
