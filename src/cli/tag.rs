@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use clap::Args;
+use dockless_oci::name::TagError;
 use dockless_oci::{Reference, RepositoryName, Tag as TagName};
 use dockless_rest::repositories::{NewTag, SetTag};
 use http::Method;
@@ -39,20 +40,30 @@ struct NewName {
     tag: TagName,
 }
 
+/// The text is not a [`NewName`].
+#[derive(Debug, thiserror::Error)]
+enum InvalidName {
+    #[error(transparent)]
+    Tag(#[from] TagError),
+    #[error("{0}")]
+    Target(<Target as FromStr>::Err),
+    #[error("a new name has a tag, not a digest")]
+    Digest,
+}
+
 impl FromStr for NewName {
-    type Err = String;
+    type Err = InvalidName;
 
     /// A single word is a tag. Other texts are a repository with a tag, which is `latest` by default, as for docker.
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidName> {
         if !text.contains([':', '/', '@']) {
-            let tag = text.parse().map_err(|error| format!("`{text}`: {error}"))?;
-            return Ok(Self { repository: None, tag });
+            return Ok(Self { repository: None, tag: text.parse()? });
         }
-        let target: Target = text.parse()?;
+        let target = text.parse::<Target>().map_err(InvalidName::Target)?;
         let tag = match target.reference {
             Some(Reference::Tag(tag)) => tag,
-            Some(Reference::Digest(_)) => return Err(format!("`{text}` has a digest; a new name has a tag")),
-            None => "latest".parse().map_err(|error| format!("{error}"))?,
+            Some(Reference::Digest(_)) => return Err(InvalidName::Digest),
+            None => "latest".parse()?,
         };
         Ok(Self { repository: Some(target.repository), tag })
     }
