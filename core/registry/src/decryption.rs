@@ -265,6 +265,10 @@ impl Decrypted<'_> {
         if let Some(found) = self.try_origins(digest, wanted, &mut rejected).await {
             return Ok(Some(found));
         }
+        // The client needs to learn that the image it is pulling is damaged.
+        if let Some(error) = rejected.failure.take() {
+            return Err(error);
+        }
         match (self.search(digest, wanted, &mut rejected).await, rejected.failure, rejected.refusal) {
             (Ok(Some(found)), ..) => Ok(Some(found)),
             (_, Some(error), _) | (Err(error), None, _) => Err(error),
