@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dockless_registry::ImagePattern;
+use dockless_registry::{ImagePattern, ImagePatternError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -54,7 +54,7 @@ impl Sync {
     }
 
     /// What `images` means.
-    pub(crate) fn patterns(&self) -> Result<Vec<ImagePattern>, String> {
+    pub(crate) fn patterns(&self) -> Result<Vec<ImagePattern>, ImagePatternError> {
         self.images.iter().map(|image| image.parse()).collect()
     }
 }

@@ -76,7 +76,7 @@ pub use mirror::report::SourceReport;
 pub use names::{Freshness, Names, NamesError};
 pub use page::{PAGE_ITEMS_MAX, Page};
 pub use policy::{Encryption, SignatureReport, TrustReport, Verdict};
-pub use prefetch::{ImagePattern, ImagePlan, Matches, PlannedBlob, Progress, Selection};
+pub use prefetch::{ImagePattern, ImagePatternError, ImagePlan, Matches, PlannedBlob, Progress, Selection};
 pub use pull_counts::PullCount;
 pub use pulled_images::PulledImage;
 pub use pulls::{ClientInfo, Delivery, PULLS_MAX, Pull, PulledContent};

@@ -10,7 +10,7 @@ use dockless_store::ChainList;
 use futures_util::FutureExt as _;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
-use crate::access::Pattern;
+use crate::access::{Pattern, PatternError};
 use crate::error::Error;
 use crate::names::Freshness;
 use crate::registry::Registry;
@@ -249,16 +249,24 @@ pub struct ImagePattern {
     pub tags: Pattern,
 }
 
+/// A text that is no [`ImagePattern`].
+#[derive(Debug, thiserror::Error)]
+#[error("`{text}`: {source}")]
+pub struct ImagePatternError {
+    text: String,
+    source: PatternError,
+}
+
 impl std::str::FromStr for ImagePattern {
-    type Err = String;
+    type Err = ImagePatternError;
 
     /// Parses `REPOSITORY[:TAG]`; the default tag is `latest`.
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ImagePatternError> {
         let (repositories, tags) = text.split_once(':').unwrap_or((text, "latest"));
-        let invalid = |error: &dyn std::fmt::Display| format!("`{text}`: {error}");
+        let invalid = |source| ImagePatternError { text: text.to_owned(), source };
         Ok(Self {
-            repositories: Pattern::parse(repositories).map_err(|error| invalid(&error))?,
-            tags: Pattern::parse_tags(tags).map_err(|error| invalid(&error))?,
+            repositories: Pattern::parse(repositories).map_err(invalid)?,
+            tags: Pattern::parse_tags(tags).map_err(invalid)?,
         })
     }
 }

@@ -40,8 +40,9 @@ pub(super) async fn answer(
     match step {
         Step::Images => {
             let FindImages { pattern } = parse_body(&body)?;
-            let pattern: ImagePattern =
-                pattern.parse().map_err(|error: String| ApiError::bad(ErrorCode::NameInvalid, error))?;
+            let pattern = pattern
+                .parse::<ImagePattern>()
+                .map_err(|error| ApiError::bad(ErrorCode::NameInvalid, error.to_string()))?;
             let Matches { images, unlisted } = registry.matching_images(&pattern).await?;
             let images = images.into_iter().map(|(repository, tag)| Image { repository, tag }).collect();
             json(&Images { images, unlisted })
