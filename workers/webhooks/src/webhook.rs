@@ -245,3 +245,58 @@ fn by_command(events: Vec<(u64, Event)>) -> Vec<(u64, Vec<Event>)> {
     }
     commands
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use dockless_meta::{Applied, Command, MemoryLedger, View};
+
+    use super::*;
+
+    /// A ledger whose first view fails, as while its node joins a cluster.
+    struct Joining(Arc<MemoryLedger>, AtomicBool);
+
+    #[async_trait::async_trait]
+    impl Ledger for Joining {
+        async fn submit_at(&self, command: Command, time_ms: Option<u64>) -> Result<Applied, LedgerError> {
+            self.0.submit_at(command, time_ms).await
+        }
+
+        fn check(&self) -> Result<(), LedgerError> {
+            self.0.check()
+        }
+
+        fn view(&self) -> Result<View, LedgerError> {
+            if self.1.swap(true, Ordering::Relaxed) {
+                self.0.view()
+            } else {
+                Err(LedgerError::Unavailable("joining".to_owned()))
+            }
+        }
+
+        fn applied(&self) -> tokio::sync::watch::Receiver<u64> {
+            self.0.applied()
+        }
+
+        async fn events(&self, after: u64, limit: usize) -> Result<Vec<(u64, Event)>, LedgerError> {
+            self.0.events(after, limit).await
+        }
+
+        async fn stop(&self) -> Result<(), LedgerError> {
+            self.0.stop().await
+        }
+    }
+
+    #[tokio::test]
+    async fn a_webhook_continues_after_an_error_of_the_ledger() {
+        let (runtime, ledger, url) = (Runtime::real(), MemoryLedger::new(), "http://127.0.0.1:1/hook");
+        let mut applied = ledger.applied();
+        let joining = Arc::new(Joining(ledger.clone(), AtomicBool::new(false)));
+        let settings = Settings { url: url.to_owned(), ..Settings::default() };
+        let webhook = Webhook::new(runtime.clone(), joining, settings, Box::new(|| true)).unwrap();
+        runtime.spawn("webhook", webhook.run());
+        timeout(&*runtime.clock, Duration::from_secs(60), applied.changed()).await.unwrap().unwrap();
+        assert!(WebhookCursor::new(url).position(&ledger.view().unwrap()).unwrap().is_some());
+    }
+}

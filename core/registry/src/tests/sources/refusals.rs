@@ -49,3 +49,18 @@ fn after_a_rejection_the_next_source_is_asked_immediately() {
     assert_eq!(clock.monotonic(), began);
     assert_eq!(machine.registry.pulls()[0].from.as_ref(), "second");
 }
+
+#[test]
+fn a_tag_that_an_engine_refuses_is_not_unknown_because_another_lacks_it() {
+    let machine = machine(|runtime| {
+        [
+            faulty(runtime, "first", Bring::InPlace, SourceFault::Refused),
+            faulty(runtime, "second", Bring::InPlace, SourceFault::Absent),
+        ]
+    });
+    let refused = machine.run(machine.registry.manifest(&context("app"), &tagged("1"))).unwrap_err();
+    assert!(
+        matches!(&refused, Error::Unavailable(why) if why.contains("first: it does not fit")),
+        "{refused}"
+    );
+}
