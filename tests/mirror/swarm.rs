@@ -1,12 +1,8 @@
 //! Mirrors in a swarm: who owns a name, and who may read a copy.
 
-use std::time::Duration;
-
-use dockless_runtime::Clock as _;
-use dockless_runtime::clock::real::RealClock;
 use dockless_runtime::disk::{RealDisk, write_file_durable};
 use dockless_testkit::process::Options;
-use dockless_testkit::{Client, ImageBuilder, Process};
+use dockless_testkit::{ImageBuilder, Process};
 
 use super::{USERS, config, pull};
 use crate::cli::on;
@@ -93,39 +89,4 @@ async fn copies_that_needed_a_login_are_shared_only_if_configured() {
     assert_eq!(catalog["repositories"], serde_json::json!(["hub/public"]));
     pull(&with_login, "shared/private", "", &private).await;
     pull(&without, "shared/private", "", &private).await;
-}
-
-/// The sum of a counter over its labels.
-async fn counter(client: &Client, name: &str) -> usize {
-    let metrics = client.get("/metrics").send().await.expect(200);
-    let metrics = String::from_utf8_lossy(&metrics.body);
-    let lines = metrics.lines().filter(|line| line.starts_with(name));
-    lines.map(|line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap()).sum()
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_upstream_sends_only_the_rest_of_a_blob_whose_member_dies() {
-    const SIZE: usize = 8 << 20;
-    let (registry, image) =
-        (Process::start(&Options::default()), ImageBuilder::new(1).layers(1, SIZE).build());
-    registry.client().push_image("library/app", Some("1"), &image).await;
-    let upstream = format!("docker.io=http://{}", registry.address());
-    let slow = [ONE_COPY[0], ("DOCKLESS_SWARM_UPLOAD_LIMIT", "1MiB")];
-    let first = member(142, None, &slow, &["--upstream", &upstream]);
-    pull(&first.process.client(), "library/app", "", &image).await;
-    let second = member(142, Some(first.port), ONE_COPY, &["--upstream", &upstream]);
-    second.knows(1).await;
-    let client = second.process.client();
-    let kill = async {
-        for _ in 0..600 {
-            if counter(&client, "dockless_swarm_received_bytes_total").await >= SIZE / 2 {
-                return drop(first);
-            }
-            RealClock::new().sleep(Duration::from_millis(100)).await;
-        }
-        panic!("the member sends nothing");
-    };
-    tokio::join!(pull(&client, "library/app", "", &image), kill);
-    let from_upstream = counter(&client, "dockless_upstream_received_bytes_total").await;
-    assert!((SIZE / 16..SIZE).contains(&from_upstream), "{from_upstream}\n{}", second.process.stderr());
 }

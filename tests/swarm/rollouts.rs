@@ -151,7 +151,9 @@ async fn the_upstream_sends_the_rest_of_a_layer_whose_only_holder_dies() {
     let (answer, ()) = futures_util::future::join(pulling, killing).await;
     let log = puller.process.stderr();
     assert!(answer.status == 200 && answer.body == image.layers[0].bytes, "{log}");
-    assert!(log.contains("the upstream is asked for the rest"), "{log}");
+    assert!(log.contains("resuming it from the next source"), "{log}");
+    let from_upstream = counter(&client, "dockless_upstream_received_bytes_total").await;
+    assert!((1 << 20..16 << 20).contains(&from_upstream), "{from_upstream} bytes are not the rest");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

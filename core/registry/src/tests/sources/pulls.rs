@@ -105,7 +105,7 @@ fn a_source_has_its_own_time_limit() {
     let (given_up, took) = pull(Duration::from_secs(24 * 3600));
     assert_eq!(took, Duration::from_secs(2 * 3600));
     let given_up = given_up.unwrap_err();
-    assert!(given_up.to_string().contains("engine: no answer for 7200 seconds"), "{given_up}");
+    assert!(given_up.to_string().contains("engine: no response within 7200 seconds"), "{given_up}");
 }
 
 fn source_manifest_size(digest: &Digest) -> u64 {
