@@ -122,7 +122,7 @@ impl Site {
         let files: BTreeSet<_> =
             std::fs::read_dir(self.home.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         let lists = ["ls", "changes", "user ls", "org ls", "token ls", "public ls", "volume ls"];
-        format!("{files:?}{:?}", lists.map(|list| self.run(list).expect(0).stdout))
+        format!("{files:?}{:?}", lists.map(|list| self.run(&format!("{list} --json")).expect(0).stdout))
     }
 }
 

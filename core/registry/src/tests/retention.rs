@@ -216,3 +216,24 @@ fn pushing_the_same_image_again_renews_its_tag() {
     machine.collect(Wait::Full);
     assert_eq!(machine.tags("a"), ["nightly", "promoted"]);
 }
+
+#[test]
+fn a_push_that_races_with_retention_keeps_its_tag() {
+    let (keep, repository) = (Keep { pushed_within: Some(DAY), ..Keep::default() }, name("a"));
+    let (image, reference) = (image_of("nightly"), tag("nightly"));
+    let digest = Digest::sha256(&image);
+    for seed in 0..20 {
+        let machine = Machine::durable(Simulation::new(seed), Settings::default());
+        machine.put("a", "nightly", &image).unwrap();
+        machine.simulation.run_for(2 * DAY);
+        let (clock, registry) = (machine.simulation.runtime().clock, &machine.registry);
+        let pushing = async {
+            clock.sleep(Duration::from_micros(100 * seed)).await;
+            registry.set_tag(&repository, &reference, &digest).await
+        };
+        let (pruned, pushed) = machine
+            .run(futures_util::future::join(registry.prune(&repository, keep.clone(), false), pushing));
+        assert!(pruned.is_ok() && pushed.is_ok(), "seed {seed}: {pruned:?} {pushed:?}");
+        assert_eq!(machine.tags("a"), ["nightly"], "seed {seed}");
+    }
+}
