@@ -53,14 +53,18 @@ pub(super) async fn sweep(
                 // Signed files are no images, so no scan is required of them.
                 let is_refused =
                     site.policy.is_some_and(|policy| policy != Policy::Scans || protocol != "files");
-                let needs_if_refused = route.needs_if_refused.filter(|_| is_refused);
+                // A request for a torrent file with a token ends with 400 before any content is read.
+                let reads_nothing = route.template.ends_with("/torrent")
+                    && matches!(form, Form::RegistryToken | Form::RefreshToken);
+                let needs_if_refused = route.needs_if_refused.filter(|_| is_refused && !reads_nothing);
                 let is_sampled =
                     index == 0 || needs_if_refused.is_some() || (index + number).is_multiple_of(stride);
                 if !is_sampled || (route.needs == Level::Nothing && *form != Form::None) {
                     continue;
                 }
-                // No robot has volumes.
-                let is_foreign = route.template.contains("/volume") && credential.name.contains('+');
+                // No robot has volumes, and a token reaches them only if it names them.
+                let is_foreign = route.template.contains("/volume")
+                    && (credential.name.contains('+') || *origin == PullToken);
                 let limit = if is_foreign { Level::Login } else { limit };
                 let expected = needs_if_refused.unwrap_or(route.needs) <= level(credential).min(limit)
                     && (route.needs != Level::Login || *origin != Anonymous);
