@@ -70,10 +70,15 @@ impl Key {
     }
 }
 
+/// The JSON Schema of the settings, without references.
+fn schema() -> Value {
+    let generator = SchemaSettings::draft2020_12().with(|s| s.inline_subschemas = true).into_generator();
+    generator.into_root_schema_for::<Settings>().to_value()
+}
+
 /// All sections with their keys, beginning with the keys outside of tables.
 pub(super) fn sections() -> Vec<Section> {
-    let generator = SchemaSettings::draft2020_12().with(|s| s.inline_subschemas = true).into_generator();
-    let schema = generator.into_root_schema_for::<Settings>().to_value();
+    let schema = schema();
     let mut sections = vec![Section { name: String::new(), text: describe(&schema), keys: Vec::new() }];
     for (name, property) in properties(&schema) {
         if property.get("properties").is_none() {
@@ -217,9 +222,22 @@ mod tests {
 
     #[test]
     fn every_secret_has_a_file_twin() {
-        let names: Vec<_> = keys().into_iter().map(|key| key.name).collect();
-        assert!(names.contains(&"access.token_key".to_owned()));
-        assert!(names.contains(&"access.token_key_file".to_owned()));
+        /// Appends the secrets in `schema`, each with whether it has a twin.
+        fn collect(prefix: &str, schema: &Value, secrets: &mut Vec<(String, bool)>) {
+            for (name, property) in properties(schema) {
+                if property["writeOnly"] == true {
+                    let has_twin = schema["properties"].get(format!("{name}_file")).is_some();
+                    secrets.push((format!("{prefix}{name}"), has_twin));
+                }
+                collect(&format!("{prefix}{name}."), property.get("items").unwrap_or(property), secrets);
+            }
+        }
+        let mut secrets = Vec::new();
+        collect("", &schema(), &mut secrets);
+        assert!(secrets.contains(&("s3.keys.secret".to_owned(), true)), "{secrets:?}");
+        secrets.retain(|(_, has_twin)| !has_twin);
+        // The address of a proxy only may contain a password, and `HTTPS_PROXY` keeps that out of the file.
+        assert_eq!(secrets, [("upstream.proxy".to_owned(), false)]);
     }
 
     #[test]

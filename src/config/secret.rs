@@ -1,11 +1,12 @@
 //! Secrets in the settings and in files. No log, error message or reference page ever shows them.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::path::Path;
 
 use dockless_registry::access::{SecretSource, read_secret_file};
 use dockless_runtime::Disk;
-use schemars::JsonSchema;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::ConfigError;
@@ -14,7 +15,7 @@ use super::ConfigError;
 const REDACTED: &str = "(secret)";
 
 /// A secret given in the settings; `Debug` and `Serialize` write `(secret)`.
-#[derive(Clone, PartialEq, Eq, Deserialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Secret(String);
 
@@ -22,6 +23,16 @@ impl Secret {
     /// The secret itself, for the one place that uses it.
     pub(crate) fn reveal(&self) -> &str {
         &self.0
+    }
+}
+
+impl JsonSchema for Secret {
+    fn schema_name() -> Cow<'static, str> {
+        "Secret".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({ "type": "string", "writeOnly": true })
     }
 }
 

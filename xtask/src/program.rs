@@ -5,6 +5,10 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+/// Defaults for every build of xtask. Incremental compilation and debug information slow down a full build, and its
+/// tests are rarely debugged. A variable that is already set keeps its value.
+const BUILD_DEFAULTS: [(&str, &str); 2] = [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "false")];
+
 /// A program to run, and how to install it.
 pub(crate) struct Program {
     command: Command,
@@ -25,6 +29,9 @@ impl Program {
             inherited.filter(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_"))
         {
             program.command.env_remove(name);
+        }
+        for (name, value) in BUILD_DEFAULTS {
+            program = program.default_variable(name, value);
         }
         program.within(root)
     }
@@ -51,6 +58,11 @@ impl Program {
     pub(crate) fn variable(mut self, name: &str, value: impl AsRef<OsStr>) -> Self {
         self.command.env(name, value);
         self
+    }
+
+    /// Sets a variable unless the environment of this task has it.
+    pub(crate) fn default_variable(self, name: &str, value: impl AsRef<OsStr>) -> Self {
+        if std::env::var_os(name).is_some() { self } else { self.variable(name, value) }
     }
 
     /// Runs the program with the output of this task. Fails if the program fails.
@@ -102,5 +114,19 @@ impl Program {
         } else {
             format!("{}: {error}", self.shown)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Program;
+
+    #[test]
+    fn a_default_does_not_override_the_environment() {
+        let program = Program::new("printenv", "the Debian package coreutils")
+            .default_variable("PATH", "default")
+            .default_variable("DOCKLESS_XTASK_UNSET", "default");
+        let printed = program.arguments(["PATH", "DOCKLESS_XTASK_UNSET"]).output().unwrap();
+        assert_eq!(printed, format!("{}\ndefault\n", std::env::var("PATH").unwrap()));
     }
 }

@@ -5,6 +5,7 @@ mod crates;
 mod declared;
 mod documents;
 mod finding;
+mod harnesses;
 mod layers;
 mod names;
 mod owners;
@@ -32,6 +33,7 @@ pub(crate) fn run(root: &Path) -> Result<(), String> {
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
     let (crates, mut findings) = crates::read(tree);
     findings.extend(binaries::check(tree));
+    findings.extend(harnesses::check(tree));
     findings.extend(layers::check(&crates));
     findings.extend(owners::check_dependencies(&crates));
     findings.extend(documents::check(tree, &crates));

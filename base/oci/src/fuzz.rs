@@ -1,6 +1,6 @@
 //! Entry points for fuzzing: one function for each parser of untrusted bytes, which also checks the invariants.
 //!
-//! `tests/corpus.rs` replays the committed corpus and mutations of it. A fuzzer can be linked to the same list.
+//! The unit test replays the committed corpus and mutations of it. A fuzzer can be linked to the same list.
 
 use crate::digest::{Digest, Sha256State};
 use crate::endpoint::parse_path;
@@ -111,5 +111,13 @@ pub fn endpoint(bytes: &[u8]) {
         && let Some(repository) = endpoint.repository()
     {
         assert!(text(bytes).starts_with(&format!("/v2/{repository}/")));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_target_survives_its_corpus_and_mutations_of_it() {
+        dockless_corpus::replay(env!("CARGO_MANIFEST_DIR"), &super::TARGETS, dockless_corpus::TEXT);
     }
 }

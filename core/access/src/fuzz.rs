@@ -1,6 +1,6 @@
 //! Entry points for fuzzing: one total function for each reader of foreign bytes, with its invariants inside.
 //!
-//! `tests/corpus.rs` replays the committed corpus and mutations of it; a fuzzer can be linked to the same list.
+//! The unit test replays the committed corpus and mutations of it; a fuzzer can be linked to the same list.
 
 use super::htpasswd::Htpasswd;
 use super::pattern::{PATTERN_BYTES_MAX, Pattern};
@@ -66,5 +66,13 @@ pub fn pattern(bytes: &[u8]) {
         assert!(pattern.as_str() == first && first.len() <= PATTERN_BYTES_MAX);
         assert!(!pattern.matches(name) || name.starts_with(pattern.literal_prefix()));
         assert!(first.contains('*') || pattern.matches(first));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_target_survives_its_corpus_and_mutations_of_it() {
+        dockless_corpus::replay(env!("CARGO_MANIFEST_DIR"), &super::TARGETS, dockless_corpus::TEXT);
     }
 }

@@ -1,6 +1,6 @@
 //! Entry points for fuzzing: one total function for each reader of stored bytes, with its invariants inside.
 //!
-//! `tests/corpus.rs` replays the committed corpus and mutations of it; a fuzzer can be linked to the same list.
+//! The unit test replays the committed corpus and mutations of it; a fuzzer can be linked to the same list.
 
 use crate::journal::{frame, segment};
 use crate::record;
@@ -54,5 +54,29 @@ pub fn line(bytes: &[u8]) {
             let _ = content.bytes();
         }
         assert_eq!(Line::decode(&line.encode()), Ok(line));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    /// Strings that often break these parsers.
+    const TOKENS: &[&[u8]] = &[
+        b"\0",
+        b"\x01",
+        b"\x02",
+        b"\x80",
+        b"\xff",
+        b"\xff\xff\xff\xff",
+        b"DKF1",
+        b"\"",
+        b"{",
+        b"}",
+        b"null",
+        b"\n",
+    ];
+
+    #[test]
+    fn every_target_survives_its_corpus_and_mutations_of_it() {
+        dockless_corpus::replay(env!("CARGO_MANIFEST_DIR"), &super::TARGETS, TOKENS);
     }
 }

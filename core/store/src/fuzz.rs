@@ -1,6 +1,6 @@
 //! Entry points for fuzzing: a function for each parser of stored bytes, which checks its invariants.
 //!
-//! `tests/corpus.rs` replays the committed corpus and mutations of it; a fuzzer can be linked to the same list.
+//! The unit test replays the committed corpus and mutations of it; a fuzzer can be linked to the same list.
 
 use dockless_oci::digest::Digest;
 
@@ -58,4 +58,28 @@ pub fn derived_body(bytes: &[u8]) {
 /// The parser of the file `format` does not panic.
 pub fn stamp(bytes: &[u8]) {
     assert!(parse_stamp(bytes) != Some(0));
+}
+
+#[cfg(test)]
+mod tests {
+    /// Strings that often break these parsers.
+    const TOKENS: &[&[u8]] = &[
+        b"\0",
+        b"\x01",
+        b"\x02",
+        b"\x80",
+        b"\xff",
+        b"\xff\xff\xff\xff",
+        b"dku1",
+        b"\"",
+        b"{",
+        b"}",
+        b"null",
+        b"\n",
+    ];
+
+    #[test]
+    fn every_target_survives_its_corpus_and_mutations_of_it() {
+        dockless_corpus::replay(env!("CARGO_MANIFEST_DIR"), &super::TARGETS, TOKENS);
+    }
 }

@@ -1,6 +1,6 @@
 //! Entry points for fuzzing: one total function for each parser of foreign bytes, with its invariants inside.
 //!
-//! `tests/corpus.rs` replays the committed corpus and mutations of it; a fuzzer can be linked to the same list.
+//! The unit test replays the committed corpus and mutations of it; a fuzzer can be linked to the same list.
 
 use dockless_admin as admin;
 use dockless_common::auth::credentials;
@@ -92,5 +92,13 @@ pub fn admin_path(bytes: &[u8]) {
 pub fn bare_error(bytes: &[u8]) {
     if let Some(response) = server::bare_error::replacement(bytes) {
         assert!(response.starts_with(b"HTTP/1.1 4") && response[9..12] == bytes[9..12]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_target_survives_its_corpus_and_mutations_of_it() {
+        dockless_corpus::replay(env!("CARGO_MANIFEST_DIR"), &super::TARGETS, dockless_corpus::TEXT);
     }
 }

@@ -1,6 +1,6 @@
 //! Entry points for fuzzing: one total function for each reader of foreign bytes, with its invariants inside.
 //!
-//! `tests/corpus.rs` replays the committed corpus and mutations of it; a fuzzer can be linked to the same list.
+//! The unit test replays the committed corpus and mutations of it; a fuzzer can be linked to the same list.
 
 use std::convert::Infallible;
 
@@ -99,4 +99,12 @@ pub fn call_changes(bytes: &[u8]) {
         assert!(id.is_empty() || bytes.windows(id.len()).any(|window| window == id.as_bytes()));
     }
     let _ = WriteResponse::decode(bytes).map(|response| response.offset);
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_target_survives_its_corpus_and_mutations_of_it() {
+        dockless_corpus::replay(env!("CARGO_MANIFEST_DIR"), &super::TARGETS, dockless_corpus::TEXT);
+    }
 }

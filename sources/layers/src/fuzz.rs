@@ -1,6 +1,6 @@
 //! Entry points for fuzzing: one total function for each reader of foreign bytes, with its invariants shared.
 //!
-//! `tests/corpus.rs` replays the committed corpus and mutations of it; a fuzzer can be linked to the same list.
+//! The unit test replays the committed corpus and mutations of it; a fuzzer can be linked to the same list.
 
 use std::io::Write;
 
@@ -102,5 +102,13 @@ pub(crate) fn check_windows(layout: &Layout) {
             assert_eq!(layout.window(within), window);
         }
         at = window.end;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_target_survives_its_corpus_and_mutations_of_it() {
+        dockless_corpus::replay(env!("CARGO_MANIFEST_DIR"), &super::TARGETS, dockless_corpus::TEXT);
     }
 }

@@ -104,9 +104,12 @@ pub(crate) fn sockets(pid: u32) -> Result<u64, String> {
 pub(crate) fn tcp_kib() -> Result<f64, String> {
     let path = "/proc/net/sockstat";
     let figures = std::fs::read_to_string(path).map_err(|error| format!("{path}: {error}"))?;
-    let line = figures.lines().find_map(|line| line.strip_prefix("TCP:"));
-    let pages = line.and_then(|line| line.rsplit_once(" mem ")?.1.trim().parse::<f64>().ok());
-    pages.map(|pages| pages * PAGE_KIB).ok_or(format!("{path} does not say how much TCP takes"))
+    tcp_pages(&figures).map(|pages| pages * PAGE_KIB).ok_or(format!("{path} has no figure for TCP memory"))
+}
+
+fn tcp_pages(sockstat: &str) -> Option<f64> {
+    let line = sockstat.lines().find_map(|line| line.strip_prefix("TCP:"))?;
+    line.rsplit_once(" mem ")?.1.trim().parse().ok()
 }
 
 /// Files that the process may have open.
@@ -174,7 +177,15 @@ mod tests {
     fn this_process_has_used_memory() {
         let pid = std::process::id();
         assert!(status_number(pid, "VmRSS").unwrap() > 100.0);
-        assert!(cpu_seconds(pid).unwrap() >= 0.0);
+    }
+
+    #[test]
+    fn cpu_time_grows_while_this_process_works() {
+        let pid = std::process::id();
+        let (before, begun) = (cpu_seconds(pid).unwrap(), Instant::now());
+        while cpu_seconds(pid).unwrap() <= before {
+            assert!(begun.elapsed().as_secs() < 60, "the CPU time stays at {before} s");
+        }
         assert!(cpu_seconds(u32::MAX).is_err());
     }
 
@@ -189,12 +200,23 @@ mod tests {
         let used = used_by_children().unwrap().since(before);
         std::fs::remove_file(&path).unwrap();
         assert!(used.written_bytes >= 3e6, "{}", used.written_bytes);
-        assert!(used.cpu_seconds >= 0.0);
     }
 
     #[test]
-    fn the_kernel_says_what_tcp_takes() {
-        assert!(tcp_kib().unwrap() >= 0.0);
+    fn the_cpu_time_of_an_ended_program_is_counted() {
+        let before = used_by_children().unwrap();
+        // Tens of milliseconds on any machine. The kernel counts in steps of ten.
+        let script = "i=0; while [ $i -lt 200000 ]; do i=$((i+1)); done";
+        assert!(std::process::Command::new("sh").args(["-c", script]).status().unwrap().success());
+        assert!(used_by_children().unwrap().since(before).cpu_seconds > 0.0);
+    }
+
+    #[test]
+    fn tcp_memory_is_read_from_the_tcp_line() {
+        let figures = "sockets: used 9\nTCP: inuse 5 orphan 0 tw 1 alloc 6 mem 7\nUDP: inuse 1 mem 2\n";
+        assert_eq!(tcp_pages(figures), Some(7.0));
+        assert_eq!(tcp_pages("UDP: inuse 1 mem 2\n"), None);
+        tcp_kib().unwrap();
     }
 
     #[test]

@@ -67,10 +67,7 @@ impl<'a> Runner<'a> {
             .arguments(
                 [command, selection, &["--locked", "--no-fail-fast", "--color=never", "--"], filter].concat(),
             )
-            .variable(
-                threads_variable,
-                std::env::var(threads_variable).unwrap_or_else(|_| threads.to_string()),
-            );
+            .default_variable(threads_variable, threads.to_string());
         let program =
             self.variables.iter().fold(program, |program, (name, value)| program.variable(name, value));
         let passed = program.lines(|line| self.summary.read(line))?;

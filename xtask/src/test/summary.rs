@@ -1,6 +1,13 @@
 //! The count of a test run, from the result lines that libtest and nextest print.
 
-/// What a run has said so far.
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The length of the list of slowest tests.
+const SLOWEST_SHOWN: usize = 20;
+
+/// The results of a run so far.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Summary {
     passed: u64,
@@ -10,6 +17,8 @@ pub(crate) struct Summary {
     lines: Vec<String>,
     /// The runner's names of failed tests.
     failures: Vec<String>,
+    /// The duration of each test, by binary and name. Only nextest prints it.
+    durations: BTreeMap<String, Duration>,
     /// A run that ended badly though no test failed: something did not compile, or died.
     broken: bool,
 }
@@ -24,6 +33,7 @@ impl Summary {
         {
             self.failures.push(name.to_owned());
         }
+        self.durations.extend(duration(line));
         // nextest names a failed test twice.
         if let Some(name) = line.strip_prefix("FAIL [").and_then(|rest| rest.rsplit(' ').next())
             && !self.failures.iter().any(|known| known == name)
@@ -55,6 +65,12 @@ impl Summary {
 
     /// Prints the runner's lines and the sum; `Err` when something failed.
     pub(crate) fn print(&self) -> Result<(), String> {
+        if !self.durations.is_empty() {
+            println!("\nslowest tests:");
+        }
+        for (name, duration) in self.slowest() {
+            println!("{:8.1} s  {name}", duration.as_secs_f64());
+        }
         println!("\nsummary of the runners:");
         self.lines.iter().for_each(|line| println!("{line}"));
         self.failures.iter().for_each(|name| println!("failed: {name}"));
@@ -62,16 +78,36 @@ impl Summary {
             println!("{} not run in this tier", self.ignored);
         }
         if self.broken {
-            println!("a run ended badly before its tests could say so; see above");
+            println!("a run failed although no test did: see the output above");
         }
         println!("{} passed, {} failed", self.passed, self.failed);
         if self.is_good() { Ok(()) } else { Err(String::new()) }
+    }
+
+    /// The slowest tests, beginning with the slowest.
+    fn slowest(&self) -> Vec<(&str, Duration)> {
+        let mut tests: Vec<_> =
+            self.durations.iter().map(|(name, duration)| (name.as_str(), *duration)).collect();
+        tests.sort_by_key(|(_, duration)| Reverse(*duration));
+        tests.truncate(SLOWEST_SHOWN);
+        tests
     }
 
     /// Whether tests ran, and none failed.
     fn is_good(&self) -> bool {
         self.failed == 0 && !self.broken && self.passed > 0
     }
+}
+
+/// The test and its duration in a status line of nextest: `PASS [   1.250s] (3/9) BINARY NAME`.
+fn duration(line: &str) -> Option<(String, Duration)> {
+    let (status, rest) = line.split_once(" [")?;
+    if !["PASS", "LEAK", "FAIL", "TIMEOUT"].contains(&status) {
+        return None;
+    }
+    let (seconds, test) = rest.split_once("s] ")?;
+    let test = test.split_once(") ").map_or(test, |(_progress, test)| test);
+    Some((test.to_owned(), Duration::try_from_secs_f64(seconds.trim().parse().ok()?).ok()?))
 }
 
 /// The number before a word: `3 passed`.
@@ -86,7 +122,7 @@ fn number(line: &str, word: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::Summary;
+    use super::{Duration, Summary};
 
     fn after(lines: &[&str], success: bool) -> Summary {
         let mut summary = Summary::default();
@@ -121,6 +157,22 @@ mod tests {
             after(&[failure, "    test push::one ... FAILED", &format!("    {BAD}"), end, failure], false);
         assert_eq!((summary.passed, summary.failed, summary.ignored), (8, 1, 2));
         assert_eq!(summary.failures, ["push::one"]);
+    }
+
+    #[test]
+    fn the_twenty_slowest_tests_are_listed_once_each() {
+        let passed: Vec<_> =
+            (1..=30).map(|n| format!("        PASS [{n:4}.000s] ({n:2}/31) a::it push::t{n}")).collect();
+        let failed = "        FAIL [ 130.500s] (31/31) a::it push::slow";
+        let mut lines: Vec<_> = passed.iter().map(String::as_str).collect();
+        lines.extend(["        SLOW [>120.000s] (-----) a::it push::slow", failed]);
+        lines.extend(["     Summary [ 200.000s] 31 tests run: 30 passed, 1 failed", failed]);
+        let summary = after(&lines, false);
+        let slowest = summary.slowest();
+        assert_eq!(slowest.len(), 20);
+        assert_eq!(slowest[0], ("a::it push::slow", Duration::from_millis(130_500)));
+        assert_eq!(slowest[1], ("a::it push::t30", Duration::from_secs(30)));
+        assert_eq!(slowest[19], ("a::it push::t12", Duration::from_secs(12)));
     }
 
     #[test]

@@ -67,6 +67,15 @@ fn a_correct_project_passes() {
 }
 
 #[test]
+fn unit_tests_need_a_harness() {
+    let text = format!("{}[lib]\ntest = false\n", manifest("dockless-oci", &[]));
+    let without_harness = ("base/oci/Cargo.toml", text.as_str());
+    assert_eq!(with(&[without_harness]), []);
+    let tested = ("base/oci/src/lib.rs", "//! A crate.\n#[cfg(test)]\nmod tests {}\n");
+    refused(&[without_harness, tested], "base/oci/Cargo.toml", "never run");
+}
+
+#[test]
 fn only_dependencies_on_lower_layers_are_allowed() {
     let table = [
         ("base/oci", "dockless-oci", "dockless-runtime"),

@@ -132,3 +132,26 @@ fn forwarder(bytes: &[u8]) {
 fn certificate(bytes: &[u8]) {
     let _ = Verifier::new(bytes);
 }
+
+#[cfg(test)]
+mod tests {
+    /// Bytes that often break packet parsers: long lengths, integers, critical elements, empty names.
+    const TOKENS: &[&[u8]] = &[
+        &[253, 1, 0],
+        &[255; 9],
+        &[254, 0, 1, 0, 0],
+        &[7, 0],
+        &[0],
+        &[5],
+        &[6],
+        &[100],
+        &[0x24, 0],
+        &[0x22, 1, 0],
+        &[0x32, 1, 0],
+    ];
+
+    #[test]
+    fn every_target_survives_its_corpus_and_mutations_of_it() {
+        dockless_corpus::replay(env!("CARGO_MANIFEST_DIR"), &super::TARGETS, TOKENS);
+    }
+}
