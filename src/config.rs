@@ -1,4 +1,4 @@
-//! What a node is told: one TOML file, over it the environment, over it the flags.
+//! The configuration of a node: one TOML file, overridden by the environment, overridden by the flags.
 
 mod agent;
 mod bucket;
@@ -45,7 +45,7 @@ pub(crate) use settings::Settings;
 pub(crate) use trust::{Signers, read_key_file};
 use units::{Period, Size};
 
-/// Why a configuration was refused. Each says where the mistake stands and what would be right.
+/// Why a configuration is invalid. Each message names the place of the mistake and the fix.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigError {
     /// The file cannot be read.
@@ -60,19 +60,19 @@ pub(crate) enum ConfigError {
     /// The file has a key that does not exist.
     #[error("unknown key `{key}` in `{}` on line {line}", path.display())]
     UnknownKey { path: PathBuf, line: usize, key: String, nearest: Option<String> },
-    /// A variable of the environment has a value that does not fit its key.
+    /// The value of an environment variable does not fit its key.
     #[error("invalid value in the environment variable `{variable}`: {message}")]
     Variable { variable: String, message: String },
-    /// A variable of the environment sets nothing.
+    /// An environment variable matches no key.
     #[error("unknown environment variable `{variable}`")]
     UnknownVariable { variable: String, nearest: Option<String> },
-    /// A setting that no node could work with, or that contradicts another one or the machine.
+    /// A setting is invalid, or conflicts with another one or with the machine.
     #[error("{0}")]
     Contradiction(String),
 }
 
 impl ConfigError {
-    /// What to write instead.
+    /// The hint that follows the message.
     pub(crate) fn hint(&self) -> Option<String> {
         match self {
             Self::UnknownKey { nearest: Some(nearest), .. } => Some(format!("did you mean `{nearest}`?")),
@@ -92,7 +92,7 @@ impl ConfigError {
     }
 }
 
-/// The three places settings come from.
+/// The three sources of settings.
 pub(crate) struct Sources<'a> {
     /// The configuration file, when one was named.
     pub(crate) file: Option<&'a Path>,
@@ -137,7 +137,7 @@ impl Settings {
         *self == other
     }
 
-    /// Refuses settings that no node could work with.
+    /// Validates all sections.
     fn check(&self) -> Result<(), ConfigError> {
         self.check_limits()?;
         self.check_pairs()
@@ -162,21 +162,23 @@ impl Settings {
         let least = Period(TOKEN_LIFETIME_MIN);
         let too_short = lifetimes.iter().find(|(_, period)| period.is_some_and(|period| period < least));
         if let Some((key, _)) = too_short {
-            return contradiction(format!("`{key}` is at least `{least}`: clients use tokens for that long"));
+            return contradiction(format!(
+                "`{key}` must be at least `{least}`: clients use tokens for that long"
+            ));
         }
         if self.limits.connections_max == Some(0) {
             return contradiction("`limits.connections_max` is 0, so nobody could connect".to_owned());
         }
         if let Some(rule) = self.gc.retention.iter().find(|rule| !rule.keeps_something()) {
             return contradiction(format!(
-                "the rule of `gc.retention` for `{}` keeps nothing, so every tag there would go; set `keep_newest`, \
+                "the rule of `gc.retention` for `{}` keeps nothing, so it would delete every tag there; set `keep_newest`, \
                  `keep_pushed_within`, `keep_pulled_within` or `keep_tags`",
                 rule.repositories.as_str()
             ));
         }
         let most = Size(MANIFEST_BYTES_MAX as u64);
         if self.manifests.bytes_max > most {
-            return contradiction(format!("`manifests.bytes_max` is at most `{most}`"));
+            return contradiction(format!("`manifests.bytes_max` must be at most `{most}`"));
         }
         Ok(())
     }
@@ -233,7 +235,7 @@ impl Settings {
 /// The environment variables of this process.
 ///
 /// # Errors
-/// One of ours is not UTF-8; any other such is left out.
+/// A variable of Dockless is not UTF-8. Other such variables are skipped.
 #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once, and handed on")]
 pub(crate) fn environment() -> Result<Vec<(String, String)>, ConfigError> {
     texts(std::env::vars_os())
@@ -273,13 +275,13 @@ pub(crate) fn default_data(environment: &[(String, String)], root: bool) -> Resu
     match directory(environment, "HOME") {
         Some(home) => Ok(home.join(".local/share/dockless")),
         None => Err(ConfigError::Contradiction(
-            "neither XDG_DATA_HOME nor HOME is set, so there is no place for the data; give one with `--data DIR`"
+            "neither XDG_DATA_HOME nor HOME is set, so there is no default data directory; give one with `--data DIR`"
                 .to_owned(),
         )),
     }
 }
 
-/// Sets the dotted `key` of `table`, making the tables on the way.
+/// Sets the dotted `key` of `table`, creating missing tables.
 pub(crate) fn insert(table: &mut Table, key: &str, value: Value) {
     match key.split_once('.') {
         None => {
@@ -294,7 +296,7 @@ pub(crate) fn insert(table: &mut Table, key: &str, value: Value) {
     }
 }
 
-/// Lays `over` over `table`: tables merge, everything else is replaced.
+/// Merges `over` into `table`: tables are merged, other values are replaced.
 fn merge(table: &mut Table, over: Table) {
     for (key, value) in over {
         match (table.get_mut(&key), value) {

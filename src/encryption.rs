@@ -26,19 +26,26 @@ pub(crate) enum RecipientName {
     Provider(String),
 }
 
-impl FromStr for RecipientName {
-    type Err = String;
+/// Why a text is not a [`RecipientName`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum RecipientError {
+    #[error("pkcs11 is not supported; a key provider can use the token")]
+    Pkcs11,
+    #[error("write jwe:FILE, pkcs7:FILE, pgp:FILE or provider:NAME[:PARAMETERS]")]
+    Invalid,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for RecipientName {
+    type Err = RecipientError;
+
+    fn from_str(text: &str) -> Result<Self, RecipientError> {
         match text.split_once(':').filter(|(_, rest)| !rest.is_empty()) {
             Some(("jwe", file)) => Ok(Self::Jwe(file.into())),
             Some(("pkcs7", file)) => Ok(Self::Pkcs7(file.into())),
             Some(("pgp", file)) => Ok(Self::Pgp(file.into())),
             Some(("provider", name)) => Ok(Self::Provider(name.to_owned())),
-            Some(("pkcs11", _)) => {
-                Err("pkcs11 is not supported; a key provider can use the token".to_owned())
-            }
-            _ => Err("write jwe:FILE, pkcs7:FILE, pgp:FILE or provider:NAME[:PARAMETERS]".to_owned()),
+            Some(("pkcs11", _)) => Err(RecipientError::Pkcs11),
+            _ => Err(RecipientError::Invalid),
         }
     }
 }

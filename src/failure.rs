@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use dockless_oci::target::NotARepository;
+use dockless_oci::target::{NotARepository, TargetError};
 
 use crate::config::ConfigError;
 
@@ -71,6 +71,12 @@ impl InvalidArgument {
 impl From<ConfigError> for Failure {
     fn from(error: ConfigError) -> Self {
         Self { exit: Exit::Usage, message: error.to_string(), hint: error.hint() }
+    }
+}
+
+impl From<TargetError> for Failure {
+    fn from(error: TargetError) -> Self {
+        Self::usage(error.to_string())
     }
 }
 

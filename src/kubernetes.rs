@@ -29,6 +29,14 @@ const ANSWER_BYTES_MAX: usize = 4 << 20;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
+/// An object cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read {path} from Kubernetes: {source}")]
+pub(crate) struct ReadError {
+    path: String,
+    source: Error,
+}
+
 /// The API of Kubernetes.
 pub(crate) struct Api {
     runtime: Runtime,
@@ -42,7 +50,9 @@ impl Api {
         let environment = config::environment()?;
         let variable = |name: &str| {
             let value = environment.iter().find(|(variable, _)| variable == name).map(|(_, value)| value);
-            value.ok_or_else(|| Failure::usage(format!("this is no pod of Kubernetes: {name} is not set")))
+            value.ok_or_else(|| {
+                Failure::usage(format!("this process is not in a Kubernetes pod: {name} is not set"))
+            })
         };
         let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
         let origin = if host.contains(':') {
@@ -57,7 +67,7 @@ impl Api {
     ///
     /// # Errors
     /// Why it cannot be read.
-    pub(crate) async fn workload(&self, path: &str) -> Result<Value, String> {
+    pub(crate) async fn workload(&self, path: &str) -> Result<Value, ReadError> {
         let read = async {
             // The kubelet renews these files.
             let disk = self.runtime.disk.clone();
@@ -73,7 +83,7 @@ impl Api {
                 (status, _) => Err(format!("the API answers {status}").into()),
             }
         };
-        read.await.map_err(|error| format!("cannot read {path} from Kubernetes: {error}"))
+        read.await.map_err(|source| ReadError { path: path.to_owned(), source })
     }
 }
 

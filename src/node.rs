@@ -1,4 +1,4 @@
-//! A node: the one place that names every part, puts them together, and takes them apart again.
+//! A node: opens and connects all parts, runs them until a signal arrives, and shuts them down.
 
 pub(crate) mod activation;
 mod address;
@@ -20,6 +20,7 @@ mod objects;
 mod openid;
 pub(crate) mod port_holder;
 mod protection;
+mod server;
 pub(crate) mod signals;
 mod stateful_set;
 mod swarm;
@@ -29,22 +30,24 @@ mod volume_storage;
 mod workers;
 
 use std::fmt::Display;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dockless_api::{BoundListener, Handler, HandlerParts, ListenerSocket, NodeFacts, ObjectApi, Telemetry};
+use dockless_agent::Agent;
+use dockless_api::MemberStream;
 use dockless_cluster::{Cluster, ClusterSource, ClusterStore};
 use dockless_registry::access::{Access, OpenError, open_or_create_key};
 use dockless_registry::{InternalRegistry, LedgerAccounts, Parts, Source};
 use dockless_runtime::disk::CountedDisk;
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::metric::Counter;
-use dockless_runtime::{MetricRegistry, Runtime, ShutdownTrigger, shutdown};
+use dockless_runtime::{MetricRegistry, Runtime};
 use dockless_store::DataDirectory;
 use dockless_swarm::{Swarm, SwarmSource};
 use dockless_tls::Certificates;
 
-use tokio::sync::oneshot;
+use dockless_volume::Volumes;
+use tokio::sync::mpsc;
 
 use crate::config::Settings;
 use crate::failure::Failure;
@@ -52,174 +55,158 @@ use crate::notify::{Notifier, State};
 use crate::telemetry::LogHandle;
 use activation::PassedSocket;
 use bind::Bound;
-use listening::Listening;
-use signals::{Signals, Wish};
+use server::{Server, Sockets};
+use signals::{SignalAction, Signals};
 use stateful_set::StatefulSet;
 
-/// Reads the configuration again, as it was read at the start.
-pub(crate) type Again<'a> = &'a dyn Fn() -> Result<Settings, Failure>;
+/// Loads the configuration from the same sources as at the start.
+pub(crate) type LoadSettings<'a> = &'a dyn Fn() -> Result<Settings, Failure>;
 
-/// What a node is started with.
+/// The arguments of [`run`].
 pub(crate) struct Start<'a> {
-    /// What it was told.
+    /// The configuration.
     pub(crate) settings: Settings,
-    /// Its data directory.
+    /// The data directory.
     pub(crate) data: PathBuf,
     /// The sockets that the service manager opened.
     pub(crate) sockets: Vec<PassedSocket>,
-    /// Changes what is logged.
+    /// Changes the log level.
     pub(crate) log: LogHandle,
-    /// The service manager.
+    /// Reports to the service manager.
     pub(crate) notifier: Notifier,
-    /// Reads the configuration again.
-    pub(crate) again: Again<'a>,
+    /// Called on SIGHUP.
+    pub(crate) load_settings: LoadSettings<'a>,
     /// Whether the first line of output is JSON.
     pub(crate) json: bool,
 }
 
-/// Runs a node until it is told to stop.
+/// Runs a node until a signal stops it.
 ///
 /// # Errors
-/// What keeps it from starting, or from stopping cleanly.
+/// If it cannot start, or does not stop cleanly.
 pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
-    let sockets = std::mem::take(&mut start.sockets);
-    let Start { settings, data, .. } = &start;
-    let metrics = Arc::new(MetricRegistry::new());
-    let runtime = machine(&metrics);
+    let passed = std::mem::take(&mut start.sockets);
     let mut signals = Signals::catch()?;
-    let data =
-        std::path::absolute(data).map_err(|error| Failure::failed(format!("{}: {error}", data.display())))?;
-    let directory = data::open(&runtime, &data).await?;
-    let stateful_set = StatefulSet::open(&runtime, settings, &data).await?;
-    let (admin, admin_path) =
-        admin_socket::bind(&runtime, &directory, settings.admin_socket.as_deref()).await?;
-    let bound = bind::bind(&runtime, &settings.listen, sockets).await?;
-    let for_objects = objects::bind(&runtime, settings).await?;
-    let access = open_access(&runtime, settings, &directory).await?;
-    let access = Arc::new(openid::add(access, &runtime, settings)?);
-    access.register(&metrics);
-    let own_hosts = engines::own_hosts(&*runtime.disk, settings, &bound);
-    let (swarm, members) = swarm::open(&runtime, settings, &directory, &access, &metrics);
-    let beside = swarm::beside(&runtime, settings)?;
-    let via = format!("1.1 dockless-{}", hex_id(&*runtime.entropy, 8));
-    let (upstreams, agent) = upstreams::open(&runtime, settings, &metrics, &via, &data).await?;
-    let others = [beside.clone(), Some(SwarmSource::new(swarm.clone()) as Arc<dyn Source>)];
-    let others =
-        others.into_iter().flatten().chain(ndn::source(&runtime, settings)).chain(upstreams).collect();
-    let opened =
-        open_registry(&runtime, settings, &directory, &access, (&swarm, others), &metrics, &own_hosts);
-    let ((registry, engines, cluster), tls) =
-        tokio::try_join!(opened, open_certificates(&runtime, settings, &directory))?;
-    let volumes =
-        volume_storage::open(&runtime, settings, &directory, (&registry, &swarm, &cluster), &metrics).await?;
+    let context = Context::open(&start.settings, &start.data).await?;
+    let Context { runtime, settings, data, .. } = &context;
+    let stateful_set = StatefulSet::open(runtime, settings, data).await?;
+    let sockets = Sockets::bind(&context, passed).await?;
+    let (services, members) = Services::open(&context, &sockets.clients).await?;
+    let Services { access, registry, cluster, tls, .. } = &services;
     tokio::select! {
-        joined = cluster::join(&runtime, settings, &cluster) => joined?,
+        joined = cluster::join(runtime, settings, cluster) => joined?,
         () = signals.stop() => return Err(Failure::failed("stopped before the node was in its cluster")),
     }
-    let members = ListenerSocket::Members(members);
-    let groups = (&swarm, cluster.clone());
-    let _serving_ndn = ndn::serve(&runtime, settings, (&*registry, engines.clone()), &access).await?;
-    let joined = swarm::start(groups, &runtime, settings, &registry, engines, beside).await?;
-    let listening = Listening::new(&bound, &for_objects, settings).await;
-    listening.warn(settings, access.required(), tls.as_deref());
-    namespaces::warn(&access, &registry, &*cluster.ledger()).await;
-    let objects = objects::open(&runtime, settings, &registry, &access, cluster.clone())?;
-    let mut listeners = listeners(admin, bound, members, settings);
-    listeners.extend(for_objects.into_iter().map(|bound| listener(bound, Some(&objects), settings)));
-    let audit = audit::open(&runtime, settings).await?;
-    let parts = HandlerParts {
-        registry: registry.for_clients(),
-        access,
-        runtime: runtime.clone(),
-        settings: dockless_api::Settings { via: Some(via), ..settings.http() },
-        metrics: metrics.clone(),
-        tls: tls.clone(),
-        facts: NodeFacts {
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            data: data.clone(),
-            listeners: listening.urls.clone(),
-            names: listening.declared_names(settings),
-        },
-        swarm: Some(joined),
-        keys: Some(directory.keys()),
-        telemetry: Telemetry {
-            audit: audit.clone(),
-            continue_trace: Some(dockless_telemetry::continue_trace),
-        },
-    };
-    let daemon = mounts::start_daemon(&runtime, &data).await?;
-    mounts::serve_images(&runtime, &registry, parts.access.clone(), daemon.clone(), &data).await?;
-    let volumes =
-        volume_service::start(&runtime, settings, &data, (volumes, &*registry, &daemon), &metrics).await?;
-    let handler = Handler::new(parts).map_err(|error| Failure::usage(error.to_string()))?;
-    handler.add_volumes(volumes.service.clone(), settings.volumes.dockyard.clone());
-    if let Some(agent) = &agent {
-        handler.set_agent(agent.clone(), settings.agent.local_only);
-    }
-    let (stop, served) = serve(&runtime, &handler, listeners);
-    listening.announce(&data, start.json);
+
+    let _serving_ndn = ndn::serve(runtime, settings, registry, services.engines.clone(), access).await?;
+    let (server, served) = Server::start(&context, &services, sockets, members).await?;
+    server.listening.announce(data, start.json);
     start.notifier.tell(State::Ready);
-    engines::warn_of_problems(&runtime, &registry);
-    upstreams::make_room(&runtime, settings, &registry, &data);
-    workers::start(&runtime, settings, &registry, cluster.clone(), &data);
+
+    engines::warn_of_problems(runtime, registry);
+    upstreams::make_room(runtime, settings, registry, data);
+    workers::start(runtime, settings, registry, cluster.clone(), data);
     if let Some(set) = &stateful_set {
         runtime.spawn("members of the StatefulSet", set.clone().keep_members(cluster.clone()));
     }
-    let delay = settings.http.stop_delay.0;
-    // Only `serve` may keep the handler, so that its parts end with it.
-    let announced = Arc::downgrade(&handler);
-    drop(handler);
-    let stop = async {
-        if !delay.is_zero() {
-            if let Some(handler) = announced.upgrade() {
-                handler.announce_stop();
-            }
-            runtime.clock.sleep(delay).await;
-        }
-        stop.trigger();
-    };
+
     let end = async {
         // An error means that the task is gone, and with it the sockets.
         let _ = served.await;
-        if !delay.is_zero() && cluster.is_joined() {
-            cluster::finish_uploads(&runtime, &registry, settings.http.drain_timeout.0).await;
-        }
-        if let Some(set) = &stateful_set {
-            set.leave_if_surplus(&cluster).await;
-        }
-        if let Some(agent) = &agent {
-            agent.save().await;
-        }
-        volumes.stop(&runtime).await;
-        if let Some(audit) = audit {
-            audit.flush().await;
-        }
-        registry.stop().await.map_err(failed("cannot stop the registry cleanly"))
+        services.stop(&context, &server, stateful_set.as_deref()).await
     };
-    let reload = || start.reload(&runtime, tls.as_ref());
-    let ended = until_stopped(&start.notifier, &mut signals, stop, Box::pin(end), reload).await;
-    listening.remove_sockets(&runtime, &admin_path);
+    let reload = || start.reload(runtime, tls.as_ref());
+    let ended =
+        until_stopped(&start.notifier, &mut signals, server.drain(&context), Box::pin(end), reload).await;
+    server.remove_sockets(runtime);
     ended
 }
 
-/// Opens the doors; gives what closes them, and what completes once they are closed.
-fn serve(
-    runtime: &Runtime,
-    handler: &Arc<Handler>,
-    listeners: Vec<BoundListener>,
-) -> (ShutdownTrigger, oneshot::Receiver<()>) {
-    let (stop, stopping) = shutdown();
-    let (over, served) = oneshot::channel();
-    let serving = dockless_api::serve(handler.clone(), listeners, stopping);
-    runtime.spawn("serve", async move {
-        serving.await;
-        // The receiver is gone when a second signal stops the node at once.
-        let _ = over.send(());
-    });
-    (stop, served)
+/// The runtime, settings and data directory, which all parts of a node use.
+struct Context<'a> {
+    runtime: Runtime,
+    settings: &'a Settings,
+    metrics: Arc<MetricRegistry>,
+    /// The absolute path of `directory`.
+    data: PathBuf,
+    /// Locked until it is dropped.
+    directory: DataDirectory,
 }
 
-/// Obeys signals until the node has come to its `end`.
+impl<'a> Context<'a> {
+    async fn open(settings: &'a Settings, data: &Path) -> Result<Self, Failure> {
+        let metrics = Arc::new(MetricRegistry::new());
+        let runtime = counting_runtime(&metrics);
+        let data = std::path::absolute(data)
+            .map_err(|error| Failure::failed(format!("{}: {error}", data.display())))?;
+        let directory = data::open(&runtime, &data).await?;
+        Ok(Self { runtime, settings, metrics, data, directory })
+    }
+}
+
+/// The parts of a node behind its HTTP server.
+struct Services {
+    access: Arc<Access>,
+    registry: InternalRegistry,
+    engines: Vec<Arc<dyn Source>>,
+    beside: Option<Arc<dyn Source>>,
+    agent: Option<Arc<Agent>>,
+    swarm: Arc<Swarm>,
+    cluster: Arc<Cluster>,
+    volumes: Arc<dyn Volumes>,
+    tls: Option<Arc<Certificates>>,
+    /// The `Via` header of requests to upstreams, by which the node detects a loop.
+    via: String,
+}
+
+impl Services {
+    /// Opens them, without joining a swarm or cluster. Also returns the connections of swarm members.
+    async fn open(
+        context: &Context<'_>,
+        bound: &[Bound],
+    ) -> Result<(Self, mpsc::Receiver<MemberStream>), Failure> {
+        let Context { runtime, settings, metrics, data, directory } = context;
+        let access = open_access(runtime, settings, directory).await?;
+        let access = Arc::new(openid::add(access, runtime, settings)?);
+        access.register(metrics);
+        let own_hosts = engines::own_hosts(&*runtime.disk, settings, bound);
+        let (swarm, members) = swarm::open(runtime, settings, directory, &access, metrics);
+        let beside = swarm::beside(runtime, settings)?;
+        let via = format!("1.1 dockless-{}", hex_id(&*runtime.entropy, 8));
+        let (upstreams, agent) = upstreams::open(runtime, settings, metrics, &via, data).await?;
+        let others = [beside.clone(), Some(SwarmSource::new(swarm.clone()) as Arc<dyn Source>)];
+        let others =
+            others.into_iter().flatten().chain(ndn::source(runtime, settings)).chain(upstreams).collect();
+        let opened = open_registry(context, &access, &swarm, others, &own_hosts);
+        let ((registry, engines, cluster), tls) =
+            tokio::try_join!(opened, open_certificates(runtime, settings, directory))?;
+        let volumes = volume_storage::open(context, &registry, &swarm, &cluster).await?;
+        Ok((Self { access, registry, engines, beside, agent, swarm, cluster, volumes, tls, via }, members))
+    }
+
+    /// Shuts down after the last request, and makes everything durable.
+    async fn stop(
+        &self,
+        context: &Context<'_>,
+        server: &Server,
+        stateful_set: Option<&StatefulSet>,
+    ) -> Result<(), Failure> {
+        let Context { runtime, settings, .. } = context;
+        if !settings.http.stop_delay.0.is_zero() && self.cluster.is_joined() {
+            cluster::finish_uploads(runtime, &self.registry, settings.http.drain_timeout.0).await;
+        }
+        if let Some(set) = stateful_set {
+            set.leave_if_surplus(&self.cluster).await;
+        }
+        if let Some(agent) = &self.agent {
+            agent.save().await;
+        }
+        server.flush(runtime).await;
+        self.registry.stop().await.map_err(failed("cannot stop the registry cleanly"))
+    }
+}
+
+/// Handles signals until `end` completes. The first request to stop runs `stop`; the second aborts.
 async fn until_stopped(
     notifier: &Notifier,
     signals: &mut Signals,
@@ -231,14 +218,14 @@ async fn until_stopped(
     loop {
         tokio::select! {
             ended = &mut end => return ended,
-            wish = signals.next() => match wish {
-                Wish::Reload => reload(),
-                Wish::Stop => break,
+            action = signals.next() => match action {
+                SignalAction::Reload => reload(),
+                SignalAction::Stop => break,
             },
         }
     }
     notifier.tell(State::Stopping);
-    tracing::info!("stopping: running requests may end; a second signal stops at once");
+    tracing::info!("stopping: waiting for running requests; a second signal stops at once");
     let stopped = async {
         stop.await;
         end.await
@@ -248,19 +235,19 @@ async fn until_stopped(
             tracing::info!("stopped");
             ended
         }
-        () = signals.stop() => Err(Failure::failed("stopped at once, as a second signal asked for")),
+        () = signals.stop() => Err(Failure::failed("stopped at once by a second signal")),
     }
 }
 
-/// This machine, its syncs counted.
-fn machine(metrics: &MetricRegistry) -> Runtime {
+/// The real runtime, with a metric that counts its syncs.
+fn counting_runtime(metrics: &MetricRegistry) -> Runtime {
     let syncs = Counter::default();
-    metrics.register("disk_syncs", "Syncs of files and directories: what durability costs", syncs.clone());
+    metrics.register("disk_syncs", "Syncs of files and directories", syncs.clone());
     let real = Runtime::real();
     Runtime { disk: Arc::new(CountedDisk::new(real.disk, syncs)), ..real }
 }
 
-/// Makes what decides who may do what.
+/// Sets up authentication and authorisation.
 async fn open_access(
     runtime: &Runtime,
     settings: &Settings,
@@ -289,9 +276,8 @@ async fn open_access(
         access.map_err(|error| {
             let failure = Failure::usage(error.to_string());
             match error {
-                OpenError::Unreadable { .. } => {
-                    failure.hint("`access.htpasswd` names a file; make one with: htpasswd -B -c FILE USER")
-                }
+                OpenError::Unreadable { .. } => failure
+                    .hint("`access.htpasswd` must name a file; create one with: htpasswd -B -c FILE USER"),
                 _ => failure,
             }
         })
@@ -299,16 +285,15 @@ async fn open_access(
     runtime.blocking("open access", open).await.map_err(failed("cannot read the users"))?
 }
 
-/// Opens the ledger and the store, side by side, and the registry on them, whose sources are the engines and `others`.
+/// Opens the ledger and the store, concurrently, and then the registry, whose sources are the engines and `others`.
 async fn open_registry(
-    runtime: &Runtime,
-    settings: &Settings,
-    directory: &DataDirectory,
+    context: &Context<'_>,
     access: &Arc<Access>,
-    (swarm, others): (&Arc<Swarm>, Vec<Arc<dyn Source>>),
-    metrics: &MetricRegistry,
+    swarm: &Arc<Swarm>,
+    others: Vec<Arc<dyn Source>>,
     own_hosts: &[String],
 ) -> Result<(InternalRegistry, Vec<Arc<dyn Source>>, Arc<Cluster>), Failure> {
+    let Context { runtime, settings, metrics, directory, .. } = context;
     let (within, rules) = (runtime.clone(), settings.decryption.clone());
     let load = move || rules.iter().map(|rule| rule.load(&within)).collect::<Result<Vec<_>, Failure>>();
     let decryption = runtime.blocking("read keys", load).await.map_err(failed("cannot read the keys"))??;
@@ -365,7 +350,7 @@ async fn open_registry(
     Ok((registry, sources, cluster))
 }
 
-/// Reads the certificates that were given, or makes the node's own.
+/// Reads the configured certificates, or else those of the node's own authority.
 async fn open_certificates(
     runtime: &Runtime,
     settings: &Settings,
@@ -378,7 +363,7 @@ async fn open_certificates(
     let opened = match (&settings.tls.certificate, &settings.tls.key) {
         (Some(certificate), Some(key)) => {
             let opened = Certificates::given(runtime, certificate, key).await;
-            let hint = "`tls.certificate` and `tls.key` name PEM files that this user may read";
+            let hint = "`tls.certificate` and `tls.key` must name PEM files that this user may read";
             opened.map_err(|error| refused(error).hint(hint))?
         }
         _ => Certificates::own(runtime, &directory.keys(), &settings.tls.names).await.map_err(refused)?,
@@ -386,52 +371,28 @@ async fn open_certificates(
     Ok(Some(opened))
 }
 
-/// The sockets as the HTTP server takes them.
-fn listeners(
-    admin: tokio::net::UnixListener,
-    bound: Vec<Bound>,
-    members: ListenerSocket,
-    settings: &Settings,
-) -> Vec<BoundListener> {
-    let own = |socket, admin| BoundListener { socket, admin, plain: admin, tls: false, objects: None };
-    let own = [own(ListenerSocket::Unix(admin), true), own(members, false)];
-    own.into_iter().chain(bound.into_iter().map(|bound| listener(bound, None, settings))).collect()
-}
-
-/// A configured socket as the HTTP server takes it.
-fn listener(bound: Bound, objects: Option<&Arc<dyn ObjectApi>>, settings: &Settings) -> BoundListener {
-    let (socket, plain, tls) = match bound {
-        Bound::Tcp(listener, address) => {
-            let plain = settings.http.plain_http || address::Address::Tcp(address).is_local();
-            (ListenerSocket::Tcp(listener), plain, !settings.http.plain_http)
-        }
-        Bound::Unix(listener, _) | Bound::PassedUnix(listener, _) => {
-            (ListenerSocket::Unix(listener), true, false)
-        }
-    };
-    BoundListener { socket, admin: false, plain, tls, objects: objects.cloned() }
-}
-
 impl Start<'_> {
-    /// Reads the configuration again and takes over what can be changed while the node runs.
+    /// Reloads the configuration, and applies the settings that can change at run time.
     fn reload(&self, runtime: &Runtime, tls: Option<&Arc<Certificates>>) {
         self.notifier.tell(State::Reloading);
-        match (self.again)() {
+        match (self.load_settings)() {
             Ok(settings) => {
                 self.log.set(&settings.log);
                 tracing::info!("read the configuration again");
                 if !self.settings.same_but_logs(&settings) {
                     tracing::warn!(
-                        "changes other than those of `log.level` and `log.access` count from the next start on"
+                        "changes other than those of `log.level` and `log.access` take effect at the next start"
                     );
                 }
             }
-            Err(failure) => tracing::error!("the configuration stays as it was: {}", failure.message),
+            Err(failure) => {
+                tracing::error!("cannot reload the configuration, so it stays as it was: {}", failure.message)
+            }
         }
         if let Some(tls) = tls.cloned() {
             runtime.spawn("certificate reload", async move {
                 if let Err(error) = tls.refresh().await {
-                    tracing::error!(%error, "the certificates stay as they were");
+                    tracing::error!(%error, "cannot reload the certificates; the previous ones stay in use");
                 }
             });
         }
@@ -439,7 +400,7 @@ impl Start<'_> {
     }
 }
 
-/// Makes a failure of an error, in a sentence that begins with what failed.
+/// Converts an error into the failure `WHAT: ERROR`.
 fn failed<E: Display>(what: &'static str) -> impl Fn(E) -> Failure {
     move |error| Failure::failed(format!("{what}: {error}"))
 }

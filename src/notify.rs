@@ -42,7 +42,7 @@ impl Notifier {
     pub(crate) fn tell(&self, state: State) {
         let Some(path) = &self.0 else { return };
         if let Err(error) = send(path, &state.message()) {
-            tracing::warn!(%error, "cannot tell the service manager");
+            tracing::warn!(%error, "cannot notify the service manager");
         }
     }
 }

@@ -15,11 +15,11 @@ use crate::config::settings::{Log, LogFormat, LogLevel};
 /// The target of the messages about requests.
 const ACCESS: &str = "access";
 
-/// The library of clusters. It warns of each message that does not reach a node that is away; `dockless_cluster` reports
+/// The raft library. It warns of each message to an unreachable node; `dockless_cluster` reports
 /// what matters.
 const RAFT: &str = "openraft";
 
-/// The protocol of object storage. It calls each refused request an error; the access log has them.
+/// The S3 library. It logs each refused request as an error; the access log has them.
 const OBJECTS: &str = "s3s";
 
 /// The prefix of the targets of this project's crates.

@@ -239,7 +239,7 @@ async fn copies_are_evicted_before_the_reserve_is_reached() {
     let node = mirror_of(&registry, &["--config", &config(directory.path(), &text)]);
     pull(&node.client(), "library/app", "", &image).await;
     let until = clock.monotonic() + Duration::from_secs(150);
-    while !node.stderr().contains("removed copies of mirrored registries") {
+    while !node.stderr().contains("evicted cached images of mirrored registries") {
         assert!(clock.monotonic() < until, "{}", node.stderr());
         clock.sleep(Duration::from_secs(1)).await;
     }

@@ -140,7 +140,7 @@ async fn a_pull_completes_over_http_when_ndn_fails_before_or_in_the_middle() {
     drop((server, forwarder));
     connection.read_to_end(&mut answer).await.unwrap();
     assert!(answer.ends_with(&layer.bytes));
-    assert!(client.stderr().contains("the rest of a blob"), "{}", client.stderr());
+    assert!(client.stderr().contains("resuming over HTTP"), "{}", client.stderr());
 }
 
 #[tokio::test]

@@ -124,7 +124,8 @@ fn append(list: &mut Value, item: Value) {
 }
 
 async fn read_base(client: &mut AdminClient, name: &str) -> Result<Base, Failure> {
-    let Target { repository, reference } = name.parse().map_err(Failure::failed)?;
+    let Target { repository, reference } =
+        name.parse::<Target>().map_err(|error| Failure::failed(error.to_string()))?;
     let gone = || {
         Failure::failed(format!("the mounted image {name} is no longer in the registry"))
             .hint("copy the files to another directory, and commit that")

@@ -144,7 +144,7 @@ impl Serve {
             sockets,
             log,
             notifier: Notifier::new(&environment),
-            again: &again,
+            load_settings: &again,
             json: self.json,
         };
         let ended = runtime.block_on(node::run(start));

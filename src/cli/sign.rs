@@ -69,7 +69,7 @@ impl Sign {
             let missing = || Failure::usage("no certificate can be derived from a key of this kind");
             return output::text(&signer.root_certificate().ok_or_else(missing)?);
         };
-        let target: Target = written.parse().map_err(Failure::usage)?;
+        let target: Target = written.parse()?;
         let mut client = self.node.connect().await?;
         let (repository, image) = (&target.repository, find_image(&mut client, &target).await?);
         let host = written.strip_suffix(without_host(written)).unwrap_or_default();
@@ -110,7 +110,8 @@ impl Sign {
     }
 
     fn signer(&self, now: i64) -> Result<Signer, Failure> {
-        let read = |path: &Path| read_key_file(&RealDisk, path).map_err(Failure::usage);
+        let read =
+            |path: &Path| read_key_file(&RealDisk, path).map_err(|error| Failure::usage(error.to_string()));
         let invalid = |path: &Path, error: KeyError| {
             let failure = Failure::usage(format!("`{}` {error}", path.display()));
             match error {
@@ -132,7 +133,7 @@ impl Sign {
         let key = PrivateKey::parse(&read(&self.key)?, password.as_deref().map(str::as_bytes));
         let key = key.map_err(|error| invalid(&self.key, error))?;
         let Some(path) = &self.certificate else {
-            return Signer::new(key, Vec::new(), now).map_err(Failure::usage);
+            return Signer::new(key, Vec::new(), now).map_err(|error| Failure::usage(error.to_string()));
         };
         let chain = Certificate::parse_all(&read(path)?).map_err(|error| invalid(path, error))?;
         Signer::new(key, chain, now).map_err(|cause| Failure::usage(format!("`{}`: {cause}", path.display())))

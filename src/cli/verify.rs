@@ -80,7 +80,7 @@ impl Verify {
             issuer: self.issuer.as_deref(),
             identities: &self.identity,
         };
-        let trust = signers.load(&RealDisk).map_err(Failure::usage)?;
+        let trust = signers.load(&RealDisk).map_err(|error| Failure::usage(error.to_string()))?;
         let mut client = self.node.connect().await?;
         let Outcome { digest, signatures, refusal } = if trust.is_empty() {
             self.ask_policy(&mut client).await?

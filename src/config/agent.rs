@@ -13,7 +13,7 @@ use super::ConfigError;
 use super::secret::{Secret, read_text};
 use super::settings::Settings;
 
-/// What the token of agents begins with.
+/// The prefix of agent tokens.
 const PREFIX: &str = "dla1-";
 
 /// A cache on each machine, in front of a cluster and of mirrored registries; see `docs/agents.md`. A node is an agent
@@ -52,7 +52,8 @@ impl AgentToken {
     fn read(
         disk: &dyn Disk,
         key: &str,
-        (value, path): (Option<&Secret>, Option<&Path>),
+        value: Option<&Secret>,
+        path: Option<&Path>,
     ) -> Result<Option<Self>, ConfigError> {
         let text = match (value, path) {
             (Some(secret), _) => secret.reveal().to_owned(),
@@ -69,12 +70,12 @@ impl AgentToken {
         secret.map(|secret| Some(Self(secret))).ok_or_else(invalid)
     }
 
-    /// As the operator copies it.
+    /// The text form, for the operator.
     pub(crate) fn reveal(&self) -> String {
         format!("{PREFIX}{}", hex::encode(&self.0.0))
     }
 
-    /// The bearer token with which agents read from the cluster. It does not lead into their swarm.
+    /// The bearer token with which agents read from the cluster. It does not admit to their swarm.
     pub(crate) fn login(&self) -> String {
         hex::encode(&self.0.derive("agent login"))
     }
@@ -153,18 +154,18 @@ impl Settings {
     /// The token of this node, if it is an agent.
     ///
     /// # Errors
-    /// The file cannot be read, or what was given is no token; it is not repeated in the error.
-    pub(crate) fn agent_token(&self, disk: &dyn Disk) -> Result<Option<AgentToken>, ConfigError> {
-        AgentToken::read(disk, "agent.token", (self.agent.token.as_ref(), self.agent.token_file.as_deref()))
+    /// The file cannot be read, or the token is invalid. The error does not quote it.
+    pub(crate) fn own_agent_token(&self, disk: &dyn Disk) -> Result<Option<AgentToken>, ConfigError> {
+        AgentToken::read(disk, "agent.token", self.agent.token.as_ref(), self.agent.token_file.as_deref())
     }
 
-    /// The token of the agents of this node, if one was given.
+    /// The token that this cluster member accepts from agents, if one is configured.
     ///
     /// # Errors
-    /// As [`Settings::agent_token`], and if it would make agents members.
-    pub(crate) fn token_of_agents(&self, disk: &dyn Disk) -> Result<Option<AgentToken>, ConfigError> {
-        let given = (self.cluster.agent_token.as_ref(), self.cluster.agent_token_file.as_deref());
-        let token = AgentToken::read(disk, "cluster.agent_token", given)?;
+    /// As [`Settings::own_agent_token`], and if it would make agents members.
+    pub(crate) fn cluster_agent_token(&self, disk: &dyn Disk) -> Result<Option<AgentToken>, ConfigError> {
+        let (value, path) = (self.cluster.agent_token.as_ref(), self.cluster.agent_token_file.as_deref());
+        let token = AgentToken::read(disk, "cluster.agent_token", value, path)?;
         if let Some((agents, members)) = token.as_ref().zip(self.cluster_token(disk)?)
             && agents.0 == members.secret
         {

@@ -1,4 +1,4 @@
-//! The buckets in which blobs are kept, as the configuration describes them.
+//! The sections of `storage` that keep blobs in buckets.
 
 mod azure;
 mod google;
@@ -90,7 +90,7 @@ fn check_endpoint(key: &str, endpoint: &str, example: &str) -> Result<(), Config
     if endpoint.starts_with("http://") || endpoint.starts_with("https://") {
         return Ok(());
     }
-    contradiction(&format!("`{key}` is the URL of the service, such as `{example}`"))
+    contradiction(&format!("`{key}` must be the URL of the service, such as `{example}`"))
 }
 
 /// The content of the file `ca`, if one is set.

@@ -1,4 +1,4 @@
-//! The node's part in a cluster, as the configuration describes it.
+//! The `[cluster]` section.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use super::settings::Settings;
 /// The port for the other nodes: that of a swarm, because a node is never in both.
 const PORT: u16 = 5001;
 
-/// Three or more nodes with one agreed state: what is acknowledged survives as long as most of them do. A node is in a
+/// Three or more nodes with one agreed state: acknowledged changes survive as long as a quorum does. A node is in a
 /// cluster after `dockless cluster create` or `dockless cluster join`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -56,7 +56,7 @@ pub(crate) struct Cluster {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Acknowledge {
-    /// With its layers on most nodes.
+    /// With its layers on a quorum of the nodes.
     #[default]
     Majority,
     /// With its layers on this node.
@@ -64,7 +64,7 @@ pub(crate) enum Acknowledge {
 }
 
 impl Cluster {
-    /// Refuses what cannot be meant.
+    /// Validates the `[cluster]` section.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         if self.token.is_some() && self.token_file.is_some() {
             return Err(ConfigError::Contradiction(
@@ -136,7 +136,7 @@ impl Settings {
     /// The token of the cluster to join, when one was given.
     ///
     /// # Errors
-    /// The file cannot be read, or what was given is no token; it is not repeated in the error.
+    /// The file cannot be read, or the token is invalid. The error does not quote it.
     pub(crate) fn cluster_token(&self, disk: &dyn Disk) -> Result<Option<Token>, ConfigError> {
         let text = match (&self.cluster.token, &self.cluster.token_file) {
             (Some(secret), _) => secret.reveal().to_owned(),
@@ -147,11 +147,12 @@ impl Settings {
             self.cluster.founders.iter().filter_map(|name| dockless_swarm::address(name)).collect();
         let refused = |error: String| ConfigError::Contradiction(format!("`cluster.token`: {error}"));
         if let Some(secret) = hex::decode(&text.trim().to_ascii_lowercase()) {
-            let secret =
-                secret.try_into().map_err(|_| refused("a secret has 64 hexadecimal digits".to_owned()))?;
+            let secret = secret
+                .try_into()
+                .map_err(|_| refused("a secret must have 64 hexadecimal digits".to_owned()))?;
             if self.cluster.founders.is_empty() {
                 return Err(refused(
-                    "a secret alone does not lead to the cluster: name its first nodes in `cluster.founders`, or use the \
+                    "a secret alone has no address of the cluster: name its first nodes in `cluster.founders`, or use the \
                      token that `dockless cluster token` prints"
                         .to_owned(),
                 ));
@@ -163,7 +164,7 @@ impl Settings {
     }
 }
 
-/// Where a node that listens on some addresses is reached, if the machine has these `names`.
+/// The addresses to advertise for a listener, on a machine with these `names`.
 fn own_addresses(listen: &[SocketAddr], names: &[String]) -> Vec<String> {
     let machine = names.iter().filter_map(|name| name.parse::<IpAddr>().ok());
     let (loopback, mut outer): (Vec<_>, Vec<_>) = machine.partition(IpAddr::is_loopback);

@@ -1,4 +1,4 @@
-//! The container engines of the machine, as the configuration names them.
+//! The `[engine]` section.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,10 +12,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::ConfigError;
 use super::units::Size;
 
-/// The key that names the engines, and the variable that stands for it: short, since it is what a container is given.
+/// The key of the engines, and its variable. That name is short because containers often set it.
 pub(super) const ADDRESSES_VARIABLE: (&str, &str) = ("engine.addresses", "DOCKLESS_ENGINE");
 
-/// Container engines of this machine whose images the node answers, without a push and without a copy.
+/// Container engines of this machine whose images the node serves, without a push and without a copy.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Engine {
@@ -43,13 +43,13 @@ pub(crate) struct Address(pub(crate) EngineAddress);
 impl Default for Engine {
     fn default() -> Self {
         let everything = Pattern::parse("**").expect("two stars are a pattern");
-        // Some twenty large images: of an engine whose layers can be read in place, nothing is kept at all.
+        // About twenty large images. Layers that can be read in place are not cached.
         Self { addresses: Vec::new(), share: vec![everything], load: false, spool_bytes_max: Size(20 << 30) }
     }
 }
 
 impl Engine {
-    /// Refuses what cannot be meant.
+    /// Validates the `[engine]` section.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         let mut seen = BTreeSet::new();
         if let Some(twice) = self.addresses.iter().find(|address| !seen.insert(address.0.path())) {

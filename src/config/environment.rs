@@ -50,7 +50,7 @@ pub(super) fn parse(variables: &[(String, String)]) -> Result<Table, ConfigError
             continue;
         }
         let invalid = |message: String| ConfigError::Variable { variable: variable.clone(), message };
-        let value = read(key.kind, value).map_err(invalid)?;
+        let value = read(key.kind, value).map_err(|error| invalid(error.to_string()))?;
         let mut alone = Table::new();
         insert(&mut alone, &key.name, value.clone());
         alone.try_into::<Settings>().map_err(|error| invalid(first_line(&error)))?;
@@ -127,17 +127,29 @@ fn is_injected(variable: &str, value: &str, variables: &[(String, String)]) -> b
         || variable.match_indices("_ENV_").any(|(at, _)| is_linked(&variable[..at]))
 }
 
+/// The value of a variable does not have the type of its key.
+#[derive(Debug, thiserror::Error)]
+enum ValueError {
+    #[error("`{0}` is not a whole number")]
+    Number(String, #[source] std::num::ParseIntError),
+    #[error("`{0}` is neither `true` nor `false`")]
+    Switch(String),
+    /// Without the error of the parser, which quotes the value. That may contain a password.
+    #[error("not a TOML list of tables, such as `[{{ users = [\"ci\"], .. }}]`")]
+    Tables,
+}
+
 /// Parses the value of a variable as `kind`.
-fn read(kind: Kind, text: &str) -> Result<Value, String> {
+fn read(kind: Kind, text: &str) -> Result<Value, ValueError> {
     match kind {
         Kind::Text => Ok(Value::String(text.to_owned())),
         Kind::Number => {
-            text.parse().map(Value::Integer).map_err(|_| format!("`{text}` is not a whole number"))
+            text.parse().map(Value::Integer).map_err(|error| ValueError::Number(text.to_owned(), error))
         }
         Kind::Switch => match text {
             "true" | "1" => Ok(Value::Boolean(true)),
             "false" | "0" => Ok(Value::Boolean(false)),
-            _ => Err(format!("`{text}` is neither `true` nor `false`")),
+            _ => Err(ValueError::Switch(text.to_owned())),
         },
         Kind::List => {
             let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
@@ -145,7 +157,7 @@ fn read(kind: Kind, text: &str) -> Result<Value, String> {
         }
         Kind::Tables => format!("value = {text}")
             .parse::<Table>()
-            .map_err(|_| "not a TOML list of tables, such as `[{ users = [\"ci\"], .. }]`".to_owned())
+            .map_err(|_| ValueError::Tables)
             .map(|mut table| table.remove("value").unwrap_or(Value::Array(Vec::new()))),
     }
 }

@@ -43,7 +43,7 @@ impl Issuer {
             } else if [name, url, audience].iter().any(|text| text.trim().is_empty()) {
                 "needs a `name`, a `url` and an `audience`"
             } else if issuers[..position].iter().any(|other| other.name == *name) {
-                "is there twice; give each its own name"
+                "is defined twice; give each its own name"
             } else if keys_url.is_some() && keys_file.is_some() {
                 "has both `keys_url` and `keys_file`; one is enough"
             } else {

@@ -1,4 +1,4 @@
-//! Named Data Networking, as the configuration describes it.
+//! The `[ndn]` section.
 
 use dockless_ndn::FaceAddress;
 use dockless_ndn::protocol::Name;
@@ -26,7 +26,7 @@ pub(crate) struct Ndn {
 }
 
 impl Ndn {
-    /// Refuses what cannot be meant.
+    /// Validates the `[ndn]` section.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         let contradiction = |text: String| Err(ConfigError::Contradiction(text));
         let is_used = !(self.faces.is_empty() && self.listen.is_empty() && self.serve.is_empty());
@@ -50,7 +50,7 @@ impl Ndn {
         }
         if !self.serve.is_empty() && self.faces.is_empty() && self.listen.is_empty() {
             return contradiction(
-                "`ndn.serve` is set, but nobody can ask: set `ndn.listen` or `ndn.faces`".to_owned(),
+                "`ndn.serve` is set, but no client can reach it: set `ndn.listen` or `ndn.faces`".to_owned(),
             );
         }
         if !self.listen.is_empty() && self.serve.is_empty() {
@@ -88,8 +88,8 @@ mod tests {
         assert_eq!(check("name = '/a'\nlisten = ['udp://0.0.0.0']\nserve = ['public/*']"), Ok(()));
         for (text, part) in [
             ("faces = ['udp://a']", "`ndn.name` is missing"),
-            ("name = 'a'", "no NDN name"),
-            ("name = '/a'\nfaces = ['http://a']", "no address of an NDN program"),
+            ("name = 'a'", "not an NDN name"),
+            ("name = '/a'\nfaces = ['http://a']", "not the address of an NDN program"),
             ("name = '/a'\nserve = ['**']", "`ndn.listen` or `ndn.faces`"),
             ("name = '/a'\nlisten = ['udp://a']", "`ndn.serve` names no repository"),
         ] {

@@ -1,4 +1,4 @@
-//! The provider at which users log in, as the configuration describes it.
+//! The `[openid]` section: the provider at which users log in.
 
 use std::path::{Path, PathBuf};
 
@@ -76,7 +76,7 @@ impl Default for OpenId {
 }
 
 impl OpenId {
-    /// Refuses what cannot be meant.
+    /// Validates the `[openid]` section.
     pub(super) fn check(settings: &Settings) -> Result<(), ConfigError> {
         let contradiction = |text: &str| Err(ConfigError::Contradiction(text.to_owned()));
         if settings.openid.issuer.is_some() && !settings.access.accounts {

@@ -1,4 +1,4 @@
-//! The settings of each part, composed from what the user wrote.
+//! Converts the configuration into the settings of each crate.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use super::engine::Address;
 use super::settings::{GrantedAction, Settings};
 use super::units::Size;
 
-/// Said of a key from either place; the key itself is not repeated.
+/// The error for an invalid token key, from the setting or its file. It does not quote the key.
 const TOKEN_KEY_MALFORMED: &str =
     "the key for tokens is not 64 hexadecimal digits; `openssl rand -hex 32` makes one";
 
@@ -28,7 +28,7 @@ impl Settings {
         }
     }
 
-    /// What is to stay free on the disk.
+    /// The disk space that must stay free.
     pub(crate) fn reserve(&self) -> Size {
         self.storage.reserve.unwrap_or(self.limits.disk_free_min)
     }
@@ -169,13 +169,13 @@ fn in_memory(size: Size) -> usize {
     usize::try_from(size.0).unwrap_or(usize::MAX)
 }
 
-/// A quota as the registry takes it.
+/// Converts a quota into the registry's type.
 fn quota_of(quota: &super::settings::Quota) -> dockless_registry::Quota {
     let super::settings::Quota { repositories, bytes, each } = quota;
     dockless_registry::Quota { repositories: repositories.clone(), bytes: bytes.0, each: *each }
 }
 
-/// A rule as the registry takes it.
+/// Converts a rule into the registry's type.
 fn retention_of(rule: &super::settings::Retention) -> Retention {
     let keep = Keep {
         newest: rule.keep_newest,
@@ -186,7 +186,7 @@ fn retention_of(rule: &super::settings::Retention) -> Retention {
     Retention { repositories: rule.repositories.clone(), keep }
 }
 
-/// An action as the registry names it.
+/// Converts an action into the registry's type.
 fn action_of(action: GrantedAction) -> Action {
     match action {
         GrantedAction::Pull => Action::Pull,

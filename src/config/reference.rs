@@ -7,7 +7,7 @@ use toml::{Table, Value};
 use super::keys::{self, Key, Kind, Section};
 use super::settings::Settings;
 
-/// Which flag of `dockless serve` sets which key; a test holds it against the flags themselves.
+/// Which flag of `dockless serve` sets which key; a test compares it with the flags.
 pub(crate) const FLAGS: [(&str, &str); 16] = [
     ("access.accounts", "--accounts"),
     ("access.htpasswd", "--htpasswd"),
@@ -27,7 +27,7 @@ pub(crate) const FLAGS: [(&str, &str); 16] = [
     ("volumes.plugin", "--volume-plugin"),
 ];
 
-/// What stands before the keys.
+/// The introduction of the page.
 const INTRODUCTION: &str = "\
 # Configuration
 

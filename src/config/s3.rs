@@ -1,4 +1,4 @@
-//! Object storage, as the configuration describes it.
+//! The `[s3]` section.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ use super::ConfigError;
 use super::secret::{Secret, renewable};
 use super::settings::Settings;
 
-/// Object storage by the protocol of Amazon S3. The bucket `NAME` is the repository `s3/NAME`, and the rules for it count.
+/// Object storage by the protocol of Amazon S3. The bucket `NAME` is the repository `s3/NAME`, whose access rules apply.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct S3 {
@@ -41,7 +41,7 @@ pub(crate) struct S3Key {
 }
 
 impl S3 {
-    /// Refuses what cannot be meant.
+    /// Validates the `[s3]` section.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         let contradiction = |text: String| Err(ConfigError::Contradiction(text));
         let is_label = |label: &str| {
@@ -66,7 +66,7 @@ impl S3 {
             }
             if key.id.is_empty() || key.id.contains('/') {
                 return contradiction(
-                    "the `id` of a key of `s3.keys` is not empty and has no `/`".to_owned(),
+                    "the `id` of a key of `s3.keys` must not be empty or contain `/`".to_owned(),
                 );
             }
             if self.keys[..index].iter().any(|other| other.id == key.id) {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::ConfigError;
 
-/// What stands in place of a secret wherever it would be printed.
+/// Printed instead of a secret.
 const REDACTED: &str = "(secret)";
 
 /// A secret given in the settings; `Debug` and `Serialize` write `(secret)`.

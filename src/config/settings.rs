@@ -29,7 +29,7 @@ use super::upstream::Upstream;
 use super::volumes::Volumes;
 use super::webhook::Webhook;
 
-/// Everything a node can be told. Without any of it a node listens on loopback, port 5000, for anyone on this machine.
+/// All settings of a node. Without any, a node listens on loopback, port 5000, for anyone on this machine.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Settings {
@@ -214,7 +214,7 @@ pub(crate) struct Tls {
     pub(crate) names: Vec<String>,
 }
 
-/// Who may do what.
+/// Authentication and access rules.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Access {

@@ -264,9 +264,9 @@ impl Settings {
     /// The token of the swarm to join, when one was given.
     ///
     /// # Errors
-    /// The file cannot be read, or what was given is no token; it is not repeated in the error.
+    /// The file cannot be read, or the token is invalid. The error does not quote it.
     pub(crate) fn swarm_token(&self, disk: &dyn Disk) -> Result<Option<Token>, ConfigError> {
-        if let Some(agent) = self.agent_token(disk)? {
+        if let Some(agent) = self.own_agent_token(disk)? {
             return Ok(Some(Token::new(agent.swarm(), Vec::new())));
         }
         let text = match (&self.swarm.token, &self.swarm.token_file) {

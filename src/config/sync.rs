@@ -1,4 +1,4 @@
-//! Images that are fetched again and again, as the configuration describes them.
+//! The `[[sync]]` tables: images that are prefetched periodically.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::ConfigError;
 use super::settings::Settings;
 use super::units::Period;
 
-/// Images of mirrored registries that the node fetches by itself, so that they are there before anybody asks.
+/// Images of mirrored registries that the node fetches by itself, so that they are cached before the first pull.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Sync {
@@ -28,13 +28,13 @@ pub(crate) struct Sync {
     pub(crate) referrers: bool,
 }
 
-/// Often enough for the rebuilt base images of a day, and some requests only.
+/// Picks up daily rebuilds of base images, with few requests.
 fn every() -> Period {
     Period(Duration::from_secs(6 * 3600))
 }
 
 impl Sync {
-    /// Refuses what cannot be meant.
+    /// Validates the `[[sync]]` tables.
     pub(super) fn check(settings: &Settings) -> Result<(), ConfigError> {
         let contradiction = |text: String| Err(ConfigError::Contradiction(text));
         if !settings.sync.is_empty() && settings.upstream.is_empty() && settings.agent.servers.is_empty() {
@@ -44,7 +44,7 @@ impl Sync {
         }
         for sync in &settings.sync {
             if sync.every.0 < Duration::from_secs(60) {
-                return contradiction("`every` of `sync` is at least `1m`".to_owned());
+                return contradiction("`every` of `sync` must be at least `1m`".to_owned());
             }
             if let Err(error) = sync.patterns() {
                 return contradiction(format!("`sync`: {error}"));
@@ -53,7 +53,7 @@ impl Sync {
         Ok(())
     }
 
-    /// What `images` means.
+    /// Parses `images`.
     pub(crate) fn patterns(&self) -> Result<Vec<ImagePattern>, ImagePatternError> {
         self.images.iter().map(|image| image.parse()).collect()
     }

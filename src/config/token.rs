@@ -1,4 +1,4 @@
-//! Tokens by a key pair, which a token server and registries share, as the configuration describes them.
+//! The `[access.token]` section: tokens signed with a key pair that a token server and registries share.
 
 use std::path::{Path, PathBuf};
 
@@ -60,7 +60,7 @@ impl Token {
                 || realm.chars().any(char::is_control))
         {
             return contradiction(
-                "`access.token.realm` is no address; write one such as `https://auth.example.org/token`",
+                "`access.token.realm` is not an address; write one such as `https://auth.example.org/token`",
             );
         }
         if self.services.is_empty() != self.private_key.is_none() {
@@ -129,7 +129,7 @@ impl Settings {
         Ok(Some(TokenServer { realm: realm.clone(), issuer: issuer.clone(), keys }))
     }
 
-    /// What issues tokens for other registries, if this node does.
+    /// The signer of tokens for other registries, if this node issues any.
     ///
     /// # Errors
     /// The files with its key cannot be used.
@@ -173,7 +173,7 @@ mod tests {
         assert!(checked("realm = 'https://a/token'").unwrap_err().contains("access.token.public_key"));
         assert!(checked("public_key = 'a'\nissuer = 'b'").is_err());
         assert!(
-            checked("public_key = 'a'\nissuer = 'b'\nrealm = 'auth'").unwrap_err().contains("no address")
+            checked("public_key = 'a'\nissuer = 'b'\nrealm = 'auth'").unwrap_err().contains("not an address")
         );
         assert!(checked("public_key = 'a'\nissuer = 'b'\nrealm = 'https://auth/token'").is_ok());
         assert!(checked("private_key = 'a'").is_err());

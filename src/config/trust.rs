@@ -6,12 +6,30 @@ use dockless_registry::access::Pattern;
 use dockless_registry::scans::Severity;
 use dockless_registry::{PolicyMode, PolicyRule, ScanException, ScanPolicy};
 use dockless_runtime::disk::{Disk, read_file_or_pipe};
-use dockless_trust::keys::MAX_FILE_BYTES;
-use dockless_trust::signatures::{self, TrustedRoot};
+use dockless_trust::keys::{KeyError, MAX_FILE_BYTES};
+use dockless_trust::signatures::{self, TrustError, TrustedRoot};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::ConfigError;
+
+/// Why a rule, or the signers in the flags of a command, cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RuleError {
+    #[error("cannot read `{0}`: {1}")]
+    Unreadable(PathBuf, #[source] std::io::Error),
+    #[error("`{0}` {1}")]
+    InvalidKey(PathBuf, #[source] KeyError),
+    #[error(transparent)]
+    Signer(#[from] TrustError),
+    #[error("the exception for {id} ends at `{day}`; write a day such as 2027-03-31")]
+    InvalidDay { id: String, day: String, source: jiff::Error },
+    #[error("it never applies, because the rule for `{0}` comes first; put the narrower rule first")]
+    Shadowed(String),
+    /// A key is missing; the text names it.
+    #[error("{0}")]
+    Incomplete(&'static str),
+}
 
 /// Signatures of images.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
@@ -86,14 +104,13 @@ struct Exception {
 }
 
 impl Exception {
-    fn load(&self) -> Result<ScanException, String> {
+    fn load(&self) -> Result<ScanException, RuleError> {
         let end_of = |day: &String| {
             let end = day
                 .parse::<jiff::civil::Date>()
                 .and_then(|day| day.tomorrow()?.to_zoned(jiff::tz::TimeZone::UTC));
-            let end = end.map_err(|_| {
-                format!("the exception for {} ends at `{day}`; write a day such as 2027-03-31", self.id)
-            });
+            let end =
+                end.map_err(|source| RuleError::InvalidDay { id: self.id.clone(), day: day.clone(), source });
             end.map(|end| u64::try_from(end.timestamp().as_millisecond()).unwrap_or(0))
         };
         let until_ms = self.until.as_ref().map(end_of).transpose()?;
@@ -126,38 +143,38 @@ pub(crate) struct Signers<'a> {
 
 impl Signers<'_> {
     /// Reads the files.
-    pub(crate) fn load(&self, disk: &dyn Disk) -> Result<signatures::Trust, String> {
+    pub(crate) fn load(&self, disk: &dyn Disk) -> Result<signatures::Trust, RuleError> {
         let mut trust = signatures::Trust::default();
         for path in self.keys {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             trust
                 .add_file(&name, &read_key_file(disk, path)?)
-                .map_err(|error| format!("`{}` {error}", path.display()))?;
+                .map_err(|error| RuleError::InvalidKey(path.to_owned(), error))?;
         }
         self.subjects.iter().try_for_each(|subject| trust.add_subject(subject))?;
         if self.keys.is_empty() && !self.timestamp_authorities.is_empty() {
-            return Err(
-                "a timestamp authority is no signer: also name the certificates of signers".to_owned()
-            );
+            return Err(RuleError::Incomplete(
+                "a timestamp authority is not a signer: also name the certificates of signers",
+            ));
         }
         for path in self.timestamp_authorities {
             trust
                 .add_timestamp_authorities(&read_key_file(disk, path)?)
-                .map_err(|error| format!("`{}` {error}", path.display()))?;
+                .map_err(|error| RuleError::InvalidKey(path.to_owned(), error))?;
         }
         match (self.trusted_root, self.issuer, self.identities) {
             (None, None, []) => {}
             (Some(path), Some(issuer), [_, ..]) => {
                 let root = TrustedRoot::parse(&read_key_file(disk, path)?);
-                let root = root.map_err(|error| format!("`{}` {error}", path.display()))?;
+                let root = root.map_err(|error| RuleError::InvalidKey(path.to_owned(), error))?;
                 let identities =
                     self.identities.iter().map(|subject| signatures::Identity::new(issuer, subject));
                 trust.set_keyless(root, identities.collect::<Result<_, _>>()?);
             }
             _ => {
-                return Err(
-                    "keyless signatures need all three: a trusted root, an issuer and an identity".to_owned()
-                );
+                return Err(RuleError::Incomplete(
+                    "keyless signatures need all three: a trusted root, an issuer and an identity",
+                ));
             }
         }
         Ok(trust)
@@ -165,9 +182,9 @@ impl Signers<'_> {
 }
 
 /// The bytes of a file with keys or certificates.
-pub(crate) fn read_key_file(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, String> {
+pub(crate) fn read_key_file(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, RuleError> {
     read_file_or_pipe(disk, path, MAX_FILE_BYTES)
-        .map_err(|error| format!("cannot read `{}`: {error}", path.display()))
+        .map_err(|error| RuleError::Unreadable(path.to_owned(), error))
 }
 
 impl Trust {
@@ -198,13 +215,13 @@ impl Trust {
 }
 
 impl Rule {
-    fn scan_policy(&self) -> Result<Option<ScanPolicy>, String> {
+    fn scan_policy(&self) -> Result<Option<ScanPolicy>, RuleError> {
         if self.refuse_severity.is_none() && (self.ignore_unfixed || !self.exceptions.is_empty()) {
-            return Err("`ignore_unfixed` and `exceptions` need `refuse_severity`".to_owned());
+            return Err(RuleError::Incomplete("`ignore_unfixed` and `exceptions` need `refuse_severity`"));
         }
         if self.refuse_severity.is_none() && !self.require_scans {
             let mistake = "`serve_unscanned` needs `refuse_severity` or `require_scans`";
-            return if self.serve_unscanned { Err(mistake.to_owned()) } else { Ok(None) };
+            return if self.serve_unscanned { Err(RuleError::Incomplete(mistake)) } else { Ok(None) };
         }
         Ok(Some(ScanPolicy {
             require_passed: self.require_scans,
@@ -215,7 +232,7 @@ impl Rule {
         }))
     }
 
-    fn load(&self, disk: &dyn Disk, earlier: &[Self]) -> Result<PolicyRule, String> {
+    fn load(&self, disk: &dyn Disk, earlier: &[Self]) -> Result<PolicyRule, RuleError> {
         let own = self.repositories.as_str();
         let covers = |other: &&Self| {
             let other = other.repositories.as_str();
@@ -225,10 +242,7 @@ impl Rule {
                     .is_some_and(|start| !start.contains('*') && own.starts_with(start))
         };
         if let Some(other) = earlier.iter().find(covers) {
-            let other = other.repositories.as_str();
-            return Err(format!(
-                "it never applies, because the rule for `{other}` comes first; put the narrower rule first"
-            ));
+            return Err(RuleError::Shadowed(other.repositories.as_str().to_owned()));
         }
         let signers = Signers {
             keys: &self.keys,
@@ -241,8 +255,10 @@ impl Rule {
         let trust = signers.load(disk)?;
         let scans = self.scan_policy()?;
         if trust.is_empty() && !self.require_encryption && scans.is_none() && self.mode != Mode::Off {
-            let keys = "`keys`, `trusted_root`, `require_encryption`, `require_scans` or `refuse_severity`";
-            return Err(format!("it requires nothing; set {keys}"));
+            return Err(RuleError::Incomplete(
+                "it requires nothing; set `keys`, `trusted_root`, `require_encryption`, `require_scans` or \
+                 `refuse_severity`",
+            ));
         }
         let mode = match self.mode {
             Mode::Enforce => PolicyMode::Enforce,

@@ -1,4 +1,4 @@
-//! The registries that a node mirrors, as the configuration describes them.
+//! The `[[upstream]]` tables: the registries that a node mirrors.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use super::secret::Secret;
 use super::settings::Settings;
 use super::units::Period;
 
-/// A registry that is mirrored: the node keeps copies of what is pulled through it.
+/// A registry that is mirrored: the node caches the images that are pulled through it.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Upstream {
@@ -68,13 +68,13 @@ fn fresh_for() -> Period {
 }
 
 impl Upstream {
-    /// What its repositories begin with here, if the node needs no login to read them.
+    /// The local prefix of its repositories, if the node needs no login to read them.
     pub(crate) fn public_name(&self) -> Option<&str> {
         let has_login = self.username.is_some() || self.auth_file.is_some() || self.certificate.is_some();
         (!has_login).then(|| self.address.0.name())
     }
 
-    /// Refuses what cannot be meant.
+    /// Validates the `[[upstream]]` tables.
     pub(super) fn check(all: &[Self]) -> Result<(), ConfigError> {
         let contradiction = |text: String| Err(ConfigError::Contradiction(text));
         let mut seen = BTreeSet::new();

@@ -68,19 +68,18 @@ impl Volumes {
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         let contradiction = |text: &str| Err(ConfigError::Contradiction(text.to_owned()));
         if !(dockless_volumes::SIZE_MIN..=dockless_volumes::SIZE_MAX).contains(&self.default_size.0) {
-            return contradiction("`volumes.default_size` is from `16MiB` to `1TiB`");
+            return contradiction("`volumes.default_size` must be from `16MiB` to `1TiB`");
         }
         if self.dockyard.as_ref().is_some_and(|directory| !directory.is_absolute()) {
-            return contradiction("`volumes.dockyard` is an absolute path, such as `/srv/volumes`");
+            return contradiction("`volumes.dockyard` must be an absolute path, such as `/srv/volumes`");
         }
         if self.kubelet.is_some() && self.csi().is_some_and(|socket| !socket.is_absolute()) {
-            return contradiction("`volumes.kubelet`, and with it `volumes.csi_socket`, are absolute paths");
+            return contradiction("`volumes.kubelet` and `volumes.csi_socket` must be absolute paths");
         }
         let is_key = |key: &&String| hex::decode(key).is_some_and(|bytes| bytes.len() == 32);
         match self.trusted_keys.iter().find(|key| !is_key(key)) {
             Some(bad) => Err(ConfigError::Contradiction(format!(
-                "`volumes.trusted_keys` has `{bad}`; write the 64 lower-case hexadecimal digits that the refusal of a \
-                 snapshot names"
+                "`volumes.trusted_keys` has `{bad}`; write the 64 lower-case hexadecimal digits that the error for an untrusted snapshot shows"
             ))),
             None => Ok(()),
         }

@@ -1,4 +1,4 @@
-//! Webhooks, as the configuration describes them.
+//! The tables of webhooks.
 
 use std::path::PathBuf;
 
@@ -11,8 +11,8 @@ use super::ConfigError;
 use super::secret::{Secret, read_text, renewable};
 use super::settings::{Settings, tag_patterns};
 
-/// A program that is told what was pushed and deleted, in the notification format of CNCF distribution. Each change is sent once
-/// and in order, and again until it is accepted.
+/// A receiver of notifications about pushes and deletions, in the format of CNCF distribution. Events are sent in
+/// order, and retried until they are accepted.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Webhook {

@@ -1,11 +1,11 @@
 //! Carries requests to key providers: programs, and gRPC servers.
 
 use std::io::{self, Read, Write as _};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
-use dockless_grpc::Call;
+use dockless_grpc::{Call, GrpcError};
 use dockless_runtime::{Runtime, timeout};
 use dockless_trust::encryption::{Operation, ProviderAddress, ProviderTransport};
 use futures_util::future::join3;
@@ -20,6 +20,23 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// How often a program that has closed its output is checked for its end.
 const POLL: Duration = Duration::from_millis(2);
 
+/// Why a provider sent no response. The strings are its address or path.
+#[derive(Debug, thiserror::Error)]
+enum TransportError {
+    #[error("no response within {} s", TIME_MAX.as_secs())]
+    TimedOut,
+    #[error("the request was cancelled")]
+    Cancelled,
+    #[error("cannot connect to `{0}`: {1}")]
+    Connect(String, #[source] io::Error),
+    #[error("`{0}` {1}")]
+    Call(String, #[source] GrpcError),
+    #[error("cannot run `{0}`: {1}")]
+    Run(String, #[source] io::Error),
+    #[error("`{path}` ended with {status}: {errors}")]
+    Exited { path: String, status: ExitStatus, errors: String },
+}
+
 #[derive(Clone)]
 pub(super) struct Transport {
     pub(super) runtime: Runtime,
@@ -27,7 +44,11 @@ pub(super) struct Transport {
 }
 
 impl ProviderTransport for Transport {
-    fn exchange(&self, operation: Operation, request: Vec<u8>) -> Result<Vec<u8>, String> {
+    fn exchange(
+        &self,
+        operation: Operation,
+        request: Vec<u8>,
+    ) -> Result<Vec<u8>, Box<dyn std::error::Error + Send + Sync>> {
         let ((done, result), Self { runtime, address }) = (sync_channel(1), self.clone());
         self.runtime.spawn("key provider", async move {
             let ask = async {
@@ -38,11 +59,11 @@ impl ProviderTransport for Transport {
                     ProviderAddress::Grpc(address) => call(&runtime, address, operation, request).await,
                 }
             };
-            let late = |_| Err(format!("no response within {} s", TIME_MAX.as_secs()));
+            let late = |_| Err(TransportError::TimedOut);
             // The caller waits until this is sent or dropped.
             let _ = done.send(timeout(&*runtime.clock, TIME_MAX, ask).await.unwrap_or_else(late));
         });
-        result.recv().unwrap_or_else(|_| Err("the request was cancelled".to_owned()))
+        Ok(result.recv().unwrap_or(Err(TransportError::Cancelled))?)
     }
 }
 
@@ -51,7 +72,7 @@ async fn call(
     address: &str,
     operation: Operation,
     request: Vec<u8>,
-) -> Result<Vec<u8>, String> {
+) -> Result<Vec<u8>, TransportError> {
     let path = match operation {
         Operation::Wrap => "/keyprovider.KeyProviderService/WrapKey",
         Operation::Unwrap => "/keyprovider.KeyProviderService/UnWrapKey",
@@ -59,7 +80,7 @@ async fn call(
     let socket = address.strip_prefix("unix://").or(address.strip_prefix("unix:"));
     let authority = if socket.is_some() { "localhost" } else { address };
     let call = Call { authority, path, metadata: &[], response_bytes_max: RESPONSE_BYTES_MAX };
-    let unreachable = |error: io::Error| format!("cannot connect to `{address}`: {error}");
+    let unreachable = |error: io::Error| TransportError::Connect(address.to_owned(), error);
     // Both messages have only bytes, in field 1, which is how prost encodes a `Vec<u8>`. No proxy is used, because
     // they hold keys.
     let response = match socket {
@@ -69,7 +90,7 @@ async fn call(
         None => call.unary(runtime, TcpStream::connect(address).await.map_err(unreachable)?, &request).await,
     };
     let response = response.and_then(|message| Ok(<Vec<u8> as prost::Message>::decode(message)?));
-    response.map_err(|error| format!("`{address}` {error}"))
+    response.map_err(|error| TransportError::Call(address.to_owned(), error))
 }
 
 async fn run(
@@ -77,8 +98,8 @@ async fn run(
     path: &str,
     arguments: &[String],
     request: Vec<u8>,
-) -> Result<Vec<u8>, String> {
-    let failed = |error: io::Error| format!("cannot run `{path}`: {error}");
+) -> Result<Vec<u8>, TransportError> {
+    let failed = |error: io::Error| TransportError::Run(path.to_owned(), error);
     let mut command = Command::new(path);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = Running(command.spawn().map_err(failed)?);
@@ -98,9 +119,10 @@ async fn run(
     };
     if !status.success() {
         let errors = errors.ok().and_then(Result::ok).unwrap_or_default();
-        return Err(format!("`{path}` ended with {status}: {}", String::from_utf8_lossy(&errors)));
+        let errors = String::from_utf8_lossy(&errors).into_owned();
+        return Err(TransportError::Exited { path: path.to_owned(), status, errors });
     }
-    output.map_err(|lost| lost.to_string())?.map_err(failed)
+    output.map_err(|_| TransportError::Cancelled)?.map_err(failed)
 }
 
 fn read(pipe: Option<impl Read>) -> io::Result<Vec<u8>> {

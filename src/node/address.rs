@@ -1,7 +1,7 @@
 //! An address to listen on.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{AddrParseError, IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -33,20 +33,25 @@ impl Address {
     }
 }
 
-impl FromStr for Address {
-    type Err = String;
+/// Why a text is not an [`Address`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum AddressError {
+    #[error("`unix:` names no socket")]
+    NoPath,
+    #[error(
+        "`{0}` is not an address to listen on; write `127.0.0.1:5000`, `[::]:5000` or `unix:/run/dockless.sock`"
+    )]
+    Invalid(String, #[source] AddrParseError),
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Address {
+    type Err = AddressError;
+
+    fn from_str(text: &str) -> Result<Self, AddressError> {
         if let Some(path) = text.strip_prefix("unix:") {
-            return if path.is_empty() {
-                Err(format!("`{text}` names no socket"))
-            } else {
-                Ok(Self::Unix(path.into()))
-            };
+            return if path.is_empty() { Err(AddressError::NoPath) } else { Ok(Self::Unix(path.into())) };
         }
-        text.parse().map(Self::Tcp).map_err(|_| {
-            format!("`{text}` is no address to listen on; write `127.0.0.1:5000`, `[::]:5000` or `unix:/run/dockless.sock`")
-        })
+        text.parse().map(Self::Tcp).map_err(|error| AddressError::Invalid(text.to_owned(), error))
     }
 }
 

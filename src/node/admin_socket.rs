@@ -31,7 +31,7 @@ pub(super) async fn bind(
     };
     directory
         .keep_admin_socket(&*runtime.disk, &path)
-        .map_err(failed("cannot note in the data directory where the admin socket is"))?;
+        .map_err(failed("cannot record the path of the admin socket in the data directory"))?;
     Ok((listener, path))
 }
 

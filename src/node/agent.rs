@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use dockless_agent::{Agent, Chunks, Location, Registries};
+use dockless_agent::{Agent, Chunks, Location, Registries, SendError};
 use dockless_api::BUCKETS_PREFIX;
 use dockless_oci::RepositoryName;
 use dockless_registry::{DECRYPTED_PREFIX, RequestContext, Source, SourceError, Upstream as _};
@@ -25,7 +25,7 @@ pub(crate) const FILE: &str = "agent.json";
 /// A mirrored registry, and its settings.
 pub(super) type Mirrored = (Arc<UpstreamRegistry>, dockless_upstream::Settings);
 
-struct Behind {
+struct AgentRegistries {
     servers: Option<Arc<Servers>>,
     /// The names of the cluster in images.
     names: Vec<String>,
@@ -37,11 +37,12 @@ struct Behind {
 pub(super) async fn open(
     runtime: &Runtime,
     settings: &Settings,
-    (mirrored, metrics): (Vec<Mirrored>, &UpstreamMetrics),
+    mirrored: Vec<Mirrored>,
+    metrics: &UpstreamMetrics,
     sources: &mut Vec<Arc<dyn Source>>,
     data: &Path,
 ) -> Result<Option<Arc<Agent>>, Failure> {
-    let Some(token) = settings.agent_token(&*runtime.disk)? else { return Ok(None) };
+    let Some(token) = settings.own_agent_token(&*runtime.disk)? else { return Ok(None) };
     let agent = &settings.agent;
     let unusable = |error: UpstreamSetupError| {
         Failure::usage(format!("cannot use `agent.servers` or `agent.ca`: {error}"))
@@ -63,12 +64,12 @@ pub(super) async fn open(
     let hosts =
         agent.servers.iter().filter_map(|server| Some(server.split_once("://")?.1.trim_end_matches('/')));
     let names = hosts.map(str::to_owned).chain(agent.names.iter().cloned()).collect();
-    let behind = Arc::new(Behind { servers, names, upstreams });
-    Ok(Some(Agent::open(runtime.clone(), behind, data.join(FILE)).await))
+    let registries = Arc::new(AgentRegistries { servers, names, upstreams });
+    Ok(Some(Agent::open(runtime.clone(), registries, data.join(FILE)).await))
 }
 
 #[async_trait]
-impl Registries for Behind {
+impl Registries for AgentRegistries {
     fn has_cluster(&self) -> bool {
         self.servers.is_some()
     }
@@ -92,13 +93,9 @@ impl Registries for Behind {
         Some(Location::Cluster { copy })
     }
 
-    async fn send(&self, request: Request<Either<Bytes, Chunks>>) -> Result<Response<Chunks>, String> {
-        self.servers
-            .as_ref()
-            .ok_or("is not configured")?
-            .forward(request)
-            .await
-            .map_err(|error| error.to_string())
+    async fn send(&self, request: Request<Either<Bytes, Chunks>>) -> Result<Response<Chunks>, SendError> {
+        let servers = self.servers.as_ref().ok_or(SendError::NoCluster)?;
+        servers.forward(request).await.map_err(|error| SendError::Failed(error.into()))
     }
 
     async fn finds(

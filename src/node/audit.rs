@@ -19,6 +19,6 @@ pub(super) async fn open(runtime: &Runtime, settings: &Settings) -> Result<Optio
     let opened = AuditLog::open(runtime, target).await;
     opened.map(Some).map_err(|error| {
         Failure::failed(format!("cannot write the audit log to {name}: {error}"))
-            .hint("`audit.file` names a file that this user may write, in a directory that exists")
+            .hint("`audit.file` must name a file that this user may write, in a directory that exists")
     })
 }

@@ -57,7 +57,7 @@ pub(super) async fn bind(
     passed: Vec<PassedSocket>,
 ) -> Result<Vec<Bound>, Failure> {
     let addresses = named.iter().map(|text| text.parse::<Address>()).collect::<Result<Vec<_>, _>>();
-    let mut addresses = addresses.map_err(Failure::usage)?;
+    let mut addresses = addresses.map_err(|error| Failure::usage(error.to_string()))?;
     let adopted = passed.into_iter().map(adopt).collect::<io::Result<Vec<_>>>();
     let mut bound = adopted.map_err(|error| {
         Failure::failed(format!("cannot listen on a socket of the service manager: {error}"))
@@ -195,7 +195,7 @@ fn refused(runtime: &Runtime, address: SocketAddr, error: &io::Error) -> Failure
         ErrorKind::AddrNotAvailable => {
             let every = if address.is_ipv4() { "0.0.0.0" } else { "[::]" };
             Failure::failed(format!("cannot listen on {address}: this machine does not have that address"))
-                .hint(format!("`--listen {every}:{}` stands for all that it has", address.port()))
+                .hint(format!("`--listen {every}:{}` listens on all its addresses", address.port()))
         }
         _ => Failure::failed(format!("cannot listen on {address}: {error}")),
     }

@@ -37,7 +37,7 @@ pub(super) async fn open(
             Service::Google { .. } => "storage.google",
         };
         let hint = format!(
-            "`{section}` names an existing bucket and a key that may read, write, delete and list it"
+            "`{section}` must name an existing bucket and a key that may read, write, delete and list it"
         );
         let id = node_id(runtime, directory).map_err(failed("cannot use the file bucket.id"))?;
         let bucket = BucketStore::open(runtime.clone(), store, &bucket, &id)
@@ -80,7 +80,7 @@ async fn renew(runtime: Runtime, settings: Arc<Settings>, stores: Vec<Weak<Bucke
         };
         let Ok(renewed) = runtime.blocking("read the keys of buckets", work).await else { return };
         if let (Err(error), false) = (&renewed, has_warned) {
-            tracing::warn!(error, "the previous key of a bucket stays in use");
+            tracing::warn!(error, "cannot reload the key of a bucket; the previous one stays in use");
         }
         has_warned = renewed.is_err();
     }

@@ -30,12 +30,13 @@ pub(super) async fn open(
     settings: &Settings,
     directory: &DataDirectory,
 ) -> Result<Arc<Cluster>, Failure> {
-    let ledger = (directory.ledger(), settings.ledger());
+    let tables = settings.ledger();
     let settings = settings.cluster(&*runtime.disk, directory.path())?;
-    let opened = Box::pin(Cluster::open(runtime.clone(), settings, ledger, directory.raft()));
+    let opened =
+        Box::pin(Cluster::open(runtime.clone(), settings, directory.ledger(), tables, directory.raft()));
     opened.await.map_err(|error| match error {
         ClusterError::Open(error) => Failure::failed(format!("cannot open the ledger: {error}")),
-        error => Failure::failed(format!("cannot go on in the cluster: {error}")),
+        error => Failure::failed(format!("cannot resume as a member of the cluster: {error}")),
     })
 }
 
@@ -96,6 +97,7 @@ pub(super) async fn administer(
                 | ClusterError::NotRemoved(_)
                 | ClusterError::NotRotated(_)
                 | ClusterError::NotRecovered(_)
+                | ClusterError::RecoveryInterrupted(_)
                 | ClusterError::Refused(_)
                 | ClusterError::Listen { .. } => StatusCode::CONFLICT,
                 _ => StatusCode::INTERNAL_SERVER_ERROR,

@@ -62,7 +62,7 @@ pub(super) fn warn_of_problems(runtime: &Runtime, registry: &Registry) {
         let reports = registry.sources().await;
         for report in reports.into_iter().filter(|report| report.traits.kind == SourceKind::Engine) {
             if let Some(problem) = report.status.problem {
-                tracing::warn!("no images of an engine for now: {problem}");
+                tracing::warn!("the images of an engine are unavailable for now: {problem}");
             }
         }
     });
@@ -83,7 +83,7 @@ fn forget_others(runtime: &Runtime, directory: &DataDirectory, engines: &[Engine
             remove_others(&*disk, &parent, |path| kept.iter().any(|kept| kept == path))
         });
         if let Ok(Err(error)) = removed.await {
-            tracing::warn!(%error, "layers of engines that are not served any more cannot be removed");
+            tracing::warn!(%error, "cannot remove the cached layers of engines that are no longer configured");
         }
     });
 }

@@ -110,7 +110,7 @@ impl Listening {
             }
         } else if settings.http.plain_http {
             tracing::warn!(
-                "passwords cross the network in the open on {addresses}; leave out `--plain-http`, \
+                "passwords cross the network unencrypted on {addresses}; leave out `--plain-http`, \
                  or put a proxy that speaks TLS in front"
             );
         }
@@ -129,7 +129,7 @@ impl Listening {
                 line.push_str(&format!(", object storage is at {}", self.objects.join(" ")));
             }
             if !self.running_engines.is_empty() {
-                line.push_str(&format!(", it answers the images of {}", self.running_engines.join(" ")));
+                line.push_str(&format!(", it serves the images of {}", self.running_engines.join(" ")));
             }
             output::line(&line)
         };

@@ -56,12 +56,12 @@ impl Loader {
                 }
                 Err(LedgerError::Trimmed { first }) => {
                     let engine = &self.engine.traits().label;
-                    tracing::warn!(%engine, "pushes came faster than it loads them: some were not loaded");
+                    tracing::warn!(%engine, "an engine loads images more slowly than they are pushed; some were skipped");
                     after = first.saturating_sub(1);
                 }
                 Err(LedgerError::Stopped) => return,
                 Err(error) => {
-                    tracing::error!(%error, "what is pushed is not loaded into engines any more");
+                    tracing::error!(%error, "cannot read the events of the ledger; pushed images are no longer loaded into engines");
                     return;
                 }
             }
@@ -87,7 +87,7 @@ impl Loader {
             match self.admit(&repository, &tag, &digest).await {
                 Ok(()) => self.load(&repository, &tag, &digest).await,
                 Err(reason) => {
-                    tracing::info!(%repository, %tag, %reason, "not loaded yet");
+                    tracing::info!(%repository, %tag, %reason, "the trust policy refuses an image; it is loaded into the engine once it is signed");
                     waiting.drain(..(waiting.len() + 1).saturating_sub(WAITING_MAX));
                     waiting.push_back((repository, tag, digest));
                 }
@@ -126,19 +126,23 @@ impl Loader {
             let load = match image(&*self.ledger, &self.blobs, repository, tag, digest) {
                 Ok(load) => load,
                 Err(reason @ (Failed::Superseded | Failed::Other)) => {
-                    return tracing::debug!(%repository, %tag, %engine, %reason, "not loaded");
+                    return tracing::debug!(%repository, %tag, %engine, %reason, "skipped loading an image into an engine");
                 }
-                Err(reason) => return tracing::warn!(%repository, %tag, %engine, %reason, "cannot be loaded"),
+                Err(reason) => {
+                    return tracing::warn!(%repository, %tag, %engine, %reason, "cannot read an image to load it into an engine");
+                }
             };
             match self.engine.load(&load).await {
-                Ok(()) => return tracing::info!(%repository, %tag, %engine, "loaded"),
+                Ok(()) => return tracing::info!(%repository, %tag, %engine, "loaded an image into an engine"),
                 Err(LoadError::NotShared(reason)) => {
-                    return tracing::debug!(%repository, %tag, %engine, %reason, "not loaded");
+                    return tracing::debug!(%repository, %tag, %engine, %reason, "skipped loading an image into an engine");
                 }
                 Err(error @ LoadError::Unavailable(_)) if tries < TRIES_MAX => {
-                    tracing::warn!(%repository, %tag, %engine, %error, "not loaded yet");
+                    tracing::warn!(%repository, %tag, %engine, %error, "cannot load an image into an engine; retrying");
                 }
-                Err(error) => return tracing::warn!(%repository, %tag, %engine, %error, "not loaded"),
+                Err(error) => {
+                    return tracing::warn!(%repository, %tag, %engine, %error, "cannot load an image into an engine; giving up");
+                }
             }
             self.runtime.clock.sleep(backoff.next_delay(&*self.runtime.entropy)).await;
             if self.engine.status().await.problem.is_none() {

@@ -27,7 +27,7 @@ pub(super) async fn start_daemon(runtime: &Runtime, data: &Path) -> Result<Arc<D
     };
     Daemon::start(runtime.clone(), holder_socket(data), holder).await.map_err(|error| {
         Failure::failed(format!("cannot take over the mounts of the previous node: {error}"))
-            .hint("end the process `dockless hold-mounts`; what is mounted then fails")
+            .hint("end the process `dockless hold-mounts`; reads of its mounts then fail")
     })
 }
 

@@ -42,7 +42,8 @@ pub(super) fn source(runtime: &Runtime, settings: &Settings) -> Option<Arc<dyn S
 pub(super) async fn serve(
     runtime: &Runtime,
     settings: &Settings,
-    (registry, engines): (&Registry, Vec<Arc<dyn Source>>),
+    registry: &Registry,
+    engines: Vec<Arc<dyn Source>>,
     access: &Arc<Access>,
 ) -> Result<ShutdownTrigger, Failure> {
     let (stop, stopping) = shutdown();

@@ -34,7 +34,7 @@ pub(super) async fn bind(runtime: &Runtime, settings: &Settings) -> Result<Vec<B
     }
 }
 
-/// What answers the requests. It also applies the lifecycle rules of buckets; in a cluster, the leader does.
+/// Creates the handler of the requests. It also applies the lifecycle rules of buckets; in a cluster, the leader does.
 ///
 /// # Errors
 /// An access key cannot be read, or would protect nothing.
@@ -80,9 +80,16 @@ impl Objects {
         match self.0.expire().await {
             Ok(Expired { objects: 0, versions: 0, uploads: 0 }) => {}
             Ok(Expired { objects, versions, uploads }) => {
-                tracing::info!(objects, versions, uploads, "removed what lifecycle rules say");
+                tracing::info!(
+                    objects,
+                    versions,
+                    uploads,
+                    "deleted expired objects and uploads by the lifecycle rules of buckets"
+                );
             }
-            Err(error) => tracing::warn!(error, "lifecycle rules were not applied"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot apply the lifecycle rules of buckets; retrying in an hour")
+            }
         }
     }
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_cluster::Cluster;
+use dockless_cluster::{Cluster, ClusterError};
 use dockless_rest::nodes::ClusterMember;
 use dockless_runtime::disk::{remove_durable, remove_tree, write_file_durable};
 use dockless_runtime::{Disk, Runtime};
@@ -17,7 +17,7 @@ use rustix::process::{Signal, getpid, kill_process};
 use super::failed;
 use crate::config::Settings;
 use crate::failure::Failure;
-use crate::kubernetes::Api;
+use crate::kubernetes::{Api, ReadError};
 
 /// The file that says that the cluster has removed this node.
 const REMOVED: &str = "removed";
@@ -37,6 +37,17 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// How often a stopping node asks for `replicas`.
 const ATTEMPTS_MAX: usize = 3;
 
+/// Why the members cannot follow `replicas`.
+#[derive(Debug, thiserror::Error)]
+enum ScalingError {
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error("the StatefulSet {0} has no replicas")]
+    NoReplicas(String),
+    #[error(transparent)]
+    Remove(#[from] ClusterError),
+}
+
 pub(super) struct StatefulSet {
     runtime: Runtime,
     api: Api,
@@ -45,7 +56,7 @@ pub(super) struct StatefulSet {
 }
 
 impl StatefulSet {
-    /// The one in the settings. Empties the locked directory `data` if its node was removed.
+    /// The configured StatefulSet, if any. Empties the locked directory `data` if its node was removed.
     pub(super) async fn open(
         runtime: &Runtime,
         settings: &Settings,
@@ -61,14 +72,12 @@ impl StatefulSet {
         Ok(Some(Arc::new(Self { runtime: runtime.clone(), api, name, data: data.to_owned() })))
     }
 
-    async fn replicas(&self) -> Result<u64, String> {
+    async fn replicas(&self) -> Result<u64, ScalingError> {
         let set = self.api.workload(&format!("statefulsets/{}", self.name)).await?;
-        set["spec"]["replicas"]
-            .as_u64()
-            .ok_or_else(|| format!("the StatefulSet {} has no replicas", self.name))
+        set["spec"]["replicas"].as_u64().ok_or_else(|| ScalingError::NoReplicas(self.name.clone()))
     }
 
-    /// Removes members beyond `replicas` that are away, and restarts this node if it was removed before its start.
+    /// Removes unreachable members beyond `replicas`, and restarts this node if it was removed before its start.
     pub(super) async fn keep_members(self: Arc<Self>, cluster: Arc<Cluster>) {
         let (mut has_followed, mut reported) = (false, None);
         loop {
@@ -83,9 +92,13 @@ impl StatefulSet {
             if !has_followed || cluster.delivers() {
                 let status = cluster.status().await;
                 has_followed |= status.writable;
-                let problem = self.remove_surplus(&cluster, status.members).await.err();
+                let problem =
+                    self.remove_surplus(&cluster, status.members).await.err().map(|error| error.to_string());
                 if let Some(problem) = problem.as_ref().filter(|_| problem != reported) {
-                    tracing::warn!(problem, "a member that is away stays in the cluster");
+                    tracing::warn!(
+                        problem,
+                        "cannot remove an unreachable member beyond the replicas of the StatefulSet; retrying"
+                    );
                 }
                 reported = problem;
             }
@@ -97,10 +110,10 @@ impl StatefulSet {
         &self,
         cluster: &Arc<Cluster>,
         members: Vec<ClusterMember>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ScalingError> {
         for member in members.iter().filter(|member| !member.connected && cluster.delivers()) {
             if is_surplus(&self.name, &member.name, self.replicas().await?) {
-                Box::pin(cluster.remove(&member.id, false)).await.map_err(|error| error.to_string())?;
+                Box::pin(cluster.remove(&member.id, false)).await?;
             }
         }
         Ok(())
@@ -120,13 +133,18 @@ impl StatefulSet {
         match replicas {
             Ok(replicas) if is_surplus(&self.name, &own.name, replicas) => {}
             Ok(_) => return,
-            Err(why) => return tracing::info!(why, "this node stays a member"),
+            Err(why) => {
+                return tracing::info!(%why, "the number of replicas is unknown; this node stays in its cluster");
+            }
         }
         let until = clock.monotonic() + LEAVE_WITHIN;
         while !cluster.is_removed() {
             let removed = Box::pin(cluster.remove(&own.id, false)).await;
             if clock.monotonic() > until && !cluster.is_removed() {
-                return tracing::warn!(?removed, "this node did not leave; the leader removes it later");
+                return tracing::warn!(
+                    ?removed,
+                    "this node could not leave its cluster in time; the leader removes it later"
+                );
             }
             clock.sleep(RETRY_AFTER).await;
         }
@@ -140,7 +158,11 @@ impl StatefulSet {
         let written =
             self.runtime.blocking("note the removal", move || write_file_durable(&*disk, &path, b"", true));
         let written = written.await.map_err(io::Error::other).flatten();
-        written.inspect_err(|error| tracing::warn!(%error, "cannot note that this node was removed")).is_ok()
+        written
+            .inspect_err(
+                |error| tracing::warn!(%error, "cannot record that this node was removed from its cluster"),
+            )
+            .is_ok()
     }
 }
 

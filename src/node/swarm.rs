@@ -62,7 +62,8 @@ pub(super) fn beside(runtime: &Runtime, settings: &Settings) -> Result<Option<Ar
 /// Sets what the swarm shares: pushed images, those of the registry `beside` this node, and those of engines that the
 /// settings allow. Then joins the swarm from the settings, or the one that the node was in before.
 pub(super) async fn start(
-    (swarm, cluster): (&Arc<Swarm>, Arc<Cluster>),
+    swarm: &Arc<Swarm>,
+    cluster: Arc<Cluster>,
     runtime: &Runtime,
     settings: &Settings,
     registry: &InternalRegistry,
@@ -86,7 +87,7 @@ pub(super) async fn start(
         return Err(Failure::usage("this node is in a cluster, so it cannot join a swarm")
             .hint("leave out `swarm.token`, `swarm.token_file` and `--swarm-token`"));
     }
-    let agents = settings.token_of_agents(&*runtime.disk)?;
+    let agents = settings.cluster_agent_token(&*runtime.disk)?;
     Ok(SwarmParts { api: Arc::new(Api { swarm: swarm.clone(), cluster, agents }), registry: shared })
 }
 

@@ -38,7 +38,7 @@ pub(super) async fn open(
     let mirrored =
         settings.upstreams(&*runtime.disk)?.into_iter().map(open).collect::<Result<Vec<_>, _>>()?;
     let mut sources = mirrored.iter().map(|(registry, _)| registry.clone() as Arc<dyn Source>).collect();
-    let agent = super::agent::open(runtime, settings, (mirrored, &metrics), &mut sources, data).await?;
+    let agent = super::agent::open(runtime, settings, mirrored, &metrics, &mut sources, data).await?;
     Ok((sources, agent))
 }
 
@@ -62,8 +62,10 @@ pub(super) fn make_room(runtime: &Runtime, settings: &Settings, registry: &Regis
             let Ok(Ok(free)) = free else { continue };
             match registry.evict_copies(bytes_max, free_wanted.saturating_sub(free)).await {
                 Ok(0) => {}
-                Ok(bytes) => tracing::info!(bytes, "removed copies of mirrored registries to free space"),
-                Err(error) => tracing::warn!(%error, "cannot remove copies of mirrored registries"),
+                Ok(bytes) => {
+                    tracing::info!(bytes, "evicted cached images of mirrored registries to free space")
+                }
+                Err(error) => tracing::warn!(%error, "cannot evict cached images of mirrored registries"),
             }
         }
     });

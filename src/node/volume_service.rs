@@ -7,13 +7,12 @@ use std::sync::Arc;
 
 use dockless_fuse::Daemon;
 use dockless_registry::Registry;
-use dockless_runtime::{MetricRegistry, Runtime};
+use dockless_runtime::Runtime;
 use dockless_volume::Volumes;
 use dockless_volumes::{Parts, VolumeService};
 use tokio::net::UnixListener;
 
-use super::{bind, failed};
-use crate::config::Settings;
+use super::{Context, bind, failed};
 use crate::failure::Failure;
 
 /// The running service.
@@ -27,12 +26,12 @@ pub(super) struct Running {
 /// # Errors
 /// The directory of the mounts cannot be read, or a configured socket cannot be opened.
 pub(super) async fn start(
-    runtime: &Runtime,
-    settings: &Settings,
-    data: &Path,
-    (volumes, registry, daemon): (Arc<dyn Volumes>, &Registry, &Arc<Daemon>),
-    metrics: &MetricRegistry,
+    context: &Context<'_>,
+    volumes: Arc<dyn Volumes>,
+    registry: &Registry,
+    daemon: &Arc<Daemon>,
 ) -> Result<Running, Failure> {
+    let Context { runtime, settings, metrics, data, .. } = context;
     let (of_node, settings) = (data.to_owned(), &settings.volumes);
     let own_command = move |name: &str| {
         // The file of this program may have been replaced by an upgrade.
@@ -60,7 +59,7 @@ pub(super) async fn start(
                 runtime.spawn("volume plugin", serving);
             }
             Err(failure) if settings.plugin.is_some() => return Err(failure),
-            Err(failure) => tracing::info!("the node is no volume plugin: {}", failure.message),
+            Err(failure) => tracing::info!("the volume plugin is not started: {}", failure.message),
         }
     }
     if let Some(socket) = settings.csi() {

@@ -4,23 +4,20 @@ use std::sync::Arc;
 
 use dockless_cluster::Cluster;
 use dockless_registry::InternalRegistry;
-use dockless_runtime::{MetricRegistry, Runtime};
-use dockless_store::DataDirectory;
 use dockless_swarm::Swarm;
 use dockless_volume::{Engine, SwarmKeys, Volumes};
 
-use super::failed;
-use crate::config::Settings;
+use super::{Context, failed};
 use crate::failure::Failure;
 
 /// Opens the volumes. It must come before the node joins or founds a cluster.
 pub(super) async fn open(
-    runtime: &Runtime,
-    settings: &Settings,
-    directory: &DataDirectory,
-    (registry, swarm, cluster): (&InternalRegistry, &Arc<Swarm>, &Arc<Cluster>),
-    metrics: &MetricRegistry,
+    context: &Context<'_>,
+    registry: &InternalRegistry,
+    swarm: &Arc<Swarm>,
+    cluster: &Arc<Cluster>,
 ) -> Result<Arc<dyn Volumes>, Failure> {
+    let Context { runtime, settings, metrics, directory, .. } = context;
     let settings = settings.volume_storage(&directory.path().join(dockless_volume::DIRECTORY));
     let engine = Engine::open(runtime.clone(), settings, cluster.is_joined())
         .await

@@ -27,7 +27,7 @@ fn node(engines: &[&Fake], further: &[&str]) -> Process {
 async fn an_engine_is_announced_listed_and_served() {
     let engine = Fake::start(Behaviour::Normal);
     let node = node(&[&engine], &[]);
-    let said = format!(", it answers the images of {}", engine.address());
+    let said = format!(", it serves the images of {}", engine.address());
     assert!(node.first_line().ends_with(&said), "{}", node.first_line());
     let listed = on(&node.data(), &["engines"]).expect(0).stdout;
     let lines: Vec<&str> = listed.lines().collect();
@@ -110,9 +110,9 @@ fn the_node_warns_of_a_missing_engine_at_start() {
     let engine = Fake::start(Behaviour::Normal);
     let wrong = "unix:///nowhere/wrong.sock";
     let node = node(&[&engine], &["--engine", wrong]);
-    let told = node.stderr_line("no images of an engine for now");
+    let told = node.stderr_line("the images of an engine are unavailable");
     assert!(told.contains("WARN") && told.contains(wrong), "{told}");
-    let said = format!(", it answers the images of {}", engine.address());
+    let said = format!(", it serves the images of {}", engine.address());
     assert!(node.first_line().ends_with(&said), "{}", node.first_line());
 }
 
@@ -200,7 +200,7 @@ async fn an_engine_receives_pushed_images_when_it_is_back() {
     for (tag, seed) in [("v1", 1), ("v2", 2), ("v2", 3)] {
         node.client().push_image("team/web", Some(tag), &ImageBuilder::new(seed).build()).await;
     }
-    let _ = node.stderr_line("not loaded yet");
+    let _ = node.stderr_line("cannot load an image into an engine; retrying");
     let engine = Fake::start_in(directory, Behaviour::Normal);
     // Images that lost their tag meanwhile are not loaded.
     for (name, seed) in [("team/web:v1", 1), ("team/web:v2", 3)] {

@@ -121,7 +121,7 @@ async fn a_removed_founder_is_neither_ready_nor_writable() {
 #[tokio::test]
 async fn the_last_survivor_recovers_the_cluster_and_former_members_are_fenced() {
     let [mut one, mut other, survivor] = three(|_| {}).await;
-    survivor.run(&["cluster", "recover"]).expect(1).assert_stderr("a majority of the members answers");
+    survivor.run(&["cluster", "recover"]).expect(1).assert_stderr("the cluster still has a quorum");
     one.kill();
     other.kill();
     survivor.answers("/readyz", 503).await;

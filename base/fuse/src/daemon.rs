@@ -97,7 +97,7 @@ impl Daemon {
             state.connections.remove(name);
             return Err(io::Error::new(
                 error.kind(),
-                format!("the process that keeps mounts does not start: {error}"),
+                format!("cannot start the process that holds mounts open: {error}"),
             ));
         }
         Ok(Held { daemon: self.clone(), name: name.to_owned(), connection })
@@ -209,7 +209,7 @@ async fn check(daemon: Weak<Daemon>, runtime: Runtime) {
             None => !state.connections.is_empty(),
         };
         if is_gone && let Err(error) = daemon.replace_holder(&mut state).await {
-            tracing::error!(%error, "the process that keeps mounts does not start: they will end with this node");
+            tracing::error!(%error, "cannot start the process that holds mounts open; mounts will not survive a restart of the node");
         }
     }
 }

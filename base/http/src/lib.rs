@@ -11,6 +11,8 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use reqwest::redirect::Policy;
 use reqwest::{ClientBuilder, Proxy};
+use rustls::client::VerifierBuilderError;
+use rustls::pki_types::pem;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use self::download::{DownloadError, ResumedBody, range_from};
@@ -30,11 +32,23 @@ pub struct ClientOptions<'a> {
 }
 
 /// Why a client cannot be set up.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub enum SetupError {
-    /// A certificate or key is invalid.
-    #[error("{0}")]
-    Tls(String),
+    /// A file has no certificate.
+    #[error("it contains no certificate in PEM format")]
+    NoCertificate,
+    /// A file with certificates is not PEM.
+    #[error(transparent)]
+    Certificate(pem::Error),
+    /// The private key is missing or not PEM.
+    #[error("invalid private key: {0}")]
+    Key(#[source] pem::Error),
+    /// The trusted certificates cannot be used.
+    #[error(transparent)]
+    Verifier(#[from] VerifierBuilderError),
+    /// rustls rejects the configuration, such as a key that does not match its certificate.
+    #[error(transparent)]
+    Tls(#[from] rustls::Error),
     /// This setting or variable is invalid. Its value is not shown, because it may contain a password.
     #[error("`{0}` is not the address of an HTTP proxy, such as http://proxy.lan:3128")]
     Proxy(&'static str),

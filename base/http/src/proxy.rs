@@ -114,14 +114,14 @@ mod tests {
     fn each_scheme_has_its_own_variable() {
         let variables = [("HTTPS_PROXY", ""), ("https_proxy", "a.test:1"), ("ALL_PROXY", "socks5://b.test")];
         assert_eq!(select(&variables, "https://x.test").unwrap().as_deref(), Some("http://a.test:1/"));
-        assert_eq!(select(&variables, "http://x.test"), Ok(None));
+        assert_eq!(select(&variables, "http://x.test").unwrap(), None);
     }
 
     #[test]
     fn an_unusable_proxy_is_an_error_instead_of_a_direct_connection() {
         for address in ["socks5://you:secret@proxy.test", "http://", "proxy.test:port"] {
             let selected = select(&[("HTTPS_PROXY", address)], "https://x.test");
-            assert_eq!(selected, Err(SetupError::Proxy("HTTPS_PROXY")), "{address}");
+            assert!(matches!(selected, Err(SetupError::Proxy("HTTPS_PROXY"))), "{address}");
         }
     }
 }

@@ -31,10 +31,7 @@ impl std::fmt::Debug for Identity {
 /// # Errors
 /// If the file contains no certificate.
 pub fn trusting(pem: &[u8]) -> Result<Arc<ClientConfig>, SetupError> {
-    certificates(pem)
-        .and_then(|given| config(Some(given), Vec::new(), None))
-        .map(Arc::new)
-        .map_err(SetupError::Tls)
+    config(Some(certificates(pem)?), Vec::new(), None).map(Arc::new)
 }
 
 /// Additionally trusts the authorities of this machine, or the built-in ones if it has none.
@@ -43,8 +40,7 @@ pub fn trusting(pem: &[u8]) -> Result<Arc<ClientConfig>, SetupError> {
 /// If a file contains no certificate, or the identity has no key.
 pub fn also_trusting(pem: Option<&[u8]>, identity: Option<&Identity>) -> Result<ClientConfig, SetupError> {
     let authorities = or_built_in(rustls_native_certs::load_native_certs().certs);
-    let given = pem.map_or(Ok(Vec::new()), certificates);
-    given.and_then(|given| config(Some(given), authorities, identity)).map_err(SetupError::Tls)
+    config(Some(pem.map_or(Ok(Vec::new()), certificates)?), authorities, identity)
 }
 
 /// Accepts every certificate whose key the server holds. Only for showing a certificate to the user.
@@ -52,7 +48,7 @@ pub fn also_trusting(pem: Option<&[u8]>, identity: Option<&Identity>) -> Result<
 /// # Errors
 /// If the cryptography provider supports no version of TLS.
 pub fn trusting_any() -> Result<ClientConfig, SetupError> {
-    config(None, or_built_in(Vec::new()), None).map_err(SetupError::Tls)
+    config(None, or_built_in(Vec::new()), None)
 }
 
 /// Falls back to Mozilla's authorities, for minimal containers. They are never added to the list of a system, whose
@@ -61,29 +57,29 @@ fn or_built_in(system: Vec<CertificateDer<'static>>) -> Vec<CertificateDer<'stat
     if system.is_empty() { webpki_root_certs::TLS_SERVER_ROOT_CERTS.to_vec() } else { system }
 }
 
-fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, SetupError> {
     let given: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let given = given.map_err(|error| error.to_string())?;
+    let given = given.map_err(SetupError::Certificate)?;
     let (added, _) = RootCertStore::empty().add_parsable_certificates(given.iter().cloned());
-    if added == 0 { Err("it contains no certificate in PEM format".to_owned()) } else { Ok(given) }
+    if added == 0 { Err(SetupError::NoCertificate) } else { Ok(given) }
 }
 
 fn config(
     given: Option<Vec<CertificateDer<'static>>>,
     known: Vec<CertificateDer<'static>>,
     identity: Option<&Identity>,
-) -> Result<ClientConfig, String> {
+) -> Result<ClientConfig, SetupError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(given.iter().flatten().cloned().chain(known));
     let provider: Arc<CryptoProvider> = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
-    let signed = signed.build().map_err(|error| error.to_string())?;
+    let signed = signed.build()?;
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config.map_err(|error| error.to_string())?.dangerous();
+    let config = config?.dangerous();
     let config = config.with_custom_certificate_verifier(Arc::new(Verifier { given, signed }));
     let Some(Identity { certificate, key }) = identity else { return Ok(config.with_no_client_auth()) };
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| format!("invalid private key: {error}"))?;
-    config.with_client_auth_cert(certificates(certificate)?, key).map_err(|error| error.to_string())
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(SetupError::Key)?;
+    Ok(config.with_client_auth_cert(certificates(certificate)?, key)?)
 }
 
 #[derive(Debug)]

@@ -120,6 +120,7 @@ pub enum ManifestError {
         /// The digest, truncated to a readable length.
         digest: String,
         /// What is wrong.
+        #[source]
         error: DigestError,
     },
     /// More than `REFERENCES_MAX` references.

@@ -2,8 +2,8 @@
 
 use std::str::FromStr;
 
-use crate::digest::Digest;
-use crate::name::{RepositoryName, Tag};
+use crate::digest::{Digest, DigestError};
+use crate::name::{NameError, RepositoryName, Tag, TagError};
 use crate::reference::Reference;
 
 /// A repository, and optionally a tag or digest.
@@ -19,6 +19,20 @@ pub struct Target {
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("`{0}` is not a whole repository")]
 pub struct NotARepository(pub Target);
+
+/// The invalid part of a target, with its text.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TargetError {
+    /// The repository.
+    #[error("`{0}`: {1}")]
+    Repository(String, #[source] NameError),
+    /// The tag.
+    #[error("`{0}`: {1}")]
+    Tag(String, #[source] TagError),
+    /// The digest.
+    #[error("`{0}`: {1}")]
+    Digest(String, #[source] DigestError),
+}
 
 impl Target {
     /// The repository, for commands that use a whole one.
@@ -43,27 +57,28 @@ pub fn without_host(text: &str) -> &str {
 }
 
 impl FromStr for Target {
-    type Err = String;
+    type Err = TargetError;
 
     /// Parses a target. The address of a registry is removed from its beginning, so that the name for `docker push`
     /// also works here.
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, TargetError> {
         let text = without_host(text);
         let (name, reference) = match text.split_once('@') {
             Some((name, digest)) => {
-                let digest: Digest = digest.parse().map_err(|error| format!("`{digest}`: {error}"))?;
+                let digest: Digest =
+                    digest.parse().map_err(|error| TargetError::Digest(digest.to_owned(), error))?;
                 // docker also writes NAME:TAG@DIGEST, where only the digest is used.
                 (name.split_once(':').map_or(name, |(name, _)| name), Some(Reference::Digest(digest)))
             }
             None => match text.split_once(':') {
                 Some((name, tag)) => {
-                    let tag: Tag = tag.parse().map_err(|error| format!("`{tag}`: {error}"))?;
+                    let tag: Tag = tag.parse().map_err(|error| TargetError::Tag(tag.to_owned(), error))?;
                     (name, Some(Reference::Tag(tag)))
                 }
                 None => (text, None),
             },
         };
-        let repository = name.parse().map_err(|error| format!("`{name}`: {error}"))?;
+        let repository = name.parse().map_err(|error| TargetError::Repository(name.to_owned(), error))?;
         Ok(Self { repository, reference })
     }
 }

@@ -22,7 +22,7 @@ pub trait Clock: Send + Sync {
 
 /// The time limit expired before the work was done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the time limit passed")]
+#[error("the operation timed out")]
 pub struct Elapsed;
 
 /// Limits the duration of `work`.

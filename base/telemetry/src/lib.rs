@@ -84,7 +84,7 @@ impl Tracer {
     /// Sends what is left. Blocks for at most five seconds.
     pub fn stop(&self) {
         if let Err(error) = self.0.shutdown_with_timeout(STOP_MAX) {
-            tracing::warn!(%error, "the last traces were not sent");
+            tracing::warn!(%error, "cannot send the last traces to the collector; they are lost");
         }
     }
 }

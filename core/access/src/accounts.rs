@@ -32,7 +32,7 @@ use directory::{LINEAGE_MAX, ORGANISATION, PUBLIC, TOKEN, USER};
 pub use groups::GroupRules;
 pub use record::{Grant, Identity, Organisation, Permission, Role, Team, Token, User, Workload};
 pub(crate) use record::{decode, encode};
-pub use store::{AccountStore, RowChange, Rows};
+pub use store::{AccountStore, RowChange, RowError, Rows};
 
 /// The prefix of the keys of users in an [`AccountStore`].
 pub const USER_ROWS: &str = USER;
@@ -81,6 +81,12 @@ pub enum AccountError {
     /// The store failed, or the node has no accounts.
     #[error("{0}")]
     Unavailable(String),
+}
+
+impl From<RowError> for AccountError {
+    fn from(error: RowError) -> Self {
+        Self::Unavailable(error.to_string())
+    }
 }
 
 type Result<T> = std::result::Result<T, AccountError>;
@@ -158,7 +164,7 @@ impl Accounts {
 
     /// The accounts as they are now. If they cannot be read, the last ones that could be stay in use.
     pub(crate) async fn current(&self) -> Arc<Directory> {
-        self.try_current().await.unwrap_or_else(|problem| self.last_known(&problem.to_string()))
+        self.try_current().await.unwrap_or_else(|problem| self.last_known(&problem))
     }
 
     /// As [`Accounts::current`], for code that cannot wait. Only the first call after a change reads the rows.
@@ -170,20 +176,19 @@ impl Accounts {
         current.unwrap_or_else(|problem| self.last_known(&problem))
     }
 
-    fn last_known(&self, problem: &str) -> Arc<Directory> {
-        tracing::error!(problem, "the accounts cannot be read; the last known ones stay in use");
+    fn last_known(&self, problem: &dyn std::error::Error) -> Arc<Directory> {
+        tracing::error!(%problem, "the accounts cannot be read; the last known ones stay in use");
         self.loaded()
     }
 
     async fn try_current(&self) -> Result<Arc<Directory>> {
-        let unavailable = AccountError::Unavailable;
-        let Some(store) = self.changed_store().map_err(unavailable)? else { return Ok(self.loaded()) };
+        let Some(store) = self.changed_store()? else { return Ok(self.loaded()) };
         let read = self.runtime.blocking("accounts", move || Directory::read(store.rows()?)).await;
-        Ok(self.keep(read.map_err(|lost| unavailable(lost.to_string()))?.map_err(unavailable)?))
+        Ok(self.keep(read.map_err(RowError::store)??))
     }
 
     /// The store, if its rows are not the loaded ones.
-    fn changed_store(&self) -> std::result::Result<Option<Arc<dyn AccountStore>>, String> {
+    fn changed_store(&self) -> std::result::Result<Option<Arc<dyn AccountStore>>, RowError> {
         let Some(store) = self.store.get() else { return Ok(None) };
         Ok((store.revision()? != self.loaded().rows.revision).then(|| store.clone()))
     }
@@ -211,11 +216,11 @@ impl Accounts {
             };
             let changes: Vec<_> =
                 rows.into_iter().map(change).filter(|one| one.before != one.after).collect();
-            if changes.is_empty() || store.change(changes).await.map_err(AccountError::Unavailable)? {
+            if changes.is_empty() || store.change(changes).await? {
                 return Ok(answer);
             }
         }
-        Err(AccountError::Unavailable("others change the accounts at the same time: try again".into()))
+        Err(RowError::Contended.into())
     }
 
     /// The users: all for an administrator, else only the caller.
@@ -386,7 +391,7 @@ impl Accounts {
                 Some(role) => drop(organisation.members.insert(member.to_owned(), role)),
                 None => {
                     let removed = organisation.members.remove(member);
-                    removed.ok_or_else(|| AccountError::Unknown(format!("{member} is no member")))?;
+                    removed.ok_or_else(|| AccountError::Unknown(format!("{member} is not a member")))?;
                     remove_from_teams(organisation, member);
                 }
             }
@@ -423,7 +428,8 @@ impl Accounts {
                     let stranger =
                         team.members.iter().find(|member| !organisation.members.contains_key(*member));
                     if let Some(member) = stranger {
-                        let why = format!("{member} is no member of the organisation: add the member first");
+                        let why =
+                            format!("{member} is not a member of the organisation: add the member first");
                         return Err(AccountError::Invalid(why));
                     }
                     organisation.teams.insert(name.to_owned(), team.clone());
@@ -478,18 +484,18 @@ impl Accounts {
             name::check(name)?;
             if grants.is_empty() {
                 return Err(AccountError::Invalid(
-                    "say what the robot may do: it has no other rights".into(),
+                    "say what the robot may do: it has no other permissions".into(),
                 ));
             }
         } else if name.trim().is_empty()
             || name.chars().count() > name::CHARS_MAX
             || name.chars().any(char::is_control)
         {
-            return Err(AccountError::Invalid("give the token a short name, to know it again".into()));
+            return Err(AccountError::Invalid("give the token a short name that identifies it".into()));
         }
         let created_ms = self.now_ms();
         if expires_ms.is_some_and(|end| end <= created_ms) {
-            return Err(AccountError::Invalid("the token would have ended already".into()));
+            return Err(AccountError::Invalid("the expiry of the token is in the past".into()));
         }
         let parent = caller.login_token().map(str::to_owned);
         let expires_ms = expires_ms.iter().copied().chain(caller.login_expires_ms()).min();
@@ -500,7 +506,7 @@ impl Accounts {
         self.update(|directory| {
             require_owner(directory, caller, owner)?;
             if parent.as_ref().is_some_and(|parent| directory.lineage(parent).count() >= LINEAGE_MAX) {
-                let why = format!("{LINEAGE_MAX} tokens were made with each other: log in with a password, or use the console");
+                let why = format!("the chain of tokens created with other tokens is limited to {LINEAGE_MAX}: log in with a password, or use the console");
                 return Err(AccountError::Denied(why));
             }
             let is_user = directory.users.contains_key(owner);
@@ -508,7 +514,7 @@ impl Accounts {
                 return Err(AccountError::Unknown(format!("there is no user or organisation {owner}")));
             }
             if !is_user && !robot {
-                let why = "an organisation cannot log in: make a robot of it";
+                let why = "an organisation cannot log in: create a robot for it";
                 return Err(AccountError::Invalid(why.into()));
             }
             if *robot {
@@ -578,7 +584,7 @@ impl Accounts {
                 return Err(AccountError::Unknown(why));
             }
             if public && text.contains('*') && directory.public.patterns().len() >= PUBLIC_PATTERNS_MAX {
-                let why = format!("there are {PUBLIC_PATTERNS_MAX} public patterns already: join some");
+                let why = format!("there are {PUBLIC_PATTERNS_MAX} public patterns already: combine some");
                 return Err(AccountError::Invalid(why));
             }
             Ok((vec![(key, public.then(|| encode(record::Public {})))], ()))

@@ -131,13 +131,19 @@ impl Caller {
         Self::new(user.map(Into::into), Arc::new(Policy::new(rules).expect("valid rules")))
     }
 
-    /// A user who may do everything, with a token for pushing to one repository. `times`: issue and expiry
-    /// (milliseconds since 1970), and whether it has expired.
+    /// A user who may do everything, with a token for pushing to one repository. Times are milliseconds since
+    /// 1970.
     #[cfg(any(test, feature = "testing"))]
-    pub fn with_push_token(user: &str, repository: &str, times: (u64, u64, bool)) -> Self {
+    pub fn with_push_token(
+        user: &str,
+        repository: &str,
+        issued_ms: u64,
+        expires_ms: u64,
+        expired: bool,
+    ) -> Self {
         let scopes =
             Scope::parse_all([format!("repository:{repository}:push").as_str()]).expect("a valid scope");
-        let (issued_ms, expires_ms, expired) = times;
+
         let token = TokenGrant { scopes, issued_ms, expires_ms, expired };
         Self::new(Some(user.into()), OPEN.clone()).restricted_by(token)
     }

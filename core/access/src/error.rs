@@ -27,12 +27,12 @@ pub enum Refusal {
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The file cannot be read.
-    #[error("the password file {path} cannot be read: {reason}")]
+    #[error("the password file {path} cannot be read: {source}")]
     Unreadable {
         /// The file.
         path: PathBuf,
         /// The error of the disk.
-        reason: String,
+        source: std::io::Error,
     },
     /// The file has an invalid line.
     #[error("{path}: {cause}")]
@@ -40,6 +40,7 @@ pub enum OpenError {
         /// The file.
         path: PathBuf,
         /// The line and the reason.
+        #[source]
         cause: HtpasswdError,
     },
     /// The rules are invalid.

@@ -85,11 +85,11 @@ impl Guard {
         let attempt = self.throttle.admit(address, user).await?;
         let (file, directory) = (self.file().await, self.accounts.current().await);
         let account = || directory.user(user)?.password.as_deref();
-        let hash = match file.hash_or_decoy(user) {
+        let (hash, known) = match file.hash_or_decoy(user) {
             (decoy, false) => account().map_or((decoy, false), |hash| (hash, true)),
             known => known,
         };
-        if !self.logins.check(hash, user, password).await? {
+        if !self.logins.check(hash, known, user, password).await? {
             return Err(Refusal::Invalid);
         }
         let caller = self.user(&file, &directory, user).ok_or(Refusal::Invalid)?;

@@ -56,7 +56,7 @@ pub enum HtpasswdError {
     /// A hash of another kind than bcrypt.
     #[error(
         "line {line} of the password file: the password of {user:?} is {kind}; only bcrypt is accepted. \
-         Write the line anew with: htpasswd -B FILE {user}"
+         Write the line again with: htpasswd -B FILE {user}"
     )]
     HashKind {
         /// Counted from 1.

@@ -54,7 +54,7 @@ pub struct TokenSigner {
 /// The private key is not one for ES256.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "it is no private key on the curve P-256: `openssl ecparam -genkey -name prime256v1 -noout` makes one"
+    "it is not a private key on the curve P-256: `openssl ecparam -genkey -name prime256v1 -noout` makes one"
 )]
 pub struct NoSigningKey;
 
@@ -121,7 +121,7 @@ impl TokenServer {
         }
         let claims: SharedClaims = jwt::decode(jwt.claims).ok_or(Refusal::Invalid)?;
         if claims.iss != self.issuer || !claims.aud.has(service) || claims.nbf > now + LEEWAY {
-            tracing::debug!(issuer = claims.iss, audience = ?claims.aud, "a token is for another registry, or of another server");
+            tracing::debug!(issuer = claims.iss, audience = ?claims.aud, "rejected a token with another audience or issuer");
             return Err(Refusal::Invalid);
         }
         let expired = claims.exp.saturating_add(LEEWAY) <= now;

@@ -20,6 +20,7 @@ pub enum KeyError {
         /// The file.
         path: PathBuf,
         /// The error.
+        #[source]
         cause: io::Error,
     },
     /// The file has the wrong length.

@@ -35,8 +35,8 @@ mod workload;
 pub use access::{Access, Credentials, IssuedToken, LINK_LIFETIME};
 pub use accounts::{
     AccountError, AccountStore, Accounts, Audience, Grant, GroupRules, Identity, NewToken, Organisation,
-    PASSWORD_CHARS_MIN, PUBLIC_PATTERNS_MAX, Permission, Reader, Role, RowChange, Rows, TOKENS_MAX, Team,
-    Token, TokenRequest, USER_ROWS, User, Visibility, Workload,
+    PASSWORD_CHARS_MIN, PUBLIC_PATTERNS_MAX, Permission, Reader, Role, RowChange, RowError, Rows, TOKENS_MAX,
+    Team, Token, TokenRequest, USER_ROWS, User, Visibility, Workload,
 };
 pub use agent::TokenKey;
 pub use caller::{Caller, Principal};
@@ -46,7 +46,7 @@ pub use issuer::{NoSigningKey, TokenServer, TokenSigner, VerifyingKey};
 pub use key::{KeyError, TOKEN_KEY_FILE, open_or_create_key};
 pub use logouts::SESSION_LIFETIME;
 pub use namespace::{Namespace, RuleKind};
-pub use openid::{BegunLogin, IdentityProvider, NameProof, ProvenUser};
+pub use openid::{BegunLogin, IdentityProvider, NameProof, ProvenUser, ProviderError};
 pub use pattern::{PATTERN_BYTES_MAX, Pattern, PatternError};
 pub use policy::{ANONYMOUS, AUTHENTICATED, Action, Policy, PolicyError, RULES_MAX, Rule};
 pub use scope::{Actions, Resource, SCOPES_MAX, Scope, ScopeError};

@@ -50,7 +50,8 @@ impl Logins {
     /// that takes as long to check.
     pub(super) async fn check(
         &self,
-        (hash, known): (&str, bool),
+        hash: &str,
+        known: bool,
         user: &str,
         password: &str,
     ) -> Result<bool, Refusal> {
@@ -132,12 +133,12 @@ mod tests {
         let hash = bcrypt::hash_with_salt("secret", 4, [7; 16]).unwrap();
         let file = format!("alice:{}", hash.format_for_version(bcrypt::Version::TwoY));
         let file = Htpasswd::parse(file.as_bytes()).unwrap();
-        let known = file.hash_or_decoy("alice");
+        let (hash, known) = file.hash_or_decoy("alice");
         for _ in 0..settings.logins_at_once {
-            assert_eq!(logins.check(known, "alice", "secret").now_or_never(), None);
+            assert_eq!(logins.check(hash, known, "alice", "secret").now_or_never(), None);
         }
         assert_eq!(logins.permits.available_permits(), 0, "the comparisons go on");
-        assert_eq!(simulation.block_on(logins.check(known, "alice", "secret")), Ok(true));
+        assert_eq!(simulation.block_on(logins.check(hash, known, "alice", "secret")), Ok(true));
         simulation.run_for(Duration::from_secs(1));
         assert_eq!(logins.permits.available_permits(), settings.logins_at_once);
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::accounts::{ATTEMPTS_MAX, AccountStore, RowChange, decode, encode};
+use crate::accounts::{ATTEMPTS_MAX, AccountStore, RowChange, RowError, decode, encode};
 use crate::token::Claims;
 
 /// How long a browser stays logged in: a working day.
@@ -47,8 +47,8 @@ impl Logouts {
     }
 
     /// Ends a session durably.
-    pub(crate) async fn insert(&self, session: &Claims, now_s: u64) -> Result<(), String> {
-        let store = self.0.get().ok_or("the node is still starting")?;
+    pub(crate) async fn insert(&self, session: &Claims, now_s: u64) -> Result<(), RowError> {
+        let store = self.0.get().ok_or(RowError::Starting)?;
         for _ in 0..ATTEMPTS_MAX {
             let key = key(session);
             let (before, mut ended) = read(&**store, &key)?;
@@ -65,7 +65,7 @@ impl Logouts {
                 return Ok(());
             }
         }
-        Err("other sessions of the user end at the same time".to_owned())
+        Err(RowError::Contended)
     }
 }
 
@@ -73,7 +73,7 @@ fn key(session: &Claims) -> String {
     format!("logout/{}", session.sub.as_deref().unwrap_or_default())
 }
 
-fn read(store: &dyn AccountStore, key: &str) -> Result<(Option<String>, Ended), String> {
+fn read(store: &dyn AccountStore, key: &str) -> Result<(Option<String>, Ended), RowError> {
     let row = store.row(key)?;
     let ended = row.as_deref().map(|row| decode(key, row)).transpose()?;
     Ok((row, ended.unwrap_or_default()))

@@ -5,6 +5,7 @@
 //! signature is not checked, and a provider without TLS is accepted only on this machine.
 
 mod claims;
+mod error;
 mod name;
 mod provider;
 #[cfg(test)]
@@ -15,7 +16,8 @@ use std::collections::BTreeSet;
 use async_trait::async_trait;
 
 use crate::accounts::Identity;
-pub use provider::{OpenIdProvider, Settings, SettingsError};
+pub use error::ProviderError;
+pub use provider::{OpenIdProvider, Settings};
 pub(crate) use provider::{answer, check_encrypted, client};
 
 /// A login that began. The browser goes to the provider and comes back with an answer.
@@ -63,7 +65,7 @@ pub trait IdentityProvider: Send + Sync {
     ///
     /// # Errors
     /// Why the provider cannot be used now, for the user.
-    async fn begin(&self, callback: &str) -> Result<BegunLogin, String>;
+    async fn begin(&self, callback: &str) -> Result<BegunLogin, ProviderError>;
 
     /// Ends a login with the `state` and `code` of the answer.
     ///
@@ -75,5 +77,5 @@ pub trait IdentityProvider: Send + Sync {
         proof: &str,
         state: &str,
         code: &str,
-    ) -> Result<ProvenUser, String>;
+    ) -> Result<ProvenUser, ProviderError>;
 }

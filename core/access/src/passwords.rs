@@ -126,8 +126,7 @@ impl Passwords {
 
 /// The metadata is read first, so that a change during the read is noticed at the next check.
 fn load(disk: &dyn Disk, path: &std::path::Path) -> Result<(Stat, Htpasswd), OpenError> {
-    let unreadable =
-        |error: std::io::Error| OpenError::Unreadable { path: path.to_owned(), reason: error.to_string() };
+    let unreadable = |source| OpenError::Unreadable { path: path.to_owned(), source };
     let identity = disk.stat(path).map_err(unreadable)?;
     let bytes = read_file(disk, path, FILE_BYTES_MAX).map_err(unreadable)?;
     let file =

@@ -88,7 +88,7 @@ impl Rule {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PolicyError {
     /// More than [`RULES_MAX`] rules.
-    #[error("{0} access rules are given, at most {RULES_MAX} are possible: join them by patterns")]
+    #[error("{0} access rules are given, at most {RULES_MAX} are possible: combine them with patterns")]
     TooMany(usize),
     /// A rule without users, repositories or actions never allows anything.
     #[error("access rule {number} allows nothing: its list of {member} is empty")]

@@ -120,7 +120,7 @@ impl SecretSource {
             Ok(value) => state.value = value,
             Err(_) if was_failing => {}
             Err(error) => {
-                tracing::error!(path = %path.display(), %error, "cannot read a secret again; the last one stays in use");
+                tracing::error!(path = %path.display(), %error, "cannot reload a secret from its file; the previous one stays in use");
             }
         }
     }

@@ -147,7 +147,8 @@ fn a_login_is_remembered_for_a_while_and_with_its_password_only() {
     let remembered = |password: &str| {
         // A future that is ready at once has compared nothing.
         use futures_util::FutureExt as _;
-        guard.logins.check(file.hash_or_decoy("alice"), "alice", password).now_or_never()
+        let (hash, known) = file.hash_or_decoy("alice");
+        guard.logins.check(hash, known, "alice", password).now_or_never()
     };
     assert_eq!(remembered("secret"), Some(Ok(true)));
     assert_eq!(remembered("other"), None);

@@ -14,7 +14,7 @@ use crate::caller::Caller;
 use crate::error::Refusal;
 use crate::guard::Guard;
 use crate::jwt::{self, Audience, Jwt};
-use crate::openid::SettingsError;
+use crate::openid::ProviderError;
 use crate::secret_file::SecretSource;
 
 /// How far the issuer's clock may be ahead.
@@ -74,8 +74,8 @@ struct Validity {
 
 impl WorkloadIssuer {
     /// Checks the settings, and reads a file with keys. An address is not asked before the first login. Blocks.
-    pub fn new(runtime: &Runtime, settings: IssuerSettings) -> Result<Self, SettingsError> {
-        Ok(Self { keys: KeyCache::new(runtime, &settings).map_err(SettingsError)?, settings })
+    pub fn new(runtime: &Runtime, settings: IssuerSettings) -> Result<Self, ProviderError> {
+        Ok(Self { keys: KeyCache::new(runtime, &settings)?, settings })
     }
 
     /// Checks a token that names this issuer.
@@ -132,13 +132,19 @@ impl Guard {
                     ?user,
                     ?subject,
                     issuer = issuer.settings.name,
-                    "no such robot trusts the issuer"
+                    "refused the login of a workload: no robot of this name trusts the issuer"
                 );
                 continue;
             };
             if let Some(claim) = workload.unmet(&claims) {
                 let found = jwt::values(&claims, claim).unwrap_or_default();
-                tracing::info!(?user, ?subject, claim, ?found, "a robot does not accept a claim");
+                tracing::info!(
+                    ?user,
+                    ?subject,
+                    claim,
+                    ?found,
+                    "refused the login of a workload: a claim does not match the conditions of the robot"
+                );
                 continue;
             }
             let caller = self.known(user, directory.robot_id(user)).await.ok_or(Refusal::Invalid)?;

@@ -55,7 +55,7 @@ pub fn write(tree: &Tree, tar_sizes: &[u64]) -> Result<Metadata, IndexError> {
     for (id, inode) in inodes.iter().enumerate() {
         let start = bytes.len();
         match &inode.content {
-            Content::Directory { parent, .. } => put_directory(&mut bytes, tree, (id, *parent), &positions),
+            Content::Directory { parent, .. } => put_directory(&mut bytes, tree, id, *parent, &positions),
             Content::Symlink(target) => bytes.put_slice(target),
             _ => {}
         }
@@ -72,11 +72,11 @@ pub fn write(tree: &Tree, tar_sizes: &[u64]) -> Result<Metadata, IndexError> {
     let blocks = u32::try_from(device_size / BLOCK_BYTES as u64)
         .map_err(|_| refused("makes the image larger than 2 TiB"))?;
     for (id, inode) in inodes.iter().enumerate() {
-        let extent = match inode.content {
+        let (start, size) = match inode.content {
             Content::File { offset, size } if size > 0 => (starts[inode.layer] + offset, size),
             _ => extents[id],
         };
-        put_inode(&mut bytes[positions[id]..], id, inode, extent);
+        put_inode(&mut bytes[positions[id]..], id, inode, start, size);
     }
     let mut superblock = &mut bytes[SUPERBLOCK_START..];
     superblock.put_u32_le(MAGIC);
@@ -91,7 +91,7 @@ pub fn write(tree: &Tree, tar_sizes: &[u64]) -> Result<Metadata, IndexError> {
 }
 
 /// An extended inode with the plain layout: its content is contiguous.
-fn put_inode(mut to: &mut [u8], id: InodeId, inode: &Inode, (start, size): (u64, u64)) {
+fn put_inode(mut to: &mut [u8], id: InodeId, inode: &Inode, start: u64, size: u64) {
     let attributes = attributes(inode);
     to.put_u16_le(1);
     to.put_u16_le(attributes.len().checked_sub(12).map_or(0, |entries| entries / 4 + 1) as u16);
@@ -109,7 +109,7 @@ fn put_inode(mut to: &mut [u8], id: InodeId, inode: &Inode, (start, size): (u64,
 }
 
 /// Each block has entries of fixed size, then their names.
-fn put_directory(to: &mut Vec<u8>, tree: &Tree, (id, parent): (InodeId, InodeId), positions: &[usize]) {
+fn put_directory(to: &mut Vec<u8>, tree: &Tree, id: InodeId, parent: InodeId, positions: &[usize]) {
     let children = tree.inodes()[id].children().iter().map(|(name, child)| (&**name, *child));
     let mut entries: Vec<_> = children.chain([(&b"."[..], id), (b"..", parent)]).collect();
     entries.sort_unstable();

@@ -40,7 +40,7 @@ impl From<TableError> for LedgerError {
             TableError::Io(what) => Self::Failed(format!("the tables of the ledger cannot be read: {what}")),
             TableError::Damaged(what) => Self::Damaged(format!(
                 "the tables of the ledger are damaged ({what}): stop the node, move tables.redb away and start it: \
-                 the tables are made again from the newest snapshot and the journal"
+                 the tables are rebuilt from the newest snapshot and the journal"
             )),
         }
     }

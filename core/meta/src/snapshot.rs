@@ -51,6 +51,7 @@ pub enum SnapshotError {
         /// The file.
         path: PathBuf,
         /// The disk's error.
+        #[source]
         error: io::Error,
     },
     /// The file is damaged.
@@ -302,7 +303,8 @@ fn manifest_line(tables: &dyn TableRead, row: &Row) -> Result<Line, TableError> 
     let (repository, digest) = key::split_repository(&row.key)?;
     let digest: Digest = rows::decode_digest(digest)?;
     let facts = tables.get(Table::Facts, &row.key)?;
-    let facts = facts.ok_or_else(|| TableError::Damaged("a manifest has no facts".to_owned()))?;
+    let facts =
+        facts.ok_or_else(|| TableError::Damaged("the parsed fields of a manifest are missing".to_owned()))?;
     let facts = read_facts(&mut FieldReader::new(&facts))?;
     let ManifestRow { size, media_type } = ManifestRow::decode(&row.value)?;
     Ok(Line::Manifest(line::ManifestLine { repository, digest, media_type, size, facts: facts.into() }))
@@ -345,7 +347,7 @@ impl<R: BufRead> LineReader<'_, R> {
     fn finish(&mut self) -> Result<(), SnapshotError> {
         match self.input.fill_buf() {
             Ok([]) => Ok(()),
-            Ok(_) => Err(self.damaged("something follows the end")),
+            Ok(_) => Err(self.damaged("data follows its last line")),
             Err(error) => Err(self.damaged(error.to_string())),
         }
     }
@@ -381,12 +383,12 @@ fn load_lines<R: BufRead>(
             }
             Line::Blob(blob) => load::link(tables, &blob.repository, &blob.digest, blob.size)?,
             Line::Member(member) => {
-                let node = member.node.parse().map_err(|_| lines.damaged("a node id is none"))?;
+                let node = member.node.parse().map_err(|_| lines.damaged("a node id is invalid"))?;
                 load::member(tables, &Member { node, accounts: member.accounts })?;
             }
             Line::Change(change) => {
                 let (repository, name, row) =
-                    change_of(change).ok_or_else(|| lines.damaged("a change is none"))?;
+                    change_of(change).ok_or_else(|| lines.damaged("a change is invalid"))?;
                 load::change(tables, &repository, &name, &row)?;
             }
             Line::Unused(unused) => load::unused(tables, &unused.into())?,

@@ -78,7 +78,7 @@ impl View {
         let bytes = self.tables.get(Table::Contents, &key::of_digest(digest))?;
         let bytes = bytes.ok_or(RecordError::Invalid("manifest: its bytes are missing"))?;
         let facts = self.facts(repository, digest)?;
-        let facts = facts.ok_or(RecordError::Invalid("manifest: its facts are missing"))?;
+        let facts = facts.ok_or(RecordError::Invalid("manifest: its parsed fields are missing"))?;
         Ok(Some(ManifestRecord { digest: digest.clone(), media_type: head.media_type, bytes, facts }))
     }
 

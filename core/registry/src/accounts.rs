@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use dockless_access::{AccountStore, RowChange, Rows};
+use dockless_access::{AccountStore, RowChange, RowError, Rows};
 use dockless_meta::command::{Command, Rejection};
 use dockless_meta::{AccountChange, Ledger, WebhookCursor};
 
@@ -15,18 +15,18 @@ pub struct LedgerAccounts(pub Arc<dyn Ledger>);
 
 #[async_trait]
 impl AccountStore for LedgerAccounts {
-    fn revision(&self) -> Result<u64, String> {
-        let view = self.0.view().map_err(|error| error.to_string())?;
-        view.accounts_revision().map_err(|error| error.to_string())
+    fn revision(&self) -> Result<u64, RowError> {
+        let view = self.0.view().map_err(RowError::store)?;
+        view.accounts_revision().map_err(RowError::store)
     }
 
-    fn rows(&self) -> Result<Rows, String> {
-        let view = self.0.view().map_err(|error| error.to_string())?;
-        let revision = view.accounts_revision().map_err(|error| error.to_string())?;
+    fn rows(&self) -> Result<Rows, RowError> {
+        let view = self.0.view().map_err(RowError::store)?;
+        let revision = view.accounts_revision().map_err(RowError::store)?;
         let mut rows = Rows { revision, ..Rows::default() };
         loop {
             let after = rows.rows.last_key_value().map(|(key, _)| key.as_str());
-            let page = view.accounts("", after, ROWS_AT_ONCE).map_err(|error| error.to_string())?;
+            let page = view.accounts("", after, ROWS_AT_ONCE).map_err(RowError::store)?;
             let last = page.len() < ROWS_AT_ONCE;
             rows.rows.extend(page);
             if last {
@@ -36,19 +36,19 @@ impl AccountStore for LedgerAccounts {
         }
     }
 
-    fn row(&self, key: &str) -> Result<Option<String>, String> {
+    fn row(&self, key: &str) -> Result<Option<String>, RowError> {
         let first = self.0.view().and_then(|view| view.accounts(key, None, 1));
-        let first = first.map_err(|error| error.to_string())?.pop();
+        let first = first.map_err(RowError::store)?.pop();
         Ok(first.filter(|(found, _)| found == key).map(|(_, value)| value))
     }
 
-    async fn change(&self, changes: Vec<RowChange>) -> Result<bool, String> {
+    async fn change(&self, changes: Vec<RowChange>) -> Result<bool, RowError> {
         let change = |RowChange { key, before, after }| AccountChange { key, before, after };
         let command = Command::ChangeAccounts { changes: changes.into_iter().map(change).collect() };
-        match self.0.submit(command).await.map_err(|error| error.to_string())?.outcome {
+        match self.0.submit(command).await.map_err(RowError::store)?.outcome {
             Ok(_) => Ok(true),
             Err(Rejection::AccountChanged { .. }) => Ok(false),
-            Err(rejection) => Err(rejection.to_string()),
+            Err(rejection) => Err(RowError::store(rejection)),
         }
     }
 }

@@ -108,7 +108,7 @@ pub(crate) async fn run(
         if offset_ms > before_ms + CLOCK_STEP_MAX_MS {
             // Content from before looks older than it is, as on a machine that gets the time from the network after its
             // start.
-            tracing::info!("the clock was set forward: nothing is removed for a while");
+            tracing::info!("the clock jumped forward; garbage collection is paused for a while");
             interval = first;
             continue;
         }
@@ -121,7 +121,7 @@ pub(crate) async fn run(
             Ok(Collected { tags, manifests, blobs, files, bytes, .. }) => {
                 tracing::info!(tags, manifests, blobs, files, bytes, "removed unused content");
             }
-            Err(error) => tracing::warn!(%error, "unused content was not all removed"),
+            Err(error) => tracing::warn!(%error, "garbage collection failed; the next run tries again"),
         }
     }
 }

@@ -449,7 +449,7 @@ impl Inside {
         };
         self.opened().remove(digest);
         if let Err(error) = moved.await {
-            tracing::error!(%digest, %error, "a damaged blob could not be put aside");
+            tracing::error!(%digest, %error, "cannot move a damaged blob into quarantine");
         }
     }
 

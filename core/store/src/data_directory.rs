@@ -89,6 +89,7 @@ pub enum DataDirectoryError {
         /// The directory.
         path: PathBuf,
         /// The error.
+        #[source]
         error: io::Error,
     },
 }

@@ -12,7 +12,7 @@ pub enum StoreError {
     #[error("no such upload")]
     UploadUnknown,
     /// A later append, seal or cancel has replaced this writer.
-    #[error("another request took this upload over")]
+    #[error("another request has taken over this upload")]
     Fenced,
     /// The upload has another length than the caller expected.
     #[error("the upload holds {held} bytes")]

@@ -83,7 +83,7 @@ impl NewUpload {
         let Self { repository, subject, hint, .. } = self;
         if subject.len() > SUBJECT_BYTES_MAX {
             return Err(StoreError::Io(format!(
-                "the name of who uploads is longer than {SUBJECT_BYTES_MAX} bytes"
+                "the user name of the upload is longer than {SUBJECT_BYTES_MAX} bytes"
             )));
         }
         Ok(UploadStatus { id, repository, subject, offset: 0, begun_ms: now_ms, touched_ms: now_ms, hint })

@@ -306,8 +306,7 @@ impl Contents {
         }
         let blocks = match der_label(file) {
             Some(label) => vec![PemBlock { label: label.to_owned(), cipher: None, bytes: file.to_vec() }],
-            None => text::pem_blocks(&text)
-                .map_err(|label| invalid(format!("has a block \"{label}\" that is damaged or cut off")))?,
+            None => text::pem_blocks(&text)?,
         };
         let mut contents = Self::default();
         for block in blocks {

@@ -7,6 +7,7 @@ mod algorithm;
 mod cbor;
 mod certificates;
 mod cosign;
+mod error;
 mod gpg;
 mod keyless;
 mod notation;
@@ -24,6 +25,7 @@ use dockless_oci::{Descriptor, Digest, ImageManifest, Tag, media_type};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::error::{SignError, TrustError, VerifyError};
 pub use self::keyless::{Identity, TrustedRoot};
 pub use self::sign::{Artifact, Signer, merge_cosign_manifests};
 use crate::keys::{Certificate, Contents, KeyError, PublicKey};
@@ -198,9 +200,9 @@ impl Trust {
 
     /// Of the certificates that a trusted authority issued, accepts only those whose subject has all attributes of
     /// one of the added subjects, such as `O=Example, CN=release`.
-    pub fn add_subject(&mut self, subject: &str) -> Result<(), String> {
+    pub fn add_subject(&mut self, subject: &str) -> Result<(), TrustError> {
         if self.certificates.is_empty() {
-            return Err("a subject restricts certificates, and no certificate is trusted".to_owned());
+            return Err(TrustError::NoCertificate);
         }
         self.subjects.push(certificates::parse_subject(subject)?);
         Ok(())
@@ -236,7 +238,7 @@ impl Trust {
         Checked {
             format: layer.format,
             signer: check.signer.map(printable),
-            problem: result.err().map(printable),
+            problem: result.err().map(|error| printable(error.to_string())),
         }
     }
 }
@@ -249,16 +251,11 @@ struct Check<'a> {
     signer: Option<String>,
 }
 
-/// The error says why a signature is refused.
-type Verified<T = ()> = Result<T, String>;
+type Verified<T = ()> = Result<T, VerifyError>;
 
 impl Check<'_> {
     fn is_for_image(&self, signed: &str) -> Verified {
-        if signed == self.image.as_str() {
-            Ok(())
-        } else {
-            Err(format!("it is for another digest, {signed}"))
-        }
+        if signed == self.image.as_str() { Ok(()) } else { Err(VerifyError::OtherDigest(signed.to_owned())) }
     }
 
     /// Checks the JSON that cosign 2 and GPG sign. Unknown members of `critical` are an error.
@@ -278,20 +275,23 @@ impl Check<'_> {
         }
         let Payload { critical } = json(payload, "its payload")?;
         if critical.r#type != wanted_type {
-            return Err(format!("its payload has the type `{}`", critical.r#type));
+            return Err(VerifyError::Unsupported(format!("its payload has the type `{}`", critical.r#type)));
         }
-        self.is_for_image(critical.image.get("docker-manifest-digest").ok_or("its payload names no digest")?)
+        self.is_for_image(
+            critical
+                .image
+                .get("docker-manifest-digest")
+                .ok_or(VerifyError::Malformed("its payload names no digest"))?,
+        )
     }
 }
 
-const CHANGED: &str = "it does not match its content, which was changed after signing";
-
-fn json<T: serde::de::DeserializeOwned>(bytes: &[u8], what: &str) -> Verified<T> {
-    serde_json::from_slice(bytes).map_err(|error| format!("{what} cannot be read: {error}"))
+fn json<T: serde::de::DeserializeOwned>(bytes: &[u8], what: &'static str) -> Verified<T> {
+    serde_json::from_slice(bytes).map_err(|source| VerifyError::Json { what, source })
 }
 
 fn base64(text: &str) -> Verified<Vec<u8>> {
-    STANDARD_PAD_INDIFFERENT.decode(text).map_err(|_| "a part of it is not base64".to_owned())
+    STANDARD_PAD_INDIFFERENT.decode(text).map_err(|_| VerifyError::Malformed("a part of it is not base64"))
 }
 
 /// Bytes that JSON carries in base64.
@@ -300,7 +300,7 @@ fn base64(text: &str) -> Verified<Vec<u8>> {
 struct Base64(Vec<u8>);
 
 impl TryFrom<String> for Base64 {
-    type Error = String;
+    type Error = VerifyError;
 
     fn try_from(text: String) -> Verified<Self> {
         base64(&text).map(Self)
@@ -313,7 +313,7 @@ fn date(seconds: i64) -> String {
 }
 
 fn parse_date(text: &str) -> Verified<i64> {
-    text.parse().map(jiff::Timestamp::as_second).map_err(|_| format!("`{text}` is not a time"))
+    text.parse().map(jiff::Timestamp::as_second).map_err(|_| VerifyError::Time(text.to_owned()))
 }
 
 /// Text from a signature ends up in terminals and logs.

@@ -5,6 +5,8 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
 
+use crate::keys::KeyError;
+
 /// The text of a file in UTF-8 or UTF-16, without a byte order mark. Invalid bytes become U+FFFD.
 pub fn decode(file: &[u8]) -> Cow<'_, str> {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
@@ -29,12 +31,12 @@ pub(crate) struct PemBlock {
     pub bytes: Vec<u8>,
 }
 
-/// The PEM blocks of a text; other text is ignored. The error is the label of a damaged block.
-pub(crate) fn pem_blocks(text: &str) -> Result<Vec<PemBlock>, String> {
+/// The PEM blocks of a text; other text is ignored.
+pub(crate) fn pem_blocks(text: &str) -> Result<Vec<PemBlock>, KeyError> {
     let mut blocks = Vec::new();
     for block in text.split("-----BEGIN ").skip(1) {
         let (label, rest) = block.split_once("-----").unwrap_or(("PEM", ""));
-        let damaged = || label.chars().take(40).collect::<String>();
+        let damaged = || KeyError::Invalid(format!("has a block \"{label:.40}\" that is damaged or cut off"));
         let (body, _) = rest.split_once(&format!("-----END {label}-----")).ok_or_else(damaged)?;
         let (headers, data): (Vec<_>, Vec<_>) = body.split(['\r', '\n']).partition(|line| line.contains(':'));
         let cipher =

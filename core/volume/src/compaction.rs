@@ -116,8 +116,9 @@ impl Storage {
         let open = move || {
             create_dir_durable(&*runtime.disk, &place)?;
             let lock = lock_directory(&*runtime.disk, &place)?;
-            let lock =
-                lock.ok_or_else(|| Error::Unavailable("the node is tidying up: try again".to_owned()))?;
+            let lock = lock.ok_or_else(|| {
+                Error::Unavailable("garbage collection of volumes is running: try again".to_owned())
+            })?;
             Log::open(&runtime, &place, lock, base)
         };
         let log = Arc::new(self.runtime.blocking("volumes-open", open).await??);

@@ -93,7 +93,8 @@ impl OpenVolume {
     pub(crate) async fn open(
         storage: &Arc<Storage>,
         lease: LeaseFile,
-        (tail, pin): (Tail, Pin),
+        tail: Tail,
+        pin: Pin,
         opening: Opening,
     ) -> Result<Arc<Self>, Error> {
         if let Some(previous) = storage.device(&lease.fence.name) {
@@ -214,7 +215,7 @@ impl OpenVolume {
                     {
                         let name = &self.fence.name;
                         return Err(Error::Failed(format!(
-                            "the volume {name} has waited for two minutes in vain: {why}"
+                            "the volume {name} timed out after two minutes: {why}"
                         )));
                     }
                     Err(Error::Unavailable(_)) => clock.sleep(RETRY_AFTER).await,

@@ -196,7 +196,7 @@ impl Engine {
         let own = entry.lease.as_ref().filter(|lease| self.is_own(lease)).zip(LeaseFile::of(&entry));
         let (lease, file) = own.ok_or_else(|| Error::LeaseLost(name.clone()))?;
         let opening = Opening::Acquire { is_local: lease.is_local };
-        OpenVolume::open(&self.storage, file, (entry.tail, pin), opening).await
+        OpenVolume::open(&self.storage, file, entry.tail, pin, opening).await
     }
 
     /// The blocks of a volume with all that was synced, and the pins that keep them.
@@ -365,7 +365,7 @@ impl Volumes for Engine {
             .flatten()
             .find(|file| file.fence.name == *name && file.fence.token == token)
             .ok_or_else(lost)?;
-        let tail = {
+        let (tail, pin) = {
             let state = storage.state.borrow();
             let entry = state.catalog().leased(&file.fence);
             if state.has_ended(&file.fence) || entry.is_some_and(|entry| entry.describe().holder.is_none()) {
@@ -375,7 +375,7 @@ impl Volumes for Engine {
             let tail = entry.map_or_else(Tail::default, |entry| entry.tail.clone());
             (tail, storage.store.pin(file.base.root.clone(), Vec::new()))
         };
-        Ok(Arc::new(Handle(OpenVolume::open(storage, file, tail, Opening::Resume).await?)))
+        Ok(Arc::new(Handle(OpenVolume::open(storage, file, tail, pin, Opening::Resume).await?)))
     }
 
     async fn snapshot(&self, name: &VolumeName, tag: &Tag) -> Result<Snapshot, Error> {

@@ -160,7 +160,7 @@ impl Engine {
                 loop {
                     storage.runtime.clock.sleep(every.clamp(PAUSE, Duration::from_secs(3_600))).await;
                     if let Err(error) = storage.scrub(every).await {
-                        tracing::warn!(%error, "the chunks of volumes were not all verified");
+                        tracing::warn!(%error, "cannot verify all chunks of volumes; the next run tries again");
                     }
                 }
             });
@@ -178,7 +178,7 @@ impl Engine {
             }
             let began = clock.monotonic();
             let lacking = storage.collect().await.unwrap_or_else(|error| {
-                tracing::warn!(%error, "unused chunks of volumes were not all deleted");
+                tracing::warn!(%error, "cannot delete all unused chunks of volumes; the next run tries again");
                 Vec::new()
             });
             pause = PAUSE.max(clock.monotonic().saturating_sub(began) * 20);
@@ -242,7 +242,7 @@ impl Engine {
             {
                 *since = now;
                 if let Err(error) = self.release_closed(name, *token).await {
-                    tracing::warn!(volume = %name, %error, "a lease that is not in use was not released");
+                    tracing::warn!(volume = %name, %error, "cannot release the unused lease of a volume");
                 }
             }
             for (name, (_, at_ms)) in

@@ -142,7 +142,7 @@ impl Engine {
             match storage.runtime.blocking("volumes-seal", seal).await.map_err(io::Error::other)? {
                 Err(error) if matches!(Error::from(io::Error::from(error.kind())), Error::Full(_)) => {
                     tracing::error!(
-                        "the disk is full: this node does not follow the volumes until it has room"
+                        "the disk is full: this node stops replicating volumes until it has room"
                     );
                     storage.runtime.clock.sleep(FULL_RETRY).await;
                 }
@@ -225,6 +225,8 @@ impl Engine {
             return Ok(service.call(name, token, request).await);
         }
         self.holder_of(name, token).await?;
-        Err(Error::Unavailable(format!("the holder of the volume {name} is starting: try again in a moment")))
+        Err(Error::Unavailable(format!(
+            "the lease holder of the volume {name} is starting: try again in a moment"
+        )))
     }
 }

@@ -250,7 +250,7 @@ impl Engine {
             stream::iter(copying).buffer_unordered(BLOBS_AT_ONCE).try_collect::<()>().await?;
             files.extend(page.chunks().chain([id]));
         }
-        storage.stage((volume, None), &source.root, &files).await?;
+        storage.stage(volume, None, &source.root, &files).await?;
         Ok(pin)
     }
 

@@ -163,7 +163,7 @@ impl Storage {
                 disk.rename(&self.logs(), &aside.join(LOGS))?;
             }
             self.store.move_to(&aside)?;
-            tracing::warn!(directory = %aside.display(), "data of volumes that are not this node's any more was set aside");
+            tracing::warn!(directory = %aside.display(), "moved the data of volumes that no longer belong to this node to another directory");
         }
         Ok(())
     }
@@ -325,7 +325,8 @@ impl Storage {
     /// Stages a root, and makes its new files durable on a quorum.
     pub(crate) async fn stage(
         self: &Arc<Self>,
-        (name, fence): (&VolumeName, Option<Fence>),
+        name: &VolumeName,
+        fence: Option<Fence>,
         root: &Root,
         new: &[ChunkId],
     ) -> Result<(), Error> {

@@ -22,6 +22,7 @@ use crate::identity::Identity;
 use crate::keyring::{Keyring, OnLoginKey};
 use crate::ledger::RaftLedger;
 use crate::member::{Content, Member, Parts};
+use crate::member_error::MemberError;
 use crate::message::{Answer, PROTOCOL, Request};
 use crate::node_ledger::NodeLedger;
 use crate::peers::Peers;
@@ -65,7 +66,7 @@ pub enum ClusterError {
     Member,
     /// It is in none.
     #[error(
-        "this node is in no cluster: `dockless cluster create` begins one, `dockless cluster join TOKEN` joins one"
+        "this node is in no cluster: `dockless cluster create` creates one, `dockless cluster join TOKEN` joins one"
     )]
     Alone,
     /// It is in a swarm.
@@ -73,14 +74,12 @@ pub enum ClusterError {
     Swarm,
     /// It has images, which would be lost.
     #[error(
-        "this node has images, and only an empty node can join: start it with an empty data directory, or begin the \
-         cluster here with `dockless cluster create` and let the others join"
+        "this node has images, and only an empty node can join: start it with an empty data directory, or create the cluster here with `dockless cluster create` and let the others join"
     )]
     NotEmpty,
     /// It has volumes.
     #[error(
-        "this node has volumes, and only an empty node can join: take snapshots, export them and remove the volumes, or \
-         begin the cluster here with `dockless cluster create` and let the others join"
+        "this node has volumes, and only an empty node can join: take snapshots, export them and remove the volumes, or create the cluster here with `dockless cluster create` and let the others join"
     )]
     HasVolumes,
     /// The token is invalid.
@@ -99,6 +98,7 @@ pub enum ClusterError {
         /// The address.
         address: SocketAddr,
         /// The error of the system.
+        #[source]
         error: io::Error,
     },
     /// Several founders have images.
@@ -115,19 +115,22 @@ pub enum ClusterError {
     NoSuchNode(String),
     /// A node cannot be removed now.
     #[error("the node was not removed: {0}")]
-    NotRemoved(String),
+    NotRemoved(#[source] MemberError),
     /// The cluster would not take this node.
     #[error("this node cannot join: {0}")]
-    Refused(String),
+    Refused(#[source] MemberError),
     /// The secret cannot be replaced now.
     #[error("the secret was not replaced: {0}")]
-    NotRotated(String),
+    NotRotated(#[source] MemberError),
     /// This node cannot become the only member.
     #[error("the cluster was not recovered: {0}")]
-    NotRecovered(String),
+    NotRecovered(#[source] MemberError),
+    /// The recovery failed after the raft was stopped.
+    #[error("the cluster was not recovered: {0}; restart the node and try again")]
+    RecoveryInterrupted(#[source] Box<ClusterError>),
     /// The others did not make it a member yet.
     #[error(
-        "the cluster has not taken this node in yet ({0}); it goes on trying, see `dockless cluster status`"
+        "the cluster has not admitted this node yet ({0}); the node keeps trying, see `dockless cluster status`"
     )]
     Waiting(String),
     /// The ledger of the node alone cannot be opened.
@@ -140,7 +143,7 @@ pub enum ClusterError {
     #[error(transparent)]
     Certificate(#[from] StartError),
     /// The files of the cluster cannot be used.
-    #[error("the files of the cluster: {0}")]
+    #[error("cannot use the files of the cluster: {0}")]
     Files(#[from] io::Error),
 }
 
@@ -185,7 +188,8 @@ impl Cluster {
     pub async fn open(
         runtime: Runtime,
         settings: Settings,
-        (ledger_directory, tables): (PathBuf, dockless_meta::Settings),
+        ledger_directory: PathBuf,
+        tables: dockless_meta::Settings,
         directory: PathBuf,
     ) -> Result<Arc<Self>, ClusterError> {
         let cluster = Arc::new(Self {
@@ -351,7 +355,7 @@ impl Cluster {
         let _alone = self.changing.lock().await;
         if let Some(member) = self.member() {
             if let Some(exclusion) = member.exclusion() {
-                return Err(ClusterError::Refused(exclusion.to_string()));
+                return Err(ClusterError::Refused(exclusion.into()));
             }
             if !member.keyring.accepts(&token.secret) {
                 self.adopt_secret(&member, &token).await?;
@@ -440,7 +444,7 @@ impl Cluster {
         };
         self.runtime.blocking("forget a cluster", forget).await.map_err(io::Error::other)??;
         switch.leave(self.open_alone().await?);
-        tracing::info!("this node is in no cluster any more and goes on alone with its images");
+        tracing::info!("this node has left its cluster, and continues as a single node with its images");
         Ok(())
     }
 
@@ -474,7 +478,9 @@ impl Cluster {
         let look = Request::Look { from: identity.id, announcement: None };
         let seen = match peers.ask(&inviting, &look, &[], ANSWER_MAX).await {
             Ok(Answer::Seen(seen)) => seen,
-            Ok(_) => return Err(ClusterError::Unreachable("the node of the token is no member".to_owned())),
+            Ok(_) => {
+                return Err(ClusterError::Unreachable("the node in the token is not a member".to_owned()));
+            }
             Err(error) => return Err(ClusterError::Unreachable(error.to_string())),
         };
         refuse(&self.ledger().view()?, Begin::Joiner)?;
@@ -560,7 +566,7 @@ impl Cluster {
             tell(None);
         }
         if let Err(error) = member.stop().await {
-            tracing::warn!(%error, "the raft did not end cleanly");
+            tracing::warn!(%error, "the raft of the ledger did not shut down cleanly");
         }
     }
 
@@ -614,7 +620,7 @@ impl Cluster {
                 cluster.runtime.clock.sleep(LOOK_EVERY).await;
             }
             if let Err(error) = cluster.go_on_alone().await {
-                tracing::error!(%error, "this node was removed from its cluster, and cannot go on alone");
+                tracing::error!(%error, "this node was removed from its cluster, and cannot continue as a single node");
             }
         });
         Ok(member)

@@ -15,6 +15,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 
 use crate::entry::{Members, Node};
 use crate::member::Member;
+use crate::member_error::MemberError;
 use crate::message::{APPLIED_WITHIN, Request};
 use crate::settings::Acknowledge;
 
@@ -138,14 +139,14 @@ impl Member {
         match copied {
             Ok(()) => None,
             Err(why) => {
-                tracing::debug!(%digest, why, "a blob was not copied yet");
+                tracing::debug!(%digest, %why, "cannot replicate a blob to this node; retrying later");
                 Some(digest)
             }
         }
     }
 
-    async fn copy(&self, digest: &Digest) -> Result<(), String> {
-        let holders = self.replica.view().blob_holders(digest, None, 1).map_err(|error| error.to_string())?;
+    async fn copy(&self, digest: &Digest) -> Result<(), MemberError> {
+        let holders = self.replica.view().blob_holders(digest, None, 1)?;
         match holders.into_iter().next() {
             Some(repository) => self.hold(&repository, std::slice::from_ref(digest)).await,
             None => Ok(()),
@@ -153,8 +154,12 @@ impl Member {
     }
 
     /// Makes sure that the files of some blobs of a repository are here.
-    pub(crate) async fn hold(&self, repository: &RepositoryName, digests: &[Digest]) -> Result<(), String> {
-        let registry = &self.content.get().ok_or("this node is starting")?.registry;
+    pub(crate) async fn hold(
+        &self,
+        repository: &RepositoryName,
+        digests: &[Digest],
+    ) -> Result<(), MemberError> {
+        let registry = &self.content.get().ok_or(MemberError::STARTING)?.registry;
         let hold = async |digest: &Digest| {
             let held = registry.hold_blob(repository, digest).await;
             // No member has it, so clients must be told to push it again.
@@ -168,15 +173,15 @@ impl Member {
         let holding: Vec<_> = digests.iter().map(|digest| hold(digest).boxed()).collect();
         let mut holding = stream::iter(holding).buffer_unordered(AT_ONCE);
         while let Some(held) = holding.next().await {
-            held.map_err(|error| error.to_string())?;
+            held?;
         }
         Ok(())
     }
 
     /// Checks that the file of every blob and every chunk of volumes is here, and copies those that are not.
-    pub(crate) async fn hold_all(&self) -> Result<(), String> {
+    pub(crate) async fn hold_all(&self) -> Result<(), MemberError> {
         if let Some(engine) = self.volumes.engine().filter(|_| self.has_volume_group()) {
-            engine.hold_all().boxed().await.map_err(|error| error.to_string())?;
+            engine.hold_all().boxed().await?;
         }
         let mut slow_check = self.slow_check.lock().await;
         let (view, began) = (self.replica.view(), self.runtime.clock.monotonic());
@@ -186,13 +191,13 @@ impl Member {
         let recent = slow_check.filter(|(at, _)| began.saturating_sub(*at) < SLOW_CHECK_VALID);
         let (mut wanted, index) = match recent.and_then(|(_, index)| linked_since(&view, index)) {
             Some(since) => since,
-            None => all(self, &view).await.ok_or("this node cannot list its blobs")?,
+            None => all(self, &view).await.ok_or(MemberError::NotReady("this node cannot list its blobs"))?,
         };
         drop(view);
         wanted.extend(self.content.get().into_iter().flat_map(|content| content.registry.damaged_blobs()));
         let missing = self.copy_all(wanted.into_iter().collect()).await;
         if !missing.is_empty() {
-            return Err(format!("{} blobs are missing", missing.len()));
+            return Err(MemberError::BlobsMissing(missing.len()));
         }
         let now = self.runtime.clock.monotonic();
         if now.saturating_sub(began) > CONFIRM_MAX / 2 {
@@ -232,7 +237,9 @@ impl Member {
         }
         // The others may have been pushed through another member a moment ago.
         let latest = self.look_at_all(&self.members()).await.values().map(|seen| seen.applied).max();
-        self.reach(latest.unwrap_or(0), APPLIED_WITHIN).await.map_err(LedgerError::Unavailable)?;
+        self.reach(latest.unwrap_or(0), APPLIED_WITHIN)
+            .await
+            .map_err(|error| LedgerError::Unavailable(error.to_string()))?;
         linked()
     }
 
@@ -313,7 +320,7 @@ impl Member {
                     Ok(()) => break,
                     Err(why) => {
                         let node = node.map_or("this node", |node| &node.name);
-                        tracing::debug!(node, why, "a node does not have the layers of a push yet");
+                        tracing::debug!(node, %why, "a member has not replicated the layers of a push yet; retrying");
                         clock.sleep(RETRY_AFTER).await;
                     }
                 }

@@ -59,14 +59,6 @@ impl Node {
     pub(crate) fn label(&self, id: u64) -> String {
         format!("node {} ({id})", self.name)
     }
-
-    /// The refusal for a joining node that cannot be dialled.
-    pub(crate) fn unreachable(&self) -> String {
-        format!(
-            "the members cannot reach the node at {}: open that port, or correct `cluster.advertise`",
-            self.addresses.join(", ")
-        )
-    }
 }
 
 /// The place of an entry in the log.
@@ -180,7 +172,7 @@ impl Progress {
 /// Bytes that are not what they should be: damaged, or of a later release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a bad {0}: it is damaged, or a later release wrote it")]
-pub(crate) struct FormatError(pub(crate) &'static str);
+pub struct FormatError(pub(crate) &'static str);
 
 impl From<FormatError> for std::io::Error {
     fn from(error: FormatError) -> Self {

@@ -76,8 +76,8 @@ impl Cluster {
                     match self.join(Token { secret: token.secret.clone(), addresses }).await {
                         // It goes on trying.
                         Err(ClusterError::Waiting(_)) => return Ok(()),
-                        Err(ClusterError::Unreachable(why) | ClusterError::Refused(why)) => {
-                            tracing::info!(why, "the cluster did not take this node in yet");
+                        Err(why @ (ClusterError::Unreachable(_) | ClusterError::Refused(_))) => {
+                            tracing::info!(%why, "the cluster has not admitted this node yet; retrying");
                             clock.sleep(ASK_EVERY).await;
                         }
                         joined => return joined,
@@ -150,7 +150,7 @@ async fn ask(channel: &SecureChannel, address: &str) -> io::Result<(NodeId, Gree
     message::send(&mut stream, &Request::Greet, &[]).await?;
     match message::receive(&mut stream).await?.0 {
         Answer::Greeting(greeting) => Ok((key, greeting)),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "an answer to another question")),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "an unexpected response")),
     }
 }
 
@@ -171,7 +171,7 @@ async fn greet(clock: &dyn Clock, channel: &SecureChannel, listener: &TcpListene
             message::send(&mut stream, &answer, &[]).await
         };
         if let Ok(Err(error)) = timeout(clock, ANSWER_MAX, answered).await {
-            tracing::debug!(%error, "a founder was not answered");
+            tracing::debug!(%error, "cannot respond to another founder");
         }
     }
 }

@@ -65,7 +65,7 @@ impl RaftLedger {
         let until = clock.monotonic() + OUTCOME_MAX;
         loop {
             member.check()?;
-            member.check_record(&record).map_err(LedgerError::Unavailable)?;
+            member.check_record(&record).map_err(|error| LedgerError::Unavailable(error.to_string()))?;
             if clock.monotonic() > until {
                 return Err(unconfirmed());
             }

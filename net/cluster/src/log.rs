@@ -325,7 +325,7 @@ impl Writer {
             if !frames.is_empty() {
                 if !was_full {
                     tracing::error!(
-                        "the disk is full: this node does not follow its cluster until it has room"
+                        "the disk is full: this node stops replicating the log of its cluster until it has room"
                     );
                 }
                 was_full = true;

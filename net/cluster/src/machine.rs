@@ -198,7 +198,7 @@ impl RaftStateMachine<Types> for Machine {
             let index = match state {
                 State::File(index) => index,
                 State::View(view) => replica.write_snapshot(&view, &snapshots).map_err(failed)?,
-                State::Volumes(_) => return Err(failed("this is no state of a ledger")),
+                State::Volumes(_) => return Err(failed("the snapshot is not one of a ledger")),
             };
             replica.install(&snapshots, index, &progress).map_err(failed)
         };

@@ -288,7 +288,7 @@ impl Member {
     /// Waits until this node follows its cluster. Without a majority it goes on with what it has.
     pub(crate) async fn catch_up(&self) {
         if !self.wait_until(RECOVERY_MAX, || self.check().is_ok() || self.exclusion().is_some()).await {
-            tracing::warn!("no majority of the cluster answers: this node serves what it has");
+            tracing::warn!("this node reaches no quorum of its cluster; it serves the images that it has");
         }
     }
 
@@ -488,7 +488,7 @@ impl Member {
         let mut known = None;
         while !self.stopping.is_requested() {
             if let Err(error @ LedgerError::Failed(_)) = self.check() {
-                tracing::error!(%error, "this node does not follow its cluster any more");
+                tracing::error!(%error, "the raft of the ledger has failed; this node no longer receives the changes of its cluster");
                 return;
             }
             let leader = self.leader();
@@ -512,7 +512,7 @@ impl Member {
             } else if let Err(LedgerError::Unavailable(why)) = self.check()
                 && known.take().is_some()
             {
-                tracing::warn!(why, "changes are refused, pulls go on");
+                tracing::warn!(why, "this node refuses changes; pulls continue");
             }
             if goal.is_some() {
                 self.pause(LOOK_EVERY).await;
@@ -556,7 +556,7 @@ impl Member {
             let replica = self.replica.clone();
             let done = self.runtime.blocking("raft-checkpoint", move || replica.checkpoint()).await;
             if let Ok(Err(error)) = done {
-                tracing::error!(%error, "changes do not become durable in the tables; the log still has them");
+                tracing::error!(%error, "cannot write a checkpoint of the tables; the raft log still has the changes");
             }
             if self.log.bytes() > CUT_AFTER_BYTES {
                 // Errors mean that the raft has ended, which `check` reports.
@@ -611,7 +611,7 @@ impl Member {
         self.stop.trigger();
         self.stop_volumes().await;
         if let Err(error) = self.roster.save().await {
-            tracing::warn!(%error, "cannot store what is known about the other members");
+            tracing::warn!(%error, "cannot store the list of members");
         }
         let ended = self.raft.shutdown().await;
         let replica = self.replica.clone();

@@ -13,6 +13,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 
 use crate::entry::{Members, Node};
 use crate::member::{ANSWERED_WITHIN, Member};
+use crate::member_error::MemberError;
 use crate::message::Request;
 use crate::profile::Versions;
 use crate::volumes::VolumeRequest;
@@ -55,10 +56,10 @@ impl Member {
             };
             match done {
                 Err(why) if !reported => {
-                    tracing::info!(why, "the cluster has not updated its members yet");
+                    tracing::info!(%why, "the membership change is not committed yet; retrying");
                     reported = true;
                 }
-                Err(why) => tracing::debug!(why, "the cluster has not updated its members yet"),
+                Err(why) => tracing::debug!(%why, "the membership change is not committed yet; retrying"),
                 Ok(()) => reported = false,
             }
             self.pause(ASK_EVERY).await;
@@ -66,23 +67,23 @@ impl Member {
     }
 
     /// Refuses a node that could not apply the records that the log may contain.
-    pub(crate) fn check_joiner(&self, versions: Versions) -> Result<(), String> {
+    pub(crate) fn check_joiner(&self, versions: Versions) -> Result<(), MemberError> {
         let has_volumes =
             self.has_volume_group() || self.volumes.engine().is_some_and(|engine| engine.has_volumes());
         if has_volumes && versions.messages < Request::Volumes(VolumeRequest::Found).version() {
-            return Err(
-                "the cluster has volumes, which need a newer release: upgrade the node first".to_owned()
-            );
+            return Err(MemberError::NotAllowed(
+                "the cluster has volumes, which need a newer release: upgrade the node first",
+            ));
         }
         match versions.records >= self.roster.get().records_in_use {
             true => Ok(()),
-            false => Err("the cluster runs a newer release: upgrade the node first".to_owned()),
+            false => Err(MemberError::NotAllowed("the cluster runs a newer release: upgrade the node first")),
         }
     }
 
     /// Makes a node a voter once it has the state of the cluster, or notes its new addresses. Other nodes than the leader
     /// pass this on to it.
-    pub(crate) async fn admit(&self, id: u64, node: Node, returns: bool) -> Result<(), String> {
+    pub(crate) async fn admit(&self, id: u64, node: Node, returns: bool) -> Result<(), MemberError> {
         if !self.leads() {
             return self.ask_leader(&Request::Join { id, node, returns }).await;
         }
@@ -90,18 +91,23 @@ impl Member {
         let members = self.members();
         match members.nodes.get(&id) {
             None if returns => {
-                return Err("the node was removed from the cluster while it was away".to_owned());
+                return Err(MemberError::NotAllowed(
+                    "the node was removed from the cluster while it was offline",
+                ));
             }
             Some(known) if *known == node && members.is_voter(id) => return Ok(()),
-            Some(known) if known.key != node.key => return Err("another member has this id".to_owned()),
+            Some(known) if known.key != node.key => {
+                return Err(MemberError::NotAllowed("another member has this id"));
+            }
             Some(known) if id != self.id => {
-                self.note_addresses(known, &node.addresses)
-                    .await
-                    .map_err(|duplicate| duplicate.to_string())?;
+                self.note_addresses(known, &node.addresses).await?;
             }
             _ => {}
         }
-        let seen = self.look_at(&node).await.ok_or_else(|| node.unreachable())?;
+        let seen = self
+            .look_at(&node)
+            .await
+            .ok_or_else(|| MemberError::JoinerUnreachable(node.addresses.clone()))?;
         self.check_joiner(seen.versions())?;
         let index =
             self.change_members(ChangeMembers::SetNodes(BTreeMap::from([(id, node.clone())]))).await?;
@@ -112,19 +118,22 @@ impl Member {
         tracing::info!(node = node.name, "a node joins the cluster");
         // openraft's own wait accepts a learner that lags by thousands of entries, even one that has received none.
         if !self.wait_until(CATCH_UP_MAX, || self.replicated_to(id) >= Some(index)).await {
-            return Err("the node does not have the state of the cluster yet".to_owned());
+            return Err(MemberError::NotReady("the node has not caught up with the cluster yet"));
         }
         let members = self.members();
         let running = self.look_at_all(&members).await;
         if !running.contains_key(&id) {
-            return Err(node.unreachable());
+            return Err(MemberError::JoinerUnreachable(node.addresses.clone()));
         }
         let mut voters = members.voters.last().cloned().unwrap_or_default();
         voters.insert(id);
         for (old, known) in &members.nodes {
             // The same machine with an empty disk. Its old id has voted, and must not come back.
             if known.addresses == node.addresses && !running.contains_key(old) {
-                tracing::info!(node = known.name, "it replaces the node that was there before");
+                tracing::info!(
+                    node = known.name,
+                    "removing a member, because a new node has joined at its address"
+                );
                 if !voters.remove(old) {
                     self.change_members(ChangeMembers::RemoveNodes(BTreeSet::from([*old]))).await?;
                 }
@@ -143,25 +152,27 @@ impl Member {
     }
 
     /// Commits a change; returns the number of its entry.
-    async fn change_members(&self, change: ChangeMembers<u64, Node>) -> Result<u64, String> {
+    async fn change_members(&self, change: ChangeMembers<u64, Node>) -> Result<u64, MemberError> {
         let changed =
             timeout(&*self.runtime.clock, COMMIT_MAX, self.raft.change_membership(change, false)).await;
-        let changed = changed
-            .map_err(|_| "the members did not confirm the change in time: it may still take effect")?;
-        Ok(changed.map_err(|error| error.to_string())?.log_id.index)
+        let changed = changed.map_err(|_| {
+            MemberError::NotReady("the members did not confirm the change in time: it may still take effect")
+        })?;
+        Ok(changed.map_err(MemberError::raft)?.log_id.index)
     }
 
     /// Passes a request on to the leader.
-    pub(crate) async fn ask_leader(&self, request: &Request) -> Result<(), String> {
+    pub(crate) async fn ask_leader(&self, request: &Request) -> Result<(), MemberError> {
         let leader = self.leader().and_then(|leader| self.others().remove(&leader.node_id));
-        self.peers.order(&leader.ok_or("the cluster has no leader at present")?, request, FORWARDED_MAX).await
+        let leader = leader.ok_or(MemberError::NotReady("the cluster has no leader at present"))?;
+        self.peers.order(&leader, request, FORWARDED_MAX).await
     }
 
     /// Removes a node from the cluster. Other nodes than the leader pass this on to it, and the leader does so when it is
     /// the one to go.
-    pub(crate) async fn remove(&self, id: u64, force: bool) -> Result<(), String> {
+    pub(crate) async fn remove(&self, id: u64, force: bool) -> Result<(), MemberError> {
         if self.members().voters.last().is_some_and(|voters| voters.iter().eq([&id])) {
-            return Err("it is the only node of the cluster".to_owned());
+            return Err(MemberError::NotAllowed("it is the only node of the cluster"));
         }
         if id == self.id && self.leads() {
             self.hand_over().await;
@@ -177,9 +188,9 @@ impl Member {
             voters.remove(&id);
         }
         if !remaining.is_quorum(&self.look_at_all(&remaining).await.into_keys().collect()) {
-            return Err(
-                "the others would have no majority: first start or remove those that are away".to_owned()
-            );
+            return Err(MemberError::NotAllowed(
+                "the other members would have no quorum: first start or remove those that are unreachable",
+            ));
         }
         if !force {
             self.check_complete(&remaining).await?;
@@ -196,7 +207,7 @@ impl Member {
     }
 
     /// Refuses unless a quorum of `members` confirms that it holds every blob.
-    async fn check_complete(&self, members: &Members) -> Result<(), String> {
+    async fn check_complete(&self, members: &Members) -> Result<(), MemberError> {
         let applied = self.applied();
         let asking: Vec<_> =
             members.nodes.iter().map(|(id, node)| self.is_complete(*id, node, applied).boxed()).collect();
@@ -206,9 +217,6 @@ impl Member {
         if members.is_quorum(&complete) {
             return Ok(());
         }
-        Err(format!(
-            "only {} of the other nodes have all images: wait, or remove it all the same with --force",
-            complete.len()
-        ))
+        Err(MemberError::TooFewReplicas(complete.len()))
     }
 }

@@ -55,7 +55,7 @@ fn figures(member: &Member) -> [(&'static str, &'static str, u64); 8] {
         ("cluster_log_index", "Last change in the log of the node", raft.last_log_index.unwrap_or_default()),
         (
             "cluster_commit_index",
-            "Last change that most nodes have, as far as the node knows",
+            "Last change that a quorum has, as far as the node knows",
             raft.cluster_committed.map_or(0, |at| at.index),
         ),
         ("cluster_applied_index", "Last change that the node has applied", seen.applied),

@@ -73,7 +73,7 @@ fn unreachable(error: impl Into<io::Error>) -> Unreachable<Types> {
 }
 
 fn nonsense() -> Unreachable<Types> {
-    unreachable(io::Error::new(io::ErrorKind::InvalidData, "the node gave an answer to another question"))
+    unreachable(io::Error::new(io::ErrorKind::InvalidData, "the node sent an unexpected response"))
 }
 
 impl Link {
@@ -133,7 +133,7 @@ impl Link {
         let Network { runtime, ledger, .. } = &self.network;
         let progress = Progress::new(snapshot.meta.last_log_id, &snapshot.meta.last_membership);
         let (State::View(view), Some((replica, outgoing))) = (snapshot.snapshot, ledger) else {
-            return Err(io::Error::other("only the state of this node is sent"));
+            return Err(io::Error::other("only a snapshot of this node can be sent"));
         };
         // Two nodes may get the same state at the same time.
         let mut unique = [0; 8];
@@ -151,7 +151,7 @@ impl Link {
         };
         let (bytes, file) = runtime.blocking("raft-send", write).await.map_err(io::Error::other)??;
         let clock = &*runtime.clock;
-        let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the node takes no more of the snapshot");
+        let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "sending the snapshot timed out");
         let mut stream = self.network.peers.connect(&self.node).await?;
         message::send(&mut stream, &Request::Install { vote: vote.into(), progress, bytes }, &[]).await?;
         let mut sent = 0;
@@ -175,7 +175,7 @@ impl Link {
         match answer.0 {
             Answer::Installed { vote } => Ok(vote.into()),
             Answer::Refused { why } => Err(io::Error::other(why)),
-            _ => Err(io::Error::other("the node gave an answer to another question")),
+            _ => Err(io::Error::other("the node sent an unexpected response")),
         }
     }
 }
@@ -244,7 +244,7 @@ impl RaftNetworkV2<Types> for Link {
             sent = self.send_state(vote, snapshot) => match sent {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
                 Err(error) => {
-                    tracing::warn!(node = self.node.name, %error, "a node did not get the state of the cluster yet");
+                    tracing::warn!(node = self.node.name, %error, "cannot send a snapshot to a member; retrying");
                     Err(unreachable(error).into())
                 }
             },

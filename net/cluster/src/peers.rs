@@ -14,6 +14,7 @@ use futures_util::future::select_ok;
 use tokio::net::TcpStream;
 
 use crate::entry::Node;
+use crate::member_error::MemberError;
 use crate::message::{self, Answer, Request};
 
 /// How long a node may take to accept a connection.
@@ -108,14 +109,15 @@ impl Peers {
         parts: &[Bytes],
         limit: Duration,
     ) -> io::Result<Answer> {
-        Ok(self.exchange(node, (request, parts), limit, Repeat::Allowed).await?.0)
+        Ok(self.exchange(node, request, parts, limit, Repeat::Allowed).await?.0)
     }
 
     /// As [`Peers::ask`], with the parts of the answer.
     pub(crate) async fn exchange(
         &self,
         node: &Node,
-        (request, parts): (&Request, &[Bytes]),
+        request: &Request,
+        parts: &[Bytes],
         limit: Duration,
         repeat: Repeat,
     ) -> io::Result<(Answer, Vec<Bytes>)> {
@@ -142,12 +144,16 @@ impl Peers {
     }
 
     /// As [`Peers::ask`], for a request that is either done or refused.
-    pub(crate) async fn order(&self, node: &Node, request: &Request, limit: Duration) -> Result<(), String> {
+    pub(crate) async fn order(
+        &self,
+        node: &Node,
+        request: &Request,
+        limit: Duration,
+    ) -> Result<(), MemberError> {
         match self.ask(node, request, &[], limit).await {
             Ok(Answer::Done) => Ok(()),
-            Ok(Answer::Refused { why }) => Err(why),
-            Ok(_) => Err("another node sent an unexpected answer".to_owned()),
-            Err(error) => Err(format!("{} does not answer: {error}", node.addresses.join(", "))),
+            Ok(other) => Err(MemberError::unexpected(other)),
+            Err(source) => Err(MemberError::NoResponse { addresses: node.addresses.clone(), source }),
         }
     }
 

@@ -32,7 +32,7 @@ impl Member {
             if id == self.id || !self.understands(id, &request) {
                 continue;
             }
-            let why = match self.peers.exchange(&node, (&request, &[]), limit, Repeat::Allowed).await {
+            let why = match self.peers.exchange(&node, &request, &[], limit, Repeat::Allowed).await {
                 Ok((Answer::Done, mut parts)) => match parts.pop() {
                     None => continue,
                     Some(bytes) if is_right(&bytes) => return Ok(Some(bytes)),

@@ -14,6 +14,7 @@ use crate::cluster::{Cluster, ClusterError};
 use crate::entry::{LogId, Members};
 use crate::ledger::RaftLedger;
 use crate::member::Member;
+use crate::member_error::MemberError;
 
 impl Cluster {
     /// Makes this node the only member. The token stays valid, and other nodes join empty.
@@ -57,7 +58,7 @@ impl Cluster {
             Err(error) => {
                 // A stopped member makes the node unready.
                 switch.join(RaftLedger(member));
-                return Err(ClusterError::NotRecovered(format!("{error}; restart the node and try again")));
+                return Err(ClusterError::RecoveryInterrupted(Box::new(error)));
             }
         }
         tracing::warn!(
@@ -69,23 +70,23 @@ impl Cluster {
 }
 
 impl Member {
-    async fn check_survivor(&self) -> Result<(), String> {
+    async fn check_survivor(&self) -> Result<(), MemberError> {
         if let Some(exclusion) = self.exclusion() {
-            return Err(exclusion.to_string());
+            return Err(exclusion.into());
         }
         if !self.is_admitted() {
-            return Err(
-                "this node never had the data of the cluster: run the command on one that has".to_owned()
-            );
+            return Err(MemberError::NotAllowed(
+                "this node never had the data of the cluster: run the command on one that has",
+            ));
         }
         let members = self.members();
         let mut running = self.look_at_all(&members).await;
         running.retain(|_, seen| !seen.excluded);
         let ids: BTreeSet<u64> = running.keys().copied().collect();
         if members.is_quorum(&ids) || running.iter().any(|(id, seen)| *id != self.id && seen.leads) {
-            return Err(
-                "a majority of the members answers: use `dockless cluster remove` for lost ones".to_owned()
-            );
+            return Err(MemberError::NotAllowed(
+                "the cluster still has a quorum: use `dockless cluster remove` for lost members",
+            ));
         }
         let own = self.log.last();
         for (id, seen) in &running {
@@ -94,10 +95,7 @@ impl Member {
                 || seen.applied > own.map_or(0, |own| own.index)
                 || is_level && seen.volumes_applied > self.volumes.last()
             {
-                return Err(format!(
-                    "{} has later changes: run the command there",
-                    members.nodes[id].label(*id)
-                ));
+                return Err(MemberError::LaterChanges(members.nodes[id].label(*id)));
             }
         }
         Ok(())

@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::entry::LogId;
+use crate::member_error::MemberError;
 
 /// The last entry that a running member has applied. This node supports no candidate with a shorter log, itself included.
 ///
@@ -23,10 +24,12 @@ impl ElectionFloor {
     }
 
     /// Refuses a candidate whose log ends too early.
-    pub(crate) fn check(&self, last: Option<LogId>) -> Result<(), &'static str> {
+    pub(crate) fn check(&self, last: Option<LogId>) -> Result<(), MemberError> {
         match last.map_or(0, |last| last.index) >= self.0.load(Ordering::Relaxed) {
             true => Ok(()),
-            false => Err("the candidate may lack changes that another member has applied"),
+            false => {
+                Err(MemberError::NotAllowed("the candidate may lack changes that another member has applied"))
+            }
         }
     }
 }

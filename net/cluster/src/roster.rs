@@ -20,7 +20,7 @@ const FILE_BYTES_MAX: usize = 16 << 20;
 /// Why a node takes no part in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Exclusion {
+pub enum Exclusion {
     #[error(
         "this node was removed from its cluster: start it without `cluster.token` and `cluster.founders` to use it \
          alone, or with an empty data directory to join again"

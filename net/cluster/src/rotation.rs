@@ -8,6 +8,7 @@ use dockless_transport::{SECRET_BYTES, Secret};
 use crate::Token;
 use crate::cluster::{Cluster, ClusterError};
 use crate::member::Member;
+use crate::member_error::MemberError;
 use crate::message::{Answer, Phase, Request};
 
 /// Secrets of interrupted rotations that a member keeps. Each costs a handshake when it dials.
@@ -52,17 +53,17 @@ impl Cluster {
 
 impl Member {
     /// Carries out one phase. Each may be repeated.
-    pub(crate) async fn rotate(&self, phase: Phase, secret: Secret) -> Result<(), String> {
+    pub(crate) async fn rotate(&self, phase: Phase, secret: Secret) -> Result<(), MemberError> {
         match phase {
             Phase::Coordinate => self.coordinate_rotation(&secret).await,
             Phase::Stage | Phase::Commit => self.store_secret(phase, secret).await,
         }
     }
 
-    async fn store_secret(&self, phase: Phase, secret: Secret) -> Result<(), String> {
+    async fn store_secret(&self, phase: Phase, secret: Secret) -> Result<(), MemberError> {
         let is_staged = self.keyring.accepts(&secret);
         if phase == Phase::Commit && !is_staged {
-            return Err("another rotation has replaced this one".to_owned());
+            return Err(MemberError::NotAllowed("another rotation has replaced this one"));
         }
         let stored = self.keyring.change(|identity| {
             if phase == Phase::Commit {
@@ -72,24 +73,24 @@ impl Member {
                 identity.staged.truncate(STAGED_MAX);
             }
         });
-        stored.await.map_err(|error| error.to_string())
+        Ok(stored.await?)
     }
 
-    async fn coordinate_rotation(&self, secret: &Secret) -> Result<(), String> {
+    async fn coordinate_rotation(&self, secret: &Secret) -> Result<(), MemberError> {
         let request = |phase| Request::Rotate { phase, secret: secret.0 };
-        self.check().map_err(|error| error.to_string())?;
+        self.check()?;
         // The leader admits nobody meanwhile, and runs one rotation at a time.
         let changing = self.changing_members.lock().await;
         let others = self.others();
         for (id, node) in &others {
-            let away = || format!("{} does not answer: start it, or remove it", node.label(*id));
+            let away = || MemberError::MemberDown(node.label(*id));
             if self.look_at(node).await.ok_or_else(away)?.versions().messages
                 < request(Phase::Stage).version()
             {
-                return Err(format!(
-                    "{} runs an earlier release: upgrade all members first",
-                    node.label(*id)
-                ));
+                return Err(MemberError::Outdated {
+                    what: "replacing the secret needs",
+                    member: node.label(*id),
+                });
             }
         }
         if !self.leads() {
@@ -100,7 +101,10 @@ impl Member {
             self.store_secret(phase, secret.clone()).await?;
             for (id, node) in &others {
                 let stored = self.peers.order(node, &request(phase), STORE_MAX).await;
-                stored.map_err(|why| format!("{}: {why}; run the command again", node.label(*id)))?;
+                stored.map_err(|why| MemberError::RotationInterrupted {
+                    member: node.label(*id),
+                    source: Box::new(why),
+                })?;
             }
         }
         tracing::info!("the secret of the cluster was replaced");

@@ -24,6 +24,7 @@ use tokio::sync::Semaphore;
 use crate::entry::{Entry, LeaderId, LogId, Progress, Proposal, Types, Vote, decode_entry};
 use crate::machine::State;
 use crate::member::Member;
+use crate::member_error::MemberError;
 use crate::message::{self, APPLIED_WITHIN, Answer, Appended, Greeting, Request};
 use crate::profile::Versions;
 use crate::rollback::ElectionFloor;
@@ -52,7 +53,7 @@ pub(crate) async fn run(member: Arc<Member>, listener: TcpListener) {
             Ok((socket, _)) => socket,
             Err(error) => {
                 // Such as too many open files: others may be closed in a moment.
-                tracing::warn!(%error, "a connection of another node was not accepted");
+                tracing::warn!(%error, "cannot accept a connection from another member; retrying");
                 member.pause(Duration::from_millis(100)).await;
                 continue;
             }
@@ -109,22 +110,16 @@ pub(crate) async fn answer_all(
             }
             Request::Volumes(request) => {
                 let answered = Box::pin(member.answer_volumes(request, parts)).await;
-                let (answer, parts) = answered.unwrap_or_else(|why| (Answer::Refused { why }, Vec::new()));
+                let (answer, parts) = answered.unwrap_or_else(|error| (error.into(), Vec::new()));
                 message::send(&mut stream, &answer, &parts).await?;
             }
             request => {
-                let answer = match member.answer(key, &mut stream, request, parts).await {
-                    Ok(answer) => answer,
-                    Err(why) => Answer::Refused { why },
-                };
+                let answer =
+                    member.answer(key, &mut stream, request, parts).await.unwrap_or_else(Answer::from);
                 message::send(&mut stream, &answer, &[]).await?;
             }
         }
     }
-}
-
-pub(crate) fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
 }
 
 /// Passes a request to the raft of the ledger or of volumes. `entries` are those of [`Request::Append`].
@@ -133,7 +128,7 @@ pub(crate) async fn answer_raft<M: RaftStateMachine<Types>>(
     election_floor: &ElectionFloor,
     request: Request,
     entries: Vec<Entry>,
-) -> Result<Answer, String> {
+) -> Result<Answer, MemberError> {
     Ok(match request {
         Request::Append { vote, previous, committed } => {
             let request = AppendEntriesRequest {
@@ -142,7 +137,7 @@ pub(crate) async fn answer_raft<M: RaftStateMachine<Types>>(
                 leader_commit: committed.map(Into::into),
                 entries,
             };
-            Answer::Appended(match raft.append_entries(request).await.map_err(text)? {
+            Answer::Appended(match raft.append_entries(request).await.map_err(MemberError::raft)? {
                 AppendEntriesResponse::Success => Appended::All,
                 AppendEntriesResponse::PartialSuccess(last) => Appended::UpTo(last.map(Into::into)),
                 AppendEntriesResponse::Conflict => Appended::Conflict,
@@ -160,7 +155,7 @@ pub(crate) async fn answer_raft<M: RaftStateMachine<Types>>(
                 true => raft.pre_vote(request).await,
                 false => raft.vote(request).await,
             };
-            let answer = asked.map_err(text)?;
+            let answer = asked.map_err(MemberError::raft)?;
             Answer::Voted {
                 vote: answer.vote.into(),
                 granted: answer.vote_granted,
@@ -169,10 +164,13 @@ pub(crate) async fn answer_raft<M: RaftStateMachine<Types>>(
         }
         Request::Lead { vote, node, last } => {
             let request = TransferLeaderRequest::new(vote.into(), node, last.map(Into::into));
-            raft.handle_transfer_leader(request).await.map_err(text)?.map_err(text)?;
+            raft.handle_transfer_leader(request)
+                .await
+                .map_err(MemberError::raft)?
+                .map_err(MemberError::raft)?;
             Answer::Done
         }
-        _ => return Err("this is no request of a raft".to_owned()),
+        _ => return Err(MemberError::Protocol("the request is not a raft message")),
     })
 }
 
@@ -183,15 +181,15 @@ impl Member {
         stream: &mut PeerStream,
         request: Request,
         parts: Vec<Bytes>,
-    ) -> Result<Answer, String> {
+    ) -> Result<Answer, MemberError> {
         if let Some(exclusion) = self.exclusion()
             && !matches!(request, Request::Look { .. })
         {
-            return Err(format!("the node that was asked says: {exclusion}"));
+            return Err(MemberError::ReceiverExcluded(exclusion));
         }
         Ok(match request {
             Request::Append { previous, .. } => {
-                let entries = parts.iter().map(decode_entry).collect::<Result<Vec<_>, _>>().map_err(text)?;
+                let entries = parts.iter().map(decode_entry).collect::<Result<Vec<_>, _>>()?;
                 self.check_entries(previous.map(Into::into), &entries)?;
                 answer_raft(&self.raft, &self.election_floor, request, entries).await?
             }
@@ -200,10 +198,11 @@ impl Member {
             }
             Request::Install { vote, progress, bytes } => {
                 let installed = self.install(stream, vote.into(), &progress, bytes).await;
-                Answer::Installed { vote: installed.map_err(text)?.into() }
+                Answer::Installed { vote: installed?.into() }
             }
             Request::Propose { term, leader, ticket } => {
-                let record = parts.into_iter().next().ok_or("the proposal has no command")?;
+                let record =
+                    parts.into_iter().next().ok_or(MemberError::Protocol("the proposal has no command"))?;
                 let leader = LeaderId { term, node_id: leader };
                 Answer::Proposed(self.propose(leader, Proposal { ticket, record }).await)
             }
@@ -217,7 +216,7 @@ impl Member {
             }
             Request::Leave => {
                 self.exclude(Exclusion::Removed);
-                self.roster.save().await.map_err(text)?;
+                self.roster.save().await?;
                 Answer::Done
             }
             Request::Look { from, announcement } => {
@@ -225,7 +224,10 @@ impl Member {
             }
             Request::Probe { node, versions } => {
                 self.check_joiner(versions)?;
-                self.peers.connect(&node).await.map_err(|_| node.unreachable())?;
+                self.peers
+                    .connect(&node)
+                    .await
+                    .map_err(|_| MemberError::JoinerUnreachable(node.addresses.clone()))?;
                 Answer::Done
             }
             Request::HoldAll { applied } => {
@@ -235,7 +237,7 @@ impl Member {
             }
             Request::Rotate { phase, secret } => {
                 if !self.others().values().any(|node| node.key == key) {
-                    return Err("only a member can replace the secret".to_owned());
+                    return Err(MemberError::NotAllowed("only a member can replace the secret"));
                 }
                 self.rotate(phase, Secret(secret)).await?;
                 Answer::Done
@@ -245,7 +247,8 @@ impl Member {
                 Answer::Done
             }
             Request::Hold { repository, digests, applied } => {
-                let repository = RepositoryName::parse(&repository).map_err(text)?;
+                let repository = RepositoryName::parse(&repository)
+                    .map_err(|_| MemberError::Protocol("the request has an invalid repository name"))?;
                 self.reach(applied, APPLIED_WITHIN).await?;
                 self.hold(&repository, &digests).await?;
                 Answer::Done
@@ -262,17 +265,17 @@ impl Member {
             | Request::Read { .. }
             | Request::ReadUpload { .. }
             | Request::WriteUpload { .. } => {
-                return Err("bytes are no answer".to_owned());
+                return Err(MemberError::Protocol("the request needs a streamed response"));
             }
         })
     }
 
     /// Waits until this node has applied the entries up to `index`.
-    pub(crate) async fn reach(&self, index: u64, limit: Duration) -> Result<(), String> {
+    pub(crate) async fn reach(&self, index: u64, limit: Duration) -> Result<(), MemberError> {
         let mut applied = self.replica.applied();
         let reached = applied.wait_for(|applied| *applied >= index);
         let reached = timeout(&*self.runtime.clock, limit, reached).await;
-        reached.map_err(|_| "this node is behind")?.map_err(text)?;
+        reached.map_err(|_| MemberError::BEHIND)?.map_err(|_| MemberError::STOPPING)?;
         Ok(())
     }
 
@@ -299,14 +302,14 @@ impl Member {
             let length = usize::try_from(bytes - received).unwrap_or(usize::MAX).min(PIECE_BYTES);
             let mut piece = vec![0; length];
             let read = timeout(&*self.runtime.clock, STALL_MAX, stream.read_exact(&mut piece)).await;
-            read.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the snapshot stood still"))??;
+            read.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "receiving the snapshot timed out"))??;
             let (file, offset) = (file.clone(), received);
             let write = move || write_all_at(&*file, &piece, offset);
             self.runtime.blocking("raft-install", write).await.map_err(io::Error::other)??;
             received += length as u64;
         }
         drop(file);
-        tracing::info!(bytes, "got the state of the cluster from its leader");
+        tracing::info!(bytes, "got the state of the cluster as a snapshot from its leader");
         let meta: SnapshotMetaOf<Types> = SnapshotMeta {
             last_log_id: progress.applied.map(LogId::from),
             last_membership: progress.membership()?,
@@ -324,14 +327,13 @@ impl Member {
     /// Sends a blob, verified as it is for clients. A connection that ends early tells that it is damaged.
     async fn send_blob(&self, stream: &mut PeerStream, digest: &Digest, mut offset: u64) -> io::Result<()> {
         let Some(content) = self.content.get() else {
-            return message::send(stream, &Answer::Refused { why: "the node is starting".to_owned() }, &[])
-                .await;
+            return message::send(stream, &Answer::from(MemberError::STARTING), &[]).await;
         };
         let blob = content.blobs.open(digest).await.map_err(io::Error::other)?;
         let size = blob.as_ref().map(|blob| blob.size);
         message::send(stream, &Answer::Blob { size }, &[]).await?;
         let Some(blob) = blob else { return Ok(()) };
-        let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the node takes no more of the blob");
+        let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "sending the blob timed out");
         while offset < blob.size {
             let piece = blob.read(offset, READ_BYTES_MAX).await.map_err(io::Error::other)?;
             if piece.is_empty() {
@@ -344,14 +346,18 @@ impl Member {
     }
 
     /// Refuses entries that this node could not apply, before they get into its log.
-    pub(crate) fn check_entries(&self, previous: Option<LogId>, entries: &[Entry]) -> Result<(), String> {
+    pub(crate) fn check_entries(
+        &self,
+        previous: Option<LogId>,
+        entries: &[Entry],
+    ) -> Result<(), MemberError> {
         let applied = self.raft.metrics().borrow_watched().last_applied;
         let replaces_applied = |id: LogId| {
             applied.is_some_and(|applied| id.index <= applied.index && id.leader_id > applied.leader_id)
         };
         if previous.into_iter().chain(entries.iter().map(|entry| entry.log_id)).any(replaces_applied) {
             self.exclude(Exclusion::Diverged);
-            return Err(Exclusion::Diverged.to_string());
+            return Err(Exclusion::Diverged.into());
         }
         let is_newer = |entry: &Entry| match &entry.payload {
             EntryPayload::Normal(proposal) => proposal.record.first() > Some(&Versions::OWN.records),
@@ -359,7 +365,7 @@ impl Member {
         };
         if entries.iter().any(is_newer) {
             self.is_outdated.store(true, Ordering::Relaxed);
-            return Err("this node needs a newer release".to_owned());
+            return Err(MemberError::NotAllowed("this node needs a newer release"));
         }
         Ok(())
     }

@@ -158,7 +158,7 @@ impl Download {
             match exchange(&mut stream, &request, &[]).await? {
                 Answer::Blob { size } => Ok(size.map(|size| (stream, size))),
                 Answer::Refused { why } => Err(io::Error::other(why)),
-                _ => Err(io::Error::new(io::ErrorKind::InvalidData, "an answer to another question")),
+                _ => Err(io::Error::new(io::ErrorKind::InvalidData, "an unexpected response")),
             }
         };
         let asked = timeout(&*self.member.runtime.clock, ANSWER_MAX, asked).await;
@@ -186,9 +186,9 @@ impl Download {
                 }
                 Ok(Ok(0)) => "it ended too early".to_owned(),
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => format!("nothing came for {STALL_MAX:?}"),
+                Err(_) => format!("no data arrived for {STALL_MAX:?}"),
             };
-            tracing::info!(digest = %self.digest, offset = self.offset, why, "a node stopped sending a blob");
+            tracing::info!(digest = %self.digest, offset = self.offset, why, "fetching a blob from a member failed; trying the next one");
             (stream, _, _) = match self.find_next(size).await? {
                 Some(found) => found,
                 None => {

@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 
 use crate::entry::Node;
 use crate::member::Member;
+use crate::member_error::MemberError;
 use crate::message::{Answer, Request, Seen};
 use crate::profile::{Announcement, Profile, Versions};
 use crate::roster::Exclusion;
@@ -87,7 +88,7 @@ impl Member {
         if !self.stopping.is_requested()
             && let Err(error) = self.roster.save().await
         {
-            tracing::warn!(%error, "cannot store what is known about the other members");
+            tracing::warn!(%error, "cannot store the list of members");
         }
         self.has_surveyed.store(true, Ordering::Relaxed);
     }
@@ -184,13 +185,12 @@ impl Member {
     }
 
     /// Refuses a record that some member could not apply, since that would stop its raft.
-    pub(crate) fn check_record(&self, record: &[u8]) -> Result<(), String> {
+    pub(crate) fn check_record(&self, record: &[u8]) -> Result<(), MemberError> {
         let version = record.first().copied().unwrap_or(u8::MAX);
         match self.members().nodes.iter().find(|(id, _)| self.versions_of(**id).records < version) {
-            Some((id, node)) => Err(format!(
-                "this change needs a newer release on {}: upgrade all members first",
-                node.label(*id)
-            )),
+            Some((id, node)) => {
+                Err(MemberError::Outdated { what: "this change needs", member: node.label(*id) })
+            }
             None => Ok(()),
         }
     }
@@ -218,8 +218,7 @@ impl Member {
                 )),
                 Some(keys) if keys.is_empty() => {}
                 Some(keys) => problems.push(format!(
-                    "{} differs from this node in {}: give all members the same settings; meanwhile, what any of them \
-                     protects is kept",
+                    "{} differs from this node in {}: give all members the same settings; meanwhile, content is kept if the settings of any member keep it",
                     node.label(id),
                     keys.join(", ")
                 )),

@@ -34,7 +34,7 @@ async fn open(directory: &TempDir, address: SocketAddr) -> Arc<Cluster> {
     };
     let tables = dockless_meta::Settings { cache_bytes: 4 << 20, ..dockless_meta::Settings::default() };
     let (ledger, raft) = (directory.path().join("ledger"), directory.path().join("raft"));
-    Cluster::open(Runtime::real(), settings, (ledger, tables), raft).await.unwrap()
+    Cluster::open(Runtime::real(), settings, ledger, tables, raft).await.unwrap()
 }
 
 impl Node {
@@ -233,7 +233,7 @@ async fn a_removed_node_goes_on_alone_also_when_it_was_away() {
     // It may not make itself a member again.
     let node = third.cluster.member().map(|member| member.node.clone()).unwrap_or_default();
     let refused = first.cluster.member().unwrap().admit(third_id.parse().unwrap(), node, true).await;
-    assert!(refused.is_err_and(|why| why.contains("was removed")));
+    assert!(refused.is_err_and(|why| why.to_string().contains("was removed")));
     // It finds out when it returns.
     let third = third.restart().await;
     until("the third node is still in the cluster", || !third.cluster.is_joined()).await;

@@ -57,7 +57,7 @@ struct Elsewhere {
 }
 
 fn stalled(_: Elapsed) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, "the node that has the upload does not go on")
+    io::Error::new(io::ErrorKind::TimedOut, "the node that has the upload stopped responding")
 }
 
 impl ClusterStore {
@@ -143,7 +143,7 @@ impl Elsewhere {
         match timeout(&*self.member.runtime.clock, ANSWER_MAX, asked).await.map_err(stalled)?? {
             (Answer::Done, stream) => Ok(Box::new(RemoteWriter { member: self.member.clone(), stream })),
             (Answer::UploadFailed(problem), _) => Err(problem.into()),
-            _ => Err(StoreError::Io("another node gave an answer to another question".to_owned())),
+            _ => Err(StoreError::Io("another node sent an unexpected response".to_owned())),
         }
     }
 
@@ -169,7 +169,7 @@ impl RemoteWriter {
         match timeout(&*self.member.runtime.clock, STALL_MAX, answer).await.map_err(stalled)??.0 {
             Answer::Blob { size: Some(size) } => Ok(size),
             Answer::UploadFailed(problem) => Err(problem.into()),
-            _ => Err(StoreError::Io("another node gave an answer to another question".to_owned())),
+            _ => Err(StoreError::Io("another node sent an unexpected response".to_owned())),
         }
     }
 
@@ -273,7 +273,7 @@ impl BlobStore for ClusterStore {
         if let Ok(elsewhere) = self.find(id).await
             && let Err(error) = elsewhere.cancel().await
         {
-            tracing::debug!(%id, %error, "an upload that was copied is not deleted; it will expire");
+            tracing::debug!(%id, %error, "cannot delete an upload that moved to this node from the other member; it will expire");
         }
         Ok(())
     }
@@ -368,7 +368,7 @@ impl Member {
                 .map_err(stalled)??;
             if let Err(error) = writer.write(piece.into()).await {
                 message::send(stream, &Answer::UploadFailed(error.into()), &[]).await?;
-                return Err(io::Error::other("the upload cannot go on"));
+                return Err(io::Error::other("the upload cannot continue"));
             }
         }
     }

@@ -12,6 +12,7 @@ use futures_util::future::try_join_all;
 use crate::cluster::Cluster;
 use crate::entry::Node;
 use crate::member::Member;
+use crate::member_error::MemberError;
 use crate::message::{Answer, Request};
 
 /// How long a member may take to list the uses in a large repository.
@@ -26,7 +27,7 @@ impl UsePeers for Cluster {
         let manifests =
             uses.manifests.iter().map(|(digest, _)| (repository.clone(), digest.clone())).collect();
         if let Err(error) = self.ledger().submit(Command::NotePulls { manifests }).await {
-            tracing::debug!(%repository, %error, "a use is recorded only on this member");
+            tracing::debug!(%repository, %error, "cannot record a pull in the cluster; only this member knows of it");
         }
     }
 
@@ -42,9 +43,9 @@ impl UsePeers for Cluster {
 
 impl Member {
     /// Answers [`Request::Uses`].
-    pub(crate) async fn uses(&self, repository: &RepositoryName) -> Result<Uses, String> {
-        let registry = self.attached_registry().ok_or("this node is starting")?;
-        registry.uses(repository).await.map_err(|error| error.to_string())
+    pub(crate) async fn uses(&self, repository: &RepositoryName) -> Result<Uses, MemberError> {
+        let registry = self.attached_registry().ok_or(MemberError::STARTING)?;
+        Ok(registry.uses(repository).await?)
     }
 
     async fn gather_uses(

@@ -204,7 +204,7 @@ impl Member {
         if let Ok(group) = self.volumes.group.get_or_try_init(async || Err(())).await
             && let Err(error) = group.raft.shutdown().await
         {
-            tracing::warn!(%error, "the raft of volumes did not end cleanly");
+            tracing::warn!(%error, "the raft of volumes did not shut down cleanly");
         }
     }
 }

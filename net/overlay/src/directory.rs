@@ -153,11 +153,11 @@ impl<K: Ord + Clone> Directory<K> {
         Self { own, entries: BTreeMap::new() }
     }
 
-    fn find(&self, (key, name): (Position, &K)) -> Option<&Entry> {
+    fn find(&self, key: Position, name: &K) -> Option<&Entry> {
         self.entries.get(&(self.own.distance(key), name.clone()))
     }
 
-    fn entry(&mut self, (key, name): (Position, &K)) -> &mut Entry {
+    fn entry(&mut self, key: Position, name: &K) -> &mut Entry {
         if self.entries.len() > ENTRIES_MAX {
             // Closer members are responsible for the farthest repository.
             self.entries.pop_last();
@@ -168,12 +168,13 @@ impl<K: Ord + Clone> Directory<K> {
     /// Records the query of a member, and returns the other members that it should know of.
     pub fn on_query(
         &mut self,
-        repository: (Position, &K),
+        key: Position,
+        name: &K,
         node: NodeId,
         query: Query,
         now: Duration,
     ) -> Listing {
-        let entry = self.entry(repository);
+        let entry = self.entry(key, name);
         entry.expire(now);
         match query.claim {
             Some(claim) => entry.hold(node, claim, now + CLAIMED_FOR),
@@ -216,15 +217,15 @@ impl<K: Ord + Clone> Directory<K> {
 
     /// The members that may be changing names of a repository. No answer about it is reused meanwhile.
     #[must_use]
-    pub fn writers(&self, repository: (Position, &K), now: Duration) -> Vec<NodeId> {
-        let writers = self.find(repository).into_iter().flat_map(|entry| &entry.writers);
+    pub fn writers(&self, key: Position, name: &K, now: Duration) -> Vec<NodeId> {
+        let writers = self.find(key, name).into_iter().flat_map(|entry| &entry.writers);
         writers.filter(|(_, until)| now < **until).map(|(writer, _)| *writer).collect()
     }
 
     /// Whether this member, which knows `members` others, should hold a lease for them.
     #[must_use]
-    pub fn has_many_readers(&self, repository: (Position, &K), members: usize, now: Duration) -> bool {
-        self.find(repository).is_some_and(|entry| {
+    pub fn has_many_readers(&self, key: Position, name: &K, members: usize, now: Duration) -> bool {
+        self.find(key, name).is_some_and(|entry| {
             let is_passed =
                 members > MEMBERS_MAX / 2 && entry.holders.values().all(|(claim, _)| *claim < Claim::Replica);
             entry.reusing(now).count() > if is_passed { PASSING_READERS_MAX } else { ASKED_MAX / 2 }
@@ -232,15 +233,15 @@ impl<K: Ord + Clone> Directory<K> {
     }
 
     /// Records that other members may have granted leases, for as long as a change that was announced now may take.
-    pub fn note_leases(&mut self, repository: (Position, &K), now: Duration) {
-        let entry = self.entry(repository);
+    pub fn note_leases(&mut self, key: Position, name: &K, now: Duration) {
+        let entry = self.entry(key, name);
         entry.hot_until = entry.hot_until.max(Some(now + CHANGING_FOR));
     }
 
     /// Whether a change that was just made here must wait for [`LEASE`] until all members serve it.
     #[must_use]
-    pub fn may_be_leased(&self, repository: (Position, &K), now: Duration) -> bool {
-        self.find(repository).is_some_and(|entry| entry.may_be_leased(now))
+    pub fn may_be_leased(&self, key: Position, name: &K, now: Duration) -> bool {
+        self.find(key, name).is_some_and(|entry| entry.may_be_leased(now))
     }
 
     /// The entries in the neighbourhood of this member. It has others only because lookups passed it.
@@ -292,7 +293,7 @@ impl<K: Ord + Clone> Directory<K> {
 
     /// Takes a claim that another directory hands over, unless the holder has spoken for itself.
     pub fn inherit(&mut self, key: Position, handover: &Handover<K>, now: Duration) {
-        let entry = self.entry((key, &handover.name));
+        let entry = self.entry(key, &handover.name);
         if !entry.holders.contains_key(&handover.holder) {
             entry.hold(handover.holder, handover.claim, now + handover.left.min(CLAIMED_FOR));
         }
@@ -312,13 +313,12 @@ fn prefix(node: &NodeId) -> u64 {
 mod tests {
     use super::*;
 
-    const APP: (Position, &&str) = (Position(1), &"app");
     const READ: Query =
         Query { claim: None, is_read: true, is_change: false, is_notice: false, wants_lease: false };
     const CHANGE: Query = Query { is_read: false, is_change: true, ..READ };
 
     fn ask(directory: &mut Directory<&'static str>, number: u8, query: Query, seconds: u64) -> Listing {
-        directory.on_query(APP, NodeId([number; 32]), query, Duration::from_secs(seconds))
+        directory.on_query(Position(1), &"app", NodeId([number; 32]), query, Duration::from_secs(seconds))
     }
 
     #[test]

@@ -355,7 +355,7 @@ impl Actor {
         match request {
             Command::Provide(key) => {
                 if let Err(error) = kademlia.start_providing(key.into()) {
-                    tracing::warn!(%error, "this node has more than it can announce");
+                    tracing::warn!(%error, "cannot announce all content of this node to the swarm");
                 }
             }
             Command::Withdraw(key) => kademlia.stop_providing(&key.into()),
@@ -757,7 +757,7 @@ impl Actor {
             let addresses = match tokio::net::lookup_host(&name).await {
                 Ok(addresses) => addresses,
                 Err(error) => {
-                    tracing::debug!(%name, %error, "a name of `swarm.bootstrap` has no address now");
+                    tracing::debug!(%name, %error, "cannot resolve a name in `swarm.bootstrap`");
                     names_others = true;
                     continue;
                 }

@@ -52,6 +52,7 @@ pub enum StartError {
         /// The address.
         address: SocketAddr,
         /// The error of the system.
+        #[source]
         error: io::Error,
     },
     /// Anything else.

@@ -118,7 +118,7 @@ impl ConnectionHandler for Handler {
         let incoming = IncomingStream { node, address: None, stream: shared.watch(clock, &node, stream) };
         if http.try_send(incoming).is_err() {
             // The server is overloaded: the member tries another one.
-            tracing::debug!(?node, "too many waiting connections");
+            tracing::debug!(?node, "dropped a connection of a member: too many are waiting");
         }
     }
 }

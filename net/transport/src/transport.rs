@@ -97,7 +97,7 @@ pub(crate) fn over_tcp(secure: Secure, circuits: relay::client::Transport) -> Bo
 pub(crate) fn limit_waiting(socket: &TcpStream) {
     #[cfg(target_os = "linux")]
     if let Err(error) = socket2::SockRef::from(socket).set_tcp_notsent_lowat(WAITING_BYTES_MAX) {
-        tracing::debug!(%error, "messages to a member may wait behind data");
+        tracing::debug!(%error, "cannot limit the send buffer of a connection; messages may queue behind blob data");
     }
     // Cubic takes each lost packet for congestion, and almost stops over long distances.
     #[cfg(target_os = "linux")]

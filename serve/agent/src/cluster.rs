@@ -18,8 +18,9 @@ use dockless_runtime::timeout;
 use futures_util::future::Either;
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 
+use crate::SendError;
 use crate::forward::{self, unreachable};
-use crate::{Agent, Answer, CONSENT_HOLDS, Chunks, PATIENCE, copies};
+use crate::{Agent, Answer, CONSENT_HOLDS, Chunks, REVALIDATION_TIMEOUT, copies};
 
 /// How long after a failure the cluster is not asked if the agent can do without it, so that a pull waits only once.
 const FAILURE_HOLDS_MS: u64 = 1_000;
@@ -50,7 +51,7 @@ impl Agent {
         if let (Endpoint::Blob { .. }, Some(digest)) = (endpoint, &known)
             && parents(call, copy, digest).iter().any(|manifest| self.was_just_allowed(call, copy, manifest))
         {
-            return self.serve_or_forward(call, uri, (endpoint, copy, digest), caller.is_anonymous).await;
+            return self.serve_or_forward(call, uri, endpoint, copy, digest, caller.is_anonymous).await;
         }
         let is_permitted = self.is_permitted_in_outage(call, &caller, copy, known.as_ref());
         let answer = match self.ask_cluster(call, uri, is_permitted).await {
@@ -67,7 +68,7 @@ impl Agent {
                     .filter(|served| !copies::digest_in(served.headers()).is_some_and(is_refused))
                 {
                     Some(response) => Ok(response),
-                    None => forward::relay(call, failed.map_err(|why| unreachable(&why))?).await,
+                    None => forward::relay(call, failed.map_err(unreachable)?).await,
                 };
             }
         };
@@ -87,7 +88,7 @@ impl Agent {
                 self.memory.forget_refused(copy, digest);
                 self.consents.insert(self.key_of_caller(call, copy, digest), self.runtime.clock.monotonic());
             }
-            (_, Some(digest)) => self.note_refusal_of(call, &caller, (copy, digest), status).await,
+            (_, Some(digest)) => self.note_refusal_of(call, &caller, copy, digest, status).await,
             _ => {}
         }
         let Some(digest) =
@@ -96,7 +97,7 @@ impl Agent {
             return forward::relay(call, answer).await;
         };
         let mut response =
-            self.serve_or_forward(call, uri, (endpoint, copy, &digest), caller.is_anonymous).await?;
+            self.serve_or_forward(call, uri, endpoint, copy, &digest, caller.is_anonymous).await?;
         if let Some(warning) = answer.headers().get(header::WARNING) {
             response.headers_mut().entry(header::WARNING).or_insert(warning.clone());
         }
@@ -156,7 +157,8 @@ impl Agent {
         &self,
         call: &mut Call<'_>,
         caller: &Caller,
-        (copy, digest): (&RepositoryName, &Digest),
+        copy: &RepositoryName,
+        digest: &Digest,
         status: StatusCode,
     ) {
         if ![StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::NOT_FOUND].contains(&status) {
@@ -183,7 +185,7 @@ impl Agent {
         call: &Call<'_>,
         uri: &Uri,
         is_optional: bool,
-    ) -> Result<Response<Chunks>, String> {
+    ) -> Result<Response<Chunks>, SendError> {
         let mut request = forward::request(call, uri, Either::Left(Bytes::new()));
         if *call.method == Method::GET {
             let headers = request.headers_mut();
@@ -200,10 +202,10 @@ impl Agent {
         let now_ms = || u64::try_from(clock.monotonic().as_millis()).unwrap_or(u64::MAX);
         let failed_ms = self.cluster_failed_ms.load(Ordering::Relaxed);
         if failed_ms > 0 && now_ms().saturating_sub(failed_ms) < FAILURE_HOLDS_MS {
-            return Err("did not answer a moment ago".to_owned());
+            return Err(SendError::BackingOff);
         }
-        let answer = timeout(clock, PATIENCE, self.registries.send(request)).await;
-        let answer = answer.unwrap_or_else(|_| Err(format!("does not answer within {PATIENCE:?}")));
+        let answer = timeout(clock, REVALIDATION_TIMEOUT, self.registries.send(request)).await;
+        let answer = answer.unwrap_or(Err(SendError::TimedOut(REVALIDATION_TIMEOUT)));
         if answer.is_err() {
             self.cluster_failed_ms.store(now_ms(), Ordering::Relaxed);
         }
@@ -216,7 +218,9 @@ impl Agent {
         &self,
         call: &mut Call<'_>,
         uri: &Uri,
-        (endpoint, copy, digest): (&Endpoint, &RepositoryName, &Digest),
+        endpoint: &Endpoint,
+        copy: &RepositoryName,
+        digest: &Digest,
         is_anonymous: bool,
     ) -> Answer {
         match copies::serve_digest(call, endpoint, copy, digest).await {
@@ -228,7 +232,7 @@ impl Agent {
                 Ok(response)
             }
             Err(error) => {
-                tracing::debug!(%copy, %digest, status = %error.status, "the cluster answers instead of a copy");
+                tracing::debug!(%copy, %digest, status = %error.status, "cannot serve content from the cache; forwarding the request to the cluster");
                 self.forward(call, uri).await
             }
         }

@@ -56,7 +56,7 @@ impl Agent {
             );
         }
         let body = read_body(call.body).await?;
-        let answer = self.registries.send(request(call, uri, body)).await.map_err(|why| unreachable(&why))?;
+        let answer = self.registries.send(request(call, uri, body)).await.map_err(unreachable)?;
         let key = answer.headers().get(reply::TOKEN_KEY).and_then(|key| TokenKey::parse(key.to_str().ok()?));
         if let Some(key) = key {
             self.memory.note_key(key);
@@ -124,6 +124,6 @@ pub(crate) async fn relay(call: &mut Call<'_>, answer: Response<Chunks>) -> Answ
 }
 
 /// `503` for a cluster that gave no answer.
-pub(crate) fn unreachable(why: &str) -> ApiError {
+pub(crate) fn unreachable(why: impl std::fmt::Display) -> ApiError {
     Error::Unavailable(format!("the cluster of this agent {why}")).into()
 }

@@ -37,7 +37,7 @@ use crate::memory::Memory;
 const CONSENT_HOLDS: Duration = Duration::from_secs(60);
 
 /// How long a registry may take to answer before the agent does without it, where it can.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REVALIDATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of remembered consents, about 100 bytes each.
 const CONSENTS_MAX: usize = 10_000;
@@ -77,7 +77,7 @@ pub trait Registries: Send + Sync {
     ///
     /// # Errors
     /// Why no server answered.
-    async fn send(&self, request: Request<Either<Bytes, Chunks>>) -> Result<Response<Chunks>, String>;
+    async fn send(&self, request: Request<Either<Bytes, Chunks>>) -> Result<Response<Chunks>, SendError>;
 
     /// Whether the upstream registry of `copy` has `path`, such as `manifests/latest`, for a client with this user and
     /// password.
@@ -90,6 +90,23 @@ pub trait Registries: Send + Sync {
         path: &str,
         login: Option<(&str, &str)>,
     ) -> Result<bool, SourceError>;
+}
+
+/// Why the cluster sent no response. Each message continues "the cluster of this agent".
+#[derive(Debug, thiserror::Error)]
+pub enum SendError {
+    /// The agent has no servers.
+    #[error("is not configured")]
+    NoCluster,
+    /// The request was not sent, because another one has just failed.
+    #[error("did not answer a moment ago")]
+    BackingOff,
+    /// No response arrived within this time.
+    #[error("does not answer within {0:?}")]
+    TimedOut(Duration),
+    /// The request failed at every server.
+    #[error(transparent)]
+    Failed(Box<dyn std::error::Error + Send + Sync>),
 }
 
 /// Answers the clients of an agent.
@@ -166,7 +183,8 @@ impl Agent {
                 self.read_upstream(call, &endpoint, &copy).await
             }
             (Some(Location::Upstream { copy, .. }), _) => {
-                Err(Error::Denied(format!("{copy} is a copy of another registry: push to that one")).into())
+                Err(Error::Denied(format!("{copy} is mirrored from another registry: push to that one"))
+                    .into())
             }
             (None, _) if is_read || has_cluster => {
                 let message =

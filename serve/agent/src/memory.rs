@@ -64,7 +64,7 @@ impl Memory {
         let read = runtime.blocking("read the agent's file", read).await.map_err(io::Error::other).flatten();
         let stored = read.unwrap_or_else(|error| {
             if error.kind() != ErrorKind::NotFound {
-                tracing::warn!(%error, file = %file.display(), "copies are served only once their registries answer");
+                tracing::warn!(%error, file = %file.display(), "cannot read which cached repositories are public; they are served only after their registries respond");
             }
             Stored::default()
         });
@@ -159,7 +159,7 @@ impl Memory {
         };
         let written = self.runtime.blocking("write the agent's file", write).await;
         if let Err(error) = written.map_err(io::Error::other).flatten() {
-            tracing::warn!(%error, file = %self.file.display(), "cannot store which copies are public");
+            tracing::warn!(%error, file = %self.file.display(), "cannot store which cached repositories are public");
             self.state().is_changed = true;
         }
     }

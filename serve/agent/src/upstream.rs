@@ -11,7 +11,7 @@ use dockless_registry::{Credentials, Error, SourceError};
 use dockless_runtime::timeout;
 use http::{StatusCode, header};
 
-use crate::{Agent, Answer, CONSENT_HOLDS, PATIENCE, copies};
+use crate::{Agent, Answer, CONSENT_HOLDS, REVALIDATION_TIMEOUT, copies};
 
 /// How long a login still counts while its registry is down: as long as the tokens of a cluster.
 const LOGIN_HOLDS: Duration = Duration::from_secs(15 * 60);
@@ -44,7 +44,9 @@ impl Agent {
             let asking = self.registries.finds(copy, &path, login);
             let late = |_| Err(SourceError::Unavailable("no answer in time".to_owned()));
             let found = match stale {
-                Some(_) => timeout(&*self.runtime.clock, PATIENCE, asking).await.unwrap_or_else(late),
+                Some(_) => {
+                    timeout(&*self.runtime.clock, REVALIDATION_TIMEOUT, asking).await.unwrap_or_else(late)
+                }
                 None => asking.await,
             };
             match (found, stale) {

@@ -145,7 +145,7 @@ async fn run(handler: Arc<Handler>, listeners: Vec<BoundListener>, shutdown: Shu
         return Served { cut: 0 };
     }
     let cut = clients.taken() + admin.taken();
-    tracing::warn!(cut, "requests were still running at the end of the drain time and are cut");
+    tracing::warn!(cut, "aborting the requests that are still running after `http.drain_timeout`");
     force.trigger();
     // A task that has not ended by now is stuck; the process exits anyway.
     let _ = timeout(&*clock, CUT_TIME, all_closed()).await;

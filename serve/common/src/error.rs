@@ -149,7 +149,7 @@ impl From<AccountError> for ApiError {
             AccountError::Exists(_) => (StatusCode::CONFLICT, ErrorCode::Unsupported),
             AccountError::Unknown(_) => (StatusCode::NOT_FOUND, ErrorCode::Unsupported),
             AccountError::Unavailable(reason) => {
-                tracing::error!(%reason, "accounts were not changed");
+                tracing::error!(%reason, "cannot change the accounts");
                 (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable)
             }
         };

@@ -155,7 +155,7 @@ fn of_cluster(cluster: &ClusterStatus) -> Markup {
     let members: Vec<_> = cluster.members.iter().map(Member::in_cluster).collect();
     html! {
         @if !cluster.writable {
-            p class="note bad" role="status" { "Most nodes do not answer: pushes are refused, and pulls go on." }
+            p class="note bad" role="status" { "The cluster has no quorum: pushes are refused, and pulls continue." }
         }
         (map(&members))
         (table(&members))
@@ -178,8 +178,11 @@ fn map(members: &[Member]) -> Markup {
                     @let (to_x, to_y) = place(position);
                     line x1=(x) y1=(y) x2={ (format!("{to_x:.0}")) } y2={ (format!("{to_y:.0}")) } class=(member.line()) {}
                 }
-                @for (position, member) in others.iter().enumerate() { (node(place(position), member)) }
-                @if let Some(own) = own { (node((x, y), own)) }
+                @for (position, member) in others.iter().enumerate() {
+                    @let (at_x, at_y) = place(position);
+                    (node(at_x, at_y, member))
+                }
+                @if let Some(own) = own { (node(x, y, own)) }
             }
         }
     }
@@ -196,7 +199,7 @@ impl Member {
     }
 }
 
-fn node((x, y): (f64, f64), member: &Member) -> Markup {
+fn node(x: f64, y: f64, member: &Member) -> Markup {
     let name: String = member.name.chars().take(MAP_LETTERS_MAX).collect();
     let class = if member.own { "own" } else { member.line() };
     html! {

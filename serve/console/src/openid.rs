@@ -27,8 +27,8 @@ fn kept<'a>(visit: &'a Visit<'_>) -> (&'a str, &'a str) {
     cookie.split_once(SEPARATOR).unwrap_or((cookie, ""))
 }
 
-fn failed(why: String) -> ApiError {
-    ApiError::new(StatusCode::BAD_GATEWAY, ErrorCode::Unavailable, why)
+fn failed(why: impl std::fmt::Display) -> ApiError {
+    ApiError::new(StatusCode::BAD_GATEWAY, ErrorCode::Unavailable, why.to_string())
 }
 
 /// Sends the browser to the provider.

@@ -80,7 +80,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Response<Respo
         @if manages {
             (tokens_of(&robots, &path(name)))
             h2 { "New robot" }
-            p { "A robot is a user for programs, with the rights of its token only. It can also reach other organisations that you own." }
+            p { "A robot is a user for programs, with the permissions of its token only. It can also reach other organisations that you own." }
             (new_token(&path(name), true, &issuers))
         }
     };

@@ -114,33 +114,46 @@ fn capabilities(kinds: &[i32]) -> Capabilities {
     Capabilities { capabilities: kinds.iter().map(capability).collect() }
 }
 
-/// The access class that a capability needs, and whether it allows only reading; or why it cannot be met.
-fn needs(capability: &VolumeCapability) -> Result<(AccessClass, bool), String> {
+/// Why a capability cannot be met.
+#[derive(Debug, thiserror::Error)]
+enum CapabilityError {
+    #[error("volumes are file systems, not block devices: use `volumeMode: Filesystem`")]
+    Block,
+    #[error("the file system is ext4, not {0}: leave `fsType` out")]
+    FileSystem(String),
+    #[error("the mount option {0} is not supported: remove it from `mountOptions`")]
+    MountOption(String),
+    #[error("the access mode is missing or unknown")]
+    AccessMode,
+    #[error("the volume is for one host at a time: clone it with `access=shared`")]
+    NotShared,
+}
+
+/// The access class that a capability needs, and whether it allows only reading.
+fn needs(capability: &VolumeCapability) -> Result<(AccessClass, bool), CapabilityError> {
     let Some(mount) = &capability.mount else {
-        return Err("volumes are file systems, not block devices: use `volumeMode: Filesystem`".to_owned());
+        return Err(CapabilityError::Block);
     };
     if !["", "ext4"].contains(&mount.fs_type.as_str()) {
-        return Err(format!("the file system is ext4, not {}: leave `fsType` out", mount.fs_type));
+        return Err(CapabilityError::FileSystem(mount.fs_type.clone()));
     }
     let has = ["ro", "rw", "noatime", "nosuid", "nodev", "discard"];
     if let Some(flag) = mount.mount_flags.iter().find(|flag| !has.contains(&flag.as_str())) {
-        return Err(format!("the mount option {flag} is not supported: remove it from `mountOptions`"));
+        return Err(CapabilityError::MountOption(flag.clone()));
     }
     let read_only = mount.mount_flags.iter().any(|flag| flag == "ro");
     match capability.access_mode.as_ref().map(|mode| mode.value) {
         // The modes that begin with `SINGLE_NODE`, and then those with `MULTI_NODE`; each has one `READER_ONLY`.
         Some(mode @ (1 | 2 | 6 | 7)) => Ok((AccessClass::Single, read_only || mode == 2)),
         Some(mode @ 3..=5) => Ok((AccessClass::Shared, read_only || mode == 3)),
-        _ => Err("the access mode is missing or unknown".to_owned()),
+        _ => Err(CapabilityError::AccessMode),
     }
 }
 
 /// As [`needs`], for an existing volume. Returns whether the capability allows only reading.
-fn is_met(capability: &VolumeCapability, access: AccessClass) -> Result<bool, String> {
+fn is_met(capability: &VolumeCapability, access: AccessClass) -> Result<bool, CapabilityError> {
     match needs(capability)? {
-        (AccessClass::Shared, _) if access == AccessClass::Single => {
-            Err("the volume is for one host at a time: clone it with `access=shared`".to_owned())
-        }
+        (AccessClass::Shared, _) if access == AccessClass::Single => Err(CapabilityError::NotShared),
         (_, read_only) => Ok(read_only),
     }
 }

@@ -95,7 +95,7 @@ pub async fn answer(legacy: &Legacy, call: &mut Call<'_>, address: &Address, res
             push::begin(legacy, call, address, &repository, &file)
         }
         Resource::Part(repository, part, file) if is(part.method()) => {
-            push::receive(legacy, call, address, (&repository, &file), part).await
+            push::receive(legacy, call, address, &repository, &file, part).await
         }
         Resource::Keyring(_) => Err(ApiError::wrong_method("GET, HEAD, PUT")),
         Resource::Begin(..) | Resource::Part(_, push::Part::Complete, _) => {

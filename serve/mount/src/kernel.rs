@@ -47,13 +47,13 @@ pub async fn mount_image(
 ) -> Result<Form, Error> {
     let source = format!("{SOURCE_PREFIX}{name}");
     if !rustix::process::geteuid().is_root() {
-        mount_fuse(node, Form::Fuse, (target, target), &source).await?;
+        mount_fuse(node, Form::Fuse, target, target, &source).await?;
         return Ok(Form::Fuse);
     }
     let staging = Staging::new(runtime)?;
     let [lower, upper, work] = ["lower", "upper", "work"].map(|name| staging.0.join(name));
     [&lower, &upper, &work].into_iter().try_for_each(fs::create_dir)?;
-    let form = mount_read_only(runtime, node, (&lower, target), options.plain_fuse).await?;
+    let form = mount_read_only(runtime, node, &lower, target, options.plain_fuse).await?;
     let target = target.to_owned();
     let overlay = move || {
         copy_metadata(&lower, &upper)?;
@@ -71,31 +71,33 @@ pub async fn mount_image(
     Ok(form)
 }
 
-/// Mounts what `node` has opened on the first path, as EROFS if the kernel can. The second path is for lists.
+/// Mounts what `node` has opened on `target`, as EROFS if the kernel can. Lists of mounts show `shown`.
 pub(crate) async fn mount_read_only(
     runtime: &Runtime,
     node: &Client,
-    (target, shown): (&Path, &Path),
+    target: &Path,
+    shown: &Path,
     plain_fuse: bool,
 ) -> Result<Form, Error> {
     if !plain_fuse {
         let staging = Staging::new(runtime)?;
         let (device, target) = (staging.0.join("device"), target.to_owned());
         fs::File::create(&device)?;
-        mount_fuse(node, Form::Erofs, (&device, shown), "dockless").await?;
+        mount_fuse(node, Form::Erofs, &device, shown, "dockless").await?;
         match runtime.blocking("mount EROFS", move || mount_erofs(&device, &target)).await? {
             Ok(()) => return Ok(Form::Erofs),
             Err(error) => tracing::info!(%error, "the kernel does not mount EROFS, so plain FUSE is used"),
         }
     }
-    mount_fuse(node, Form::Fuse, (target, shown), "dockless").await?;
+    mount_fuse(node, Form::Fuse, target, shown, "dockless").await?;
     Ok(Form::Fuse)
 }
 
 async fn mount_fuse(
     node: &Client,
     form: Form,
-    (target, shown): (&Path, &Path),
+    target: &Path,
+    shown: &Path,
     source: &str,
 ) -> Result<(), Error> {
     let connection = dockless_fuse::mount(target, MountOptions { source, read_only: true, trusted: true })?;

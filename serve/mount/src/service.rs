@@ -95,7 +95,7 @@ impl Service {
         match Listener::bind(&socket(data)) {
             Ok(listener) => service.runtime.clone().spawn("mount service", service.accept(listener)),
             Err(error) => {
-                tracing::warn!(%error, "images cannot be mounted: the data directory allows no socket")
+                tracing::warn!(%error, "images cannot be mounted: no socket can be created in the data directory")
             }
         }
         Ok(())
@@ -303,7 +303,8 @@ async fn reopen(registry: &Registry, pieces: &[Piece]) -> Result<LazyImage, Erro
 
 /// Finds an image by a name as users write it.
 async fn resolve(registry: &Registry, image: &str, architecture: Option<&str>) -> Result<ImageRecord, Error> {
-    let Target { repository, reference } = image.parse().map_err(Error::Failed)?;
+    let Target { repository, reference } =
+        image.parse::<Target>().map_err(|error| Error::Failed(error.to_string()))?;
     let latest =
         || Tag::parse("latest").map(Reference::Tag).map_err(|error| Error::Failed(error.to_string()));
     let (context, reference) = (RequestContext::by_owner(&repository), reference.map_or_else(latest, Ok)?);

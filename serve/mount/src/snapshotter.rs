@@ -148,7 +148,7 @@ impl Shared {
                 Ok(true) => return Err(Status::already_exists(format!("the node provides {chain_id}"))),
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::warn!(%chain_id, error = error.message(), "a layer is pulled as usual")
+                    tracing::warn!(%chain_id, error = error.message(), "cannot mount a layer lazily; containerd pulls it completely")
                 }
             }
         }
@@ -224,7 +224,7 @@ impl Shared {
                 let mount = async {
                     let node = Client::connect(&self.data)?;
                     node.ask::<()>(&Request::OpenPinned { pins }).await?;
-                    kernel::mount_read_only(&self.runtime, &node, (&files, &files), false).await
+                    kernel::mount_read_only(&self.runtime, &node, &files, &files, false).await
                 };
                 mount
                     .await

@@ -67,7 +67,7 @@ pub async fn serve<Handler, Answer, Body>(
     drop(listener);
     let all = permits.acquire_many(u32::try_from(CONNECTIONS_MAX).unwrap_or(u32::MAX));
     if timeout(&*runtime.clock, DRAIN_TIME, all).await.is_err() {
-        tracing::warn!("requests were still running 10 s after the shutdown began, and are cut");
+        tracing::warn!("aborting the requests that are still running 10 s after the shutdown began");
     }
 }
 

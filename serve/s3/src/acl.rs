@@ -42,7 +42,7 @@ fn check(canned: Option<&str>, policy: Option<&AccessControlPolicy>, caller: &Ca
     if is_private {
         return Ok(());
     }
-    let message = "access control lists cannot grant rights here: use the access rules of the node, or \
+    let message = "access control lists cannot grant permissions here: use the access rules of the node, or \
                    `dockless public add s3/BUCKET`";
     Err(s3_error!(NotImplemented, "{message}"))
 }

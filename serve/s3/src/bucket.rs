@@ -49,7 +49,7 @@ impl ObjectStore {
             let who = caller.subject();
             return Err(s3_error!(
                 AccessDenied,
-                "{who} may not push to {repository}, so not create this bucket"
+                "{who} may not push to {repository}, so may not create this bucket"
             ));
         }
         if self.find_bucket(&repository, bucket).await?.is_some() {
@@ -68,7 +68,7 @@ impl ObjectStore {
         let head = Head { id: self.new_id(), ..Head::default() };
         let summary = Summary { time_ms: self.now_ms(), ..Summary::default() };
         let record = Record { name: bucket.to_owned(), summary, head, pieces: Vec::new() };
-        self.write(&place, (BUCKET, ""), &record, None).await?;
+        self.write(&place, BUCKET, "", &record, None).await?;
         Ok(true)
     }
 
@@ -154,7 +154,7 @@ impl ObjectStore {
             Some(most) => usize::try_from(most).ok().filter(|most| *most > 0),
             None => Some(BUCKETS_MAX),
         };
-        let most = most.ok_or_else(|| s3_error!(InvalidArgument, "a page has at least one bucket"))?;
+        let most = most.ok_or_else(|| s3_error!(InvalidArgument, "max-buckets must be at least 1"))?;
         let mut buckets = self.buckets(&caller).await?;
         buckets.retain(|(name, _)| name.starts_with(prefix) && *name > after);
         let more = buckets.len() > most;
@@ -313,8 +313,8 @@ pub(crate) fn owner(caller: &Caller) -> Owner {
 /// The size of a page.
 pub(crate) fn limit(asked: Option<i32>) -> S3Result<usize> {
     let asked = asked.unwrap_or(ITEMS_MAX as i32);
-    let limit =
-        usize::try_from(asked).map_err(|_| s3_error!(InvalidArgument, "a list has no negative length"))?;
+    let limit = usize::try_from(asked)
+        .map_err(|_| s3_error!(InvalidArgument, "the length of a list must not be negative"))?;
     Ok(limit.min(ITEMS_MAX))
 }
 
@@ -325,7 +325,7 @@ fn to_token(name: &str) -> String {
 
 fn from_token(token: &str) -> S3Result<String> {
     let name = dockless_oci::hex::decode(token).and_then(|bytes| String::from_utf8(bytes).ok());
-    name.ok_or_else(|| s3_error!(InvalidArgument, "the continuation token is not one of this server"))
+    name.ok_or_else(|| s3_error!(InvalidArgument, "the continuation token is invalid"))
 }
 
 /// How names are written in a list.

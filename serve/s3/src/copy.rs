@@ -35,7 +35,7 @@ impl ObjectStore {
         headers: &HeaderMap,
     ) -> S3Result<(Place, Found)> {
         let CopySource::Bucket { bucket, key, version_id } = source else {
-            return Err(s3_error!(NotImplemented, "an object is copied from BUCKET/NAME"));
+            return Err(s3_error!(NotImplemented, "the copy source must be BUCKET/NAME"));
         };
         let place = self.place(caller, bucket, Action::Pull).await?;
         let found = self.object(&place, key, version_id.as_deref()).await?;
@@ -142,7 +142,7 @@ impl ObjectStore {
         let input = request.input;
         let tags = input.tagging.tag_set.into_iter();
         let tags = tags.map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default())).collect();
-        self.replace_tags(&caller, (&input.bucket, &input.key, input.version_id.as_deref()), tags).await?;
+        self.replace_tags(&caller, &input.bucket, &input.key, input.version_id.as_deref(), tags).await?;
         Ok(S3Response::new(PutObjectTaggingOutput::default()))
     }
 
@@ -152,7 +152,7 @@ impl ObjectStore {
     ) -> S3Result<S3Response<DeleteObjectTaggingOutput>> {
         let caller: Caller = caller(&request)?;
         let input = request.input;
-        self.replace_tags(&caller, (&input.bucket, &input.key, input.version_id.as_deref()), Vec::new())
+        self.replace_tags(&caller, &input.bucket, &input.key, input.version_id.as_deref(), Vec::new())
             .await?;
         let output = DeleteObjectTaggingOutput::default();
         Ok(S3Response::with_status(output, http::StatusCode::NO_CONTENT))
@@ -161,7 +161,9 @@ impl ObjectStore {
     async fn replace_tags(
         &self,
         caller: &Caller,
-        (bucket, key, version): (&str, &str, Option<&str>),
+        bucket: &str,
+        key: &str,
+        version: Option<&str>,
         tags: Vec<(String, String)>,
     ) -> S3Result<()> {
         let tags = check_tags(tags)?;

@@ -40,7 +40,7 @@ impl ObjectStore {
                 self.expire_in(&place, &rules, &mut expired).await
             };
             if let Err(error) = done.await {
-                tracing::warn!(bucket, %error, "the lifecycle rules of a bucket were not applied");
+                tracing::warn!(bucket, %error, "cannot apply the lifecycle rules of a bucket; the next run tries again");
             }
         }
         Ok(expired)

@@ -98,7 +98,7 @@ impl Form {
             let (id, scope) = credential
                 .filter(|(_, scope)| scope.ends_with("/s3/aws4_request") && scope.split('/').count() == 4)
                 .ok_or_else(|| {
-                    s3_error!(InvalidArgument, "x-amz-credential is KEY/DATE/REGION/s3/aws4_request")
+                    s3_error!(InvalidArgument, "x-amz-credential must be KEY/DATE/REGION/s3/aws4_request")
                 })?;
             let secret = keys.get_secret_key(id).await?;
             verify_v4(&signing_key(&secret, scope), policy, signature)?;

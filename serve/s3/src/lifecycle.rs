@@ -140,7 +140,7 @@ impl Rule {
         let enabled = match rule.status.as_str() {
             ExpirationStatus::ENABLED => true,
             ExpirationStatus::DISABLED => false,
-            _ => return Err(s3_error!(MalformedXML, "the status of a rule is Enabled or Disabled")),
+            _ => return Err(s3_error!(MalformedXML, "the status of a rule must be Enabled or Disabled")),
         };
         let id = rule.id.filter(|id| !id.is_empty()).unwrap_or_else(id);
         if id.chars().count() > ID_CHARS_MAX {
@@ -176,13 +176,10 @@ impl Rule {
         }
         let is_empty = read.days.is_none() && read.date_ms.is_none() && read.lone_markers.is_none();
         if is_empty && read.old_days.is_none() && read.upload_days.is_none() {
-            return Err(s3_error!(InvalidRequest, "the rule {} says nothing to do", read.id));
+            return Err(s3_error!(InvalidRequest, "the rule {} has no action", read.id));
         }
         if !read.tags.is_empty() && (read.upload_days.is_some() || read.lone_markers.is_some()) {
-            return Err(s3_error!(
-                InvalidRequest,
-                "uploads and markers of deleted objects have no tags to filter by"
-            ));
+            return Err(s3_error!(InvalidRequest, "uploads and delete markers have no tags to filter by"));
         }
         Ok(read)
     }
@@ -211,7 +208,7 @@ impl Rule {
         });
         let size = |size: i64| {
             u64::try_from(size)
-                .map_err(|_| s3_error!(InvalidArgument, "the size of an object is not negative"))
+                .map_err(|_| s3_error!(InvalidArgument, "the size of an object must not be negative"))
         };
         self.prefix = all.prefix;
         self.larger_than = all.object_size_greater_than.map(size).transpose()?;
@@ -279,13 +276,13 @@ impl Rule {
 
 fn positive(number: i32) -> S3Result<u32> {
     let number = u32::try_from(number).ok().filter(|number| *number > 0);
-    number.ok_or_else(|| s3_error!(InvalidArgument, "the numbers of a rule are greater than zero"))
+    number.ok_or_else(|| s3_error!(InvalidArgument, "the numbers of a rule must be greater than zero"))
 }
 
 fn midnight(date: &s3s::dto::Timestamp) -> S3Result<u64> {
     let seconds = crate::condition::seconds_of(date);
     let time_ms = seconds.checked_mul(1000).filter(|time| time % DAY_MS == 0);
-    time_ms.ok_or_else(|| s3_error!(InvalidArgument, "the date of a rule is at midnight UTC"))
+    time_ms.ok_or_else(|| s3_error!(InvalidArgument, "the date of a rule must be at midnight UTC"))
 }
 
 impl ObjectStore {

@@ -50,7 +50,7 @@ impl ObjectStore {
         let id = self.new_id();
         let summary = Summary { time_ms: self.now_ms(), ..Summary::default() };
         let record = Record { name: input.key.clone(), summary, head, pieces: Vec::new() };
-        self.write(&place, (UPLOAD, &id), &record, None).await?;
+        self.write(&place, UPLOAD, &id, &record, None).await?;
         Ok(S3Response::new(CreateMultipartUploadOutput {
             bucket: Some(input.bucket),
             key: Some(input.key),
@@ -133,7 +133,7 @@ impl ObjectStore {
         let head = Head { id: self.new_id(), checksums: received.checksums, ..Head::default() };
         let pieces = received.piece.into_iter().collect();
         let record = Record { name: upload.to_owned(), summary, head, pieces };
-        self.write(place, (PART, &part_version(number)), &record, None).await?;
+        self.write(place, PART, &part_version(number), &record, None).await?;
         Ok(record)
     }
 
@@ -255,7 +255,7 @@ impl ObjectStore {
         let small = parts.iter().rev().skip(1).position(|part| part.summary.size < PART_BYTES_MIN);
         if small.is_some() {
             let least = PART_BYTES_MIN >> 20;
-            return Err(s3_error!(EntityTooSmall, "every part but the last has at least {least} MiB"));
+            return Err(s3_error!(EntityTooSmall, "every part but the last must have at least {least} MiB"));
         }
         Ok(parts)
     }
@@ -348,7 +348,7 @@ impl ObjectStore {
         let input = &request.input;
         let place = self.place(&caller(request)?, &input.bucket, Action::Pull).await?;
         if input.delimiter.as_deref().is_some_and(|delimiter| !delimiter.is_empty()) {
-            return Err(s3_error!(NotImplemented, "uploads are listed without a delimiter"));
+            return Err(s3_error!(NotImplemented, "listing uploads with a delimiter is not supported"));
         }
         let limit = limit(input.max_uploads)?;
         let encoding = Encoding::new(input.encoding_type.as_ref())?;
@@ -391,5 +391,5 @@ fn check_number(number: i32) -> S3Result<()> {
     if (1..=PARTS_MAX).contains(&number) {
         return Ok(());
     }
-    Err(s3_error!(InvalidArgument, "the number of a part is between 1 and {PARTS_MAX}"))
+    Err(s3_error!(InvalidArgument, "the number of a part must be between 1 and {PARTS_MAX}"))
 }

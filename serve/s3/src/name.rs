@@ -36,7 +36,10 @@ pub(crate) fn bucket(repository: &RepositoryName) -> Option<&str> {
 /// Refuses names that cannot be stored.
 pub(crate) fn check_key(key: &str) -> S3Result<()> {
     if key.is_empty() || key.contains('\0') {
-        return Err(s3_error!(InvalidArgument, "the name of an object is not empty and has no zero byte"));
+        return Err(s3_error!(
+            InvalidArgument,
+            "the name of an object must not be empty or contain a zero byte"
+        ));
     }
     if key.len() > KEY_BYTES_MAX {
         return Err(s3_error!(KeyTooLongError, "the name of an object has at most {KEY_BYTES_MAX} bytes"));

@@ -43,7 +43,7 @@ impl Fragment {
     fn read(headers: &HeaderMap) -> S3Result<Self> {
         let index = text(headers, "fragment-index")?.parse().ok().filter(|index| *index < FRAGMENTS_MAX);
         let index = index.ok_or_else(|| {
-            s3_error!(InvalidArgument, "the header Fragment-Index is a number below {FRAGMENTS_MAX}")
+            s3_error!(InvalidArgument, "the header Fragment-Index must be a number below {FRAGMENTS_MAX}")
         })?;
         let (first, end) = range(headers)?;
         let is_last =
@@ -61,7 +61,7 @@ fn range(headers: &HeaderMap) -> S3Result<(u64, u64)> {
     range.ok_or_else(|| {
         s3_error!(
             InvalidArgument,
-            "the header Bytes-Range is START-END: the first byte, and the one after the last"
+            "the header Bytes-Range must be START-END: the first byte, and the one after the last"
         )
     })
 }
@@ -156,7 +156,7 @@ impl ObjectStore {
         let head = Head { id: self.new_id(), ..Head::default() };
         let record =
             Record { name: path.to_owned(), summary, head, pieces: received.piece.into_iter().collect() };
-        self.write(&place, (FRAGMENT, &fragment_version(fragment.index)), &record, None).await?;
+        self.write(&place, FRAGMENT, &fragment_version(fragment.index), &record, None).await?;
         self.join_fragments(&place, path).await?;
         Ok(empty(StatusCode::OK))
     }
@@ -216,7 +216,10 @@ impl ObjectStore {
                 let (first, end) = range(headers)?;
                 if first >= end || end > record.summary.size {
                     let size = record.summary.size;
-                    return Err(s3_error!(InvalidArgument, "the file has {size} bytes, so not this range"));
+                    return Err(s3_error!(
+                        InvalidArgument,
+                        "the range is outside the file, which has {size} bytes"
+                    ));
                 }
                 Some(s3s::dto::Range::Int { first, last: Some(end - 1) })
             }

@@ -80,8 +80,8 @@ impl S3Service {
     ///
     /// # Errors
     /// The ledger cannot be read, in the words of the protocol.
-    pub async fn expire(&self) -> Result<Expired, String> {
-        self.store.expire().await.map_err(|error| error.to_string())
+    pub async fn expire(&self) -> S3Result<Expired> {
+        self.store.expire().await
     }
 
     /// Answers one request.

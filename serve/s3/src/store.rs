@@ -214,7 +214,8 @@ impl ObjectStore {
     pub(crate) async fn write(
         &self,
         place: &Place,
-        (class, version): (&str, &str),
+        class: &str,
+        version: &str,
         record: &Record,
         only_if: Option<TagCondition>,
     ) -> S3Result<()> {
@@ -232,7 +233,7 @@ impl ObjectStore {
         if let Some(before) = before {
             // If this fails, garbage collection removes it later.
             if let Err(error) = self.registry.delete_manifest(&place.repository, &before).await {
-                tracing::debug!(%error, "the replaced version of an object stays for now");
+                tracing::debug!(%error, "cannot delete the replaced version of an object yet");
             }
         }
         Ok(())

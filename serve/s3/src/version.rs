@@ -103,7 +103,7 @@ impl ObjectStore {
         let found = self.version(place, key, version, latest).await?;
         let found = found.ok_or_else(|| s3_error!(NoSuchVersion, "the object has no such version"))?;
         if found.record.summary.marker {
-            return Err(s3_error!(MethodNotAllowed, "this version says that the object was deleted"));
+            return Err(s3_error!(MethodNotAllowed, "this version is a delete marker"));
         }
         Ok(found)
     }
@@ -166,7 +166,7 @@ impl ObjectStore {
         only_if: Option<TagCondition>,
     ) -> S3Result<Record> {
         if place.versioning == Versioning::Never {
-            self.write(place, (OBJECT, ""), &record, only_if).await?;
+            self.write(place, OBJECT, "", &record, only_if).await?;
             return Ok(record);
         }
         let _alone = self.locks.lock(place, &record.name).await;
@@ -355,7 +355,7 @@ impl ObjectStore {
         let status = input.versioning_configuration.status.as_ref().map(BucketVersioningStatus::as_str);
         let status = status.filter(|status| Versioning::parse(status) != Versioning::Never);
         let Some(status) = status else {
-            return Err(s3_error!(MalformedXML, "the status is Enabled or Suspended"));
+            return Err(s3_error!(MalformedXML, "the status must be Enabled or Suspended"));
         };
         self.change_bucket(&place, &input.bucket, |record| status.clone_into(&mut record.summary.versioning))
             .await?;

@@ -142,7 +142,7 @@ pub(super) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certi
 /// Why a file is not valid PEM.
 fn not_pem(error: pem::Error) -> String {
     let problem = match error {
-        pem::Error::MissingSectionEnd { .. } => "it breaks off before a line `-----END`".to_owned(),
+        pem::Error::MissingSectionEnd { .. } => "it ends before a line `-----END`".to_owned(),
         pem::Error::IllegalSectionStart { .. } => "a line `-----BEGIN` lacks its end".to_owned(),
         error => error.to_string(),
     };

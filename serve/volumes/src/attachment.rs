@@ -52,7 +52,8 @@ impl Attachment {
     pub(crate) async fn attach(
         &mut self,
         host: &Host,
-        (name, connection): (&VolumeName, &str),
+        name: &VolumeName,
+        connection: &str,
         device: Arc<dyn Device>,
     ) -> Result<PathBuf, Error> {
         let (disk, file) = (host.runtime.disk.clone(), self.file.clone());
@@ -149,7 +150,7 @@ fn limit_dirty_pages(host: &Host, device: &Path, is_limited: bool) {
     for (name, value) in settings {
         let file = host.runtime.disk.open(&directory.join(name), OpenMode::ReadWrite);
         if let Err(error) = file.and_then(|file| write_all_at(&*file, value.to_string().as_bytes(), 0)) {
-            tracing::debug!(%error, name, "the cache of a loop device is not limited");
+            tracing::debug!(%error, name, "cannot limit the cache of a loop device");
         }
     }
 }

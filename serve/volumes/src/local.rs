@@ -282,7 +282,7 @@ impl Local {
         let file = format!("{FILE_PREFIX}{}-{}", volume.id, device.token());
         let attachment = slot.insert(Attachment::new(self.directory.join(&file)));
         let connection = format!("{CONNECTION_PREFIX}{}/{file}", self.name);
-        let attached = attachment.attach(host, (&self.name, &connection), device.clone()).await;
+        let attached = attachment.attach(host, &self.name, &connection, device.clone()).await;
         let Some(served) = &attachment.served else {
             self.report(attachment.detach(host).await.and(device.release().await));
             *slot = None;
@@ -439,7 +439,7 @@ impl Local {
                 .is_some_and(|found| found.can_grow_to(attachment.size))
         {
             *lock(&blocks.not_grown) = ext4::grow(&self.host.programs, &loop_device).await.err().map(|error| {
-                tracing::warn!(volume = %self.name, %error, "the file system grows when it is mounted again");
+                tracing::warn!(volume = %self.name, %error, "cannot grow a mounted file system; it grows when it is mounted again");
                 "the file system gets the new size when it is mounted again: growing it in use failed, which needs \
                  the capability CAP_SYS_RESOURCE"
             });
@@ -531,7 +531,7 @@ impl Local {
 
     pub(crate) fn report(&self, result: Result<(), Error>) {
         if let Err(error) = result {
-            tracing::warn!(volume = %self.name, %error, "the mounts of a volume are not as they should be");
+            tracing::warn!(volume = %self.name, %error, "cannot bring the mounts of a volume into their recorded state");
         }
     }
 }

@@ -48,7 +48,7 @@ impl CreateRequest {
                 ("access", "single") => request.access = AccessClass::Single,
                 ("access", "shared") => request.access = AccessClass::Shared,
                 ("access", _) => {
-                    return invalid(format!("{value:?} is no access class: use `single` or `shared`"));
+                    return invalid(format!("{value:?} is not an access class: use `single` or `shared`"));
                 }
                 ("from" | "snapshot", _) if !matches!(request.source, Source::Empty) => {
                     return invalid(

@@ -187,7 +187,7 @@ impl VolumeService {
             if let Some(snapshot) = temporary
                 && let Err(error) = service.remove_snapshot(&snapshot).await
             {
-                tracing::warn!(snapshot = %snapshot.name, %error, "the snapshot for a clone was not removed");
+                tracing::warn!(snapshot = %snapshot.name, %error, "cannot remove the temporary snapshot of a clone");
             }
             Ok(service.status(created?))
         })
@@ -315,7 +315,7 @@ impl VolumeService {
                 // The cache of a holder that is gone is lost anyway.
                 Ok(_) | Err(Error::LeaseLost(_)) => {}
                 Err(error) => {
-                    tracing::warn!(volume = %name, %error, "the snapshot may lack writes that were not synced")
+                    tracing::warn!(volume = %name, %error, "cannot sync a volume before its snapshot, which may lack the latest writes")
                 }
             }
         }
@@ -378,7 +378,7 @@ impl VolumeService {
         let (done, result) = tokio::sync::oneshot::channel();
         self.host.runtime.spawn("change a volume", async move {
             if let Err(Err(error)) = done.send(work.await) {
-                tracing::warn!(%error, "a change of a volume failed after its caller had gone");
+                tracing::warn!(%error, "a change of a volume failed after its caller had disconnected");
             }
         });
         result.await.unwrap_or_else(|_| Err(Error::Unavailable("the node is stopping".to_owned())))

@@ -97,7 +97,7 @@ pub(crate) async fn mount(local: &Arc<Local>, volume_id: &str) -> Result<(), Err
             }
             Ok(()) => {
                 return Err(Error::Unavailable(format!(
-                    "the holder of {} does not answer: try again",
+                    "the lease holder of {} does not answer: try again",
                     local.name
                 )));
             }

@@ -30,7 +30,7 @@ use super::driver::{Driver, EngineTraits, Image};
 use super::load::{Load, LoadError};
 use super::name::{EngineName, Version, is_nameless};
 use super::resources::Resources;
-use directory::Directory;
+use directory::{Directory, DirectoryError, UnknownDirectory};
 use grpc::{CallError, Channel};
 use services::{Named, Services};
 use transfers::Transfers;
@@ -52,7 +52,7 @@ pub(crate) struct Containerd {
     services: Services,
     traits: EngineTraits,
     /// The content directory, or why it cannot be read.
-    directory: Result<Directory, String>,
+    directory: Result<Directory, DirectoryError>,
     transfers: Transfers,
 }
 
@@ -61,7 +61,7 @@ pub(crate) struct Containerd {
 pub(crate) struct ContainerdInfo {
     version: String,
     /// Its content directory, or why that is unknown.
-    content: Result<PathBuf, String>,
+    content: Result<PathBuf, UnknownDirectory>,
 }
 
 impl ContainerdInfo {
@@ -73,8 +73,8 @@ impl ContainerdInfo {
         let services = services(resources);
         let version = services.version().await?;
         let content = match services.content_directory().await {
-            Ok(root) => root.ok_or_else(|| "it does not report its content directory".to_owned()),
-            Err(error) => Err(error.to_string()),
+            Ok(root) => root.ok_or(UnknownDirectory::NotReported),
+            Err(error) => Err(UnknownDirectory::Call(error)),
         };
         Ok(Self { version, content })
     }
@@ -96,7 +96,7 @@ impl Containerd {
         let description = format!("containerd {}", about.version);
         let directory = match about.content.clone() {
             Ok(root) => Directory::open(resources.runtime.clone(), resources.files.clone(), vec![root]).await,
-            Err(reason) => Err(reason),
+            Err(reason) => Err(reason.into()),
         };
         let spool = resources.exports.spool().clone();
         let transfers = Transfers::new(resources.runtime.clone(), services.clone(), spool);

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_layers::LayerError;
+use dockless_layers::storage::StorageError;
 use dockless_oci::Digest;
 use dockless_oci::generated::Part;
 use dockless_registry::{Blob, Manifest, SourceError};
@@ -32,7 +33,7 @@ use super::blobs::EngineBlobs;
 use super::driver::{Driver, EngineTraits, Image};
 use super::exports::ExportedBlobs;
 use super::load::{self, Load, LoadError, archive};
-use super::manifest::{check_config, manifest};
+use super::manifest::{ImageConfigError, check_config, manifest};
 use super::resources::Resources;
 use super::socket::Socket;
 
@@ -45,7 +46,7 @@ pub(crate) struct Docker {
     /// For podman only.
     libpod: Option<Libpod>,
     /// The storage directory, or why it cannot be used.
-    storage: Result<Storage, String>,
+    storage: Result<Storage, StorageError>,
 }
 
 impl Docker {
@@ -59,7 +60,7 @@ impl Docker {
         let podman = version.is_podman();
         let (blocking, root) = (resources.layers.blocking().clone(), Path::new(&about.root));
         let storage = match &about.hidden {
-            Some(hidden) => Err(hidden.why.clone()),
+            Some(hidden) => Err(StorageError::Unsupported(hidden.why.clone())),
             None => resources.storage.open(blocking, podman, root, &about.driver).await,
         };
         let description = about.description(if podman { "podman" } else { "docker" }, version);
@@ -115,8 +116,8 @@ impl Docker {
 
     /// The manifest, from the storage directory.
     async fn manifest_in_place(&self, image: &Image, parts: &Parts) -> Result<Manifest, Problem> {
-        let storage = self.storage.as_ref().map_err(Clone::clone)?;
-        let (digest, config) = storage.config(&image.id).await?.ok_or("its config is not there")?;
+        let storage = self.storage.as_ref().map_err(|error| Problem::NeedsExport(error.to_string()))?;
+        let (digest, config) = storage.config(&image.id).await?.ok_or("its config is missing")?;
         check_config(&config, &parts.layers)?;
         let config = Part { digest, size: config.len() as u64 };
         let mut layers = Vec::with_capacity(parts.layers.len());
@@ -129,14 +130,14 @@ impl Docker {
 
     /// A config or layer, from the storage directory.
     async fn blob_in_place(&self, image: &Image, parts: &Parts, digest: &Digest) -> Result<Blob, Problem> {
-        let storage = self.storage.as_ref().map_err(Clone::clone)?;
+        let storage = self.storage.as_ref().map_err(|error| Problem::NeedsExport(error.to_string()))?;
         if *digest == parts.config {
             let config = storage.config(&image.id).await?.filter(|(found, _)| found == digest);
-            return Ok(Blob::from(config.ok_or("its config is not there")?.1));
+            return Ok(Blob::from(config.ok_or("its config is missing")?.1));
         }
         let places = storage.layers(&parts.layers).await?;
         let place =
-            places.into_iter().find(|place| place.diff_id == *digest).ok_or("the layer is not there")?;
+            places.into_iter().find(|place| place.diff_id == *digest).ok_or("the layer is missing")?;
         let layer = self.resources.layers.open(&place).await?;
         Ok(self.exporter.layer(layer, image, parts, digest))
     }
@@ -196,9 +197,9 @@ impl From<LayerError> for Problem {
     }
 }
 
-impl From<String> for Problem {
-    fn from(why: String) -> Self {
-        Self::NeedsExport(why)
+impl From<ImageConfigError> for Problem {
+    fn from(error: ImageConfigError) -> Self {
+        Self::NeedsExport(error.to_string())
     }
 }
 

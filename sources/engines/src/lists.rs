@@ -82,7 +82,8 @@ impl Lists {
         state.late = Some(listing);
         let engine = &driver.traits().description;
         let known = state.last.as_ref().filter(|last| last.engine == *engine).map(|last| last.images.clone());
-        let shown = if known.is_some() { "lists show older ones" } else { "lists leave them out until then" };
+        let shown =
+            if known.is_some() { "lists show an earlier state" } else { "lists leave them out until then" };
         let late = format!("it takes more than {} s to list its images: {shown}", WAIT_MAX.as_secs());
         Ok(List { known, late: Some(late) })
     }

@@ -50,14 +50,22 @@ struct RootFs {
 ///
 /// # Errors
 /// The reason.
-pub(crate) fn check_config(config: &[u8], diff_ids: &[Digest]) -> Result<(), String> {
-    let read: Config =
-        serde_json::from_slice(config).map_err(|error| format!("its config cannot be read: {error}"))?;
+pub(crate) fn check_config(config: &[u8], diff_ids: &[Digest]) -> Result<(), ImageConfigError> {
+    let read: Config = serde_json::from_slice(config)?;
     if read.rootfs.diff_ids.unwrap_or_default() == diff_ids {
         Ok(())
     } else {
-        Err("its config has other layers than the engine says".to_owned())
+        Err(ImageConfigError::OtherLayers)
     }
+}
+
+/// Why a config does not belong to an image.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ImageConfigError {
+    #[error("its config cannot be read: {0}")]
+    Invalid(#[from] serde_json::Error),
+    #[error("its config has other layers than the engine says")]
+    OtherLayers,
 }
 
 #[cfg(test)]
@@ -99,10 +107,10 @@ mod tests {
     fn a_config_must_list_the_layers_of_the_image() {
         let layers = [Digest::sha256(b"one"), Digest::sha256(b"two")];
         let config = format!(r#"{{"os":"linux","rootfs":{{"diff_ids":["{}","{}"]}}}}"#, layers[0], layers[1]);
-        assert_eq!(check_config(config.as_bytes(), &layers), Ok(()));
+        check_config(config.as_bytes(), &layers).unwrap();
         assert!(check_config(config.as_bytes(), &layers[..1]).is_err());
         for none in [r#"{"rootfs":{"type":"layers"}}"#, r#"{"rootfs":{"diff_ids":null}}"#] {
-            assert_eq!(check_config(none.as_bytes(), &[]), Ok(()));
+            check_config(none.as_bytes(), &[]).unwrap();
             assert!(check_config(none.as_bytes(), &layers).is_err(), "{none}");
         }
         let of_a_manifest = manifest(&part(b"{}"), &[part(b"one"), part(b"two")]).bytes;

@@ -157,8 +157,7 @@ impl Socket {
         };
         let Some(body) = body? else { return Ok(None) };
         let read = serde_json::from_slice(&body);
-        read.map(Some)
-            .map_err(|error| self.broken(&format!("answered {path} with what cannot be read: {error}")))
+        read.map(Some).map_err(|error| self.broken(&format!("sent an invalid response to {path}: {error}")))
     }
 
     /// Sends a request and waits at most `head_time_max` for the head of the response, whatever its status.
@@ -232,7 +231,7 @@ impl Socket {
             ErrorKind::NotFound => "is not there: no such socket; is it running?".to_owned(),
             ErrorKind::ConnectionRefused => "is not running: nothing listens at its socket".to_owned(),
             ErrorKind::PermissionDenied => {
-                "may not be asked: permission denied on its socket; run as root or in the group that owns the socket \
+                "is not accessible: permission denied on its socket; run as root or in the group that owns the socket \
                  (docker's is called docker)"
                     .to_owned()
             }

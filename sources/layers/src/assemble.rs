@@ -181,7 +181,7 @@ impl OpenFile {
             let read = self.file.read_at(out, offset);
             let read = read.map_err(|error| fault(&self.shown, &self.path, &error))?;
             if read == 0 {
-                return Err(Fault::Changed(format!("{} was cut while it was read", self.shown)));
+                return Err(Fault::Changed(format!("{} was truncated while it was read", self.shown)));
             }
             out = &mut out[read..];
             offset += read as u64;
@@ -190,7 +190,7 @@ impl OpenFile {
     }
 
     fn changed(&self) -> Fault {
-        Fault::Changed(format!("{} is not the file that the image has", self.shown))
+        Fault::Changed(format!("{} differs from the file in the image", self.shown))
     }
 }
 

@@ -256,7 +256,7 @@ impl Builder {
             EntryContent::Sparse { size: whole, extents } if *whole == size => {
                 extents.iter().map(|extent| extent.length).sum()
             }
-            _ => return Err(SplitError::Damaged(format!("{}: not what its header says", shown()))),
+            _ => return Err(SplitError::Damaged(format!("{}: does not match its tar header", shown()))),
         };
         if size > FILE_BYTES_MAX {
             return Err(SplitError::Unsupported(format!("{}: larger than 64 GiB", shown())));

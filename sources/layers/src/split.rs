@@ -97,7 +97,7 @@ pub(crate) fn read_split(
             break;
         }
         if length > LINE_BYTES_MAX || read > JSON_BYTES_MAX {
-            return Err(SplitError::Unsupported(format!("entry {position} is too much to hold")));
+            return Err(SplitError::Unsupported(format!("entry {position} exceeds the memory limit")));
         }
         take(parse_line(&line, position, &mut payload)?)?;
     }
@@ -127,7 +127,7 @@ fn parse_line<'a>(line: &'a [u8], position: u64, payload: &'a mut Vec<u8>) -> Re
             let crc = match <[u8; 8]>::try_from(payload.as_slice()) {
                 Ok(crc) => u64::from_be_bytes(crc),
                 Err(_) if payload.is_empty() && read.size == 0 => 0,
-                Err(_) => return Err(damaged("its checksum has not eight bytes")),
+                Err(_) => return Err(damaged("its checksum is not eight bytes long")),
             };
             payload.clear();
             if read.name_raw.is_empty() {

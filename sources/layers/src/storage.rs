@@ -7,7 +7,7 @@ pub use docker::DockerStorage;
 pub use podman::PodmanStorage;
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,35 +32,24 @@ pub const LAYERS_MAX: usize = 512;
 const OPEN_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Why layers cannot be read from disk, for the operator.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    /// The directory is not readable or not supported.
+    /// This directory cannot be read.
+    #[error("{0}: {1}")]
+    Unreadable(PathBuf, #[source] io::Error),
+    /// The storage driver does not keep layers as plain files; the text says why.
     #[error("{0}")]
-    Unreadable(String),
+    Unsupported(String),
     /// The check did not finish in time.
-    #[error("{0}")]
-    Unknown(String),
-}
-
-impl From<String> for StorageError {
-    fn from(why: String) -> Self {
-        Self::Unreadable(why)
-    }
-}
-
-impl From<BlockingError> for StorageError {
-    fn from(BlockingError(why): BlockingError) -> Self {
-        Self::Unknown(why)
-    }
+    #[error(transparent)]
+    Unknown(#[from] BlockingError),
 }
 
 /// Why nothing below `root` can be read: it does not exist, there is no permission, or the system cannot open files
 /// safely.
-fn check_readable(disk: &dyn Disk, root: &Path) -> Result<(), String> {
-    let said = |error: io::Error| format!("{}: {error}", root.display());
-    disk.list(root).map_err(said)?;
-    ForeignRoot::open(root).map_err(said)?;
-    Ok(())
+fn check_readable(disk: &dyn Disk, root: &Path) -> Result<(), StorageError> {
+    let readable = disk.list(root).and_then(|_| ForeignRoot::open(root));
+    readable.map(drop).map_err(|error| StorageError::Unreadable(root.to_owned(), error))
 }
 
 /// The content of a one-word file.

@@ -25,7 +25,7 @@ pub enum FaceAddress {
 /// The text is no address.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "`{0}` is no address of an NDN program; write `unix:///run/nfd/nfd.sock`, `tcp://HOST:6363`, `udp://HOST:6363` or \
+    "`{0}` is not the address of an NDN program; write `unix:///run/nfd/nfd.sock`, `tcp://HOST:6363`, `udp://HOST:6363` or \
      `ws://HOST:9696`"
 )]
 pub struct NotAnAddress(String);

@@ -244,7 +244,7 @@ impl ObjectReader {
                     if last.is_none() && self.fetcher.last().is_none() {
                         return Err(FetchError::Inconsistent.into());
                     }
-                    self.fetcher.receive(arrived.at, (segment, data.content), last, congested)?;
+                    self.fetcher.receive(arrived.at, segment, data.content, last, congested)?;
                 }
             }
         }

@@ -23,6 +23,29 @@ const ROUTERS_MAX: usize = 8;
 /// The largest answer of a directory.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
+/// Why the directory at this address leads to no router.
+#[derive(Debug, thiserror::Error)]
+pub enum DirectoryError {
+    /// A proxy variable is invalid.
+    #[error(transparent)]
+    Setup(#[from] dockless_http::SetupError),
+    /// The request failed.
+    #[error("cannot ask {0} for NDN routers: {1}")]
+    Request(String, #[source] reqwest::Error),
+    /// The request timed out.
+    #[error("{0} does not answer within {DIRECTORY_TIME:?}")]
+    TimedOut(String),
+    /// The response is too long.
+    #[error("{0} sent more than {ANSWER_BYTES_MAX} bytes")]
+    TooLong(String),
+    /// The response lists no router.
+    #[error("{0} names no NDN router")]
+    Empty(String),
+    /// No listed router responds to an Interest with this name.
+    #[error("no router that {0} names answers an Interest for {1}")]
+    NoRouter(String, Name),
+}
+
 #[derive(Deserialize)]
 struct Answer {
     routers: Vec<Router>,
@@ -43,9 +66,13 @@ fn udp() -> String {
 ///
 /// # Errors
 /// If there is none.
-pub async fn find_router(runtime: &Runtime, directory: &str, probe: &Name) -> Result<FaceAddress, String> {
+pub async fn find_router(
+    runtime: &Runtime,
+    directory: &str,
+    probe: &Name,
+) -> Result<FaceAddress, DirectoryError> {
     let routers = timeout(&*runtime.clock, DIRECTORY_TIME, ask(directory)).await;
-    let routers = routers.map_err(|_| format!("{directory} does not answer within {DIRECTORY_TIME:?}"))??;
+    let routers = routers.map_err(|_| DirectoryError::TimedOut(directory.to_owned()))??;
     let probes = routers.into_iter().take(ROUTERS_MAX).map(|router| async move {
         let answers = answers(runtime, &router, probe).await;
         answers.then_some(router)
@@ -56,12 +83,12 @@ pub async fn find_router(runtime: &Runtime, directory: &str, probe: &Name) -> Re
             return Ok(router);
         }
     }
-    Err(format!("no router that {directory} names answers an Interest for {probe}"))
+    Err(DirectoryError::NoRouter(directory.to_owned(), probe.clone()))
 }
 
-async fn ask(directory: &str) -> Result<Vec<FaceAddress>, String> {
-    let error = |error: reqwest::Error| format!("cannot ask {directory} for NDN routers: {error}");
-    let client = dockless_http::client(Default::default()).map_err(|error| error.to_string())?;
+async fn ask(directory: &str) -> Result<Vec<FaceAddress>, DirectoryError> {
+    let error = |error: reqwest::Error| DirectoryError::Request(directory.to_owned(), error);
+    let client = dockless_http::client(Default::default())?;
     let client = client.redirect(reqwest::redirect::Policy::default()).build().map_err(error)?;
     let request = client.get(directory).header("accept", "application/json, text/plain, */*");
     let mut answer = request.send().await.and_then(reqwest::Response::error_for_status).map_err(error)?;
@@ -69,11 +96,11 @@ async fn ask(directory: &str) -> Result<Vec<FaceAddress>, String> {
     while let Some(bytes) = answer.chunk().await.map_err(error)? {
         text.extend_from_slice(&bytes);
         if text.len() > ANSWER_BYTES_MAX {
-            return Err(format!("{directory} answers more than {ANSWER_BYTES_MAX} bytes"));
+            return Err(DirectoryError::TooLong(directory.to_owned()));
         }
     }
     let routers = read(&text);
-    if routers.is_empty() { Err(format!("{directory} names no NDN router")) } else { Ok(routers) }
+    if routers.is_empty() { Err(DirectoryError::Empty(directory.to_owned())) } else { Ok(routers) }
 }
 
 /// Reads JSON, or addresses with commas between them.

@@ -166,12 +166,14 @@ async fn connect_now(runtime: &Runtime, address: &FaceAddress, mtu: usize) -> io
         face(address.is_local() && !matches!(address, FaceAddress::Udp(_)), address.is_local());
     match address {
         FaceAddress::Unix(path) => {
-            stream::start(runtime, UnixStream::connect(path).await?.into_split(), link)
+            let (reader, writer) = UnixStream::connect(path).await?.into_split();
+            stream::start(runtime, reader, writer, link);
         }
         FaceAddress::Tcp(host) => {
             let socket = TcpStream::connect(host).await?;
             socket.set_nodelay(true)?;
-            stream::start(runtime, socket.into_split(), link);
+            let (reader, writer) = socket.into_split();
+            stream::start(runtime, reader, writer, link);
         }
         FaceAddress::Udp(host) => datagram::start(runtime, datagram::connect(host).await?, mtu, link),
         FaceAddress::WebSocket(host) => {
@@ -232,7 +234,8 @@ async fn accept_unix(runtime: Runtime, listener: UnixListener, accepted: mpsc::S
     while let Some(socket) = next(listener.accept(), &accepted).await {
         let Some(socket) = usable(&runtime, socket).await else { continue };
         let (face, link) = face(true, true);
-        stream::start(&runtime, socket.into_split(), link);
+        let (reader, writer) = socket.into_split();
+        stream::start(&runtime, reader, writer, link);
         let _ = accepted.send(face).await;
     }
 }
@@ -250,7 +253,8 @@ async fn accept_tcp(
         let _ = socket.set_nodelay(true);
         if !is_websocket {
             let (face, link) = face(local, local);
-            stream::start(&runtime, socket.into_split(), link);
+            let (reader, writer) = socket.into_split();
+            stream::start(&runtime, reader, writer, link);
             let _ = accepted.send(face).await;
             continue;
         }

@@ -82,12 +82,12 @@ impl Gateway {
     ///
     /// # Errors
     /// If the upstream registry is written wrongly.
-    pub fn new(runtime: Runtime, settings: GatewaySettings) -> Result<Arc<Self>, String> {
+    pub fn new(runtime: Runtime, settings: GatewaySettings) -> Result<Arc<Self>, GatewayError> {
         let forward = Forward::new(&settings.upstream)?;
         let address = format!("upstream={}", forward.origin()).parse();
-        let address = address.map_err(|error: dockless_upstream::UpstreamAddressError| error.to_string())?;
+        let address = address.map_err(GatewayError::Address)?;
         let public = PublicBlobs::new(runtime.clone(), dockless_upstream::Settings::new(address))
-            .map_err(|error| error.to_string())?;
+            .map_err(GatewayError::Upstream)?;
         Ok(Arc::new(Self {
             router: Router::new(runtime.clone(), settings.router.clone()),
             runtime,
@@ -135,21 +135,21 @@ impl Gateway {
         let first = match timeout(&*self.runtime.clock, FIRST_ANSWER_MAX, reader.next()).await {
             Ok(Ok(first)) => first,
             Ok(Err(error)) => {
-                tracing::info!(%repository, %digest, %error, "a blob comes over HTTP");
+                tracing::info!(%repository, %digest, %error, "cannot fetch a blob over NDN; falling back to HTTP");
                 return None;
             }
             Err(_) => {
-                tracing::info!(%repository, %digest, "a blob comes over HTTP: no answer over NDN");
-                self.router.rest();
+                tracing::info!(%repository, %digest, "no response over NDN for a blob; falling back to HTTP");
+                self.router.back_off();
                 return None;
             }
         };
         if !fits(&reader, size) {
-            tracing::info!(%repository, %digest, "a blob comes over HTTP: its size over NDN is wrong");
+            tracing::info!(%repository, %digest, "a blob has the wrong size over NDN; falling back to HTTP");
             return None;
         }
         let rest = self.forward.rest(request.uri().path(), request.headers());
-        let body = Download::start((self.clone(), permit), digest.clone(), (first, reader), rest, size);
+        let body = Download::start(self.clone(), permit, digest.clone(), first, reader, rest, size);
         Some(answer(digest, size, body))
     }
 
@@ -215,6 +215,26 @@ const DIGEST: http::HeaderName = http::HeaderName::from_static("docker-content-d
 /// A short body.
 fn text(text: impl Into<Bytes>) -> Body {
     Full::new(text.into()).map_err(|never| match never {}).boxed_unsync()
+}
+
+/// Why a gateway cannot be set up.
+#[derive(Debug, thiserror::Error)]
+pub enum GatewayError {
+    /// The address of the upstream is not an HTTP URL.
+    #[error("`{0}` is not the address of a registry; write it like `https://registry.lan:5000`")]
+    InvalidUpstream(String),
+    /// The URL is not valid for an upstream.
+    #[error(transparent)]
+    Address(dockless_upstream::UpstreamAddressError),
+    /// A proxy variable is invalid.
+    #[error(transparent)]
+    Setup(#[from] dockless_http::SetupError),
+    /// The client that forwards requests cannot be built.
+    #[error(transparent)]
+    Client(reqwest::Error),
+    /// The client that checks whether blobs are public cannot be built.
+    #[error(transparent)]
+    Upstream(dockless_upstream::UpstreamSetupError),
 }
 
 /// The answer when the upstream registry cannot be reached, in the format of the registry API.

@@ -19,11 +19,13 @@ mod uplink;
 
 pub use address::{FaceAddress, NotAnAddress};
 pub use consumer::{Consumer, LIMITS_DEFAULT};
-pub use directory::{DIRECTORY_DEFAULT, find_router};
+pub use directory::{DIRECTORY_DEFAULT, DirectoryError, find_router};
 pub use face::{Batch, Face, FaceSender, MTU_DEFAULT, connect, listen, pair};
-pub use gateway::{Body, BodyError, Gateway, GatewaySettings};
+pub use gateway::{Body, BodyError, Gateway, GatewayError, GatewaySettings};
 pub use node::{Node, NodeStatus, Route};
-pub use producer::{BlobParts, IsServed, NodeParts, Part, Producer, ProducerSettings, RegistryParts};
+pub use producer::{
+    BlobParts, IsServed, NodeParts, Part, PartError, Producer, ProducerSettings, RegistryParts,
+};
 pub use router::RouterSettings;
 pub use source::{NdnSource, NdnSourceSettings};
 pub use uplink::{Uplink, UplinkSettings};

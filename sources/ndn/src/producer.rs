@@ -43,6 +43,9 @@ pub struct Part {
     pub bytes: Bytes,
 }
 
+/// The error of a [`BlobParts`]. The producer logs it, and refuses the waiting Interests.
+pub type PartError = Box<dyn std::error::Error + Send + Sync>;
+
 /// A place that has blobs.
 #[async_trait]
 pub trait BlobParts: Send + Sync {
@@ -50,7 +53,7 @@ pub trait BlobParts: Send + Sync {
     ///
     /// # Errors
     /// What keeps it from being read.
-    async fn part(&self, blob: &BlobName, range: Range<u64>) -> Result<Option<Part>, String>;
+    async fn part(&self, blob: &BlobName, range: Range<u64>) -> Result<Option<Part>, PartError>;
 
     /// `false` if a repository is known not to be public now. Also asked for parts that are in memory.
     fn serves(&self, _repository: &str) -> bool {
@@ -138,9 +141,9 @@ impl Producer {
         Session { producer: self.clone(), face, parts: HashMap::new(), kept: VecDeque::new(), done, results }
     }
 
-    async fn load(&self, (blob, number): &Key) -> Result<Option<Part>, String> {
+    async fn load(&self, (blob, number): &Key) -> Result<Option<Part>, PartError> {
         // Fails only if the semaphore were closed, which never happens.
-        let _permit = self.loads.acquire().await.map_err(|error| error.to_string())?;
+        let _permit = self.loads.acquire().await?;
         let bytes = self.settings.part_segments * self.settings.segment_bytes as u64;
         let start = number.saturating_mul(bytes);
         self.source.part(blob, start..start.saturating_add(bytes)).await
@@ -157,8 +160,8 @@ pub(crate) struct Session {
     parts: HashMap<Key, State>,
     /// The parts that are not being loaded, least recently used first.
     kept: VecDeque<Key>,
-    done: mpsc::Sender<(Key, Result<Option<Part>, String>)>,
-    results: mpsc::Receiver<(Key, Result<Option<Part>, String>)>,
+    done: mpsc::Sender<(Key, Result<Option<Part>, PartError>)>,
+    results: mpsc::Receiver<(Key, Result<Option<Part>, PartError>)>,
 }
 
 enum State {
@@ -193,7 +196,7 @@ impl Session {
                 }
                 served = Some(blob.repository.clone());
             }
-            answers.extend(self.answer(packet, interest, (blob, segment)));
+            answers.extend(self.answer(packet, interest, blob, segment));
         }
         self.face.send(answers);
     }
@@ -202,7 +205,8 @@ impl Session {
         &mut self,
         packet: LpPacket,
         interest: Interest,
-        (blob, segment): (BlobName, u64),
+        blob: BlobName,
+        segment: u64,
     ) -> Option<LpPacket> {
         let key = (blob, segment / self.producer.settings.part_segments);
         let now = self.producer.runtime.clock.monotonic();
@@ -216,7 +220,7 @@ impl Session {
             Some(State::Ready(part, _)) => {
                 let answer = self.producer.segment(part, &packet, &interest, segment);
                 let total = part.total;
-                if segment % self.producer.settings.part_segments == 0 {
+                if segment.is_multiple_of(self.producer.settings.part_segments) {
                     self.touch(&key);
                     self.load_next(&key, total);
                 }

@@ -8,11 +8,11 @@ use dockless_runtime::Runtime;
 
 use crate::address::FaceAddress;
 use crate::consumer::Consumer;
-use crate::directory::find_router;
+use crate::directory::{DirectoryError, find_router};
 use crate::face::connect;
 
 /// How long the router is not used after it failed. Without this pause each blob would wait for it.
-const REST: Duration = Duration::from_secs(10);
+const BACK_OFF: Duration = Duration::from_secs(10);
 
 /// How the NDN router is reached.
 #[derive(Clone, Debug)]
@@ -29,6 +29,15 @@ pub struct RouterSettings {
     pub mtu: usize,
 }
 
+/// Why there is no connection to a router.
+#[derive(Debug, thiserror::Error)]
+enum RouterError {
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    #[error("cannot reach the NDN router {0}: {1}")]
+    Unreachable(FaceAddress, #[source] std::io::Error),
+}
+
 /// Keeps a connection to the router.
 pub(crate) struct Router {
     runtime: Runtime,
@@ -36,7 +45,7 @@ pub(crate) struct Router {
     current: tokio::sync::Mutex<Option<Arc<Consumer>>>,
     /// The router that the directory named.
     found: Mutex<Option<FaceAddress>>,
-    rests_until: Mutex<Duration>,
+    backs_off_until: Mutex<Duration>,
 }
 
 impl Router {
@@ -47,14 +56,16 @@ impl Router {
             settings,
             current: Default::default(),
             found: Mutex::default(),
-            rests_until: Mutex::default(),
+            backs_off_until: Mutex::default(),
         }
     }
 
     /// The connection; `None` while the router fails.
     pub(crate) async fn get(&self) -> Option<Arc<Consumer>> {
         let mut current = self.current.lock().await;
-        if self.runtime.clock.monotonic() < *self.rests_until.lock().unwrap_or_else(PoisonError::into_inner) {
+        if self.runtime.clock.monotonic()
+            < *self.backs_off_until.lock().unwrap_or_else(PoisonError::into_inner)
+        {
             return None;
         }
         if let Some(consumer) = current.as_ref().filter(|consumer| !consumer.is_closed()) {
@@ -63,14 +74,14 @@ impl Router {
         match self.connect().await {
             Ok(consumer) => Some(current.insert(consumer).clone()),
             Err(error) => {
-                tracing::warn!("{error}; blobs come over HTTP");
-                self.rest();
+                tracing::warn!("{error}; falling back to HTTP");
+                self.back_off();
                 None
             }
         }
     }
 
-    async fn connect(&self) -> Result<Arc<Consumer>, String> {
+    async fn connect(&self) -> Result<Arc<Consumer>, RouterError> {
         let found = self.found.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let router = match (&self.settings.address, found) {
             (Some(router), _) => router.clone(),
@@ -80,16 +91,16 @@ impl Router {
             }
         };
         let face = connect(&self.runtime, &router, self.settings.mtu).await;
-        let face = face.map_err(|error| format!("cannot reach the NDN router {router}: {error}"))?;
+        let face = face.map_err(|error| RouterError::Unreachable(router.clone(), error))?;
         tracing::info!(%router, "connected to the NDN router");
         *self.found.lock().unwrap_or_else(PoisonError::into_inner) = Some(router);
         Ok(Consumer::new(self.runtime.clone(), face, self.settings.anchor.clone()))
     }
 
-    /// Uses the router no more for a while, because it does not answer.
-    pub(crate) fn rest(&self) {
-        let until = self.runtime.clock.monotonic() + REST;
-        *self.rests_until.lock().unwrap_or_else(PoisonError::into_inner) = until;
+    /// Stops using the router for a while, because it does not respond.
+    pub(crate) fn back_off(&self) {
+        let until = self.runtime.clock.monotonic() + BACK_OFF;
+        *self.backs_off_until.lock().unwrap_or_else(PoisonError::into_inner) = until;
         // Another router may be nearer by then.
         *self.found.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }

@@ -103,14 +103,14 @@ impl Source for NdnSource {
         };
         let consumer = self.router.get().await.ok_or_else(|| unavailable("the router cannot be reached"))?;
         let sha256: Vec<u8> = digest.bytes().collect();
-        let sha256 = sha256.try_into().map_err(|_| unavailable("the digest is no SHA-256"))?;
+        let sha256 = sha256.try_into().map_err(|_| unavailable("the digest is not SHA-256"))?;
         let blob = BlobName { repository: repository.to_owned(), sha256 };
         let mut reader = consumer.open(blob.below(&self.settings.prefix), self.settings.limits);
         let first = match next(&self.runtime, &mut reader, FIRST_ANSWER_MAX).await {
             Ok(first) => first,
             Err(ReadError::Fetch(FetchError::Missing)) => return Ok(None),
             Err(error) => {
-                self.router.rest();
+                self.router.back_off();
                 return Err(unavailable(error));
             }
         };

@@ -46,7 +46,7 @@ impl Memory {
 
 #[async_trait]
 impl BlobParts for Memory {
-    async fn part(&self, blob: &BlobName, range: Range<u64>) -> Result<Option<Part>, String> {
+    async fn part(&self, blob: &BlobName, range: Range<u64>) -> Result<Option<Part>, crate::PartError> {
         self.reads.fetch_add(1, Ordering::Relaxed);
         let Some(bytes) = self.blobs.get(&blob.sha256) else { return Ok(None) };
         let at = |offset: u64| usize::try_from(offset).unwrap().min(bytes.len());

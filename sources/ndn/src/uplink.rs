@@ -29,6 +29,14 @@ const UNANSWERED_MAX: u32 = 3;
 /// The delays between attempts to connect.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
+/// The error of each address of the forwarder.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cannot reach an NDN forwarder ({})",
+    .0.iter().map(|(address, error)| format!("{address}: {error}")).collect::<Vec<_>>().join("; ")
+)]
+struct NoForwarder(Vec<(FaceAddress, std::io::Error)>);
+
 /// How a producer reaches its forwarder.
 #[derive(Debug)]
 pub struct UplinkSettings {
@@ -74,7 +82,7 @@ impl Uplink {
                     (backoff, complained) = (RECONNECT, false);
                     let is_udp = matches!(address, FaceAddress::Udp(_));
                     self.serve(face, if is_udp { RENEWAL_OVER_UDP } else { RENEWAL }).await;
-                    tracing::warn!(%address, "the connection to the NDN forwarder ended");
+                    tracing::warn!(%address, "the connection to the NDN forwarder ended; reconnecting");
                 }
                 Err(error) if !complained => {
                     tracing::warn!("{error}; trying again until it works");
@@ -86,15 +94,15 @@ impl Uplink {
         }
     }
 
-    async fn connect(&self) -> Result<(Face, &FaceAddress), String> {
+    async fn connect(&self) -> Result<(Face, &FaceAddress), NoForwarder> {
         let mut errors = Vec::new();
         for address in &self.settings.addresses {
             match connect(&self.runtime, address, self.settings.mtu).await {
                 Ok(face) => return Ok((face, address)),
-                Err(error) => errors.push(format!("{address}: {error}")),
+                Err(error) => errors.push((address.clone(), error)),
             }
         }
-        Err(format!("cannot reach an NDN forwarder ({})", errors.join("; ")))
+        Err(NoForwarder(errors))
     }
 
     async fn serve(&self, mut face: Face, renewal: Duration) {

@@ -155,7 +155,8 @@ async fn run(
     settings: GatewaySettings,
 ) -> Result<(), Failure> {
     let (upstream, prefix) = (settings.upstream.clone(), settings.prefix.clone());
-    let gateway = Gateway::new(runtime.clone(), settings).map_err(Failure::usage)?;
+    let gateway =
+        Gateway::new(runtime.clone(), settings).map_err(|error| Failure::usage(error.to_string()))?;
     let listener = match TcpListener::bind(address).await {
         Ok(listener) => listener,
         Err(error) => return Err(refused(address, &error).await),

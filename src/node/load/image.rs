@@ -23,10 +23,10 @@ const MANIFESTS_BYTES_MAX: usize = 64 << 20;
 #[derive(Debug, thiserror::Error)]
 pub(in crate::node) enum Failed {
     /// The tag was changed or deleted by a later push, which is handled by itself.
-    #[error("the tag points elsewhere by now")]
+    #[error("the tag has changed meanwhile")]
     Superseded,
     /// Engines of this machine cannot run it.
-    #[error("it is no image for this machine")]
+    #[error("it is not an image for this machine")]
     Other,
     /// The node does not have all of it.
     #[error("{0} is not here")]

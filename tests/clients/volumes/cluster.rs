@@ -31,7 +31,7 @@ fn docker_finds_the_data_on_another_host_after_a_crash() {
 
     hosts[2].kill();
     contains_all(&docker().words("volume ls").ok(), &["data"]);
-    contains_all(&shell(docker(), "true").fails(), &["most nodes of the cluster do not answer"]);
+    contains_all(&shell(docker(), "true").fails(), &["the cluster has no quorum"]);
     for number in [2, 0] {
         hosts[number].start_again();
     }

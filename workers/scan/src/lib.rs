@@ -251,7 +251,7 @@ impl Scanner {
             // It was deleted meanwhile.
             Err(Error::ManifestUnknown) => false,
             Err(error) => {
-                tracing::warn!(%repository, %digest, %error, "an image was not scanned");
+                tracing::warn!(%repository, %digest, %error, "cannot scan an image");
                 true
             }
         }

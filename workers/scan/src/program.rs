@@ -30,6 +30,25 @@ const DRAIN_MAX: Duration = Duration::from_secs(5);
 
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
+/// Why a scanner gave no result. Each message continues its name.
+#[derive(Debug, thiserror::Error)]
+enum ScannerError {
+    #[error("did not end within {0:?}")]
+    TimedOut(Duration),
+    #[error("was ended by {0}")]
+    Killed(ExitStatus),
+    #[error("ended with exit code {0}")]
+    ExitCode(i32),
+    #[error("printed more than {} MiB", OUTPUT_BYTES_MAX >> 20)]
+    TooMuchOutput,
+    #[error("ended with exit code 1, without a report")]
+    NoReport,
+    #[error("printed no complete report, unlike before; if the program was replaced, rename the scan")]
+    IncompleteReport,
+    #[error(transparent)]
+    Report(#[from] report::ReportError),
+}
+
 /// Runs a program in the directory of an image. `had_report` says that its last result for the image lists
 /// vulnerabilities.
 pub(crate) async fn run(
@@ -76,19 +95,18 @@ pub(crate) async fn run(
     let is_grype = report::runs_grype(&scan.command);
     let judge = move || {
         let vulnerabilities = if has_looked { report::parse(&output) } else { Ok(None) };
-        let ending = status.ok_or_else(|| format!("did not end within {time_max:?}"));
+        let ending = status.ok_or(ScannerError::TimedOut(time_max));
         let outcome = ending.and_then(|status| {
             let outcome = outcome(status, failure_code, &output, &log)?;
             match status.code() {
                 // Grype with `--quiet` prints nothing about its errors, and Trivy only a line to standard error.
                 Some(1) if output.trim_ascii().is_empty() && (is_grype || report::is_fatal(&log)) => {
-                    Err("ended with exit code 1, without a report".to_owned())
+                    Err(ScannerError::NoReport)
                 }
                 // A script around a scanner may hide its name and its exit code.
-                Some(0 | 1) if had_report && has_looked && report::is_cut_off(&output) => Err(
-                    "printed no complete report, unlike before; if the program was replaced, rename the scan"
-                        .to_owned(),
-                ),
+                Some(0 | 1) if had_report && has_looked && report::is_cut_off(&output) => {
+                    Err(ScannerError::IncompleteReport)
+                }
                 _ => Ok(outcome),
             }
         });
@@ -111,20 +129,18 @@ fn outcome(
     failure_code: Option<u8>,
     output: &[u8],
     log: &[u8],
-) -> Result<ScanState, String> {
-    let Some(code) = status.code() else { return Err(format!("was ended by {status}")) };
+) -> Result<ScanState, ScannerError> {
+    let Some(code) = status.code() else { return Err(ScannerError::Killed(status)) };
     let is_rejection = match failure_code {
         // Trivy and Grype end with 1 on an error too, but print no report then. Shells and engines use the codes from 125.
         None => code < 125 && (!output.trim_ascii().is_empty() || log.trim_ascii().is_empty()),
         Some(meant) => i32::from(meant) == code,
     };
     match code {
-        _ if output.len() > OUTPUT_BYTES_MAX => {
-            Err(format!("printed more than {} MiB", OUTPUT_BYTES_MAX >> 20))
-        }
+        _ if output.len() > OUTPUT_BYTES_MAX => Err(ScannerError::TooMuchOutput),
         0 => Ok(ScanState::Passed),
         _ if is_rejection => Ok(ScanState::Failed),
-        _ => Err(format!("ended with exit code {code}")),
+        _ => Err(ScannerError::ExitCode(code)),
     }
 }
 

@@ -82,22 +82,28 @@ struct GrypePackage {
     version: Option<String>,
 }
 
+/// Why a report cannot be used. Each message continues the name of the scanner.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReportError {
+    #[error("printed a report that cannot be read ({0})")]
+    Invalid(#[from] serde_json::Error),
+    #[error("printed a report of schema {0}, which this release does not know")]
+    Schema(u64),
+}
+
 /// The vulnerabilities in an output; `None` if it is no such report. One that cannot be read is an error, not an empty list.
-pub(crate) fn parse(output: &[u8]) -> Result<Option<Vec<Vulnerability>>, String> {
+pub(crate) fn parse(output: &[u8]) -> Result<Option<Vec<Vulnerability>>, ReportError> {
     let shape =
         serde_json::from_slice::<Shape>(output).ok().filter(|_| output.trim_ascii_start().starts_with(b"{"));
-    let unreadable = |error: serde_json::Error| format!("printed a report that cannot be read ({error})");
+
     match shape {
         Some(Shape { schema: Some(2), artifact: Some(_), .. }) => {
-            let targets =
-                serde_json::from_slice::<Trivy>(output).map_err(unreadable)?.results.into_iter().flatten();
+            let targets = serde_json::from_slice::<Trivy>(output)?.results.into_iter().flatten();
             Ok(Some(targets.flat_map(|target| target.vulnerabilities).flatten().map(of_trivy).collect()))
         }
-        Some(Shape { schema: Some(other), artifact: Some(_), .. }) => {
-            Err(format!("printed a report of schema {other}, which this release does not know"))
-        }
+        Some(Shape { schema: Some(other), artifact: Some(_), .. }) => Err(ReportError::Schema(other)),
         Some(Shape { matches: Some(_), descriptor: Some(_), .. }) => {
-            let matches = serde_json::from_slice::<Grype>(output).map_err(unreadable)?.matches;
+            let matches = serde_json::from_slice::<Grype>(output)?.matches;
             Ok(Some(matches.into_iter().map(of_grype).collect()))
         }
         _ => Ok(None),
@@ -177,7 +183,7 @@ mod tests {
             r#"{"SchemaVersion":2,"ArtifactName":"a","Results":[{"Target":"t","Vulnerabilities":null}]}"#,
             r#"{"matches":[],"descriptor":{"name":"grype"}}"#,
         ] {
-            assert_eq!(parse(output.as_bytes()), Ok(Some(Vec::new())), "{output}");
+            assert_eq!(parse(output.as_bytes()).unwrap(), Some(Vec::new()), "{output}");
         }
     }
 
@@ -193,7 +199,7 @@ mod tests {
     #[test]
     fn other_output_is_never_an_empty_list() {
         for output in ["", "{}", "[2,1,1,1]", "ok", r#"{"SchemaVersion":2,"ArtifactName":"a","Results":["#] {
-            assert_eq!(parse(output.as_bytes()), Ok(None), "{output}");
+            assert_eq!(parse(output.as_bytes()).unwrap(), None, "{output}");
         }
         for output in [
             r#"{"SchemaVersion":3,"ArtifactName":"a"}"#,

@@ -45,7 +45,7 @@ async fn fetch(registry: &Registry, patterns: &[ImagePattern], selection: &Selec
                     tracing::warn!(%repository, %tag, "the image to fetch does not exist")
                 }
                 Err(error) => {
-                    tracing::warn!(%repository, %tag, %error, "an image was not fetched completely")
+                    tracing::warn!(%repository, %tag, %error, "cannot fetch an image completely; the next sync tries again")
                 }
             }
         }

@@ -42,9 +42,21 @@ pub struct Settings {
 }
 
 /// Why the settings cannot be used.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct SettingsError(String);
+#[derive(Debug, thiserror::Error)]
+pub enum SettingsError {
+    /// The address is not an HTTP URL.
+    #[error("{0:?} is not an address; write one such as https://ci.example.org/hook")]
+    Url(String),
+    /// The value of `authorization` is not a header value.
+    #[error("`authorization` has characters that a header cannot have")]
+    Authorization,
+    /// A certificate or a proxy variable is invalid.
+    #[error(transparent)]
+    Setup(#[from] dockless_http::SetupError),
+    /// The HTTP client cannot be built.
+    #[error(transparent)]
+    Client(#[from] reqwest::Error),
+}
 
 /// Delivers notifications of one address, in order.
 pub struct Webhook {
@@ -78,22 +90,17 @@ impl Webhook {
     ) -> Result<Self, SettingsError> {
         let url = Url::parse(&settings.url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
         if url.is_none() {
-            return Err(SettingsError(format!(
-                "{:?} is no address; write one such as https://ci.example.org/hook",
-                settings.url
-            )));
+            return Err(SettingsError::Url(settings.url));
         }
         if settings
             .authorization
             .as_ref()
             .is_some_and(|value| HeaderValue::from_str(&value.loaded()).is_err())
         {
-            return Err(SettingsError("`authorization` has characters that a header cannot have".to_owned()));
+            return Err(SettingsError::Authorization);
         }
-        let http = dockless_http::client(ClientOptions { ca: settings.ca.as_deref(), ..Default::default() })
-            .map_err(|error| SettingsError(error.to_string()))?
-            .build()
-            .map_err(|error| SettingsError(error.to_string()))?;
+        let http = dockless_http::client(ClientOptions { ca: settings.ca.as_deref(), ..Default::default() })?
+            .build()?;
         Ok(Self { runtime, ledger, cursor: WebhookCursor::new(&settings.url), settings, http, is_active })
     }
 
@@ -135,7 +142,7 @@ impl Webhook {
                 Err(LedgerError::Trimmed { first }) => {
                     tracing::warn!(
                         url = self.settings.url,
-                        "a webhook was away for too long: changes were not told"
+                        "a webhook was unreachable for too long; older events are no longer kept and were not delivered"
                     );
                     after = first.saturating_sub(1);
                     continue;
@@ -200,7 +207,7 @@ impl Webhook {
                 Err(error) => error.without_url().to_string(),
             };
             let pause = backoff.next_delay(&*self.runtime.entropy);
-            tracing::warn!(url = self.settings.url, problem, again_in = ?pause, "a webhook was not accepted");
+            tracing::warn!(url = self.settings.url, problem, again_in = ?pause, "cannot deliver an event to a webhook; retrying");
             self.runtime.clock.sleep(pause).await;
             self.check_running()?;
             if !(self.is_active)() {
@@ -226,7 +233,7 @@ impl Webhook {
         match self.ledger.submit(command.map_err(Ended::Ledger)?).await {
             Err(LedgerError::Stopped) => Err(Ended::Ledger(LedgerError::Stopped)),
             Err(error) => {
-                tracing::debug!(%error, "the progress of a webhook is not stored: some changes may be told twice");
+                tracing::debug!(%error, "cannot store the progress of a webhook; some events may be delivered twice");
                 Ok(())
             }
             Ok(_) => Ok(()),

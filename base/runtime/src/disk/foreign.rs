@@ -216,7 +216,7 @@ mod system {
             // Seccomp filters that do not know the call return EPERM, which opening a path never does otherwise.
             Errno::NOSYS | Errno::PERM => io::Error::new(
                 io::ErrorKind::Unsupported,
-                "this system cannot open files below one directory only (openat2, Linux 5.6)",
+                "this kernel cannot confine file access to a directory: that needs openat2 (Linux 5.6)",
             ),
             error => error.into(),
         })
@@ -225,7 +225,7 @@ mod system {
     pub(super) fn open_below(directory: &OwnedFd, name: &Path, flags: OFlags) -> io::Result<OwnedFd> {
         let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
         openat2(directory, name, flags, Mode::empty(), resolve).map_err(|error| match error {
-            Errno::LOOP => io::Error::new(io::ErrorKind::InvalidData, "links without an end"),
+            Errno::LOOP => io::Error::new(io::ErrorKind::InvalidData, "too many levels of symbolic links"),
             error => error.into(),
         })
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use super::record::{Grant, Organisation, Permission, Public, Role, Token, User, decode};
-use super::store::Rows;
+use super::store::{RowError, Rows};
 use crate::namespace::{Namespace, RuleKind};
 use crate::pattern::Pattern;
 use crate::policy::{AUTHENTICATED, Policy, Rule};
@@ -44,7 +44,7 @@ pub(crate) struct ReadToken {
 
 impl Directory {
     /// Reads all rows.
-    pub(super) fn read(rows: Rows) -> Result<Self, String> {
+    pub(super) fn read(rows: Rows) -> Result<Self, RowError> {
         let mut directory = Self::default();
         let mut public = PublicRepositories::default();
         for (key, value) in &rows.rows {
@@ -58,7 +58,7 @@ impl Directory {
                 directory.tokens.insert(id.to_owned(), Arc::new(ReadToken { record, grants }));
             } else if let Some(pattern) = key.strip_prefix(PUBLIC) {
                 decode::<Public>(key, value)?;
-                let read = Pattern::parse(pattern).map_err(|error| format!("the account {key}: {error}"))?;
+                let read = Pattern::parse(pattern).map_err(|error| RowError::Pattern(key.clone(), error))?;
                 if pattern.contains('*') {
                     public.patterns.push(read);
                 } else {

@@ -28,9 +28,7 @@ pub(super) fn check(name: &str) -> Result<(), AccountError> {
         )));
     }
     if RESERVED.contains(&name) {
-        return Err(AccountError::Invalid(format!(
-            "the name {name} has a meaning of its own: choose another"
-        )));
+        return Err(AccountError::Invalid(format!("the name {name} has a special meaning: choose another")));
     }
     Ok(())
 }

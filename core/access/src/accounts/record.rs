@@ -13,6 +13,7 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::store::RowError;
 use crate::pattern::Pattern;
 use crate::policy::Action;
 
@@ -211,17 +212,15 @@ pub(crate) fn encode(record: impl Serialize) -> String {
 }
 
 /// Reads a value.
-pub(crate) fn decode<T: DeserializeOwned>(key: &str, value: &str) -> Result<T, String> {
+pub(crate) fn decode<T: DeserializeOwned>(key: &str, value: &str) -> Result<T, RowError> {
     #[derive(Deserialize)]
     struct OnlyVersion {
         version: u32,
     }
-    let damaged = |error: serde_json::Error| format!("the account {key} cannot be read: {error}");
+    let damaged = |error: serde_json::Error| RowError::Damaged(key.to_owned(), error);
     let OnlyVersion { version } = serde_json::from_str(value).map_err(damaged)?;
     if version != VERSION {
-        return Err(format!(
-            "the account {key} has format {version}, which a later release wrote: use that one"
-        ));
+        return Err(RowError::LaterFormat { key: key.to_owned(), version });
     }
     let Versioned { record, .. } = serde_json::from_str(value).map_err(damaged)?;
     Ok(record)
@@ -257,7 +256,7 @@ mod tests {
         };
         fn check<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(record: T, expected: &str) {
             assert_eq!(encode(&record), expected);
-            assert_eq!(decode::<T>("x", expected), Ok(record));
+            assert_eq!(decode::<T>("x", expected).unwrap(), record);
         }
         check(user, r#"{"version":1,"password":"$2b$","administrator":true,"created_ms":5}"#);
         check(
@@ -269,7 +268,12 @@ mod tests {
             r#"{"version":1,"owner":"a","name":"ci","robot":true,"hash":"00","grants":[{"repositories":"a/**","permission":"push"}],"created_ms":5,"expires_ms":6}"#,
         );
         check(Public {}, r#"{"version":1}"#);
-        assert!(decode::<Public>("public/a", r#"{"version":2}"#).unwrap_err().contains("later release"));
+        assert!(
+            decode::<Public>("public/a", r#"{"version":2}"#)
+                .unwrap_err()
+                .to_string()
+                .contains("later release")
+        );
         assert!(decode::<User>("user/a", "{}").is_err());
     }
 }

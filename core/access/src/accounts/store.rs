@@ -4,6 +4,43 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 
+use crate::pattern::PatternError;
+
+/// Why rows cannot be read or changed.
+#[derive(Debug, thiserror::Error)]
+pub enum RowError {
+    /// The store failed. After a change, it is unknown whether that was made.
+    #[error(transparent)]
+    Store(Box<dyn std::error::Error + Send + Sync>),
+    /// The store is not open yet.
+    #[error("the node is still starting")]
+    Starting,
+    /// Every attempt conflicted with another change.
+    #[error("too many concurrent changes of the accounts: try again")]
+    Contended,
+    /// The value of the row with this key is invalid.
+    #[error("the account {0} cannot be read: {1}")]
+    Damaged(String, #[source] serde_json::Error),
+    /// The pattern in this key is invalid.
+    #[error("the account {0}: {1}")]
+    Pattern(String, #[source] PatternError),
+    /// A later release wrote the row.
+    #[error("the account {key} has format {version}, which a later release wrote: use that one")]
+    LaterFormat {
+        /// The key of the row.
+        key: String,
+        /// The version of its format.
+        version: u32,
+    },
+}
+
+impl RowError {
+    /// Wraps the error of a store.
+    pub fn store(error: impl std::error::Error + Send + Sync + 'static) -> Self {
+        Self::Store(Box::new(error))
+    }
+}
+
 /// A change of one row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowChange {
@@ -31,19 +68,19 @@ pub trait AccountStore: Send + Sync {
     ///
     /// # Errors
     /// Why it cannot be read.
-    fn revision(&self) -> Result<u64, String>;
+    fn revision(&self) -> Result<u64, RowError>;
 
     /// All rows. Blocks.
     ///
     /// # Errors
     /// Why they cannot be read.
-    fn rows(&self) -> Result<Rows, String>;
+    fn rows(&self) -> Result<Rows, RowError>;
 
     /// The value of one row.
     ///
     /// # Errors
     /// Why it cannot be read.
-    fn row(&self, key: &str) -> Result<Option<String>, String> {
+    fn row(&self, key: &str) -> Result<Option<String>, RowError> {
         Ok(self.rows()?.rows.remove(key))
     }
 
@@ -51,5 +88,5 @@ pub trait AccountStore: Send + Sync {
     ///
     /// # Errors
     /// Why it is unknown whether they were made.
-    async fn change(&self, changes: Vec<RowChange>) -> Result<bool, String>;
+    async fn change(&self, changes: Vec<RowChange>) -> Result<bool, RowError>;
 }

@@ -16,15 +16,15 @@ struct MemoryRows(Mutex<Rows>);
 
 #[async_trait::async_trait]
 impl AccountStore for MemoryRows {
-    fn revision(&self) -> std::result::Result<u64, String> {
+    fn revision(&self) -> std::result::Result<u64, RowError> {
         Ok(self.0.lock().unwrap().revision)
     }
 
-    fn rows(&self) -> std::result::Result<Rows, String> {
+    fn rows(&self) -> std::result::Result<Rows, RowError> {
         Ok(self.0.lock().unwrap().clone())
     }
 
-    async fn change(&self, changes: Vec<RowChange>) -> std::result::Result<bool, String> {
+    async fn change(&self, changes: Vec<RowChange>) -> std::result::Result<bool, RowError> {
         let mut rows = self.0.lock().unwrap();
         if changes.iter().any(|change| rows.rows.get(&change.key) != change.before.as_ref()) {
             return Ok(false);

@@ -46,7 +46,9 @@ impl Workload {
                 .split_once('=')
                 .map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()));
             if pair.is_none_or(|(name, value)| claims.insert(name, value).is_some()) {
-                let why = format!("{condition:?} is no new condition: write NAME=VALUE, once for each claim");
+                let why = format!(
+                    "{condition:?} is invalid, or repeats a claim: write NAME=VALUE, once for each claim"
+                );
                 return Err(AccountError::Invalid(why));
             }
         }

@@ -3,6 +3,7 @@
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
+use super::ProviderError;
 use crate::jwt::{self, Audience, Jwt};
 
 /// How far the clocks of provider and node may differ.
@@ -31,33 +32,33 @@ pub(crate) struct Expected<'a> {
 
 impl Claims {
     /// Reads the claims of a token and checks them.
-    pub(crate) fn read(token: &str, expected: &Expected<'_>) -> Result<Self, String> {
+    pub(crate) fn read(token: &str, expected: &Expected<'_>) -> Result<Self, ProviderError> {
         // Some providers pad the claims.
         let claims = Jwt::split(token).and_then(|jwt| jwt::decode(jwt.claims.trim_end_matches('=')));
-        let claims: Self = claims.ok_or("the provider sent an ID token that cannot be read")?;
+        let claims: Self = claims.ok_or(ProviderError::InvalidResponse("an ID token that cannot be read"))?;
         claims.check(expected)?;
         Ok(claims)
     }
 
-    fn check(&self, expected: &Expected<'_>) -> Result<(), String> {
+    fn check(&self, expected: &Expected<'_>) -> Result<(), ProviderError> {
         let has_others = matches!(&self.aud, Audience::Many(audiences) if audiences.len() > 1);
         let is_for_us = self.aud.has(expected.client_id)
             && (!has_others || self.azp.as_deref() == Some(expected.client_id));
-        let refused = |why: &str| Err(format!("the provider sent an ID token {why}"));
+        let refused = |what| Err(ProviderError::InvalidResponse(what));
         if self.iss != expected.issuer {
-            return refused("of another issuer");
+            return refused("an ID token of another issuer");
         }
         if self.sub.is_empty() {
-            return refused("without a subject");
+            return refused("an ID token without a subject");
         }
         if !is_for_us || self.azp.as_deref().is_some_and(|azp| azp != expected.client_id) {
-            return refused("for another client");
+            return refused("an ID token for another client");
         }
         if self.nonce.as_deref() != Some(expected.nonce) {
-            return refused("for another login");
+            return refused("an ID token for another login");
         }
         if self.exp.saturating_add(CLOCK_SKEW_S) <= expected.now_s {
-            return refused("that has expired: compare the clocks");
+            return refused("an ID token that has expired: compare the clocks");
         }
         Ok(())
     }
@@ -79,9 +80,11 @@ impl Claims {
     }
 
     /// Adds the claims that the ID token lacks.
-    pub(crate) fn complete(&mut self, mut user: UserInfo) -> Result<(), String> {
+    pub(crate) fn complete(&mut self, mut user: UserInfo) -> Result<(), ProviderError> {
         if user.sub != self.sub {
-            return Err("the provider describes another user than the one who logged in".to_owned());
+            return Err(ProviderError::InvalidResponse(
+                "the claims of another user than the one who logged in",
+            ));
         }
         // A verification only counts for the address that came with it.
         if self.text("email").is_none() {
@@ -112,7 +115,7 @@ mod tests {
 
     use super::*;
 
-    fn read(claims: &Value) -> Result<Claims, String> {
+    fn read(claims: &Value) -> Result<Claims, ProviderError> {
         let expected =
             Expected { issuer: "https://login.example", client_id: "dockless", nonce: "n", now_s: 1_000 };
         let payload = URL_SAFE_NO_PAD.encode(claims.to_string());

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::{BegunLogin, Identity, IdentityProvider, NameProof, ProvenUser, SecretSource};
+use crate::{BegunLogin, Identity, IdentityProvider, NameProof, ProvenUser, ProviderError, SecretSource};
 use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -30,9 +30,6 @@ const ANSWER_BYTES_MAX: usize = 256 << 10;
 const RANDOM_BYTES: usize = 16;
 const VERIFIER_BYTES: usize = 32;
 
-/// How the message for an error response of the provider begins. Its error code follows.
-const REFUSES: &str = "the provider refuses";
-
 /// Where users log in, and as whom the node asks there.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -55,18 +52,6 @@ pub struct Settings {
     /// Additional trusted certificates, PEM.
     pub ca: Option<Vec<u8>>,
 }
-
-/// Why a provider cannot be used with these settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SettingsError(pub String);
-
-impl std::fmt::Display for SettingsError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for SettingsError {}
 
 /// A provider of OpenID Connect.
 pub struct OpenIdProvider {
@@ -99,10 +84,10 @@ impl OpenIdProvider {
     /// Creates the client of a provider. It is not asked before the first login.
     ///
     /// # Errors
-    /// [`SettingsError`] if the address is none, or if it is not encrypted and not on this machine.
-    pub fn new(runtime: Runtime, settings: Settings) -> Result<Self, SettingsError> {
-        check_encrypted(&settings.issuer).map_err(SettingsError)?;
-        let http = client(settings.ca.as_deref()).map_err(SettingsError)?;
+    /// [`ProviderError`] if the address is none, or if it is not encrypted and not on this machine.
+    pub fn new(runtime: Runtime, settings: Settings) -> Result<Self, ProviderError> {
+        check_encrypted(&settings.issuer)?;
+        let http = client(settings.ca.as_deref())?;
         Ok(Self {
             runtime,
             settings,
@@ -112,15 +97,15 @@ impl OpenIdProvider {
         })
     }
 
-    async fn endpoints(&self) -> Result<&Endpoints, String> {
+    async fn endpoints(&self) -> Result<&Endpoints, ProviderError> {
         self.endpoints
             .get_or_try_init(|| async {
                 let issuer = self.settings.issuer.trim_end_matches('/');
                 let request = self.http.get(format!("{issuer}/.well-known/openid-configuration"));
                 let endpoints: Endpoints = answer(request).await?;
                 if endpoints.issuer.trim_end_matches('/') != issuer {
-                    let other = &endpoints.issuer;
-                    return Err(format!("{issuer} calls itself {other}: set `openid.issuer` to that"));
+                    let (configured, announced) = (issuer.to_owned(), endpoints.issuer);
+                    return Err(ProviderError::OtherIssuer { configured, announced });
                 }
                 check_encrypted(&endpoints.token_endpoint)?;
                 Ok(endpoints)
@@ -130,7 +115,7 @@ impl OpenIdProvider {
 
     /// Exchanges a code for tokens. The description lists the ways of sending the secret that the provider supports, but not
     /// the one that is registered for this client, so the other one is tried after a refusal.
-    async fn exchange(&self, endpoints: &Endpoints, form: &[(&str, &str)]) -> Result<Tokens, String> {
+    async fn exchange(&self, endpoints: &Endpoints, form: &[(&str, &str)]) -> Result<Tokens, ProviderError> {
         let request = |more: &[(&str, &str)]| {
             let pairs =
                 form.iter().chain(more).map(|(name, value)| format!("{name}={}", form_encoded(value)));
@@ -155,17 +140,21 @@ impl OpenIdProvider {
         let in_body = methods.any(|method| method == "client_secret_post") != refused;
         match send(in_body).await {
             // A wrong code says nothing about the client.
-            Err(first) if first.starts_with(REFUSES) && !first.ends_with("invalid_grant") => {
+            Err(ProviderError::Refused(first)) if first != "invalid_grant" => {
                 // Also if the first attempt has used up the code: the next login then succeeds.
                 self.method_refused.store(!refused, Ordering::Relaxed);
-                send(!in_body).await.map_err(|_| first)
+                send(!in_body).await.map_err(|_| ProviderError::Refused(first))
             }
             done => done,
         }
     }
 
     /// Asks the userinfo endpoint. Many providers tell names only there (OpenID Connect Core, sections 5.3 and 5.4).
-    async fn user_info(&self, endpoints: &Endpoints, tokens: &Tokens) -> Result<Option<UserInfo>, String> {
+    async fn user_info(
+        &self,
+        endpoints: &Endpoints,
+        tokens: &Tokens,
+    ) -> Result<Option<UserInfo>, ProviderError> {
         let (Some(address), Some(token)) = (&endpoints.userinfo_endpoint, &tokens.access_token) else {
             return Ok(None);
         };
@@ -175,9 +164,9 @@ impl OpenIdProvider {
 }
 
 /// A client for a provider. `ca` has additional trusted certificates.
-pub(crate) fn client(ca: Option<&[u8]>) -> Result<reqwest::Client, String> {
+pub(crate) fn client(ca: Option<&[u8]>) -> Result<reqwest::Client, ProviderError> {
     let builder = dockless_http::client(ClientOptions { ca, ..Default::default() });
-    builder.map_err(|error| error.to_string())?.timeout(ANSWER_MAX).build().map_err(|error| error.to_string())
+    builder?.timeout(ANSWER_MAX).build().map_err(ProviderError::Client)
 }
 
 fn form_encoded(text: &str) -> String {
@@ -186,28 +175,27 @@ fn form_encoded(text: &str) -> String {
 }
 
 /// Refuses an address over which others could read secrets or answer in the provider's place.
-pub(crate) fn check_encrypted(address: &str) -> Result<(), String> {
-    let url = Url::parse(address)
-        .map_err(|_| format!("{address} is no address such as https://login.example.org"))?;
+pub(crate) fn check_encrypted(address: &str) -> Result<(), ProviderError> {
+    let url = Url::parse(address).map_err(|_| ProviderError::InvalidUrl(address.to_owned()))?;
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let is_local = host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
     if url.scheme() == "https" || (url.scheme() == "http" && is_local) {
         return Ok(());
     }
-    Err(format!("{address} is not encrypted: a provider needs https://"))
+    Err(ProviderError::NotEncrypted(address.to_owned()))
 }
 
 /// Sends a request and reads the answer, which is JSON.
-pub(crate) async fn answer<T: DeserializeOwned>(request: reqwest::RequestBuilder) -> Result<T, String> {
-    let unreachable = |error: reqwest::Error| {
-        format!("the provider does not answer: {}", dockless_http::root_cause(&error.without_url()))
-    };
+pub(crate) async fn answer<T: DeserializeOwned>(
+    request: reqwest::RequestBuilder,
+) -> Result<T, ProviderError> {
+    let unreachable = |error: reqwest::Error| ProviderError::Unreachable(error.without_url());
     let mut response = request.send().await.map_err(unreachable)?;
     let status = response.status();
     let mut body = Vec::new();
     while let Some(part) = response.chunk().await.map_err(unreachable)? {
         if body.len() + part.len() > ANSWER_BYTES_MAX {
-            return Err("the answer of the provider is too long".to_owned());
+            return Err(ProviderError::InvalidResponse("a response that is too long"));
         }
         body.extend_from_slice(&part);
     }
@@ -217,9 +205,9 @@ pub(crate) async fn answer<T: DeserializeOwned>(request: reqwest::RequestBuilder
             error: String,
         }
         let refusal = serde_json::from_slice(&body).map(|refusal: Refusal| refusal.error);
-        return Err(format!("{REFUSES}: {}", refusal.unwrap_or_else(|_| status.to_string())));
+        return Err(ProviderError::Refused(refusal.unwrap_or_else(|_| status.to_string())));
     }
-    serde_json::from_slice(&body).map_err(|error| format!("the provider's answer makes no sense: {error}"))
+    serde_json::from_slice(&body).map_err(ProviderError::InvalidJson)
 }
 
 /// The random values of one login, as the browser keeps them.
@@ -243,7 +231,7 @@ impl IdentityProvider for OpenIdProvider {
         &self.settings.label
     }
 
-    async fn begin(&self, callback: &str) -> Result<BegunLogin, String> {
+    async fn begin(&self, callback: &str) -> Result<BegunLogin, ProviderError> {
         let endpoints = self.endpoints().await?;
         let random = |bytes| hex_id(&*self.runtime.entropy, bytes);
         let (state, nonce, verifier) = (random(RANDOM_BYTES), random(RANDOM_BYTES), random(VERIFIER_BYTES));
@@ -263,7 +251,7 @@ impl IdentityProvider for OpenIdProvider {
                 ("code_challenge_method", "S256"),
             ],
         );
-        let url = url.map_err(|_| "the provider has no address for logins".to_owned())?;
+        let url = url.map_err(|_| ProviderError::InvalidResponse("an invalid `authorization_endpoint`"))?;
         Ok(BegunLogin { url: url.into(), proof: format!("{state}.{nonce}.{verifier}") })
     }
 
@@ -273,9 +261,9 @@ impl IdentityProvider for OpenIdProvider {
         proof: &str,
         state: &str,
         code: &str,
-    ) -> Result<ProvenUser, String> {
+    ) -> Result<ProvenUser, ProviderError> {
         let proof = Proof::read(proof).filter(|proof| proof.state == state && !state.is_empty());
-        let proof = proof.ok_or("the login began in another browser, or too long ago: begin again")?;
+        let proof = proof.ok_or(ProviderError::UnknownLogin)?;
         let endpoints = self.endpoints().await?;
         let Settings { client_id, name_claim, domains, groups_claim, .. } = &self.settings;
         let form = [
@@ -298,7 +286,7 @@ impl IdentityProvider for OpenIdProvider {
                 // A new account would keep a substitute name for good.
                 Err(why) if !has_name => return Err(why),
                 Err(why) => tracing::warn!(
-                    why,
+                    %why,
                     "cannot read the OpenID user info; the login has only the groups of its token"
                 ),
                 Ok(None) => {}

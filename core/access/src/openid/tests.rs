@@ -99,13 +99,30 @@ async fn a_user_logs_in_and_other_answers_are_refused() {
     let user = client.finish(callback, &begun.proof, state, "good").await.unwrap();
     assert_eq!((user.name.as_str(), user.identity.subject.as_str()), ("alice", "7"));
     assert!(
-        client.finish(callback, &begun.proof, "other", "good").await.unwrap_err().contains("begin again")
+        client
+            .finish(callback, &begun.proof, "other", "good")
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("begin again")
     );
     assert!(client.finish(callback, "", "", "good").await.is_err());
-    assert!(client.finish(callback, &begun.proof, state, "bad").await.unwrap_err().contains("invalid_grant"));
+    assert!(
+        client
+            .finish(callback, &begun.proof, state, "bad")
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("invalid_grant")
+    );
     *nonce.lock().unwrap() = "stolen".to_owned();
     assert!(
-        client.finish(callback, &begun.proof, state, "good").await.unwrap_err().contains("another login")
+        client
+            .finish(callback, &begun.proof, state, "good")
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("another login")
     );
 }
 
@@ -121,7 +138,7 @@ async fn a_name_that_the_token_lacks_is_asked_for() {
         *nonce.lock().unwrap() = rest.split('.').next().unwrap().to_owned();
         match (client.finish("http://127.0.0.1:5000/", &begun.proof, state, "good").await, expected) {
             (Ok(user), Ok(name)) => assert_eq!(user.name, name),
-            (Err(error), Err(part)) => assert!(error.contains(part), "{error}"),
+            (Err(error), Err(part)) => assert!(error.to_string().contains(part), "{error}"),
             (other, _) => panic!("{other:?}"),
         }
     }

@@ -13,7 +13,7 @@ use dockless_runtime::Runtime;
 use serde::Deserialize;
 
 use super::{Header, IssuerKeys, IssuerSettings};
-use crate::openid::{answer, check_encrypted, client};
+use crate::openid::{ProviderError, answer, check_encrypted, client};
 use crate::secret_file::read_secret_file;
 
 /// How long keys are used without asking again, and so how late a withdrawn key is noticed.
@@ -85,7 +85,7 @@ pub(super) struct KeyCache {
 }
 
 impl KeyCache {
-    pub(super) fn new(runtime: &Runtime, settings: &IssuerSettings) -> Result<Self, String> {
+    pub(super) fn new(runtime: &Runtime, settings: &IssuerSettings) -> Result<Self, ProviderError> {
         match &settings.keys {
             IssuerKeys::Discovered => check_encrypted(&settings.url)?,
             IssuerKeys::Url(url) => check_encrypted(url)?,
@@ -117,7 +117,7 @@ impl KeyCache {
                     *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Some(fetched);
                 }
                 Err(cause) => {
-                    tracing::warn!(issuer = settings.name, cause, "cannot fetch the keys of an issuer")
+                    tracing::warn!(issuer = settings.name, %cause, "cannot fetch the keys of an issuer; those fetched in the last 24 hours stay in use")
                 }
             }
             *asked = Some(clock.monotonic());
@@ -130,7 +130,7 @@ impl KeyCache {
         known.filter(|(_, at)| self.runtime.clock.monotonic() < *at + age).map(|(keys, _)| keys)
     }
 
-    async fn fetch(&self, settings: &IssuerSettings) -> Result<KeySet, String> {
+    async fn fetch(&self, settings: &IssuerSettings) -> Result<KeySet, ProviderError> {
         #[derive(Deserialize)]
         struct Description {
             jwks_uri: String,
@@ -145,7 +145,7 @@ impl KeyCache {
             IssuerKeys::File(path) => {
                 let (runtime, path) = (self.runtime.clone(), path.clone());
                 let keys = self.runtime.blocking("keys of an issuer", move || read(&runtime, &path)).await;
-                return keys.map_err(|lost| lost.to_string())?;
+                return keys?;
             }
             IssuerKeys::Url(url) => url.clone(),
             IssuerKeys::Discovered => {
@@ -158,9 +158,8 @@ impl KeyCache {
     }
 }
 
-fn read(runtime: &Runtime, path: &std::path::Path) -> Result<KeySet, String> {
-    let name = path.display();
-    let text =
-        read_secret_file(&*runtime.disk, path).map_err(|error| format!("cannot read `{name}`: {error}"))?;
-    serde_json::from_str(&text).map_err(|error| format!("`{name}` is no JSON Web Key Set: {error}"))
+fn read(runtime: &Runtime, path: &std::path::Path) -> Result<KeySet, ProviderError> {
+    let text = read_secret_file(&*runtime.disk, path)
+        .map_err(|source| ProviderError::UnreadableKeys { path: path.to_owned(), source })?;
+    serde_json::from_str(&text).map_err(|source| ProviderError::InvalidKeys { path: path.to_owned(), source })
 }

@@ -51,16 +51,16 @@ pub(super) fn link(
         return Ok(Err(Rejection::SizeConflict { digest: digest.clone(), stored, stated: size }));
     }
     // Until a manifest references it, the blob counts as unused; pushing it again starts its time anew.
-    let since = (time_ms, UnusedCause::Pushed);
+
     if held(tables, repository, digest)?.is_some() {
         if tables.get(Table::Unused, &key::of_unused(ReferenceKind::Blob, repository, digest))?.is_some() {
-            unused::list(tables, ReferenceKind::Blob, repository, digest, since)?;
+            unused::list(tables, ReferenceKind::Blob, repository, digest, time_ms, UnusedCause::Pushed)?;
         }
         return Ok(Ok(Vec::new()));
     }
     let mut counts = Counts::default();
     insert(tables, &mut counts, repository, digest, size)?;
-    unused::list(tables, ReferenceKind::Blob, repository, digest, since)?;
+    unused::list(tables, ReferenceKind::Blob, repository, digest, time_ms, UnusedCause::Pushed)?;
     counts.settle(tables, Some(repository))?;
     let (repository, digest) = (repository.clone(), digest.clone());
     Ok(Ok(vec![Event::BlobLinked { repository, digest, size, mounted_from: mounted_from.cloned() }]))

@@ -95,8 +95,7 @@ pub(super) fn merge(
             (Reference::Tag(tag), None) => {
                 if let Some(digest) = tag::current(tables, repository, tag)? {
                     events.push(tag::remove(tables, &mut counts, repository, tag, &digest)?);
-                    let since = (time_ms, UnusedCause::Released);
-                    unused::list_manifest(tables, repository, &digest, since)?;
+                    unused::list_manifest(tables, repository, &digest, time_ms, UnusedCause::Released)?;
                 }
             }
             (Reference::Digest(digest), None) => {

@@ -85,9 +85,9 @@ impl Usage {
 
 /// Fails only if the ledger is damaged: sums of sizes on one disk fit in 63 bits.
 fn add(value: &mut u64, difference: i64) -> Result<(), TableError> {
-    *value = value.checked_add_signed(difference).ok_or_else(|| {
-        TableError::Damaged("a count of the ledger is below what is taken from it".to_owned())
-    })?;
+    *value = value
+        .checked_add_signed(difference)
+        .ok_or_else(|| TableError::Damaged("a counter of the ledger would become negative".to_owned()))?;
     Ok(())
 }
 

@@ -75,7 +75,7 @@ pub(crate) fn change(
 /// A manifest or blob that may be unused.
 pub(crate) fn unused(tables: &mut dyn TableWrite, unused: &Unused) -> Result<(), TableError> {
     let Unused { repository, digest, kind, since_ms, cause } = unused;
-    unused::list(tables, *kind, repository, digest, (*since_ms, *cause))
+    unused::list(tables, *kind, repository, digest, *since_ms, *cause)
 }
 
 /// When a manifest was last pulled.

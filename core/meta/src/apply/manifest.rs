@@ -57,8 +57,7 @@ pub(super) fn put(
         events.extend(tag::point(tables, &mut counts, repository, tag, digest, Some(time_ms), time_ms)?);
     }
     if put.tags.is_empty() {
-        let since = (time_ms, UnusedCause::Pushed);
-        unused::list(tables, ReferenceKind::Manifest, repository, digest, since)?;
+        unused::list(tables, ReferenceKind::Manifest, repository, digest, time_ms, UnusedCause::Pushed)?;
     }
     counts.settle(tables, Some(repository))?;
     Ok(Ok(events))
@@ -204,7 +203,8 @@ fn find(
     let key = key::of_content(repository, digest);
     let Some(row) = tables.get(Table::Manifests, &key)? else { return Ok(None) };
     let facts = tables.get(Table::Facts, &key)?;
-    let facts = facts.ok_or_else(|| TableError::Damaged("a manifest has no facts".to_owned()))?;
+    let facts =
+        facts.ok_or_else(|| TableError::Damaged("the parsed fields of a manifest are missing".to_owned()))?;
     Ok(Some((ManifestRow::decode(&row)?, read_facts(&mut FieldReader::new(&facts))?)))
 }
 

@@ -45,7 +45,7 @@ pub(super) fn point(
         Some(previous) => {
             tables.delete(Table::Tagged, &key::of_tagged(repository, previous, tag))?;
             object::unlist(tables, repository, tag, previous)?;
-            unused::list_manifest(tables, repository, previous, (now_ms, UnusedCause::TagMoved))?;
+            unused::list_manifest(tables, repository, previous, now_ms, UnusedCause::TagMoved)?;
         }
         None => counts.tags += 1,
     }
@@ -110,7 +110,7 @@ pub(super) fn delete(
     }
     let mut counts = Counts::default();
     let event = remove(tables, &mut counts, repository, tag, &digest)?;
-    unused::list_manifest(tables, repository, &digest, (time_ms, UnusedCause::Released))?;
+    unused::list_manifest(tables, repository, &digest, time_ms, UnusedCause::Released)?;
     counts.settle(tables, Some(repository))?;
     Ok(Ok(vec![event]))
 }

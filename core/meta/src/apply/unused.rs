@@ -29,7 +29,8 @@ pub(super) fn list(
     kind: ReferenceKind,
     repository: &RepositoryName,
     digest: &Digest,
-    (since_ms, cause): (u64, UnusedCause),
+    since_ms: u64,
+    cause: UnusedCause,
 ) -> Result<(), TableError> {
     let key = key::of_unused(kind, repository, digest);
     if let Some(listed) = tables.get(Table::Unused, &key)?
@@ -45,10 +46,11 @@ pub(super) fn list_manifest(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
     digest: &Digest,
-    since: (u64, UnusedCause),
+    since_ms: u64,
+    cause: UnusedCause,
 ) -> Result<(), TableError> {
     if tables.get(Table::Manifests, &key::of_content(repository, digest))?.is_some() {
-        list(tables, ReferenceKind::Manifest, repository, digest, since)?;
+        list(tables, ReferenceKind::Manifest, repository, digest, since_ms, cause)?;
     }
     Ok(())
 }
@@ -61,13 +63,13 @@ pub(super) fn list_released(
     facts: &ManifestFacts,
     since_ms: u64,
 ) -> Result<(), TableError> {
-    let since = (since_ms, UnusedCause::Released);
+    let cause = UnusedCause::Released;
     for reference in &facts.references {
         match reference.kind {
-            ReferenceKind::Manifest => list_manifest(tables, repository, &reference.digest, since)?,
+            ReferenceKind::Manifest => list_manifest(tables, repository, &reference.digest, since_ms, cause)?,
             ReferenceKind::Blob => {
                 if tables.get(Table::Links, &key::of_content(repository, &reference.digest))?.is_some() {
-                    list(tables, ReferenceKind::Blob, repository, &reference.digest, since)?;
+                    list(tables, ReferenceKind::Blob, repository, &reference.digest, since_ms, cause)?;
                 }
             }
         }
@@ -77,7 +79,13 @@ pub(super) fn list_released(
     loop {
         let page = tables.range(Table::Referrers, &from, key::after_prefix(&prefix).as_deref(), PAGE)?;
         for row in &page {
-            list_manifest(tables, repository, &rows::decode_digest(&row.key[prefix.len()..])?, since)?;
+            list_manifest(
+                tables,
+                repository,
+                &rows::decode_digest(&row.key[prefix.len()..])?,
+                since_ms,
+                cause,
+            )?;
         }
         match page.last() {
             Some(last) if page.len() == PAGE => from = key::successor(&last.key),

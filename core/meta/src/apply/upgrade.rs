@@ -36,7 +36,7 @@ impl Upgrade {
             if !rows::any_with(tables, users, &row.key)? {
                 let (repository, digest) = key::split_repository(&row.key)?;
                 let digest = rows::decode_digest(digest)?;
-                unused::list(tables, kind, &repository, &digest, (now_ms, cause))?;
+                unused::list(tables, kind, &repository, &digest, now_ms, cause)?;
             }
         }
         match page.last() {

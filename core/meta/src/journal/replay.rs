@@ -87,7 +87,7 @@ impl Journal {
             let bad = match reader.next()? {
                 Next::End => break,
                 Next::Frame(frame) if frame.first != self.next => {
-                    return Err(damaged(&path, offset, "a frame is out of its order").into());
+                    return Err(damaged(&path, offset, "a frame is out of order").into());
                 }
                 Next::Frame(frame) => {
                     found.replayed += self.hand_over(&frame, after, visit)?;
@@ -118,7 +118,7 @@ impl Journal {
     fn settle(&mut self, file: &dyn DiskFile, start: u64, end: u64) -> Result<(), JournalError> {
         let mut bytes = vec![0; usize::try_from(end - start).unwrap_or(usize::MAX)];
         read_exact_at(file, &mut bytes, start).map_err(io_error("read"))?;
-        write_all_at(file, &bytes, start).map_err(io_error("write again the end of"))?;
+        write_all_at(file, &bytes, start).map_err(io_error("rewrite the end of"))?;
         self.syncs += 2;
         file.sync_data().map_err(io_error("sync"))?;
         self.disk.sync_dir(&self.directory).map_err(io_error("sync"))
@@ -149,7 +149,7 @@ impl Journal {
     fn behind(&self, after: u64) -> JournalError {
         JournalError::Damaged(format!(
             "the journal in {} ends with command {}, but the tables hold everything up to {after}: put its missing \
-             files back, or move the directory away to go on from the tables alone",
+             files back, or move the directory away to continue from the tables alone",
             self.directory.display(),
             self.newest(),
         ))
@@ -158,7 +158,7 @@ impl Journal {
 
 fn damaged(path: &Path, offset: u64, what: &str) -> JournalError {
     JournalError::Damaged(format!(
-        "the journal is damaged in {} at byte {offset} ({what}), and acknowledged commands stand behind it: put the \
+        "the journal is damaged in {} at byte {offset} ({what}), and acknowledged commands follow it: put the \
          file back from a backup, or restore the ledger from one",
         path.display(),
     ))

@@ -212,7 +212,7 @@ fn a_frame_out_of_its_order_is_damage() {
     append(&mut journal, &[1]);
     let end = size(&disk, 1);
     overwrite(&disk, 1, end, &encode(9, &[record(9)]));
-    assert!(damage_of(open_after(&disk, LARGE, 0)).contains("out of its order"));
+    assert!(damage_of(open_after(&disk, LARGE, 0)).contains("out of order"));
 }
 
 #[test]

@@ -128,7 +128,7 @@ impl Replica {
     /// # Errors
     /// As [`Replica::apply`].
     pub fn apply_local(&self, time_ms: u64, command: &Command) -> Result<(), LedgerError> {
-        debug_assert!(command.is_local(), "the cluster agrees on all others");
+        debug_assert!(command.is_local(), "only the raft log may submit other commands");
         let _alone = self.alone();
         self.tables.write(&mut |tables| apply(tables, 0, time_ms, command).map(drop))?;
         Ok(self.show()?)

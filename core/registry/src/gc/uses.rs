@@ -222,7 +222,7 @@ impl UseTracker {
                         log.compact(&local.view()?)?;
                     }
                     if let Err(error) = log.synchronize(&*local.runtime.disk, local.runtime.clock.unix_ms()) {
-                        tracing::warn!(%error, "the latest pulls cannot be written to the disk");
+                        tracing::warn!(%error, "cannot write the latest pulls to the disk; they stay in memory");
                     }
                     Ok(())
                 };

@@ -110,17 +110,19 @@ fn an_upload_is_only_visible_to_its_user_and_repository() {
 #[test]
 fn an_expired_token_is_only_valid_for_its_open_upload() {
     let machine = Machine::memory(Settings::default());
-    let push = |times| Caller::with_push_token("alice", "a", times);
+    let push = |issued_ms, expires_ms, expired| {
+        Caller::with_push_token("alice", "a", issued_ms, expires_ms, expired)
+    };
     let now = machine.simulation.runtime().clock.unix_ms();
-    let upload = machine.begin(&push((now, now + 1_000, false)), "a", b"x");
-    let later = push((now + 500, now + 1_500, true));
+    let upload = machine.begin(&push(now, now + 1_000, false), "a", b"x");
+    let later = push(now + 500, now + 1_500, true);
     let denied = Err(Error::Denied("the token has expired: ask for a new one".into()));
     let ask = |caller: &Caller, id: &UploadId| {
         machine.run(machine.registry.upload(caller, &name("a"), id)).map(|status| status.offset)
     };
     assert_eq!(ask(&later, &upload.id), denied, "issued after the upload was started");
     assert_eq!(ask(&later, &UploadId::random(&*machine.simulation.runtime().entropy)), denied);
-    let in_time = push((now, now + 1_000, true));
+    let in_time = push(now, now + 1_000, true);
     assert_eq!(ask(&in_time, &upload.id), Ok(1));
     let begun = machine.run(machine.registry.begin_upload(&in_time, &name("a"), None));
     assert!(matches!(begun, Err(Error::Denied(_))), "an expired token must not start an upload");

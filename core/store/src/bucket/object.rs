@@ -63,7 +63,7 @@ impl Drop for Object {
         self.inside.runtime.spawn("remove a deleted blob", async move {
             // If this fails, the next start removes it.
             if let Err(error) = inside.remove(&place).await {
-                tracing::debug!(%error, "a deleted blob stays in the bucket for now");
+                tracing::debug!(%error, "cannot remove a deleted blob from the bucket yet");
             }
         });
     }

@@ -64,7 +64,7 @@ impl FilesystemStore {
             let context = files.context();
             let (disk, path) = (context.disk(), context.layout.incoming(&digest));
             if disk.stat(&path)? != found {
-                return Err(StoreError::Io("the file was changed while it was taken over".to_owned()));
+                return Err(StoreError::Io("the file changed while it was imported".to_owned()));
             }
             publish(&files, &shards, &path, &digest, list)?;
             Ok(Some(found.size))

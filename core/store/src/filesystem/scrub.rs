@@ -42,12 +42,12 @@ impl FilesystemStore {
         if hasher.finish() == *digest {
             return Ok(Some(before.size));
         }
-        self.damaged(digest, before, "its digest is another").await
+        self.damaged(digest, before, "its content does not match its digest").await
     }
 
     /// Moves the file to quarantine, unless a push replaced it meanwhile.
     async fn damaged(&self, digest: &Digest, found: Stat, why: &str) -> Result<Option<u64>, StoreError> {
-        tracing::warn!(%digest, why, "a blob cannot be read as it was written");
+        tracing::warn!(%digest, why, "a blob failed verification");
         let alone = self.files.lock(digest).await;
         let (files, damaged) = (self.files.clone(), digest.clone());
         let put_aside = move || {

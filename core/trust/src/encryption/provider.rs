@@ -24,7 +24,11 @@ pub enum Operation {
 /// Carries a request to a provider.
 pub trait ProviderTransport: Send + Sync {
     /// Sends JSON and returns the JSON of the response, or the cause of a failure. Blocks, with a time limit.
-    fn exchange(&self, operation: Operation, request: Vec<u8>) -> Result<Vec<u8>, String>;
+    fn exchange(
+        &self,
+        operation: Operation,
+        request: Vec<u8>,
+    ) -> Result<Vec<u8>, Box<dyn std::error::Error + Send + Sync>>;
 }
 
 /// A provider with the parameters that the user gave for it.
@@ -68,7 +72,7 @@ impl Provider {
         [outer, inner]: [&str; 2],
     ) -> Result<Vec<u8>, EncryptionError> {
         let response = self.transport.exchange(operation, request.to_string().into_bytes());
-        let response = response.map_err(|cause| self.failed(&cause))?;
+        let response = response.map_err(|cause| self.failed(&cause.to_string()))?;
         // The response may hold a key, so no error quotes it.
         let response: Value =
             serde_json::from_slice(&response).map_err(|_| self.failed("its response is not JSON"))?;

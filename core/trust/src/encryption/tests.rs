@@ -292,8 +292,12 @@ fn decrypting_a_manifest_restores_its_bytes_and_embedded_content_is_dropped() {
 fn a_provider_that_fails_is_named_and_not_asked_if_a_key_fits() {
     struct Down;
     impl ProviderTransport for Down {
-        fn exchange(&self, _: Operation, _: Vec<u8>) -> Result<Vec<u8>, String> {
-            Err("no route\n".to_owned())
+        fn exchange(
+            &self,
+            _: Operation,
+            _: Vec<u8>,
+        ) -> Result<Vec<u8>, Box<dyn std::error::Error + Send + Sync>> {
+            Err("no route\n".into())
         }
     }
     let mut descriptor = of_skopeo();

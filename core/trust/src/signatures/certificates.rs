@@ -5,7 +5,7 @@ use std::time::Duration;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{Verified, date};
+use super::{TrustError, Verified, VerifyError};
 use crate::keys::Certificate;
 
 /// The longest chain in a signature. Real ones have up to four certificates.
@@ -24,7 +24,7 @@ pub(super) fn parsed(certificate: &Certificate) -> X509Certificate<'_> {
 
 /// Reads the certificates that a signature carries.
 pub(super) fn read_chain<T: AsRef<[u8]>>(chain: impl IntoIterator<Item = T>) -> Verified<Vec<Certificate>> {
-    let read = |der: T| Certificate::from_der(der.as_ref()).map_err(|error| format!("it {error}"));
+    let read = |der: T| Certificate::from_der(der.as_ref()).map_err(VerifyError::Key);
     chain.into_iter().take(CHAIN_MAX).map(read).collect()
 }
 
@@ -37,9 +37,9 @@ pub(super) fn check_dates(certificate: &Certificate, time: i64) -> Verified {
     };
     let (first, last) = (validity.not_before.timestamp(), validity.not_after.timestamp());
     if time > last {
-        Err(format!("{name} expired at {}", date(last)))
+        Err(VerifyError::Expired { what: name, at: last })
     } else if time < first {
-        Err(format!("{name} is not valid before {}", date(first)))
+        Err(VerifyError::NotYetValid { what: name, at: first })
     } else {
         Ok(())
     }
@@ -57,7 +57,7 @@ pub(super) fn check_chain<'a>(
     let intermediates: Vec<_> = intermediates.iter().map(|one| CertificateDer::from(one.der())).collect();
     let at = UnixTime::since_unix_epoch(Duration::from_secs(time.try_into().unwrap_or_default()));
     check_dates(leaf, time)?;
-    let mut problem = "no trusted authority issued its certificate".to_owned();
+    let mut problem = VerifyError::Untrusted("no trusted authority issued its certificate");
     for authority in trusted {
         if authority == leaf {
             return Ok(());
@@ -90,13 +90,14 @@ pub(super) fn check_chain<'a>(
                 Err(problem) => problem,
             },
             Err(webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey) => continue,
-            Err(webpki::Error::CertExpired { not_after, .. }) => {
-                format!("a certificate of its chain expired at {}", date(not_after.as_secs().cast_signed()))
-            }
+            Err(webpki::Error::CertExpired { not_after, .. }) => VerifyError::Expired {
+                what: "a certificate of its chain".to_owned(),
+                at: not_after.as_secs().cast_signed(),
+            },
             Err(webpki::Error::RequiredEkuNotFoundContext(_)) => {
-                "its certificate was issued for another purpose".to_owned()
+                VerifyError::Untrusted("its certificate was issued for another purpose")
             }
-            Err(error) => format!("its certificate chain is invalid ({error})"),
+            Err(error) => VerifyError::Chain(error),
         };
     }
     Err(problem)
@@ -117,26 +118,20 @@ pub(super) fn check_code_signing(leaf: &Certificate) -> Verified {
             || usage.ocsp_signing
     });
     if parsed.is_ca() || is_for_others || !parsed.key_usage().ok().flatten().is_some_and(signs) {
-        return Err(format!(
-            "the certificate `{}` is not for signing code: notation needs basicConstraints=CA:FALSE, \
-             keyUsage=critical,digitalSignature and extendedKeyUsage=codeSigning",
-            leaf.subject()
-        ));
+        return Err(VerifyError::NotForSigning(leaf.subject().to_owned()));
     }
     Ok(())
 }
 
 /// Reads `O=Example, CN=release`. A comma in a value is written `\,`.
-pub(super) fn parse_subject(subject: &str) -> Verified<Vec<(String, String)>> {
+pub(super) fn parse_subject(subject: &str) -> Result<Vec<(String, String)>, TrustError> {
     let attribute = |part: &str| {
         let (name, value) = part.split_once('=')?;
         let (name, value) = (name.trim().to_ascii_uppercase(), value.trim().replace('\0', ","));
         (ATTRIBUTES.iter().any(|(known, _)| *known == name) && !value.is_empty()).then_some((name, value))
     };
     let attributes: Option<Vec<_>> = subject.replace("\\,", "\0").split(',').map(attribute).collect();
-    attributes.ok_or_else(|| {
-        format!("`{subject}` is not a subject such as `O=Example, CN=release` (C, ST, L, O, OU, CN)")
-    })
+    attributes.ok_or_else(|| TrustError::Subject(subject.to_owned()))
 }
 
 pub(super) fn has_subject(certificate: &Certificate, wanted: &[(String, String)]) -> bool {
@@ -164,6 +159,10 @@ impl super::Trust {
         let is_allowed = self.subjects.is_empty()
             || trusted().any(|pinned| pinned == leaf)
             || self.subjects.iter().any(|subject| has_subject(leaf, subject));
-        if is_allowed { Ok(()) } else { Err("the subject of its certificate is not trusted".to_owned()) }
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(VerifyError::Untrusted("the subject of its certificate is not trusted"))
+        }
     }
 }

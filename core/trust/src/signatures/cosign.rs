@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::algorithm::verify_any_hash;
 use super::certificates::{check_dates, read_chain};
 use super::keyless::{Chain, Identity, LogEntry, Proofs, Raw};
-use super::{Base64, CHANGED, Check, Layer, Verified, base64, json, key_name};
+use super::{Base64, Check, Layer, Verified, VerifyError, base64, json, key_name};
 use crate::keys::{Certificate, KeyKind};
 
 pub(super) const PAYLOAD_TYPE: &str = "cosign container image signature";
@@ -28,12 +28,14 @@ struct Signed {
 
 pub(super) fn check_payload(check: &mut Check<'_>, layer: &Layer, payload: &[u8]) -> Verified {
     let annotation = |name| layer.annotation(name).filter(|text| !text.is_empty());
-    let signature = base64(annotation(SIGNATURE).ok_or("its layer has no signature annotation")?)?;
+    let signature = base64(
+        annotation(SIGNATURE).ok_or(VerifyError::Malformed("its layer has no signature annotation"))?,
+    )?;
     let mut chain = Vec::new();
     for pem in
         ["dev.sigstore.cosign/certificate", "dev.sigstore.cosign/chain"].into_iter().filter_map(annotation)
     {
-        chain.extend(Certificate::parse_all(pem.as_bytes()).map_err(|error| format!("it {error}"))?);
+        chain.extend(Certificate::parse_all(pem.as_bytes())?);
     }
     let mut proofs = Proofs::default();
     if let Some(entry) = annotation("dev.sigstore.cosign/bundle") {
@@ -56,9 +58,9 @@ pub(super) fn check_payload(check: &mut Check<'_>, layer: &Layer, payload: &[u8]
 
 pub(super) fn check_bundle(check: &mut Check<'_>, bundle: &[u8]) -> Verified {
     let Bundle { verification_material: material, dsse_envelope } = json(bundle, "the bundle")?;
-    let envelope = dsse_envelope.ok_or("the bundle signs a file, not an image")?;
+    let envelope = dsse_envelope.ok_or(VerifyError::Malformed("the bundle signs a file, not an image"))?;
     let [Sig { sig }] = &envelope.signatures[..] else {
-        return Err("the bundle must have exactly one signature".to_owned());
+        return Err(VerifyError::Malformed("the bundle must have exactly one signature"));
     };
     if let Some(hint) = material.public_key.and_then(|key| base64(key["hint"].as_str()?).ok()) {
         check.signer = hint.get(..8).map(|start| format!("key sha256:{}", hex::encode(start)));
@@ -76,15 +78,15 @@ pub(super) fn check_bundle(check: &mut Check<'_>, bundle: &[u8]) -> Verified {
     let statement: Statement = json(&envelope.payload.0, "its statement")?;
     // The same key may attest a failed scan, which does not approve the image.
     if envelope.payload_type != IN_TOTO || statement.predicate_type != PREDICATE {
-        return Err(format!(
+        return Err(VerifyError::Unsupported(format!(
             "it is an attestation of the type {}, not a signature",
             statement.predicate_type
-        ));
+        )));
     }
     let digests = statement.subject.iter().flat_map(|subject| &subject.digest);
     let digests: Vec<_> = digests.map(|(algorithm, hex)| format!("{algorithm}:{hex}")).collect();
     let named = digests.iter().find(|digest| *digest == check.image.as_str()).or(digests.first());
-    check.is_for_image(named.ok_or("its statement names no digest")?)
+    check.is_for_image(named.ok_or(VerifyError::Malformed("its statement names no digest"))?)
 }
 
 /// The bytes that a DSSE envelope signs.
@@ -107,25 +109,26 @@ fn check_signer(check: &mut Check<'_>, signed: &Signed) -> Verified {
     let Some((leaf, intermediates)) = signed.chain.split_first() else {
         let claimed = trust.keys.iter().find(|key| Some(key_name(&key.value)) == check.signer);
         return Err(match (claimed.map(|key| key.value.kind()), &check.signer) {
-            (Some(KeyKind::Ed25519), _) => "it was changed, or uses Ed25519ph, which is not supported",
-            (Some(_), _) => CHANGED,
-            (None, Some(_)) => "the key is not trusted",
-            (None, None) => "no trusted key made it, or it was changed after signing",
-        }
-        .to_owned());
+            (Some(KeyKind::Ed25519), _) => {
+                VerifyError::Untrusted("it was changed, or uses Ed25519ph, which is not supported")
+            }
+            (Some(_), _) => VerifyError::Changed,
+            (None, Some(_)) => VerifyError::Untrusted("the key is not trusted"),
+            (None, None) => VerifyError::Untrusted("no trusted key made it, or it was changed after signing"),
+        });
     };
     let identity = Identity::of(leaf);
     check.signer = Some(identity.as_ref().map_or_else(|| leaf.subject().to_owned(), Identity::to_string));
     if !is_by(leaf.public_key()) {
-        return Err(CHANGED.to_owned());
+        return Err(VerifyError::Changed);
     }
     match (identity, &trust.keyless) {
         (None, _) => trust.check_issued(leaf, intermediates, check.now),
-        (Some(_), None) => Err("it is keyless, and no trusted root is configured".to_owned()),
+        (Some(_), None) => Err(VerifyError::Untrusted("it is keyless, and no trusted root is configured")),
         (Some(signer), Some((root, allowed))) => {
             root.check(leaf, &signed.signature, &signed.proofs)?;
             let is_allowed = allowed.iter().any(|allowed| allowed.allows(&signer));
-            if is_allowed { Ok(()) } else { Err("the identity is not trusted".to_owned()) }
+            if is_allowed { Ok(()) } else { Err(VerifyError::Untrusted("the identity is not trusted")) }
         }
     }
 }

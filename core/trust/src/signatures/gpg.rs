@@ -7,7 +7,7 @@ use pgp::crypto::hash::HashAlgorithm;
 use pgp::packet::Signature;
 use pgp::types::{KeyDetails, VerifyingKey};
 
-use super::{CHANGED, Check, SIGNATURE_BYTES_MAX, Verified};
+use super::{Check, SIGNATURE_BYTES_MAX, Verified, VerifyError};
 use crate::keys::{KeyError, MAX_FILE_BYTES};
 use crate::openpgp::{current_binding, is_over, is_valid, may_sign};
 
@@ -64,7 +64,7 @@ fn names(signature: &Signature, key: &(impl KeyDetails + ?Sized)) -> bool {
 }
 
 pub(super) fn check(check: &mut Check<'_>, content: &[u8]) -> Verified {
-    let unreadable = |_| "it is not an OpenPGP signed message".to_owned();
+    let unreadable = |_| VerifyError::Malformed("it is not an OpenPGP signed message");
     let mut message = Message::from_bytes(content).and_then(Message::decompress).map_err(unreadable)?;
     let mut payload = Vec::new();
     let read = message.by_ref().take(SIGNATURE_BYTES_MAX as u64).read_to_end(&mut payload);
@@ -72,7 +72,7 @@ pub(super) fn check(check: &mut Check<'_>, content: &[u8]) -> Verified {
         Message::Signed { reader, .. } if read.is_ok() => reader.signature(0),
         _ => None,
     };
-    let signature = signature.ok_or("it is not a complete OpenPGP signed message")?;
+    let signature = signature.ok_or(VerifyError::Malformed("it is not a complete OpenPGP signed message"))?;
     check.signer =
         signature.issuer_key_id().first().map(|id| format!("GPG key {}", id.to_string().to_uppercase()));
 
@@ -86,29 +86,29 @@ pub(super) fn check(check: &mut Check<'_>, content: &[u8]) -> Verified {
         Some((verifies(&subkey.key), current_binding(subkey, now).is_some_and(|own| own.key_flags().sign())))
     };
     let found = check.trust.gpg_keys.iter().find_map(|key| Some((key, made_it(key)?)));
-    let (key, (is_intact, can_sign)) = found.ok_or("the key is not trusted")?;
+    let (key, (is_intact, can_sign)) = found.ok_or(VerifyError::Untrusted("the key is not trusted"))?;
     let user =
         key.details.users.first().map(|user| String::from_utf8_lossy(user.id.id())).unwrap_or_default();
     check.signer =
         Some(format!("{user} (GPG key {})", key.primary_key.legacy_key_id().to_string().to_uppercase()));
     if !is_intact {
-        return Err(CHANGED.to_owned());
+        return Err(VerifyError::Changed);
     }
     if !matches!(
         signature.hash_alg(),
         Some(HashAlgorithm::Sha256 | HashAlgorithm::Sha384 | HashAlgorithm::Sha512)
     ) {
-        return Err("its hash is not SHA-256, SHA-384 or SHA-512".to_owned());
+        return Err(VerifyError::Malformed("its hash is not SHA-256, SHA-384 or SHA-512"));
     }
     if !can_sign || !is_valid(key, now) {
-        return Err("the key has expired, was revoked, or is not for signing".to_owned());
+        return Err(VerifyError::Untrusted("the key has expired, was revoked, or is not for signing"));
     }
     if signature
         .created()
         .zip(signature.signature_expiration_time())
         .is_some_and(|(made, age)| is_over(made, age, now))
     {
-        return Err("it has expired".to_owned());
+        return Err(VerifyError::Untrusted("it has expired"));
     }
     check.simple_signing(&payload, PAYLOAD_TYPE)
 }

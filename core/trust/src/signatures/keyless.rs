@@ -10,7 +10,7 @@ use x509_parser::extensions::GeneralName;
 
 use super::algorithm::{self, Hash};
 use super::certificates::{CODE_SIGNING, check_chain, parsed, read_chain};
-use super::{Base64, Verified, base64, json, parse_date, timestamp};
+use super::{Base64, TrustError, Verified, VerifyError, base64, json, parse_date, timestamp};
 use crate::der::Reader;
 use crate::keys::{Certificate, KeyError, PublicKey};
 
@@ -27,16 +27,14 @@ pub struct Identity {
 
 impl Identity {
     /// `subject` is an email address or a URL, exact or ending in `*`; `issuer` is the URL of the OpenID provider.
-    pub fn new(issuer: &str, subject: &str) -> Result<Self, String> {
+    pub fn new(issuer: &str, subject: &str) -> Result<Self, TrustError> {
         let prefix = subject.strip_suffix('*').unwrap_or(subject);
         if issuer.is_empty() || issuer.contains('*') {
-            return Err(format!("the issuer `{issuer}` must be the exact URL of an OpenID provider"));
+            return Err(TrustError::Issuer(issuer.to_owned()));
         }
         // Anybody can get a certificate, so trusting all subjects proves nothing.
         if prefix.is_empty() || prefix.contains('*') {
-            return Err(format!(
-                "the identity `{subject}` must be exact, or a beginning followed by one `*`"
-            ));
+            return Err(TrustError::Identity(subject.to_owned()));
         }
         Ok(Self { issuer: issuer.to_owned(), subject: subject.to_owned() })
     }
@@ -114,7 +112,7 @@ impl TrustedRoot {
                 authorities.into_iter().map(chain).collect()
             };
             let log = |Log { public_key: key }| {
-                let parsed = PublicKey::from_spki(&key.raw_bytes.0).map_err(|error| format!("it {error}"))?;
+                let parsed = PublicKey::from_spki(&key.raw_bytes.0)?;
                 Ok((parsed, key.valid_for.period()?))
             };
             let root = Self {
@@ -123,15 +121,15 @@ impl TrustedRoot {
                 logs: file.tlogs.into_iter().map(log).collect::<Verified<_>>()?,
             };
             if root.authorities.is_empty() || (root.logs.is_empty() && root.timestampers.is_empty()) {
-                return Err(
-                    "it needs a certificate authority, and a transparency log or a timestamp authority"
-                        .into(),
-                );
+                return Err(VerifyError::Malformed(
+                    "it needs a certificate authority, and a transparency log or a timestamp authority",
+                ));
             }
             Ok(root)
         };
-        read()
-            .map_err(|cause: String| KeyError::Invalid(format!("is not a trusted root of Sigstore: {cause}")))
+        read().map_err(|cause: VerifyError| {
+            KeyError::Invalid(format!("is not a trusted root of Sigstore: {cause}"))
+        })
     }
 
     /// Checks that an authority issued `leaf`, and that it was valid at a proven time of `signature`.
@@ -142,7 +140,8 @@ impl TrustedRoot {
             proofs.entries.iter().take(PROOFS_MAX).map(|entry| self.logged_at(entry, leaf, signature));
         let stamped =
             proofs.timestamps.iter().take(PROOFS_MAX).map(|token| self.stamped_at(token, signature));
-        let mut result = Err("neither a transparency log nor a timestamp proves when it was made".to_owned());
+        let mut result =
+            Err(VerifyError::Untrusted("neither a transparency log nor a timestamp proves when it was made"));
         for time in logged.chain(stamped) {
             result = time.and_then(|time| self.check_issued(leaf, time));
             if result.is_ok() {
@@ -160,11 +159,11 @@ impl TrustedRoot {
     }
 
     fn stamped_at(&self, token: &[u8], signature: &[u8]) -> Verified<i64> {
-        let mut problem = "the trusted root has no timestamp authority".to_owned();
+        let mut problem = VerifyError::Untrusted("the trusted root has no timestamp authority");
         for (chain, period) in &self.timestampers {
             problem = match timestamp::verify(token, signature, &Vec::from_iter(chain.last()), chain) {
                 Ok(time) if period.contains(&time) => return Ok(time),
-                Ok(_) => "its timestamp authority was not trusted at that time".to_owned(),
+                Ok(_) => VerifyError::Untrusted("its timestamp authority was not trusted at that time"),
                 Err(problem) => problem,
             };
         }
@@ -186,11 +185,13 @@ impl TrustedRoot {
                 && algorithm::verify_any_hash(key, promised.as_bytes(), &entry.promise)
         };
         if !self.logs.iter().any(made_promise) {
-            return Err("its log entry was changed, or is not from a trusted transparency log".to_owned());
+            return Err(VerifyError::Untrusted(
+                "its log entry was changed, or is not from a trusted transparency log",
+            ));
         }
         let body: Value = json(&entry.body, "its log entry")?;
         if !records(&body, leaf, signature) {
-            return Err("its log entry is for another signature".to_owned());
+            return Err(VerifyError::Untrusted("its log entry is for another signature"));
         }
         Ok(entry.time)
     }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::algorithm::{self, Hash, Scheme};
 use super::cbor::{Item, encode_bytes};
 use super::certificates::{check_code_signing, read_chain};
-use super::{Base64, CHANGED, Check, Verified, date, json, key_name, parse_date, timestamp};
+use super::{Base64, Check, Verified, VerifyError, json, key_name, parse_date, timestamp};
 use crate::keys::KeyKind;
 
 pub(super) const PAYLOAD_TYPE: &str = "application/vnd.cncf.notary.payload.v1+json";
@@ -46,16 +46,20 @@ pub(super) fn algorithm_name(kind: KeyKind) -> Option<&'static str> {
 
 pub(super) fn check(check: &mut Check<'_>, is_cose: bool, content: &[u8]) -> Verified {
     let envelope = if is_cose {
-        read_cose(content).ok_or("its COSE envelope cannot be read")?
+        read_cose(content).ok_or(VerifyError::Malformed("its COSE envelope cannot be read"))?
     } else {
         read_jws(content)?
     };
     let chain = read_chain(&envelope.chain)?;
-    let (leaf, intermediates) = chain.split_first().ok_or("it has no certificate")?;
+    let (leaf, intermediates) = chain.split_first().ok_or(VerifyError::Malformed("it has no certificate"))?;
     check.signer = Some(leaf.subject().to_owned());
     let key = leaf.public_key();
     if algorithm_name(key.kind()) != Some(&envelope.algorithm) {
-        return Err(format!("the algorithm `{}` does not fit its {} key", envelope.algorithm, key.kind()));
+        return Err(VerifyError::Unsupported(format!(
+            "the algorithm `{}` does not fit its {} key",
+            envelope.algorithm,
+            key.kind()
+        )));
     }
     if !algorithm::verify(
         key,
@@ -64,24 +68,28 @@ pub(super) fn check(check: &mut Check<'_>, is_cose: bool, content: &[u8]) -> Ver
         &envelope.message,
         &envelope.signature,
     ) {
-        return Err(CHANGED.to_owned());
+        return Err(VerifyError::Changed);
     }
     if envelope.scheme != X509_SCHEME || envelope.content_type != PAYLOAD_TYPE {
-        return Err(format!(
+        return Err(VerifyError::Unsupported(format!(
             "the scheme `{}` with `{}` is not supported",
             envelope.scheme, envelope.content_type
-        ));
+        )));
     }
     if let Some(name) =
         envelope.critical.iter().find(|name| ![SIGNING_SCHEME, EXPIRY].contains(&name.as_str()))
     {
-        return Err(format!("its critical header `{name}` is not supported"));
+        return Err(VerifyError::Unsupported(format!("its critical header `{name}` is not supported")));
     }
     if let Some(expiry) = envelope.expiry.filter(|&expiry| expiry <= check.now) {
-        return Err(format!("it expired at {}", date(expiry)));
+        return Err(VerifyError::Expired { what: "it".to_owned(), at: expiry });
     }
     let payload: Value = json(&envelope.payload, "its payload")?;
-    check.is_for_image(payload["targetArtifact"]["digest"].as_str().ok_or("its payload names no digest")?)?;
+    check.is_for_image(
+        payload["targetArtifact"]["digest"]
+            .as_str()
+            .ok_or(VerifyError::Malformed("its payload names no digest"))?,
+    )?;
 
     let trust = check.trust;
     // A trusted key needs no certificate.
@@ -121,8 +129,9 @@ fn read_jws(content: &[u8]) -> Verified<Envelope> {
         #[serde(rename = "io.cncf.notary.expiry")]
         expiry: Option<String>,
     }
-    let decode =
-        |text: &str| URL_SAFE_NO_PAD.decode(text).map_err(|_| "a part of it is not base64".to_owned());
+    let decode = |text: &str| {
+        URL_SAFE_NO_PAD.decode(text).map_err(|_| VerifyError::Malformed("a part of it is not base64"))
+    };
     let jws: Jws = json(content, "its envelope")?;
     let protected: Protected = json(&decode(&jws.protected)?, "its header")?;
     Ok(Envelope {

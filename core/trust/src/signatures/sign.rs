@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use super::algorithm::{self, Hash, Scheme};
 use super::certificates::{CODE_SIGNING, check_code_signing, check_dates, parsed};
 use super::{
-    BUNDLE, BUNDLE_PREDICATE, COSIGN_PAYLOAD, Format, JWS, NOTARY, SIMPLE_SIGNING, cosign, date, key_name,
-    notation,
+    BUNDLE, BUNDLE_PREDICATE, COSIGN_PAYLOAD, Format, JWS, NOTARY, SIMPLE_SIGNING, SignError, cosign, date,
+    key_name, notation,
 };
 use crate::der::{BIT_STRING, INTEGER, OCTET_STRING, OID, SEQUENCE, SET, encode};
 use crate::keys::{Certificate, KeyKind, PrivateKey};
@@ -27,13 +27,14 @@ pub struct Artifact {
 impl Artifact {
     /// Wraps a GPG signature as a referrer of `image`, so that it travels and is collected like other signatures.
     pub fn simple_signing(image: &Descriptor, signature: Vec<u8>) -> Self {
-        Self::referrer(image, SIMPLE_SIGNING, (SIMPLE_SIGNING, signature), json!({}))
+        Self::referrer(image, SIMPLE_SIGNING, SIMPLE_SIGNING, signature, json!({}))
     }
 
     fn referrer(
         image: &Descriptor,
         kind: &str,
-        (layer_type, layer): (&str, Vec<u8>),
+        layer_type: &str,
+        layer: Vec<u8>,
         annotations: Value,
     ) -> Self {
         let manifest = json!({
@@ -63,12 +64,12 @@ pub struct Signer {
 impl Signer {
     /// `others` holds the certificate of the key and those of its authorities, in any order. If it is empty, a
     /// self-signed certificate is derived from the key, always the same one. `now` is in seconds since 1970.
-    pub fn new(key: PrivateKey, mut others: Vec<Certificate>, now: i64) -> Result<Self, String> {
+    pub fn new(key: PrivateKey, mut others: Vec<Certificate>, now: i64) -> Result<Self, SignError> {
         if others.is_empty() {
             return Ok(Self { chain: Vec::from_iter(self_signed(&key)), key });
         }
         let leaf = others.iter().position(|one| one.public_key() == key.public_key());
-        let mut chain = vec![others.remove(leaf.ok_or("no certificate in it is for the signing key")?)];
+        let mut chain = vec![others.remove(leaf.ok_or(SignError::OtherKey)?)];
         loop {
             let issuer = chain[chain.len() - 1].issuer_der();
             let Some(next) = others.iter().position(|one| parsed(one).subject().as_raw() == issuer) else {
@@ -92,24 +93,27 @@ impl Signer {
         Some(format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n")))
     }
 
-    /// Signs `image`, which clients know as the repository `name`. The error says why this key cannot.
-    pub fn sign(&self, format: Format, name: &str, image: &Descriptor, now: i64) -> Result<Artifact, String> {
+    /// Signs `image`, which clients know as the repository `name`.
+    pub fn sign(
+        &self,
+        format: Format,
+        name: &str,
+        image: &Descriptor,
+        now: i64,
+    ) -> Result<Artifact, SignError> {
         match format {
             Format::CosignTag => self.cosign_payload(name, image),
             Format::CosignBundle => self.bundle(image, now),
             Format::Notation => self.notation(image, now),
-            Format::Gpg => {
-                Err("GPG signatures are made by `podman push --sign-by` or `skopeo copy --sign-by`".into())
-            }
+            Format::Gpg => Err(SignError::Gpg),
         }
     }
 
-    fn signature(&self, scheme: Scheme, hash: Hash, message: &[u8]) -> Result<Vec<u8>, String> {
-        algorithm::sign(&self.key, scheme, hash, message)
-            .ok_or_else(|| format!("the {} key cannot sign", self.key.kind()))
+    fn signature(&self, scheme: Scheme, hash: Hash, message: &[u8]) -> Result<Vec<u8>, SignError> {
+        algorithm::sign(&self.key, scheme, hash, message).ok_or_else(|| SignError::Failed(self.key.kind()))
     }
 
-    fn cosign_payload(&self, name: &str, image: &Descriptor) -> Result<Artifact, String> {
+    fn cosign_payload(&self, name: &str, image: &Descriptor) -> Result<Artifact, SignError> {
         let critical = json!({
             "identity": {"docker-reference": name},
             "image": {"docker-manifest-digest": image.digest},
@@ -130,7 +134,7 @@ impl Signer {
         Ok(Artifact { manifest: manifest.to_string().into(), blobs: [config.into(), payload.into()] })
     }
 
-    fn bundle(&self, image: &Descriptor, now: i64) -> Result<Artifact, String> {
+    fn bundle(&self, image: &Descriptor, now: i64) -> Result<Artifact, SignError> {
         let statement = json!({
             "_type": "https://in-toto.io/Statement/v1",
             "subject": [{"digest": {image.digest.algorithm().as_str(): image.digest.hex()}, "annotations": {}}],
@@ -153,22 +157,18 @@ impl Signer {
             BUNDLE_PREDICATE: cosign::PREDICATE,
             "org.opencontainers.image.created": date(now),
         });
-        Ok(Artifact::referrer(image, BUNDLE, (BUNDLE, bundle.to_string().into_bytes()), annotations))
+        Ok(Artifact::referrer(image, BUNDLE, BUNDLE, bundle.to_string().into_bytes(), annotations))
     }
 
-    fn notation(&self, image: &Descriptor, now: i64) -> Result<Artifact, String> {
+    fn notation(&self, image: &Descriptor, now: i64) -> Result<Artifact, SignError> {
         let kind = self.key.kind();
-        let algorithm =
-            notation::algorithm_name(kind).ok_or_else(|| format!("notation accepts no {kind} key"))?;
+        let algorithm = notation::algorithm_name(kind).ok_or(SignError::NotForNotation(kind))?;
         let (Some(leaf), Some(root)) = (self.chain.first(), self.chain.last()) else {
-            return Err(format!("an {kind} key needs a certificate"));
+            return Err(SignError::NoCertificate(kind));
         };
         check_code_signing(leaf)?;
         if parsed(root).subject().as_raw() != root.issuer_der() {
-            return Err(format!(
-                "notation needs the whole chain, and the issuer of `{}` is missing",
-                root.subject()
-            ));
+            return Err(SignError::IncompleteChain(root.subject().to_owned()));
         }
         let protected = json!({
             "alg": algorithm,
@@ -194,7 +194,7 @@ impl Signer {
             "io.cncf.notary.x509chain.thumbprint#S256": json!(thumbprints).to_string(),
             "org.opencontainers.image.created": date(now),
         });
-        Ok(Artifact::referrer(image, NOTARY, (JWS, envelope.to_string().into_bytes()), annotations))
+        Ok(Artifact::referrer(image, NOTARY, JWS, envelope.to_string().into_bytes(), annotations))
     }
 }
 

@@ -101,11 +101,13 @@ fn a_certificate_must_be_current_complete_and_for_the_key() {
     let signed = sign(&key, &[root, leaf], NOW).unwrap();
     assert_signed_by(&check(&trusting(root), JWS, &signed.blobs[1], NOW), "CN=release");
     assert_refused(&check(&trusting(root), JWS, &signed.blobs[1], NOW + 31 * DAY), "expired at 2027-01-24");
-    assert!(sign(&key, &[leaf, root], NOW + 31 * DAY).unwrap_err().contains("expired"));
-    assert!(sign(&key, &[leaf], NOW).unwrap_err().contains("whole chain"));
-    assert!(sign(&key, &[root], NOW).unwrap_err().contains("for the signing key"));
+    assert!(sign(&key, &[leaf, root], NOW + 31 * DAY).unwrap_err().to_string().contains("expired"));
+    assert!(sign(&key, &[leaf], NOW).unwrap_err().to_string().contains("whole chain"));
+    assert!(sign(&key, &[root], NOW).unwrap_err().to_string().contains("for the signing key"));
     let key = private(file!("keys/p256.key"));
-    assert!(sign(&key, &[file!("keys/p256.crt")], NOW).unwrap_err().contains("not for signing code"));
+    assert!(
+        sign(&key, &[file!("keys/p256.crt")], NOW).unwrap_err().to_string().contains("not for signing code")
+    );
 }
 
 #[test]

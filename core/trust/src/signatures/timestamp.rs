@@ -2,9 +2,9 @@
 
 use x509_parser::prelude::{ASN1Time, FromDer};
 
-use super::Verified;
 use super::algorithm::{self, Hash};
 use super::certificates::{TIME_STAMPING, check_chain, read_chain};
+use super::{Verified, VerifyError};
 use crate::der::{INTEGER, OCTET_STRING, OID, Reader, SEQUENCE, SET, encode};
 use crate::keys::Certificate;
 
@@ -33,9 +33,9 @@ pub(super) fn verify(
     trusted: &[&Certificate],
     known: &[Certificate],
 ) -> Verified<i64> {
-    let token = read(token).ok_or("its timestamp cannot be read")?;
+    let token = read(token).ok_or(VerifyError::Malformed("its timestamp cannot be read"))?;
     if token.imprint.0.of(stamped) != token.imprint.1 {
-        return Err("its timestamp is for another signature".to_owned());
+        return Err(VerifyError::Untrusted("its timestamp is for another signature"));
     }
     let mut certificates = read_chain(&token.certificates)?;
     certificates.extend_from_slice(known);
@@ -44,17 +44,18 @@ pub(super) fn verify(
         .iter()
         .find(|one| algorithm::verify_any_hash(one.public_key(), &signed, token.signature));
     let signer = signer.filter(|_| token.info_digest.0.of(token.info) == token.info_digest.1);
-    let signer = signer.ok_or("its timestamp was changed, or is from an unknown authority")?;
+    let signer =
+        signer.ok_or(VerifyError::Untrusted("its timestamp was changed, or is from an unknown authority"))?;
     let usage = super::certificates::parsed(signer)
         .extended_key_usage()
         .ok()
         .flatten()
         .map(|usage| usage.value.time_stamping);
     if usage != Some(true) {
-        return Err("its timestamp is not from a timestamp authority".to_owned());
+        return Err(VerifyError::Untrusted("its timestamp is not from a timestamp authority"));
     }
     check_chain(signer, &certificates, trusted.iter().copied(), TIME_STAMPING, token.time)
-        .map_err(|problem| format!("its timestamp is not trusted: {problem}"))?;
+        .map_err(|problem| VerifyError::Timestamp(Box::new(problem)))?;
     Ok(token.time)
 }
 

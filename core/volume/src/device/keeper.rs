@@ -134,7 +134,7 @@ impl OpenVolume {
             let pause = if matches!(error, Error::Unavailable(_)) { RETRY_AFTER } else { FAILED_PAUSE };
             self.progress.send_modify(|progress| {
                 if progress.problem.is_none() {
-                    tracing::warn!(volume = %self.fence.name, %error, "the log of a volume is not compacted");
+                    tracing::warn!(volume = %self.fence.name, %error, "cannot compact the log of a volume");
                 }
                 (progress.failures, progress.problem) = (progress.failures + 1, Some(error));
             });
@@ -156,7 +156,7 @@ impl OpenVolume {
         }
         let compacted = storage.compact(&old.lease.base.root, extents).await?;
         let name = &self.fence.name;
-        storage.stage((name, Some(self.fence.clone())), &compacted.root, &compacted.new).await?;
+        storage.stage(name, Some(self.fence.clone()), &compacted.root, &compacted.new).await?;
         let base = Base { root: compacted.root, sequence: *sequence };
         storage.change(name, Command::Checkpoint { fence: self.fence.clone(), base }).await?;
         drop(compacted.pin);

@@ -31,7 +31,7 @@ async fn the_leader_gives_no_vote_to_a_node_that_it_cannot_reach() {
         key: "ab".to_owned(),
         ..entry::Node::at(vec![silent.local_addr().unwrap().to_string()])
     };
-    assert!(member(&first).admit(7, node, false).await.unwrap_err().contains("cannot reach"));
+    assert!(member(&first).admit(7, node, false).await.unwrap_err().to_string().contains("cannot reach"));
     assert_eq!(member(&first).members().nodes.len(), 1);
     first.set("after", "one").await;
 }
@@ -59,7 +59,7 @@ async fn a_removal_that_would_leave_no_quorum_is_refused_even_with_force() {
     let [first, second, third] = leader_first().await;
     third.cluster.ledger().stop().await.unwrap();
     let refused = first.cluster.remove(&member(&second).id.to_string(), true).await;
-    assert!(refused.unwrap_err().to_string().contains("no majority"));
+    assert!(refused.unwrap_err().to_string().contains("would have no quorum"));
     first.set("after", "two").await;
 }
 

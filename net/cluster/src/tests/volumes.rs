@@ -182,7 +182,7 @@ async fn without_a_quorum_syncs_wait_and_changes_are_refused_until_a_recovery() 
     third.stop().await;
     assert_eq!(first.volumes.list().await.unwrap().len(), 1);
     let refused = first.volumes.resize(&name(), 512 * MIB).await;
-    assert!(matches!(&refused, Err(Error::Unavailable(why)) if why.contains("most nodes")), "{refused:?}");
+    assert!(matches!(&refused, Err(Error::Unavailable(why)) if why.contains("has no quorum")), "{refused:?}");
     write(&*device, 1, 4096).await;
     let runtime = Runtime::real();
     assert!(timeout(&*runtime.clock, Duration::from_secs(2), device.sync()).await.is_err());
@@ -231,5 +231,5 @@ async fn volumes_are_refused_while_a_member_has_an_older_release() {
     until("the upgrade is not noticed", || member.versions_of(id) == Versions::OWN).await;
     second.node.cluster.member().unwrap().survey().await;
     second.create().await.unwrap();
-    assert!(member.check_joiner(Versions::BASELINE).unwrap_err().contains("has volumes"));
+    assert!(member.check_joiner(Versions::BASELINE).unwrap_err().to_string().contains("has volumes"));
 }

@@ -19,6 +19,7 @@ use super::{Group, VolumeRequest};
 use crate::entry::{Members, Node};
 use crate::ledger::RaftLedger;
 use crate::member::Member;
+use crate::member_error::MemberError;
 use crate::message::Request;
 
 /// The key of the row. The record format is frozen, so it is in the table that holds the accounts.
@@ -62,28 +63,25 @@ impl Member {
     }
 
     /// Refuses while a member may know nothing of volumes.
-    pub(super) fn check_volume_releases(&self) -> Result<(), String> {
+    pub(super) fn check_volume_releases(&self) -> Result<(), MemberError> {
         let request = Request::Volumes(VolumeRequest::Found);
         match self.members().nodes.iter().find(|(id, _)| !self.understands(**id, &request)) {
-            Some((id, node)) => {
-                Err(format!("volumes need a newer release on {}: upgrade all members first", node.label(*id)))
-            }
+            Some((id, node)) => Err(MemberError::Outdated { what: "volumes need", member: node.label(*id) }),
             None => Ok(()),
         }
     }
 
     /// Makes the voters the first members of the group, unless it exists.
-    pub(super) async fn found_volume_group(self: &Arc<Self>) -> Result<(), String> {
+    pub(super) async fn found_volume_group(self: &Arc<Self>) -> Result<(), MemberError> {
         if !self.leads() {
             return self.ask_leader(&Request::Volumes(VolumeRequest::Found)).await;
         }
         let _alone = self.changing_members.lock().await;
         self.check_volume_releases()?;
-        let founders =
-            serde_json::to_string(&voters_of(self.members())).map_err(|error| error.to_string())?;
+        let founders = serde_json::to_string(&voters_of(self.members())).map_err(io::Error::from)?;
         // It is refused if the row exists.
         let founded = RaftLedger(self.clone()).submit(change_row(None, Some(founders))).await;
-        founded.map(drop).map_err(|error| error.to_string())
+        Ok(founded.map(drop)?)
     }
 
     /// Starts the raft once the group is founded. Returns whether it runs.
@@ -135,24 +133,22 @@ impl Member {
                 .ask_volume_leader(VolumeRequest::SetMembers(voters_of(self.members()).into_iter().collect()))
                 .await
         {
-            tracing::debug!(why, "the members for volumes are not those of the cluster yet");
+            tracing::debug!(%why, "cannot update the members of the raft group of volumes; retrying");
         }
     }
 
     /// Takes a node out of the group. Unless `force` is set, it must not hold a lease. The caller holds the lock for
     /// changes of members.
-    pub(crate) async fn remove_volume_member(&self, id: u64, force: bool) -> Result<(), String> {
+    pub(crate) async fn remove_volume_member(&self, id: u64, force: bool) -> Result<(), MemberError> {
         let Some(engine) = self.volumes.engine().filter(|_| self.has_volume_group()) else { return Ok(()) };
         if let Some(volume) = engine.held_by(id).first().filter(|_| !force) {
-            return Err(format!(
-                "the volume {volume} is in use there: unmount it, or remove the node all the same with --force"
-            ));
+            return Err(MemberError::VolumeInUse(volume.to_string()));
         }
         let until = self.runtime.clock.monotonic() + REMOVED_WITHIN;
         loop {
             match self.ask_volume_leader(VolumeRequest::RemoveMember(id)).await {
                 Err(why) if self.runtime.clock.monotonic() > until => {
-                    return Err(format!("it still keeps volumes: {why}"));
+                    return Err(MemberError::StillInVolumeGroup(Box::new(why)));
                 }
                 Err(_) => self.pause(COMPARE_EVERY / 4).await,
                 Ok(()) => return Ok(()),
@@ -161,7 +157,7 @@ impl Member {
     }
 
     /// Sends a request to all members, because this node may not be in the group yet. Only its leader takes it.
-    async fn ask_volume_leader(&self, request: VolumeRequest) -> Result<(), String> {
+    async fn ask_volume_leader(&self, request: VolumeRequest) -> Result<(), MemberError> {
         let (others, sent) = (self.others(), Request::Volumes(request.clone()));
         let here = self.answer_volumes(request, Vec::new()).map(|answer| answer.map(drop)).boxed();
         let asking = others.values().map(|node| self.peers.order(node, &sent, 4 * CHANGE_MAX).boxed());
@@ -173,7 +169,7 @@ impl Member {
         &self,
         group: &Group,
         wanted: BTreeMap<u64, Node>,
-    ) -> Result<(), String> {
+    ) -> Result<(), MemberError> {
         let _alone = group.changing_members.lock().await;
         let index = self.change_volume_members(group, ChangeMembers::SetNodes(wanted.clone())).await?;
         let members = group.members();
@@ -194,14 +190,18 @@ impl Member {
         if members.voters != [ready()] {
             self.change_volume_members(group, ChangeMembers::ReplaceAllVoters(ready())).await?;
         }
-        if is_complete { Ok(()) } else { Err("a new member does not have the volumes yet".to_owned()) }
+        if is_complete {
+            Ok(())
+        } else {
+            Err(MemberError::NotReady("a new member does not have the volumes yet"))
+        }
     }
 
     /// As the leader of the group, removes a node.
-    pub(super) async fn drop_volume_member(&self, group: &Group, id: u64) -> Result<(), String> {
+    pub(super) async fn drop_volume_member(&self, group: &Group, id: u64) -> Result<(), MemberError> {
         if id == self.id {
             self.hand_volumes_over().await;
-            return Err("another node has to lead first".to_owned());
+            return Err(MemberError::NotReady("the leadership must pass to another node first"));
         }
         let _alone = group.changing_members.lock().await;
         let ids = BTreeSet::from([id]);
@@ -215,11 +215,12 @@ impl Member {
         &self,
         group: &Group,
         change: ChangeMembers<u64, Node>,
-    ) -> Result<u64, String> {
+    ) -> Result<u64, MemberError> {
         let changed =
             timeout(&*self.runtime.clock, CHANGE_MAX, group.raft.change_membership(change, false)).await;
-        let changed = changed.map_err(|_| "the members did not confirm the change in time")?;
-        Ok(changed.map_err(|error| error.to_string())?.log_id.index)
+        let changed =
+            changed.map_err(|_| MemberError::NotReady("the members did not confirm the change in time"))?;
+        Ok(changed.map_err(MemberError::raft)?.log_id.index)
     }
 
     /// Makes sure that the log has an entry, after which [`Member::force_volume_members`] can append one.

@@ -17,6 +17,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use super::{Group, VolumeRequest};
 use crate::entry::{Members, Node, Proposal};
 use crate::member::Member;
+use crate::member_error::MemberError;
 use crate::message::{APPLIED_WITHIN, Answer, Request};
 use crate::peers::Repeat;
 
@@ -97,7 +98,7 @@ impl Member {
                     quorum_of(&members, |_, node| self.look_at(node).map(|seen| seen.is_some()).boxed())
                         .boxed();
                 if timeout(clock, QUORUM_WITHIN, answers).await != Ok(true) {
-                    return "most nodes of the cluster do not answer, and volumes need them: start them, and try again";
+                    return "the cluster has no quorum, which volumes need: start the unreachable nodes, and try again";
                 }
             }
             "the cluster did not confirm the change of a volume in time: it may still take effect; try again"
@@ -116,9 +117,9 @@ impl Member {
                 return Ok(group);
             }
             if !self.has_volume_group() {
-                self.check_volume_releases().map_err(Error::Unsupported)?;
+                self.check_volume_releases().map_err(|error| Error::Unsupported(error.to_string()))?;
                 if let Err(why) = self.found_volume_group().await {
-                    tracing::debug!(why, "the cluster has no volumes yet");
+                    tracing::debug!(%why, "cannot create the raft group of volumes; retrying");
                 }
             }
             self.runtime.clock.sleep(RETRY_AFTER).await;
@@ -137,14 +138,14 @@ impl Member {
         loop {
             if let Err(fatal) = &group.raft.metrics().borrow_watched().running_state {
                 return Err(unavailable(format!(
-                    "this node does not follow the volumes any more ({fatal}): restart it"
+                    "the raft of volumes has failed on this node ({fatal}): restart it"
                 )));
             }
             let leader = group.leader();
             let offered = async {
                 let answered = self.offer_to_volumes(group, leader?, &proposal).await;
                 let (index, outcome) = answered
-                    .inspect_err(|why| tracing::debug!(why, "a command for volumes is sent again"))
+                    .inspect_err(|why| tracing::debug!(%why, "the leader did not accept a command for volumes; retrying"))
                     .ok()?;
                 if !is_repeatable {
                     self.reach_volumes(group, index, APPLIED_WITHIN).await.ok()?;
@@ -176,29 +177,29 @@ impl Member {
         group: &Group,
         leader: u64,
         proposal: &Proposal,
-    ) -> Result<(u64, Option<Outcome>), String> {
+    ) -> Result<(u64, Option<Outcome>), MemberError> {
         if leader == self.id {
             return Ok((group.append(self.id, proposal.clone()).await?, None));
         }
-        let node = group.members().nodes.remove(&leader).ok_or("the leader is not known")?;
+        let node =
+            group.members().nodes.remove(&leader).ok_or(MemberError::NotReady("the leader is not known"))?;
         let request = Request::Volumes(VolumeRequest::Propose { ticket: proposal.ticket });
-        match self.peers.ask(&node, &request, std::slice::from_ref(&proposal.record), APPLIED_WITHIN).await {
-            Ok(Answer::Applied { index, outcome }) => Ok((index, Some(outcome))),
-            Ok(answer) => Err(format!("{answer:?}")),
-            Err(error) => Err(error.to_string()),
+        match self.peers.ask(&node, &request, std::slice::from_ref(&proposal.record), APPLIED_WITHIN).await? {
+            Answer::Applied { index, outcome } => Ok((index, Some(outcome))),
+            other => Err(MemberError::unexpected(other)),
         }
     }
 
-    async fn fetch_from(&self, id: u64, node: Node, file: ChunkId) -> Result<(u64, Bytes), String> {
+    async fn fetch_from(&self, node: &Node, file: ChunkId) -> Result<Bytes, MemberError> {
         let request = Request::Volumes(VolumeRequest::Fetch(file));
-        let answer = self.peers.exchange(&node, (&request, &[]), APPLIED_WITHIN, Repeat::Allowed).await;
-        let bytes = match answer.map_err(|error| format!("{}: {error}", node.name))? {
-            (Answer::Refused { why }, _) => return Err(format!("{}: {why}", node.name)),
+        let answer = self.peers.exchange(node, &request, &[], APPLIED_WITHIN, Repeat::Allowed).await;
+        let bytes = match answer? {
+            (Answer::Refused { why }, _) => return Err(MemberError::Refused(why)),
             (_, mut parts) => parts.pop().unwrap_or_default(),
         };
-        let verify = move || (Digest::sha256(&bytes) == file.digest()).then_some((id, bytes));
+        let verify = move || (Digest::sha256(&bytes) == file.digest()).then_some(bytes);
         let verified = self.runtime.blocking("volumes-verify", verify).await.ok().flatten();
-        verified.ok_or_else(|| format!("{} sent other bytes", node.name))
+        verified.ok_or(MemberError::Protocol("the chunk that it sent has the wrong digest"))
     }
 }
 
@@ -253,19 +254,24 @@ impl Replicas for ClusterReplicas {
         let member = self.running()?;
         let mut others: Vec<_> = member.others().into_iter().collect();
         others.sort_by_key(|(id, _)| *id == self.likeliest.load(Ordering::Relaxed));
+        let member = &*member;
         let (mut asking, mut problems) = (FuturesUnordered::new(), Vec::new());
         loop {
-            asking.extend(others.pop().map(|(id, node)| member.fetch_from(id, node, file).boxed()));
+            asking.extend(
+                others.pop().map(|(id, node)| {
+                    async move { (member.fetch_from(&node, file).await, id, node) }.boxed()
+                }),
+            );
             match timeout(&*member.runtime.clock, HEDGE_AFTER, asking.next()).await {
-                Ok(Some(Ok((id, bytes)))) => {
+                Ok(Some((Ok(bytes), id, _))) => {
                     self.likeliest.store(id, Ordering::Relaxed);
                     return Ok(bytes);
                 }
-                Ok(Some(Err(why))) => problems.push(why),
+                Ok(Some((Err(error), _, node))) => problems.push(format!("{}: {error}", node.name)),
                 Ok(None) => {
                     let problems = problems.join("; ");
                     return Err(unavailable(format!(
-                        "no member has the chunk {file} of a volume ({problems}): start those that are away"
+                        "no member has the chunk {file} of a volume ({problems}): start those that are unreachable"
                     )));
                 }
                 Err(_) => {}
@@ -276,10 +282,10 @@ impl Replicas for ClusterReplicas {
     async fn call(&self, id: u64, name: &VolumeName, token: u64, request: Bytes) -> Result<Bytes, Error> {
         let member = self.running()?;
         let failed =
-            |why: &str| unavailable(format!("the holder of the volume {name} does not answer: {why}"));
-        let node = member.others().remove(&id).ok_or_else(|| failed("it is no member any more"))?;
+            |why: &str| unavailable(format!("the lease holder of the volume {name} does not answer: {why}"));
+        let node = member.others().remove(&id).ok_or_else(|| failed("it is no longer a member"))?;
         let call = Request::Volumes(VolumeRequest::Call { name: name.clone(), token });
-        match member.peers.exchange(&node, (&call, &[request]), TRANSFER_MAX, Repeat::Never).await {
+        match member.peers.exchange(&node, &call, &[request], TRANSFER_MAX, Repeat::Never).await {
             Ok((Answer::LeaseLost, _)) => Err(Error::LeaseLost(name.clone())),
             Ok((Answer::Refused { why }, _)) => Err(failed(&why)),
             Ok((_, mut parts)) => parts.pop().ok_or_else(|| failed("its response is empty")),

@@ -13,8 +13,9 @@ use super::{CUT_AT_BYTES, Group};
 use crate::entry::{LogId, Node, Proposal, decode_entry};
 use crate::machine::State;
 use crate::member::{ANSWERED_WITHIN, Member};
+use crate::member_error::MemberError;
 use crate::message::{APPLIED_WITHIN, Answer, Request};
-use crate::server::{answer_raft, text};
+use crate::server::answer_raft;
 
 /// A leader takes no commands while its log has this many bytes, as it may while it sends them to a slow member.
 const LOG_BYTES_MAX: usize = 3 * CUT_AT_BYTES;
@@ -52,11 +53,11 @@ impl Group {
     }
 
     /// As the leader `id`, appends a command and waits until it is applied; returns the number of its entry.
-    pub(super) async fn append(&self, id: u64, proposal: Proposal) -> Result<u64, String> {
+    pub(super) async fn append(&self, id: u64, proposal: Proposal) -> Result<u64, MemberError> {
         if !self.is_led_by(id) || self.log.bytes() > LOG_BYTES_MAX {
-            return Err("this node takes no commands for volumes at present".to_owned());
+            return Err(MemberError::NotReady("this node accepts no commands for volumes at present"));
         }
-        Ok(self.raft.client_write(proposal).await.map_err(text)?.log_id.index)
+        Ok(self.raft.client_write(proposal).await.map_err(MemberError::raft)?.log_id.index)
     }
 }
 
@@ -67,48 +68,49 @@ impl Member {
         group: &Group,
         index: u64,
         limit: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), MemberError> {
         let mut applied = group.applied.clone();
         let reached =
             timeout(&*self.runtime.clock, limit, applied.wait_for(|applied| *applied >= index)).await;
-        reached.map_err(|_| "this node is behind")?.map(drop).map_err(text)
+        reached.map_err(|_| MemberError::BEHIND)?.map(drop).map_err(|_| MemberError::STOPPING)
     }
 
     pub(crate) async fn answer_volumes(
         &self,
         request: VolumeRequest,
         parts: Vec<Bytes>,
-    ) -> Result<(Answer, Vec<Bytes>), String> {
+    ) -> Result<(Answer, Vec<Bytes>), MemberError> {
         if let Some(exclusion) = self.exclusion() {
-            return Err(format!("the node that was asked says: {exclusion}"));
+            return Err(MemberError::ReceiverExcluded(exclusion));
         }
-        let (engine, member) = self.volumes.attached.get().ok_or("the node is starting")?;
-        let group = || self.volumes.group.get().ok_or("the node does not have the volumes yet");
+        let (engine, member) = self.volumes.attached.get().ok_or(MemberError::STARTING)?;
+        let group = || {
+            self.volumes.group.get().ok_or(MemberError::NotReady("the node does not have the volumes yet"))
+        };
         let led = || {
             group()
                 .ok()
                 .filter(|group| group.is_led_by(self.id))
-                .ok_or("the volumes have no leader at present")
+                .ok_or(MemberError::NotReady("the volumes have no leader at present"))
         };
-        let part = || parts.first().cloned().ok_or("the request has no content");
+        let part = || parts.first().cloned().ok_or(MemberError::Protocol("the request has no content"));
         let answer = match request {
             VolumeRequest::Raft(request) => match *request {
                 Request::Install { vote, progress, .. } => {
-                    let last_membership = progress.membership().map_err(text)?;
+                    let last_membership = progress.membership()?;
                     let meta =
                         SnapshotMeta { last_log_id: progress.applied.map(LogId::from), last_membership };
                     let snapshot = Snapshot { meta, snapshot: State::Volumes(part()?) };
                     let installed = group()?.raft.install_full_snapshot(vote.into(), snapshot).await;
-                    Answer::Installed { vote: installed.map_err(text)?.vote.into() }
+                    Answer::Installed { vote: installed.map_err(MemberError::raft)?.vote.into() }
                 }
                 request => {
-                    let entries =
-                        parts.iter().map(decode_entry).collect::<Result<Vec<_>, _>>().map_err(text)?;
+                    let entries = parts.iter().map(decode_entry).collect::<Result<Vec<_>, _>>()?;
                     answer_raft(&group()?.raft, &self.volumes.election_floor, request, entries).await?
                 }
             },
             VolumeRequest::Found => {
-                Box::pin(member.upgrade().ok_or("the node is stopping")?.found_volume_group()).await?;
+                Box::pin(member.upgrade().ok_or(MemberError::STOPPING)?.found_volume_group()).await?;
                 Answer::Done
             }
             VolumeRequest::SetMembers(nodes) => {
@@ -122,23 +124,29 @@ impl Member {
             VolumeRequest::Propose { ticket } => {
                 let mut waiting = led()?.tickets.ticket(ticket);
                 let appended = led()?.append(self.id, Proposal { ticket, record: part()? });
-                let index = timeout(&*self.runtime.clock, APPLIED_WITHIN, appended).await.map_err(text)??;
-                let outcome: Outcome =
-                    waiting.outcome.try_recv().map_err(|_| "the command was sent again")?;
+                let index = timeout(&*self.runtime.clock, APPLIED_WITHIN, appended)
+                    .await
+                    .map_err(|_| MemberError::NotReady("the command was not committed in time"))??;
+                let outcome: Outcome = waiting.outcome.try_recv().map_err(|_| {
+                    MemberError::NotReady("the command is a duplicate, whose outcome is unknown here")
+                })?;
                 Answer::Applied { index, outcome }
             }
             VolumeRequest::Hold { files, applied } => {
                 self.reach_volumes(group()?, applied, APPLIED_WITHIN).await?;
-                engine.hold(&files).await.map_err(text)?;
+                engine.hold(&files).await?;
                 Answer::Done
             }
             VolumeRequest::Fetch(file) => {
-                return Ok((Answer::Done, vec![engine.file(file).await.ok_or("it lacks the chunk")?]));
+                return Ok((
+                    Answer::Done,
+                    vec![engine.file(file).await.ok_or(MemberError::NotReady("it lacks the chunk"))?],
+                ));
             }
             VolumeRequest::Call { name, token } => match engine.answer_call(&name, token, part()?).await {
                 Ok(response) => return Ok((Answer::Done, vec![response])),
                 Err(Error::LeaseLost(_)) => Answer::LeaseLost,
-                Err(error) => return Err(error.to_string()),
+                Err(error) => return Err(error.into()),
             },
         };
         Ok((answer, Vec::new()))

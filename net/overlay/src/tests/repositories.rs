@@ -67,7 +67,7 @@ impl Network {
         purpose: Purpose,
     ) -> Reply {
         let (now, at) = (self.now, key(repository));
-        let mut listing = self.nodes[node].directory.on_query((at, &repository), id(asker), query, now);
+        let mut listing = self.nodes[node].directory.on_query(at, &repository, id(asker), query, now);
         let own = &self.nodes[node];
         let is_lost = |member: &_| own.lost.contains(&index(*member));
         let away =
@@ -127,7 +127,7 @@ impl Network {
                 let distance = at.distance(asked.position);
                 if is_reached
                     && leasing != Leasing::Never
-                    && asked.directory.has_many_readers((at, &repository), asked.table.len(), now)
+                    && asked.directory.has_many_readers(at, &repository, asked.table.len(), now)
                     && asked.leases.entry(repository).or_default().begin_renewal(leasing, distance, now)
                 {
                     renewing.push(member);
@@ -179,7 +179,7 @@ impl Network {
         let (own, now, at) = (&self.nodes[node], self.now, key(repository));
         let is_leased = own.leases.get(&repository).is_some_and(|lease| lease.left(now).is_some());
         let is_reused = own.reused.get(&repository).is_some_and(|until| now < *until)
-            && own.directory.writers((at, &repository), now).iter().all(|writer| index(*writer) == node);
+            && own.directory.writers(at, &repository, now).iter().all(|writer| index(*writer) == node);
         if let Some(version) = own.names.get(&repository).filter(|_| is_leased || is_reused) {
             return Read::Found(*version);
         }
@@ -224,9 +224,9 @@ impl Network {
     }
 
     pub(super) fn push(&mut self, node: usize, repository: usize) {
-        let at = (key(repository), &repository);
+        let at = key(repository);
         if self.look_up(node, repository, Purpose::Change, Leasing::Never).is_hot {
-            self.nodes[node].directory.note_leases(at, self.now);
+            self.nodes[node].directory.note_leases(at, &repository, self.now);
         }
         self.latest[repository] += 1;
         self.store(node, repository, self.latest[repository], node);
@@ -236,7 +236,7 @@ impl Network {
             .entry(repository)
             .and_modify(|held| held.registered = held.registered.or(registered));
         self.replicate(node, repository);
-        if self.nodes[node].directory.may_be_leased(at, self.now) {
+        if self.nodes[node].directory.may_be_leased(at, &repository, self.now) {
             self.now += LEASE;
         }
     }

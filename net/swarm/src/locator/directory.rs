@@ -58,7 +58,7 @@ impl Locator {
         query: Query,
     ) -> (Listing, Vec<NodeId>) {
         let (key, now) = (position(repository), self.peers.runtime.clock.monotonic());
-        let mut listing = lock(&self.directory).on_query((key, repository), node, query, now);
+        let mut listing = lock(&self.directory).on_query(key, repository, node, query, now);
         let (own, mut away) = (self.peers.discovery.id(), Vec::new());
         let mut is_there = |node: &NodeId, is_holder: bool| match self.peers.discovery.member(node) {
             Some(member) => {
@@ -76,25 +76,25 @@ impl Locator {
     /// The members that may be changing names of a repository, except this node.
     pub(crate) fn writers(&self, repository: &RepositoryName) -> BTreeSet<NodeId> {
         let (key, now) = (position(repository), self.peers.runtime.clock.monotonic());
-        let writers = lock(&self.directory).writers((key, repository), now);
+        let writers = lock(&self.directory).writers(key, repository, now);
         writers.into_iter().filter(|writer| *writer != self.peers.discovery.id()).collect()
     }
 
     /// After a change, the time until which other members may serve what it replaced.
     pub(crate) fn leased_until(&self, repository: &RepositoryName) -> Option<Duration> {
         let (key, now) = (position(repository), self.peers.runtime.clock.monotonic());
-        lock(&self.directory).may_be_leased((key, repository), now).then_some(now + LEASE)
+        lock(&self.directory).may_be_leased(key, repository, now).then_some(now + LEASE)
     }
 
     /// A lookup at `at` has found that members may hold leases on the tags of a repository.
     pub(crate) fn note_leases(&self, repository: &RepositoryName, at: Duration) {
-        lock(&self.directory).note_leases((position(repository), repository), at);
+        lock(&self.directory).note_leases(position(repository), repository, at);
     }
 
     /// Whether so many members read a repository here that this node should hold a lease for them.
     pub(crate) fn has_many_readers(&self, repository: &RepositoryName, now: Duration) -> bool {
         let members = self.peers.discovery.select(|_| Some(())).len();
-        lock(&self.directory).has_many_readers((position(repository), repository), members, now)
+        lock(&self.directory).has_many_readers(position(repository), repository, members, now)
     }
 
     /// The part of an answer that serves the lookup of a member.

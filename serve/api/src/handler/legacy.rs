@@ -98,7 +98,7 @@ impl Handler {
         let Call { caller, body, .. } = self.legacy_call(query, request).await?;
         let api = self.objects.get().ok_or_else(ApiError::no_such_endpoint)?;
         let path = path.strip_prefix(OLDER_OBJECTS).unwrap_or_default();
-        Ok(objects::answer_older(&**api, &self.registry, (&caller, path), parts, body).await)
+        Ok(objects::answer_older(&**api, &self.registry, &caller, path, parts, body).await)
     }
 
     async fn legacy_call<'a>(&'a self, query: Query, request: Incoming<'a>) -> Result<Call<'a>, ApiError> {

@@ -45,7 +45,8 @@ pub(crate) async fn answer(
 pub(crate) async fn answer_older(
     api: &dyn ObjectApi,
     registry: &Registry,
-    (caller, path): (&Caller, &str),
+    caller: &Caller,
+    path: &str,
     parts: &Parts,
     body: &mut RequestBody,
 ) -> Response<ResponseBody> {

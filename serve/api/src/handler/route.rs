@@ -142,7 +142,7 @@ impl Handler {
             return Err(ApiError::new(StatusCode::LOOP_DETECTED, ErrorCode::Unsupported, message));
         }
         if self.is_own(&parts.headers) {
-            let message = "this node asked itself: it must not be an upstream of its own";
+            let message = "this node sent a request to itself: it must not be its own upstream";
             return Err(ApiError::new(StatusCode::LOOP_DETECTED, ErrorCode::Unsupported, message));
         }
         let endpoint = v2::endpoint(path)?;
@@ -354,8 +354,7 @@ fn warn(doubt: &Doubt, used: &str) {
              for a token. If it is your proxy, add {sender} to `http.trusted_proxies`, or set `http.public_url`"
         ),
         Doubt::PlainHttp => tracing::warn!(
-            "clients that come through a proxy are sent to {used} for a token, so their passwords cross the network \
-             in the open. If they speak HTTPS to the proxy, let it send `X-Forwarded-Proto`, or set `http.public_url`"
+            "clients that come through a proxy are sent to {used} for a token, so their passwords cross the network unencrypted. If they speak HTTPS to the proxy, let it send `X-Forwarded-Proto`, or set `http.public_url`"
         ),
     }
 }

@@ -57,7 +57,7 @@ pub(super) async fn run(
             Err(error) if is_of_client(&error) => {}
             Err(error) => {
                 server.handler.metrics.pauses.inc();
-                tracing::warn!(%error, listener = listener.address(), "accepting connections is paused");
+                tracing::warn!(%error, listener = listener.address(), "cannot accept a connection; pausing the listener briefly");
                 server.handler.runtime.clock.sleep(PAUSE).await;
             }
         }

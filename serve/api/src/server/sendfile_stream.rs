@@ -176,7 +176,7 @@ fn verify(range: &FileRange, sent: usize) -> Fallback {
 }
 
 fn cut_short(error: ResponseBodyError) -> io::Error {
-    tracing::error!(%error, "a response was cut short");
+    tracing::error!(%error, "cannot complete a response; closing the connection");
     io::Error::other(error)
 }
 

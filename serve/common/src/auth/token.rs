@@ -118,10 +118,7 @@ impl TokenRequest<'_> {
     ) -> Result<Response<ResponseBody>, ApiError> {
         if asked.get("service").is_some_and(|service| !service.is_empty() && service != self.access.service())
         {
-            tracing::debug!(
-                service = asked.get("service"),
-                "a token was asked for under another service name"
-            );
+            tracing::debug!(service = asked.get("service"), "a token was requested for another service name");
         }
         let unreadable =
             |error: &dyn std::fmt::Display| ApiError::bad(ErrorCode::Unsupported, error.to_string());

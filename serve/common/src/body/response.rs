@@ -303,7 +303,7 @@ impl Body for ResponseBody {
         let next = ready!(this.parts.poll_next(context, this.activity.as_ref()));
         Poll::Ready(next.map(|bytes| {
             if let Err(error) = &bytes {
-                tracing::error!(%error, "a response was cut short");
+                tracing::error!(%error, "cannot complete a response; closing the connection");
             }
             let bytes = bytes?;
             if let Some(activity) = &this.activity {

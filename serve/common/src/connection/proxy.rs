@@ -59,11 +59,15 @@ pub enum Doubt {
     PlainHttp,
 }
 
-impl FromStr for Network {
-    type Err = String;
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?} is neither an IP address nor a network such as 10.0.0.0/8")]
+struct NotANetwork(String);
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is neither an IP address nor a network such as 10.0.0.0/8");
+impl FromStr for Network {
+    type Err = NotANetwork;
+
+    fn from_str(text: &str) -> Result<Self, NotANetwork> {
+        let wrong = || NotANetwork(text.to_owned());
         let (address, prefix) = text.split_once('/').map_or((text, None), |(a, p)| (a, Some(p)));
         let address: IpAddr = address.trim().parse().map_err(|_| wrong())?;
         let bits = if address.is_ipv4() { 32 } else { 128 };
@@ -104,8 +108,10 @@ impl TrustedProxies {
             if entry == "unix" {
                 proxies.unix = true;
             } else {
-                let network =
-                    entry.parse().map_err(|reason| SettingsError { key: "http.trusted_proxies", reason })?;
+                let network = entry.parse().map_err(|error: NotANetwork| SettingsError {
+                    key: "http.trusted_proxies",
+                    reason: error.to_string(),
+                })?;
                 proxies.networks.push(network);
             }
         }

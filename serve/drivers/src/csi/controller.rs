@@ -64,7 +64,10 @@ impl Driver {
         let refusal =
             asked.capabilities.iter().find_map(|capability| is_met(capability, volume.access).err());
         let confirmed = refusal.is_none().then_some(messages::Confirmed { capabilities: asked.capabilities });
-        Ok(messages::Validated { confirmed, message: refusal.unwrap_or_default() })
+        Ok(messages::Validated {
+            confirmed,
+            message: refusal.map(|error| error.to_string()).unwrap_or_default(),
+        })
     }
 
     pub(super) async fn list(&self, asked: List) -> Result<messages::Volumes, Status> {
@@ -166,7 +169,8 @@ fn request(asked: &messages::CreateVolume) -> Result<CreateRequest, Status> {
     request.labels.extend(metadata.into_iter().map(|(name, value)| (name.clone(), value.clone())));
     request.size = size(asked.capacity_range.as_ref())?.or(request.size);
     for capability in &asked.capabilities {
-        if needs(capability).map_err(Status::invalid_argument)?.0 == AccessClass::Shared {
+        let (access, _) = needs(capability).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if access == AccessClass::Shared {
             request.access = AccessClass::Shared;
         }
     }

@@ -19,8 +19,9 @@ impl Driver {
             asked.capability.ok_or_else(|| Status::invalid_argument("the capability is missing"))?;
         let name = volume_name(&asked.volume_id)?;
         let volume = self.volumes.inspect(&name).await.map_err(status)?.volume;
-        let read_only =
-            is_met(&capability, volume.access).map_err(Status::failed_precondition)? || asked.readonly;
+        let read_only = is_met(&capability, volume.access)
+            .map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let read_only = read_only || asked.readonly;
         if let Some(User::Directory { read_only: was, .. }) =
             self.volumes.user_at(&name, &directory).await.map_err(status)?
             && was != read_only

@@ -1,5 +1,6 @@
 //! The key with which this registry signs images, and the keys that it trusts for pushes.
 
+use std::io;
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use tokio::sync::OnceCell;
 
 use super::Answer;
 use super::archive::{Archive, Output, Stopped};
+use super::push::Rejection;
 use crate::store::store;
 use crate::{Legacy, malformed};
 
@@ -60,33 +62,32 @@ impl Keys {
         let make = || async {
             let (directory, own) = (self.directory.clone(), runtime.clone());
             let made = runtime.blocking("signing key", move || open_or_create(&own, directory)).await?;
-            made.map_err(Error::Internal)
+            made.map_err(|error| Error::Internal(format!("cannot use the key that signs ACIs: {error}")))
         };
         self.key.get_or_try_init(make).await
     }
 }
 
-fn open_or_create(runtime: &Runtime, directory: Option<PathBuf>) -> Result<SigningKey, String> {
+fn open_or_create(runtime: &Runtime, directory: Option<PathBuf>) -> io::Result<SigningKey> {
     let disk = &*runtime.disk;
     let path = directory.as_ref().map(|directory| directory.join(FILE_NAME));
-    let failed = |error: &dyn std::fmt::Display| format!("the key for signatures of images: {error}");
+
     if let Some(path) = &path {
         match read_file(disk, path, FILE_BYTES_MAX) {
             Ok(bytes) => {
-                return SigningKey::read(&String::from_utf8_lossy(&bytes)).map_err(|error| failed(&error));
+                return SigningKey::read(&String::from_utf8_lossy(&bytes)).map_err(io::Error::other);
             }
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => return Err(failed(&error)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
         }
     }
     let mut seed = [0; 32];
     runtime.entropy.fill(&mut seed);
-    let key =
-        SigningKey::generate(seed, "Dockless registry", now(runtime)).map_err(|error| failed(&error))?;
+    let key = SigningKey::generate(seed, "Dockless registry", now(runtime)).map_err(io::Error::other)?;
     if let (Some(directory), Some(path)) = (&directory, &path) {
-        let text = key.armored().map_err(|error| failed(&error))?;
-        create_dir_durable(disk, directory).map_err(|error| failed(&error))?;
-        write_file_durable(disk, path, text.as_bytes(), true).map_err(|error| failed(&error))?;
+        let text = key.armored().map_err(io::Error::other)?;
+        create_dir_durable(disk, directory)?;
+        write_file_durable(disk, path, text.as_bytes(), true)?;
     }
     Ok(key)
 }
@@ -193,16 +194,14 @@ async fn read(call: &Call<'_>, namespace: Option<&RepositoryName>) -> Result<Str
 }
 
 /// The keys that are trusted for pushes to a repository.
-pub(super) async fn trusted(call: &Call<'_>, repository: &RepositoryName) -> Result<Keyring, String> {
+pub(super) async fn trusted(call: &Call<'_>, repository: &RepositoryName) -> Result<Keyring, Rejection> {
     let namespace =
         repository.as_str().rsplit_once('/').and_then(|(name, _)| RepositoryName::parse(name).ok());
     let path =
         namespace.as_ref().map_or_else(|| "/appc/pubkeys".to_owned(), |name| format!("/appc/{name}/pubkeys"));
     match read(call, namespace.as_ref()).await {
-        Ok(text) => Keyring::read(&text).map_err(|error| error.to_string()),
-        Err(error) if error.status == StatusCode::NOT_FOUND => {
-            Err(format!("no keys are trusted for this namespace: send armoured public keys with PUT {path}"))
-        }
-        Err(error) => Err(error.body.errors.first().map(|entry| entry.message.clone()).unwrap_or_default()),
+        Ok(text) => Ok(Keyring::read(&text)?),
+        Err(error) if error.status == StatusCode::NOT_FOUND => Err(Rejection::NoKeys(path)),
+        Err(error) => Err(Rejection::Request(error)),
     }
 }

@@ -12,7 +12,7 @@ use dockless_common::reply;
 use dockless_oci::{Descriptor, Digest, Platform, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::access::Action;
 use dockless_registry::{Error, PutRequest};
-use dockless_trust::openpgp::{SIGNATURE_BYTES_MAX, Verifier};
+use dockless_trust::openpgp::{SIGNATURE_BYTES_MAX, SignatureError, Verifier};
 use dockless_v2::check_not_mirrored;
 use http::{Method, StatusCode};
 use serde::Deserialize;
@@ -65,6 +65,26 @@ impl FromStr for Part {
     }
 }
 
+/// Why a push is rejected. The client gets the message in the response to its last request.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Rejection {
+    #[error("the signature was not sent before the image")]
+    NoSignature,
+    #[error("no keys are trusted for this namespace: send armoured public keys with PUT {0}")]
+    NoKeys(String),
+    #[error(transparent)]
+    Signature(#[from] SignatureError),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error("the client reported a failure: nothing was stored")]
+    ClientFailed,
+    #[error("the image was not sent")]
+    NoImage,
+    /// The registry refused a step of the push.
+    #[error("{}", .0.body.errors.first().map_or("", |entry| &entry.message))]
+    Request(ApiError),
+}
+
 /// A user, a repository and a file name.
 type Key = (String, RepositoryName, String);
 
@@ -75,7 +95,7 @@ pub(in super::super) struct Uploads(Mutex<HashMap<Key, Upload>>);
 struct Upload {
     signature: Option<Bytes>,
     /// The image, or why it is refused. Clients take a refusal of a part for success.
-    image: Option<Result<AciFacts, String>>,
+    image: Option<Result<AciFacts, Rejection>>,
     touched: Duration,
 }
 
@@ -134,13 +154,14 @@ pub(super) async fn receive(
     legacy: &Legacy,
     call: &mut Call<'_>,
     address: &Address,
-    (repository, file): (&RepositoryName, &str),
+    repository: &RepositoryName,
+    file: &str,
     part: Part,
 ) -> Answer {
     may_push(call, repository)?;
     let key = key(call, repository, file);
     if !legacy.uploads.lock().contains_key(&key) {
-        return Err(malformed("this push has not begun, or the node was restarted: begin again"));
+        return Err(malformed("this push was not started, or the node was restarted: start it again"));
     }
     let done = || Ok(reply::json(StatusCode::OK, b"{}".to_vec()));
     match part {
@@ -159,7 +180,7 @@ pub(super) async fn receive(
         Part::Image => {
             let signature = legacy.uploads.lock().get(&key).and_then(|upload| upload.signature.clone());
             let received = receive_image(call, repository, signature).await?;
-            let refusal = received.as_ref().err().cloned();
+            let refusal = received.as_ref().err().map(ToString::to_string);
             let now = call.runtime.clock.monotonic();
             if let Some(upload) = legacy.uploads.lock().get_mut(&key) {
                 upload.image = Some(received);
@@ -168,10 +189,10 @@ pub(super) async fn receive(
             refusal.map_or_else(done, |reason| Err(malformed(reason)))
         }
         Part::Complete => {
-            let outcome = complete(legacy, call, address, (repository, file), &key).await?;
+            let outcome = complete(legacy, call, address, repository, file, &key).await?;
             let answer = match outcome {
                 Ok(()) => json!({ "success": true }),
-                Err(reason) => json!({ "success": false, "server_reason": reason }),
+                Err(reason) => json!({ "success": false, "server_reason": reason.to_string() }),
             };
             Ok(reply::json(StatusCode::OK, answer.to_string().into_bytes()))
         }
@@ -183,9 +204,9 @@ async fn receive_image(
     call: &mut Call<'_>,
     repository: &RepositoryName,
     signature: Option<Bytes>,
-) -> Result<Result<AciFacts, String>, ApiError> {
+) -> Result<Result<AciFacts, Rejection>, ApiError> {
     let Some(signature) = signature else {
-        return Ok(Err("the signature was not sent before the image".to_owned()));
+        return Ok(Err(Rejection::NoSignature));
     };
     let keyring = match keys::trusted(call, repository).await {
         Ok(keyring) => keyring,
@@ -193,7 +214,7 @@ async fn receive_image(
     };
     let mut verifier = match Verifier::new(&signature) {
         Ok(verifier) => verifier,
-        Err(error) => return Ok(Err(error.to_string())),
+        Err(error) => return Ok(Err(error.into())),
     };
     let mut blob = NewBlob::begin(call, repository).await?;
     let mut reader = AciReader::default();
@@ -207,18 +228,18 @@ async fn receive_image(
         (verifier, reader, layer) =
             match call.runtime.blocking("read an ACI", work).await.map_err(Error::from)? {
                 Ok(read) => read,
-                Err(error) => return Ok(Err(error.to_string())),
+                Err(error) => return Ok(Err(error.into())),
             };
         if !layer.is_empty() {
             blob.write(layer).await?;
         }
     }
     if let Err(error) = verifier.finish(&keyring, keys::now(call.runtime)) {
-        return Ok(Err(error.to_string()));
+        return Ok(Err(error.into()));
     }
     let (facts, rest) = match reader.finish() {
         Ok(read) => read,
-        Err(error) => return Ok(Err(error.to_string())),
+        Err(error) => return Ok(Err(error.into())),
     };
     blob.write(rest).await?;
     blob.finish(&facts.layer.digest).await?;
@@ -236,26 +257,25 @@ async fn complete(
     legacy: &Legacy,
     call: &mut Call<'_>,
     address: &Address,
-    (repository, file): (&RepositoryName, &str),
+    repository: &RepositoryName,
+    file: &str,
     key: &Key,
-) -> Result<Result<(), String>, ApiError> {
+) -> Result<Result<(), Rejection>, ApiError> {
     let body = call.body.collect(REPORT_BYTES_MAX).await?;
     let report: Report =
         serde_json::from_slice(&body).map_err(|_| malformed("the body is not a report with `success`"))?;
     let upload = legacy.uploads.lock().remove(key);
     if !report.success {
-        return Ok(Err("the client reported a failure: nothing was stored".to_owned()));
+        return Ok(Err(Rejection::ClientFailed));
     }
     let facts = match upload.and_then(|upload| upload.image) {
         Some(Ok(facts)) => facts,
         Some(Err(reason)) => return Ok(Err(reason)),
-        None => return Ok(Err("the image was not sent".to_owned())),
+        None => return Ok(Err(Rejection::NoImage)),
     };
     match add(call, address, repository, file, facts).await {
         Ok(()) => Ok(Ok(())),
-        Err(error) if error.status.is_client_error() => {
-            Ok(Err(error.body.errors.first().map(|entry| entry.message.clone()).unwrap_or_default()))
-        }
+        Err(error) if error.status.is_client_error() => Ok(Err(Rejection::Request(error))),
         Err(error) => Err(error),
     }
 }

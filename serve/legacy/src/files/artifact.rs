@@ -85,7 +85,8 @@ pub(super) async fn change(
     call: &Call<'_>,
     repository: &RepositoryName,
     kind: Kind,
-    (name, new): (&str, Option<NewFile>),
+    name: &str,
+    new: Option<NewFile>,
     sign: impl Fn(&[u8]) -> Result<Vec<u8>, ApiError>,
 ) -> Result<bool, ApiError> {
     let context = call.context(repository);
@@ -140,7 +141,7 @@ pub(super) async fn change(
             Err(error) => return Err(error.into()),
         }
     }
-    Err(Error::Unavailable("others change this repository all the time: try again".to_owned()).into())
+    Err(Error::Unavailable("too many concurrent changes of this repository: try again".to_owned()).into())
 }
 
 /// The time of the node.

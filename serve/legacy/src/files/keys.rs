@@ -1,5 +1,6 @@
 //! The keys of namespaces, each made at the first push.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -50,7 +51,8 @@ impl NamespaceKeys {
         let path = self.directory.as_ref().map(|directory| directory.join(format!("{namespace}.pem")));
         let within = runtime.clone();
         let opened = runtime.blocking("key of a namespace", move || open(&within, path, make)).await?;
-        let key = opened.map_err(|error| Error::Internal(format!("the key of {namespace}: {error}")))?;
+        let key =
+            opened.map_err(|error| Error::Internal(format!("cannot use the key of {namespace}: {error}")))?;
         let key = key.map(Arc::new);
         if let Some(key) = &key {
             self.known.insert(known, key.clone());
@@ -59,26 +61,26 @@ impl NamespaceKeys {
     }
 }
 
-fn open(runtime: &Runtime, path: Option<PathBuf>, make: bool) -> Result<Option<NamespaceKey>, String> {
+fn open(runtime: &Runtime, path: Option<PathBuf>, make: bool) -> io::Result<Option<NamespaceKey>> {
     let disk = &*runtime.disk;
     if let Some(path) = &path {
         match read_file(disk, path, FILE_BYTES_MAX) {
             Ok(bytes) => {
                 let key = NamespaceKey::read(&String::from_utf8_lossy(&bytes));
-                return key.map(Some).map_err(|error| error.to_string());
+                return key.map(Some).map_err(io::Error::other);
             }
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error.to_string()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
         }
     }
     if !make {
         return Ok(None);
     }
-    let key = NamespaceKey::generate().map_err(|error| error.to_string())?;
+    let key = NamespaceKey::generate().map_err(io::Error::other)?;
     if let Some(path) = &path {
         let directory = path.parent().unwrap_or(path);
-        create_dir_durable(disk, directory).map_err(|error| error.to_string())?;
-        write_file_durable(disk, path, key.secret().as_bytes(), true).map_err(|error| error.to_string())?;
+        create_dir_durable(disk, directory)?;
+        write_file_durable(disk, path, key.secret().as_bytes(), true)?;
     }
     Ok(Some(key))
 }

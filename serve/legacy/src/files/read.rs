@@ -122,7 +122,7 @@ pub(super) async fn file(
     let runtime = call.runtime.clone();
     call.runtime.spawn("decrypt a file", async move {
         if let Err(reason) = decrypt(&runtime, decryptor, input, &sender).await {
-            sender.fail(&reason).await;
+            sender.fail(&reason.to_string()).await;
         }
     });
     let mut response = Response::new(body);
@@ -137,18 +137,17 @@ async fn decrypt(
     mut decryptor: Decryptor,
     mut input: LayerInput,
     sender: &StreamSender,
-) -> Result<(), String> {
-    while let Some(bytes) = input.next().await.map_err(|error| error.to_string())? {
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    while let Some(bytes) = input.next().await? {
         let work = move || decryptor.update(&bytes).map(|content| (decryptor, content));
-        let decrypted =
-            runtime.blocking("decrypt a part of a file", work).await.map_err(|lost| lost.to_string())?;
+        let decrypted = runtime.blocking("decrypt a part of a file", work).await?;
         let content;
-        (decryptor, content) = decrypted.map_err(|error| error.to_string())?;
+        (decryptor, content) = decrypted?;
         if !content.is_empty() && sender.send(content.into()).await.is_err() {
             return Ok(());
         }
     }
-    let rest = decryptor.finish().map_err(|error| error.to_string())?;
+    let rest = decryptor.finish()?;
     if !rest.is_empty() {
         // The client may be gone.
         let _ = sender.send(rest.into()).await;

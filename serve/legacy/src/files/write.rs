@@ -91,7 +91,7 @@ pub(super) async fn put(
         expired: now.checked_add(EXPIRY).unwrap_or(jiff::Timestamp::MAX).to_string(),
     };
     let new = NewFile { item, digest: stored.digest };
-    artifact::change(call, repository, kind, (name, Some(new)), |list| {
+    artifact::change(call, repository, kind, name, Some(new), |list| {
         key.sign(list).map_err(|error| failed(&error))
     })
     .await?;
@@ -111,7 +111,7 @@ pub(super) async fn delete(
     call.require(repository, Action::Push)?;
     let key = legacy.namespaces.get(call.runtime, namespace(repository), false).await?.ok_or_else(unknown)?;
     let sign = |list: &[u8]| key.sign(list).map_err(|error| ApiError::internal(&error.to_string()));
-    if !artifact::change(call, repository, kind, (name, None), sign).await? {
+    if !artifact::change(call, repository, kind, name, None, sign).await? {
         return Err(unknown());
     }
     Ok(told("Delete file success", &json!(name)))

@@ -121,7 +121,7 @@ async fn chain_of(
         // Not an image, or not for this platform.
         Err(error) if error.status == StatusCode::NOT_FOUND => Arc::new([]),
         Err(error) => {
-            tracing::debug!(%tag, ?error, "an image cannot be shown to clients of V1");
+            tracing::debug!(%tag, ?error, "cannot convert an image for the V1 protocol; its tag is not listed");
             return Err(Error::ManifestUnknown);
         }
     };

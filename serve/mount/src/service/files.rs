@@ -82,6 +82,6 @@ impl Filesystem for Files {
 }
 
 pub(super) fn read_failed(error: dockless_registry::SpanError) -> Errno {
-    tracing::debug!(%error, "a read of a mounted image fails");
+    tracing::debug!(%error, "a read of a mounted image failed");
     Errno::IO
 }

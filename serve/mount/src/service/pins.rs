@@ -98,8 +98,10 @@ impl Pins {
         with_lower: bool,
         owner: String,
     ) -> Result<Option<String>, Error> {
-        for candidate in self.candidates(image) {
-            let Some((mut record, position)) = self.find(candidate, chain_id).await else { continue };
+        for (repository, digest) in self.candidates(image) {
+            let Some((mut record, position)) = self.find(repository, digest, chain_id).await else {
+                continue;
+            };
             let first = if with_lower { 0 } else { position };
             (record.layers, record.diff_ids) =
                 (record.layers[first..=position].to_vec(), record.diff_ids[first..=position].to_vec());
@@ -162,9 +164,11 @@ impl Pins {
     /// An image with the position of a layer, if all of the image can be read lazily.
     async fn find(
         &self,
-        candidate: (RepositoryName, Digest),
+        repository: RepositoryName,
+        image: Digest,
         chain_id: &Digest,
     ) -> Option<(ImageRecord, usize)> {
+        let candidate = (repository, image);
         let (context, now) = (RequestContext::by_owner(&candidate.0), self.runtime.clock.monotonic());
         let mut known = match self.known.get(&candidate).filter(|known| now < known.until) {
             Some(known) => known,
@@ -186,7 +190,7 @@ impl Pins {
                 self.registry.owner_gate().open_image(&context, record, IfUnindexed::Fail).await?.tree().await
             };
             if let Err(error) = check.await {
-                tracing::info!(repository = %record.repository, image = %record.digest, %error, "an image is not started lazily");
+                tracing::info!(repository = %record.repository, image = %record.digest, %error, "cannot start an image lazily; containerd pulls it completely");
                 known.record = None;
             }
             (known.is_checked, known.until) = (true, self.runtime.clock.monotonic() + KNOWN_FOR);

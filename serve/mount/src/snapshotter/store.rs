@@ -217,7 +217,7 @@ impl Store {
         state.snapshots.remove(name);
         drop(state);
         if let Err(error) = remove_directory(&self.directory(&snapshot)) {
-            tracing::warn!(name, %error, "the files of a snapshot stay until the next start");
+            tracing::warn!(name, %error, "cannot remove the files of a snapshot; the next start removes them");
         }
         Ok(snapshot)
     }

@@ -178,7 +178,7 @@ impl Writing {
         let request = WriteRequest { action, offset: self.offset, data, ..Default::default() };
         // If the call does not accept messages any more, its response has the reason.
         let send = async { self.requests.send(request.encode_to_vec()).await.or(Ok(())) };
-        self.responses.channel.within(STALL_TIME_MAX, "took nothing for", send).await?;
+        self.responses.channel.within(STALL_TIME_MAX, "accepted no data for", send).await?;
         self.receive(limit).await
     }
 

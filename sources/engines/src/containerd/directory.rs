@@ -19,6 +19,7 @@ use dockless_runtime::disk::{ForeignFile, ForeignRoot};
 use dockless_runtime::{Runtime, Stat};
 
 use super::super::blobs::EngineBlobs;
+use super::grpc::CallError;
 use super::open_blob::{BlobReader, OpenBlob, VerifiedFiles};
 
 /// Time limit for opening the directories. Short, because the engine is not usable before that.
@@ -31,6 +32,29 @@ pub(crate) struct Files {
     open: Mutex<HashMap<Digest, Weak<OpenBlob>>>,
     verified: Arc<VerifiedFiles>,
     calls: BlockingLimits,
+}
+
+/// Why blobs cannot be read from a content directory.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DirectoryError {
+    /// containerd did not say where it is.
+    #[error(transparent)]
+    Unknown(#[from] UnknownDirectory),
+    /// The error of each candidate.
+    #[error("{}", .0.iter().map(|(root, error)| format!("{}: {error}", root.display())).collect::<Vec<_>>().join("; "))]
+    Unreadable(Vec<(PathBuf, io::Error)>),
+    /// The disk hangs.
+    #[error(transparent)]
+    TimedOut(#[from] BlockingError),
+}
+
+/// Why the path of the content directory is unknown.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum UnknownDirectory {
+    #[error("it does not report its content directory")]
+    NotReported,
+    #[error(transparent)]
+    Call(CallError),
 }
 
 /// One or more content directories.
@@ -64,21 +88,21 @@ impl Directory {
         runtime: Runtime,
         files: Arc<Files>,
         candidates: Vec<PathBuf>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, DirectoryError> {
         let disk = runtime.disk.clone();
         let look = move || {
             let (mut roots, mut reasons) = (Vec::new(), Vec::new());
             for root in candidates {
                 match disk.list(&root).and_then(|_| ForeignRoot::open(&root)) {
                     Ok(_) => roots.push(EngineFile::root(&root)),
-                    Err(error) => reasons.push(format!("{}: {error}", root.display())),
+                    Err(error) => reasons.push((root, error)),
                 }
             }
-            if roots.is_empty() { Err(reasons.join("; ")) } else { Ok(roots) }
+            if roots.is_empty() { Err(DirectoryError::Unreadable(reasons)) } else { Ok(roots) }
         };
         let blocking = BlockingPool::new(runtime, files.calls.clone());
         let roots = blocking.open("look at blobs of an engine", OPEN_TIME_MAX, look).await;
-        let roots = roots.map_err(|error| error.to_string())??;
+        let roots = roots??;
         Ok(Self { blocking, files, roots })
     }
 

@@ -48,7 +48,9 @@ pub(super) async fn load(
     let loaded = timeout(&*resources.runtime.clock, LOAD_TIME_MAX, loading.run(name)).await;
     let loaded = loaded.unwrap_or_else(|_| {
         let (address, minutes) = (&resources.address, LOAD_TIME_MAX.as_secs() / 60);
-        Err(LoadError::Unavailable(format!("the engine at {address} did not take {name} in {minutes} min")))
+        Err(LoadError::Unavailable(format!(
+            "the engine at {address} did not load {name} within {minutes} min"
+        )))
     });
     lease.end(loaded.is_err()).await;
     loaded

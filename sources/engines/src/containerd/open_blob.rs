@@ -118,7 +118,7 @@ impl OpenBlob {
             return Ok(());
         }
         if until == begun && begun < self.size {
-            return Err(self.damaged(identity, "its file is shorter than it says"));
+            return Err(self.damaged(identity, "its file was truncated"));
         }
         if until < self.size {
             self.known().verdict = Verdict::Hashing { hasher, until };
@@ -153,7 +153,7 @@ impl OpenBlob {
             return Ok(true);
         }
         if now.size != self.size {
-            return Err(self.damaged(now, "its file has another size than before"));
+            return Err(self.damaged(now, "the size of its file has changed"));
         }
         *self.known() = FileState { identity: now, verdict: unread(&self.digest) };
         Ok(false)

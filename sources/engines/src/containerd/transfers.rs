@@ -76,7 +76,7 @@ impl Transfers {
 }
 
 fn damaged(digest: &Digest) -> SourceError {
-    SourceError::Damaged(format!("what the engine sent as {digest} is something else"))
+    SourceError::Damaged(format!("the content that the engine sent does not match {digest}"))
 }
 
 #[async_trait]

@@ -158,7 +158,7 @@ impl Walk<'_> {
         let facts = match Facts::read(bytes) {
             Ok(facts) => Arc::new(facts),
             Err(reason) => {
-                tracing::debug!(%digest, reason, "an image of an engine has a manifest that is not answered");
+                tracing::debug!(%digest, %reason, "a manifest of an engine is invalid and is not served");
                 return None;
             }
         };
@@ -170,12 +170,11 @@ impl Walk<'_> {
 }
 
 impl Facts {
-    fn read(bytes: &[u8]) -> Result<Self, String> {
-        let ParsedManifest { media_type, facts } =
-            ParsedManifest::parse(bytes, None).map_err(|error| error.to_string())?;
+    fn read(bytes: &[u8]) -> Result<Self, Box<dyn std::error::Error>> {
+        let ParsedManifest { media_type, facts } = ParsedManifest::parse(bytes, None)?;
         let mut attestations = BTreeSet::new();
         if media_type::is_index(&media_type) {
-            let index: Index = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+            let index: Index = serde_json::from_slice(bytes)?;
             let marked = |entry: &IndexEntry| {
                 entry
                     .annotations

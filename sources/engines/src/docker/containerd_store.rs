@@ -20,7 +20,7 @@ use super::super::spool::Spool;
 use super::api::{DockerInfo, Version};
 use super::names::Names;
 use crate::blobs::EngineBlobs;
-use crate::containerd::directory::Directory;
+use crate::containerd::directory::{Directory, DirectoryError};
 use crate::containerd::in_time;
 use crate::containerd::walk::{Missing, Walk};
 
@@ -43,7 +43,7 @@ pub(crate) struct DockerOverContainerd {
     socket: Socket,
     names: Names,
     /// The content directories, or why they cannot be read.
-    directory: Result<Directory, String>,
+    directory: Result<Directory, DirectoryError>,
     /// The exported blobs.
     spool: Spool,
     /// Whether an image was missing from the readable directories.
@@ -115,7 +115,7 @@ impl DockerOverContainerd {
                 self.is_elsewhere.store(true, Ordering::Relaxed);
                 "docker keeps it in an unknown directory".to_owned()
             }
-            Err(reason) => reason.clone(),
+            Err(reason) => reason.to_string(),
         };
         let path = format!("/images/{}/get", image.id);
         let order = ExportRequest { image: image.id.clone(), path, wanted: None, config_of: None, reason };
@@ -134,10 +134,10 @@ fn data_directories(about: &DockerInfo) -> Vec<PathBuf> {
 }
 
 /// The note that images are exported, and which directory would have to be readable to avoid that.
-fn exported(data: &Path, reason: &str) -> String {
+fn exported(data: &Path, reason: impl std::fmt::Display) -> String {
     let data = data.display();
     format!(
-        "images are exported by the engine and kept a while: let the node read {data}, where docker's containerd keeps \
+        "images are exported by the engine and cached: let the node read {data}, where docker's containerd keeps \
          them (in a container: -v {data}:{data}:ro); {reason}"
     )
 }
@@ -152,7 +152,7 @@ impl Driver for DockerOverContainerd {
         let elsewhere = self
             .is_elsewhere
             .load(Ordering::Relaxed)
-            .then(|| exported(Path::new(SYSTEM_DATA), "the directories that can be read do not have them"));
+            .then(|| exported(Path::new(SYSTEM_DATA), "the readable directories do not have them"));
         let notes = self.traits.note.iter().cloned().chain(elsewhere);
         notes.chain(self.resources.incomplete.notes(images)).collect()
     }

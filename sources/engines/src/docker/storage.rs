@@ -36,7 +36,7 @@ impl LastOpen {
         podman: bool,
         root: &Path,
         driver: &str,
-    ) -> Result<Storage, String> {
+    ) -> Result<Storage, StorageError> {
         let last = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let place = (podman, root.to_owned(), driver.to_owned());
         match Storage::open(blocking, podman, root, driver).await {
@@ -44,13 +44,13 @@ impl LastOpen {
                 *last() = Some((place, storage.clone()));
                 Ok(storage)
             }
-            Err(StorageError::Unreadable(why)) => Err(why),
-            Err(StorageError::Unknown(why)) => {
+            Err(error @ (StorageError::Unreadable(..) | StorageError::Unsupported(_))) => Err(error),
+            Err(error @ StorageError::Unknown(_)) => {
                 let before = last()
                     .as_ref()
                     .filter(|(before, _)| *before == place)
                     .map(|(_, storage)| storage.clone());
-                before.ok_or(why)
+                before.ok_or(error)
             }
         }
     }

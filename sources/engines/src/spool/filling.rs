@@ -123,7 +123,7 @@ impl Drop for Filling {
         inner.runtime.spawn("cancel a file of the spool", async move {
             if let Err(error) = store.cancel(&id).await {
                 let directory = reservation.inner.directory.display();
-                tracing::warn!(%directory, %error, "a file could not be removed; the next start will do it");
+                tracing::warn!(%directory, %error, "cannot remove an exported layer; the next start removes it");
             }
         });
     }

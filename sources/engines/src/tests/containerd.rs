@@ -262,9 +262,9 @@ async fn truncated_and_wrong_blobs_are_refused_and_removed() {
     let digest = &app.layers[1].0;
     for (behaviour, words) in [
         (Behaviour::Cuts, "broke off"),
-        (Behaviour::Shortens, "is something else"),
-        (Behaviour::Turns, "is something else"),
-        (Behaviour::Lengthens, "is something else"),
+        (Behaviour::Shortens, "does not match"),
+        (Behaviour::Turns, "does not match"),
+        (Behaviour::Lengthens, "does not match"),
         (Behaviour::Silent, "ended a call without a status"),
     ] {
         node.fake.behave(behaviour);

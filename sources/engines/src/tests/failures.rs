@@ -405,5 +405,5 @@ async fn a_slow_image_list_is_replaced_by_the_previous_one() {
     }
     let later = slow(&place).await;
     assert_eq!((later.images, later.problem), (Some(1), None));
-    assert!(later.note.unwrap().contains("lists show older ones"));
+    assert!(later.note.unwrap().contains("lists show an earlier state"));
 }

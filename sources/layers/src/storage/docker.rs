@@ -109,21 +109,23 @@ impl DockerStorage {
 }
 
 impl Files {
-    fn of(docker_root: &Path, driver: &str) -> Result<Self, String> {
+    fn of(docker_root: &Path, driver: &str) -> Result<Self, StorageError> {
         let (directory, below) = match driver {
             "overlay2" | "fuse-overlayfs" => (driver, "diff"),
             // Each directory holds a complete image. The files of its top layer are as that layer has them.
             "vfs" => ("vfs/dir", ""),
             "overlayfs" | "stargz" | "nydus" => {
-                return Err(format!(
+                return Err(StorageError::Unsupported(format!(
                     "{driver} belongs to the containerd image store, which has the original layers"
-                ));
+                )));
             }
-            "windowsfilter" => return Err("layers of Windows images cannot be read".into()),
+            "windowsfilter" => {
+                return Err(StorageError::Unsupported("layers of Windows images cannot be read".into()));
+            }
             other => {
-                return Err(format!(
+                return Err(StorageError::Unsupported(format!(
                     "the storage driver {other} keeps files in volumes that only dockerd can mount"
-                ));
+                )));
             }
         };
         Ok(Self { directory: docker_root.join(directory), below })

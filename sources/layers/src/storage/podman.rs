@@ -220,13 +220,13 @@ impl Seen {
 }
 
 impl Driver {
-    fn of(disk: &dyn Disk, graph_root: &EngineFile) -> Result<Self, String> {
-        let mut found = Err(format!(
+    fn of(disk: &dyn Disk, graph_root: &EngineFile) -> Result<Self, StorageError> {
+        let mut found = Err(StorageError::Unsupported(format!(
             "{graph_root} has the layers of neither overlay nor vfs, so they cannot be read in place"
-        ));
+        )));
         for driver in [Self::Vfs, Self::Overlay] {
             let layers = graph_root.join(format!("{}-layers", driver.name()));
-            if layers.exists().map_err(|error| format!("{layers}: {error}"))? {
+            if layers.exists().map_err(|error| StorageError::Unreadable(layers.path().to_owned(), error))? {
                 found = Ok(driver);
             }
         }

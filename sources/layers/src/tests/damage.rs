@@ -111,11 +111,11 @@ async fn a_malformed_tar_is_refused() {
     link.entry(b"f", 7, b"content", b"");
     for (archive, said) in [
         (new_sparse, "a sparse file of format 1.0"),
-        (other_size, "f: not what its header says"),
+        (other_size, "f: does not match its tar header"),
         (two_headers, "a header without an entry for its file"),
         (old_sparse, "an old sparse header"),
         (disorder, "parts are not in order"),
-        (link, "f: not what its header says"),
+        (link, "f: does not match its tar header"),
     ] {
         let error = open(&archive.unpack().place).await.unwrap_err();
         assert!(error.to_string().contains(said), "{said}: {error}");

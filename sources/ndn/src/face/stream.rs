@@ -15,7 +15,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// Runs the link until one of its ends closes.
 pub(super) fn start(
     runtime: &Runtime,
-    (reader, writer): (impl AsyncRead + Send + Unpin + 'static, impl AsyncWrite + Send + Unpin + 'static),
+    reader: impl AsyncRead + Send + Unpin + 'static,
+    writer: impl AsyncWrite + Send + Unpin + 'static,
     mut link: LinkEnds,
 ) {
     let clock = runtime.clock.clone();

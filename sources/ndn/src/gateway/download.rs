@@ -46,9 +46,11 @@ pub(super) struct Download {
 impl Download {
     /// Starts to pass a blob on, whose first segments are there. The answer is its body.
     pub(super) fn start(
-        (gateway, permit): (Arc<Gateway>, OwnedSemaphorePermit),
+        gateway: Arc<Gateway>,
+        permit: OwnedSemaphorePermit,
         digest: Digest,
-        (first, reader): (Vec<Bytes>, ObjectReader),
+        first: Vec<Bytes>,
+        reader: ObjectReader,
         rest: Rest,
         size: Option<u64>,
     ) -> Body {
@@ -84,7 +86,7 @@ impl Download {
             () = client.closed() => None,
         };
         if let Some(error) = failed {
-            tracing::warn!(digest = %self.digest, %error, "a blob ends early; the client asks again");
+            tracing::warn!(digest = %self.digest, %error, "the download of a blob failed; closing the connection, so that the client retries");
             // Ends the connection, so that the client does not take this for the end of the blob.
             let _ = client.send(Err(error)).await;
         }
@@ -93,17 +95,17 @@ impl Download {
     async fn transfer(&mut self, first: Vec<Bytes>, reader: ObjectReader) -> Result<(), BodyError> {
         if let Err(error) = self.over_ndn(first, reader).await {
             let at = self.passed + self.held_bytes as u64;
-            tracing::info!(digest = %self.digest, at, error, "the rest of a blob comes over HTTP");
+            tracing::info!(digest = %self.digest, at, %error, "fetching a blob over NDN failed; resuming over HTTP");
             self.over_http().await?;
         }
         if !self.is_right() {
-            tracing::warn!(digest = %self.digest, "a blob was wrong over NDN; its end comes over HTTP");
+            tracing::warn!(digest = %self.digest, "a blob from NDN does not match its digest; fetching its end again over HTTP");
             self.gateway.distrusted.insert(self.digest.clone(), ());
             self.held.clear();
             self.held_bytes = 0;
             self.over_http().await?;
             if !self.is_right() {
-                return Err(format!("{} was wrong over NDN", self.digest).into());
+                return Err(format!("the bytes from NDN do not match {}", self.digest).into());
             }
         }
         while let Some(bytes) = self.held.pop_front() {
@@ -113,22 +115,22 @@ impl Download {
     }
 
     /// Takes segments until the end. The error says why NDN cannot deliver the rest.
-    async fn over_ndn(&mut self, first: Vec<Bytes>, mut reader: ObjectReader) -> Result<(), String> {
+    async fn over_ndn(&mut self, first: Vec<Bytes>, mut reader: ObjectReader) -> Result<(), BodyError> {
         let clock = self.gateway.runtime.clock.clone();
         let end = clock.monotonic() + self.gateway.settings.time_max;
         let mut segments = first;
         while !segments.is_empty() {
             for segment in segments {
-                self.take(segment).await.map_err(|error| error.to_string())?;
+                self.take(segment).await?;
             }
             if clock.monotonic() >= end {
-                return Err(format!("it took longer than {:?}", self.gateway.settings.time_max));
+                return Err(format!("it took longer than {:?}", self.gateway.settings.time_max).into());
             }
             let next = timeout(&*clock, STALL_MAX, reader.next()).await;
             if next.is_err() {
-                self.gateway.router.rest();
+                self.gateway.router.back_off();
             }
-            segments = next.map_err(|_| "nothing came for 3 s")?.map_err(|error| error.to_string())?;
+            segments = next.map_err(|_| format!("no segment arrived for {STALL_MAX:?}"))??;
         }
         Ok(())
     }

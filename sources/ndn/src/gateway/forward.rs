@@ -9,7 +9,7 @@ use http_body_util::BodyExt as _;
 use reqwest::Url;
 use reqwest::redirect::Policy;
 
-use super::{Body, BodyError, unreachable};
+use super::{Body, BodyError, GatewayError, unreachable};
 
 /// How long it may take to connect.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
@@ -45,9 +45,8 @@ pub(super) struct Rest {
 }
 
 impl Forward {
-    pub(super) fn new(upstream: &str) -> Result<Self, String> {
-        let wrong =
-            || format!("`{upstream}` is no address of a registry; write it like `https://registry.lan:5000`");
+    pub(super) fn new(upstream: &str) -> Result<Self, GatewayError> {
+        let wrong = || GatewayError::InvalidUpstream(upstream.to_owned());
         let mut origin = Url::parse(upstream).map_err(|_| wrong())?;
         if !matches!(origin.scheme(), "http" | "https") || origin.host_str().is_none() {
             return Err(wrong());
@@ -58,10 +57,10 @@ impl Forward {
         origin.set_path("/");
         origin.set_query(None);
         let client = |policy| {
-            let builder = dockless_http::client(Default::default()).map_err(|error| error.to_string());
+            let builder = dockless_http::client(Default::default());
             builder.map(|builder| builder.redirect(policy).connect_timeout(CONNECT_MAX))
         };
-        let build = |builder: reqwest::ClientBuilder| builder.build().map_err(|error| error.to_string());
+        let build = |builder: reqwest::ClientBuilder| builder.build().map_err(GatewayError::Client);
         let following = build(client(Policy::default())?.read_timeout(STALL_MAX))?;
         // An upload may last long before the answer begins.
         Ok(Self { origin, following, plain: build(client(Policy::none())?)? })

@@ -70,7 +70,11 @@ struct Liar(Bytes);
 
 #[async_trait::async_trait]
 impl BlobParts for Liar {
-    async fn part(&self, _: &BlobName, range: std::ops::Range<u64>) -> Result<Option<Part>, String> {
+    async fn part(
+        &self,
+        _: &BlobName,
+        range: std::ops::Range<u64>,
+    ) -> Result<Option<Part>, crate::PartError> {
         let at = |offset: u64| usize::try_from(offset).unwrap().min(self.0.len());
         Ok(Some(Part { total: self.0.len() as u64, bytes: self.0.slice(at(range.start)..at(range.end)) }))
     }

@@ -11,7 +11,7 @@ use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::{BlobBody, BlobContent, Caller, ClientInfo, Error, Registry, RequestContext};
 use dockless_runtime::{Lru, Runtime};
 
-use super::{BlobParts, Part};
+use super::{BlobParts, Part, PartError};
 
 /// Blobs that stay open between two parts. Those of engines are expensive to open.
 const OPEN_MAX: usize = 16;
@@ -37,7 +37,7 @@ impl NodeParts {
         Self { runtime, registry, is_served, open: Lru::new(OPEN_MAX) }
     }
 
-    async fn open(&self, blob: &BlobName) -> Result<Option<BlobContent>, String> {
+    async fn open(&self, blob: &BlobName) -> Result<Option<BlobContent>, PartError> {
         let now = self.runtime.clock.monotonic();
         if let Some((since, content)) = self.open.get(blob)
             && now < since + OPEN_TIME
@@ -57,7 +57,7 @@ impl NodeParts {
                 Ok(Some(content))
             }
             Err(Error::BlobUnknown | Error::NameUnknown | Error::Denied(_)) => Ok(None),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error.into()),
         }
     }
 }
@@ -68,25 +68,25 @@ impl BlobParts for NodeParts {
         (self.is_served)(repository)
     }
 
-    async fn part(&self, blob: &BlobName, range: Range<u64>) -> Result<Option<Part>, String> {
+    async fn part(&self, blob: &BlobName, range: Range<u64>) -> Result<Option<Part>, PartError> {
         if !self.serves(&blob.repository) {
             return Ok(None);
         }
         let Some(content) = self.open(blob).await? else { return Ok(None) };
         let (start, end) = (range.start.min(content.size), range.end.min(content.size));
-        let length = usize::try_from(end - start).map_err(|error| error.to_string())?;
+        let length = usize::try_from(end - start)?;
         let bytes = match &content.body {
             BlobBody::Cached(bytes) => {
-                let start = usize::try_from(start).map_err(|error| error.to_string())?;
+                let start = usize::try_from(start)?;
                 bytes.slice(start..start + length)
             }
             BlobBody::File(file) => {
                 let mut bytes = BytesMut::with_capacity(length);
                 while bytes.len() < length {
                     let read = file.read(start + bytes.len() as u64, length - bytes.len()).await;
-                    let read: Bytes = read.map_err(|error| error.to_string())?;
+                    let read: Bytes = read?;
                     if read.is_empty() {
-                        return Err("a blob ended too early".to_owned());
+                        return Err("a blob ended too early".into());
                     }
                     bytes.extend_from_slice(&read);
                 }

@@ -8,7 +8,7 @@ use dockless_oci::Digest;
 use dockless_oci::digest::Algorithm;
 use dockless_upstream::PublicBlobs;
 
-use super::{BlobParts, Part};
+use super::{BlobParts, Part, PartError};
 
 /// Reads what the registry gives to everybody: without a login.
 pub struct RegistryParts {
@@ -25,13 +25,9 @@ impl RegistryParts {
 
 #[async_trait]
 impl BlobParts for RegistryParts {
-    async fn part(&self, blob: &BlobName, range: Range<u64>) -> Result<Option<Part>, String> {
+    async fn part(&self, blob: &BlobName, range: Range<u64>) -> Result<Option<Part>, PartError> {
         let Some(digest) = Digest::from_bytes(Algorithm::Sha256, &blob.sha256) else { return Ok(None) };
-        let part = self
-            .blobs
-            .part(&blob.repository, digest.as_str(), range)
-            .await
-            .map_err(|error| error.to_string())?;
+        let part = self.blobs.part(&blob.repository, digest.as_str(), range).await?;
         Ok(part.map(|(total, bytes)| Part { total, bytes }))
     }
 }

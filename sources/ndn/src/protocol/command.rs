@@ -147,7 +147,7 @@ impl Command {
 
     /// The answer to the Interest `name`: an HTTP-like status, and the command as it was understood.
     #[must_use]
-    pub fn answer(&self, name: &Name, (code, text): (u64, &str)) -> Bytes {
+    pub fn answer(&self, name: &Name, code: u64, text: &str) -> Bytes {
         let mut value = Vec::new();
         tlv::put_number(&mut value, STATUS_CODE, code);
         tlv::put(&mut value, STATUS_TEXT, text.as_bytes());

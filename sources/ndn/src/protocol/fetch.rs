@@ -18,7 +18,7 @@ const REORDERED_MAX: u64 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FetchError {
     /// Nobody has it.
-    #[error("nobody has it")]
+    #[error("no producer has it")]
     Missing,
     /// A segment was asked for too often.
     #[error("a segment was not answered in time")]
@@ -165,7 +165,8 @@ impl Fetcher {
     pub fn receive(
         &mut self,
         at: Duration,
-        (segment, content): (u64, Bytes),
+        segment: u64,
+        content: Bytes,
         last: Option<u64>,
         congested: bool,
     ) -> Result<(), FetchError> {

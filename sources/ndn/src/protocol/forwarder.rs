@@ -67,6 +67,14 @@ pub struct Counters {
 /// Packets to send, each with its face.
 pub type Output = Vec<(FaceId, LpPacket)>;
 
+/// A packet, and the face on which it arrived.
+#[derive(Clone, Copy)]
+struct Ingress<'a> {
+    face: FaceId,
+    traits: FaceTraits,
+    packet: &'a LpPacket,
+}
+
 impl Forwarder {
     /// A forwarder whose content store has `store_bytes`. `seed` is random.
     #[must_use]
@@ -106,7 +114,7 @@ impl Forwarder {
         self.silent.remove(&face);
         self.routes.remove_face(face);
         for name in self.pending.remove_face(face) {
-            self.refused(now, face, (&name, NackReason::NoRoute), out);
+            self.refused(now, face, &name, NackReason::NoRoute, out);
         }
     }
 
@@ -126,14 +134,14 @@ impl Forwarder {
             None => Some(()),
             Some(INTEREST) => Interest::decode(&packet.payload).ok().and_then(|interest| match packet.nack {
                 Some(reason) => {
-                    self.refused(now, face, (&interest.name, reason), out);
+                    self.refused(now, face, &interest.name, reason, out);
                     Some(())
                 }
-                None => self.interest(now, (face, traits), &interest, packet, out),
+                None => self.interest(now, Ingress { face, traits, packet }, &interest, out),
             }),
             Some(DATA) => Data::decode(&packet.payload)
                 .ok()
-                .and_then(|data| self.data(now, (face, traits), &data, packet, out)),
+                .and_then(|data| self.data(now, Ingress { face, traits, packet }, &data, out)),
             Some(_) => None,
         };
         if done.is_none() {
@@ -150,17 +158,17 @@ impl Forwarder {
     fn interest(
         &mut self,
         now: Duration,
-        (face, traits): (FaceId, FaceTraits),
+        ingress: Ingress<'_>,
         interest: &Interest,
-        packet: &LpPacket,
         out: &mut Output,
     ) -> Option<()> {
+        let Ingress { face, traits, packet } = ingress;
         self.counters.interests += 1;
         if interest.hop_limit == Some(0) || (is_local_name(&interest.name) && !traits.local) {
             return None;
         }
         if let Ok(Some((command, scope))) = Command::read(&interest.name) {
-            return self.command(now, (face, traits), (&command, scope), (interest, packet), out);
+            return self.command(now, ingress, &command, scope, interest, out);
         }
         if interest.can_be_prefix && command::asks_for_routes(&interest.name) {
             let version = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
@@ -225,13 +233,7 @@ impl Forwarder {
     }
 
     /// Takes the refusal of an Interest that was sent to `face`: tries the next hop, or refuses it downstream.
-    fn refused(
-        &mut self,
-        now: Duration,
-        face: FaceId,
-        (name, reason): (&Name, NackReason),
-        out: &mut Output,
-    ) {
+    fn refused(&mut self, now: Duration, face: FaceId, name: &Name, reason: NackReason, out: &mut Output) {
         let Some(entry) = self.pending.get_mut(name) else { return };
         let Some(sent) = entry.sent.iter_mut().find(|sent| sent.face == face) else { return };
         sent.refused = Some(reason);
@@ -252,9 +254,8 @@ impl Forwarder {
     fn data(
         &mut self,
         now: Duration,
-        (face, traits): (FaceId, FaceTraits),
+        Ingress { face, traits, packet }: Ingress<'_>,
         data: &Data,
-        packet: &LpPacket,
         out: &mut Output,
     ) -> Option<()> {
         if is_local_name(&data.name) && !traits.local {
@@ -286,16 +287,17 @@ impl Forwarder {
     fn command(
         &mut self,
         now: Duration,
-        (face, traits): (FaceId, FaceTraits),
-        (command, scope): (&Command, Scope),
-        (interest, packet): (&Interest, &LpPacket),
+        Ingress { face, traits, packet }: Ingress<'_>,
+        command: &Command,
+        scope: Scope,
+        interest: &Interest,
         out: &mut Output,
     ) -> Option<()> {
         if scope == Scope::Local && !traits.local {
             return None;
         }
         let mut done = Command { face: Some(command.face.unwrap_or(face)), ..command.clone() };
-        let status = if !traits.registers || is_local_name(&command.prefix) {
+        let (code, text) = if !traits.registers || is_local_name(&command.prefix) {
             (403, "not authorized")
         } else if command.prefix.len() > PREFIX_COMPONENTS_MAX {
             (414, "the prefix is too deep")
@@ -320,7 +322,7 @@ impl Forwarder {
             };
             if added { (200, "OK") } else { (503, "too many routes") }
         };
-        out.push((face, packet.answer(done.answer(&interest.name, status))));
+        out.push((face, packet.answer(done.answer(&interest.name, code, text))));
         Some(())
     }
 

@@ -94,8 +94,8 @@ fn segments(bytes: &[u8]) {
                 now = fetcher.deadline().map_or(now, |deadline| deadline.max(now));
                 fetcher.check(now)
             }
-            3 => fetcher.receive(now, (segment, content), None, true),
-            _ => fetcher.receive(now, (segment, content), Some(200), false),
+            3 => fetcher.receive(now, segment, content, None, true),
+            _ => fetcher.receive(now, segment, content, Some(200), false),
         };
         if done.is_err() {
             return;

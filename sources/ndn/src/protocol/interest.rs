@@ -89,12 +89,15 @@ impl Interest {
                 CAN_BE_PREFIX => interest.can_be_prefix = true,
                 MUST_BE_FRESH => interest.must_be_fresh = true,
                 NONCE => {
-                    let nonce = field.value.try_into().map_err(|_| Malformed("a nonce has not 4 bytes"))?;
+                    let nonce =
+                        field.value.try_into().map_err(|_| Malformed("a nonce is not 4 bytes long"))?;
                     interest.nonce = Some(nonce);
                 }
                 LIFETIME => interest.lifetime = Duration::from_millis(field.number()?),
                 HOP_LIMIT => {
-                    let [limit] = field.value else { return Err(Malformed("a hop limit has not 1 byte")) };
+                    let [limit] = field.value else {
+                        return Err(Malformed("a hop limit is not 1 byte long"));
+                    };
                     interest.hop_limit = Some(*limit);
                     interest.hop_limit_at = offset(wire, field.value);
                 }

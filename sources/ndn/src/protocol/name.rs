@@ -169,7 +169,7 @@ impl Borrow<[u8]> for Name {
 
 /// The text is no name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no NDN name: write it like `/example/docker`")]
+#[error("`{0}` is not an NDN name: write it like `/example/docker`")]
 pub struct NotAName(String);
 
 impl FromStr for Name {

@@ -54,10 +54,10 @@ enum Pair {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The private key is not supported.
-    #[error("it is no Ed25519 or P-256 key in PKCS#8")]
+    #[error("it is not an Ed25519 or P-256 key in PKCS#8")]
     Private,
     /// The public key is not supported.
-    #[error("it is no Ed25519 or P-256 public key")]
+    #[error("it is not an Ed25519 or P-256 public key")]
     Public,
 }
 
@@ -65,7 +65,7 @@ impl SigningKey {
     /// Reads a private key in PKCS#8 (DER). Packets refer to it as `name`.
     ///
     /// # Errors
-    /// If it is no Ed25519 or P-256 key.
+    /// If it is not an Ed25519 or P-256 key.
     pub fn from_pkcs8(der: &[u8], name: Name) -> Result<Self, KeyError> {
         let ed25519 = Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(Pair::Ed25519);
         let pair = ed25519
@@ -133,7 +133,7 @@ impl Verifier {
     /// Reads a public key as `SubjectPublicKeyInfo` (DER), or an NDN certificate that has one.
     ///
     /// # Errors
-    /// If it is no Ed25519 or P-256 key.
+    /// If it is not an Ed25519 or P-256 key.
     pub fn new(key: &[u8]) -> Result<Self, KeyError> {
         let wire = Bytes::copy_from_slice(key);
         let certified = super::Data::decode(&wire).ok().map(|certificate| certificate.content);

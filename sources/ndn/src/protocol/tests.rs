@@ -155,7 +155,7 @@ fn commands_are_read_as_other_programs_write_them() {
     assert_eq!((command.prefix.clone(), scope), (name("/example"), Scope::Local));
     let ours = Command::register(name("/docker"), Duration::from_secs(1200));
     assert_eq!(Command::read(&ours.name(Scope::Neighbour)), Ok(Some((ours.clone(), Scope::Neighbour))));
-    let answer = Data::decode(&ours.answer(&theirs, (403, "no"))).unwrap();
+    let answer = Data::decode(&ours.answer(&theirs, 403, "no")).unwrap();
     assert_eq!(command::status(&answer.content), Ok((403, "no".to_owned())));
     assert_eq!(Command::read(&name("/localhost/nfd/faces/list")), Ok(None));
 }

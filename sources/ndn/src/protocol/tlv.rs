@@ -34,7 +34,7 @@ impl Element<'_> {
 pub(super) fn number(value: &[u8]) -> Result<u64, Malformed> {
     match value.len() {
         1 | 2 | 4 | 8 => Ok(value.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))),
-        _ => Err(Malformed("an integer has not 1, 2, 4 or 8 bytes")),
+        _ => Err(Malformed("an integer is not 1, 2, 4 or 8 bytes long")),
     }
 }
 
@@ -59,7 +59,7 @@ impl<'a> Reader<'a> {
         if self.rest.is_empty() {
             return Ok(None);
         }
-        let truncated = Malformed("an element is longer than its surroundings");
+        let truncated = Malformed("an element is longer than the one that contains it");
         let (kind, header, length) = header(self.rest)?.ok_or(truncated)?;
         let end = usize::try_from(length).ok().and_then(|length| header.checked_add(length));
         let end = end.filter(|end| *end <= self.rest.len()).ok_or(truncated)?;
@@ -89,7 +89,7 @@ impl<'a> Fields<'a> {
                 return Ok(Some(element));
             }
             if element.kind <= 31 || element.kind % 2 == 1 {
-                return Err(Malformed("an element that must be understood is unknown or misplaced"));
+                return Err(Malformed("a critical element is unknown or misplaced"));
             }
         }
         Ok(None)

@@ -65,25 +65,25 @@ pub(super) fn read(disk: &Arc<dyn Disk>, path: &Path, names: Option<&Path>) -> R
             tagged.insert((repository, manifest));
             let pushed_ms =
                 export.manifests.get(manifest).and_then(|about| parse_time(about.updated.as_deref()?));
-            add(&mut bundle, (repository, tag), manifest, pushed_ms);
+            add(&mut bundle, repository, tag, manifest, pushed_ms);
         }
     }
     for (manifest, ExportedManifest { repositories, .. }) in &export.manifests {
         for repository in repositories.iter().filter(|repository| !tagged.contains(&(*repository, manifest)))
         {
-            add(&mut bundle, (repository, manifest.as_str()), manifest, None);
+            add(&mut bundle, repository, manifest.as_str(), manifest, None);
         }
         bundle.elsewhere.insert(manifest.clone(), path_of("manifests", manifest));
     }
     Ok(bundle)
 }
 
-fn add(bundle: &mut Bundle, name: (&str, &str), manifest: &Digest, pushed_ms: Option<u64>) {
-    let (repository, reference) = (RepositoryName::parse(name.0).ok(), Reference::parse(name.1).ok());
+fn add(bundle: &mut Bundle, name: &str, tag: &str, manifest: &Digest, pushed_ms: Option<u64>) {
+    let (repository, reference) = (RepositoryName::parse(name).ok(), Reference::parse(tag).ok());
     if repository.is_some() && reference.is_some() {
         bundle.images.push(Image { repository, reference, manifest: manifest.clone(), pushed_ms });
     } else {
-        bundle.unreadable.push((format!("{}:{}", name.0, name.1), "its name is not valid".to_owned()));
+        bundle.unreadable.push((format!("{name}:{tag}"), "its name is not valid".to_owned()));
     }
 }
 

@@ -59,41 +59,54 @@ impl Saved {
     }
 }
 
+/// Why the file with this name in an archive cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum FileError {
+    #[error("`{0}` is missing")]
+    Missing(String),
+    #[error("`{0}`: {1}")]
+    Unreadable(String, #[source] std::io::Error),
+    #[error("`{0}`: {1}")]
+    Invalid(String, #[source] serde_json::Error),
+    #[error("`{0}` has other layers than `manifest.json`")]
+    OtherLayers(String),
+}
+
 /// Reads the images of an archive.
 pub(super) fn read(files: Files, path: &Path) -> Result<Bundle, Error> {
     let broken =
-        |why: String| Error::failed(format!("cannot read the images in `{}`: {why}", path.display()));
+        |why: FileError| Error::failed(format!("cannot read the images in `{}`: {why}", path.display()));
     let mut bundle = Bundle::new(files, "archive of docker", blob_path);
     let list = whole(&bundle, "manifest.json", INDEX_BYTES_MAX).map_err(broken)?;
-    let list: Vec<Saved> =
-        serde_json::from_slice(&list).map_err(|error| broken(format!("`manifest.json`: {error}")))?;
+    let list: Vec<Saved> = serde_json::from_slice(&list)
+        .map_err(|error| broken(FileError::Invalid("manifest.json".to_owned(), error)))?;
     for saved in list {
         let name = saved.repo_tags.iter().flatten().next().unwrap_or(&saved.config).clone();
         if let Err(why) = add(&mut bundle, saved) {
-            bundle.unreadable.push((name, why));
+            bundle.unreadable.push((name, why.to_string()));
         }
     }
     Ok(bundle)
 }
 
-fn file(bundle: &Bundle, name: &str) -> Result<FileSlice, String> {
+fn file(bundle: &Bundle, name: &str) -> Result<FileSlice, FileError> {
     bundle
         .file(name)
-        .map_err(|error| format!("`{name}`: {error}"))?
-        .ok_or_else(|| format!("`{name}` is missing"))
+        .map_err(|error| FileError::Unreadable(name.to_owned(), error))?
+        .ok_or_else(|| FileError::Missing(name.to_owned()))
 }
 
-fn whole(bundle: &Bundle, name: &str, bytes_max: usize) -> Result<Bytes, String> {
-    file(bundle, name)?.whole(bytes_max).map_err(|error| format!("`{name}`: {error}"))
+fn whole(bundle: &Bundle, name: &str, bytes_max: usize) -> Result<Bytes, FileError> {
+    file(bundle, name)?.whole(bytes_max).map_err(|error| FileError::Unreadable(name.to_owned(), error))
 }
 
 /// Generates the manifest of an image, and adds the image with each of its names.
-fn add(bundle: &mut Bundle, saved: Saved) -> Result<(), String> {
+fn add(bundle: &mut Bundle, saved: Saved) -> Result<(), FileError> {
     let config = whole(bundle, &saved.config, MANIFEST_BYTES_MAX)?;
     let read: Config =
-        serde_json::from_slice(&config).map_err(|error| format!("`{}`: {error}", saved.config))?;
+        serde_json::from_slice(&config).map_err(|error| FileError::Invalid(saved.config.clone(), error))?;
     if read.rootfs.diff_ids.len() != saved.layers.len() {
-        return Err(format!("`{}` has other layers than `manifest.json`", saved.config));
+        return Err(FileError::OtherLayers(saved.config));
     }
     let mut layers = Vec::new();
     // The config contains the digests of the uncompressed layers, which is the format in which engines save them.

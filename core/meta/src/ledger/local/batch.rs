@@ -51,7 +51,7 @@ pub(super) async fn run(shared: Arc<Shared>, mut requests: mpsc::Receiver<Reques
         let worker = shared.clone();
         // If the batch panics, its callers see that their channels are closed.
         if shared.runtime.blocking("ledger-batch", move || commit(&worker, batch)).await.is_err() {
-            shared.fail("a batch was lost half way");
+            shared.fail("the task that writes a batch ended unexpectedly");
         }
     }
     let worker = shared.clone();
@@ -59,7 +59,8 @@ pub(super) async fn run(shared: Arc<Shared>, mut requests: mpsc::Receiver<Reques
     // New callers find the queue closed and read the reason from the state.
     drop(requests);
     if let Some(reply) = stopping {
-        let stopped = stopped.unwrap_or_else(|_| Err(shared.fail("the stop was lost half way")));
+        let stopped = stopped
+            .unwrap_or_else(|_| Err(shared.fail("the task that closes the ledger ended unexpectedly")));
         let _ = reply.send(stopped);
     }
 }
@@ -157,7 +158,7 @@ fn journal_and_apply(
             shared.suspend();
             LedgerError::Delayed
         }
-        error => shared.fail(&format!("the tables do not follow the journal: {error}")),
+        error => shared.fail(&format!("cannot apply the journal to the tables: {error}")),
     })?;
     count(shared, &applied, records);
     Ok(applied)
@@ -206,7 +207,7 @@ fn stop(shared: &Shared) -> Result<(), LedgerError> {
     };
     // Without the snapshot nothing is lost; the journal is only kept for longer.
     if let Err(error) = kept {
-        tracing::warn!(%error, "no snapshot was made at the stop");
+        tracing::warn!(%error, "cannot write a snapshot of the ledger at shutdown; the journal has all changes");
     }
     closed.map_err(|error| LedgerError::Failed(format!("the last checkpoint: {error}")))
 }

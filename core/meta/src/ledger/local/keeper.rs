@@ -51,8 +51,10 @@ pub(super) async fn snapshots(shared: Arc<Shared>, ending: Shutdown, mut due: bo
         let worker = shared.clone();
         match shared.runtime.blocking("ledger-snapshot", move || snapshot(&worker)).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "no snapshot was made; the journal is kept for longer"),
-            Err(error) => tracing::warn!(%error, "no snapshot was made"),
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "cannot write a snapshot of the ledger; the journal is kept for longer")
+            }
+            Err(error) => tracing::warn!(%error, "cannot write a snapshot of the ledger"),
         }
     }
 }

@@ -67,7 +67,7 @@ pub(super) fn open(
     )?;
     replay.apply()?;
     if found.cut_bytes > 0 {
-        tracing::info!(bytes = found.cut_bytes, "cut an unfinished append off the journal");
+        tracing::info!(bytes = found.cut_bytes, "truncated an incomplete write at the end of the journal");
     }
     let view = View::new(tables.read()?)?;
     let newest = snapshot::list(&**disk, &directory.join(SNAPSHOTS))?.last().copied().unwrap_or(0);
@@ -111,10 +111,13 @@ impl Place<'_> {
                 format!("layout {format:?}, last command {applied}, the journal begins with {first:?}")
             }
         };
-        tracing::warn!(why, "the tables are of no use; they are kept as {TABLES_DAMAGED} and made again");
+        tracing::warn!(
+            why,
+            "the tables of the ledger are unusable; they are kept as {TABLES_DAMAGED} and rebuilt"
+        );
         if first.is_none() {
             return Err(OpenError::Damaged(format!(
-                "the tables in {} are of no use ({why}) and there is no journal: restore the ledger from a backup",
+                "the tables in {} are unusable ({why}) and there is no journal: restore the ledger from a backup",
                 self.path(TABLES).display()
             )));
         }
@@ -133,14 +136,14 @@ impl Place<'_> {
             match self.rebuild_from(&directory, index) {
                 Ok(tables) => return Ok((tables, index)),
                 Err(SnapshotError::Damaged { path, what }) => {
-                    tracing::warn!(path = %path.display(), what, "a snapshot is damaged; the one before it is tried");
+                    tracing::warn!(path = %path.display(), what, "a snapshot of the ledger is damaged; trying the previous one");
                     tried.push(path.display().to_string());
                 }
                 Err(error) => return Err(error.into()),
             }
         }
         Err(OpenError::Damaged(format!(
-            "the tables are missing and no snapshot in {} is whole and reaches the journal, which begins with command \
+            "the tables are missing and no snapshot in {} is intact and recent enough for the journal, which begins with command \
              {} (damaged: {tried:?}): put back the tables, a snapshot or the older journal files, or restore the ledger \
              from a backup",
             directory.display(),
@@ -164,7 +167,7 @@ impl Place<'_> {
             })?;
         } else {
             snapshot::load(self.disk, snapshots, index, &tables)?;
-            tracing::info!(index, "made the tables again from a snapshot");
+            tracing::info!(index, "rebuilt the tables of the ledger from a snapshot");
         }
         tables.close()?;
         rename_durable(&**self.disk, &unfinished, &place).map_err(io("keep the tables of", &place))?;
@@ -235,7 +238,7 @@ impl From<TableError> for OpenError {
     fn from(error: TableError) -> Self {
         match error {
             TableError::Damaged(what) => Self::Damaged(format!(
-                "the tables are damaged ({what}): move {TABLES} away, they are made again from the newest snapshot and \
+                "the tables are damaged ({what}): move {TABLES} away, they are rebuilt from the newest snapshot and \
                  the journal"
             )),
             error => Self::Io(error.to_string()),

@@ -44,7 +44,7 @@ fn recover(shared: &Shared) -> Result<(), OpenError> {
     match reopen(shared) {
         // The disk may be too full even for that. The tables in memory stay readable.
         Err(OpenError::Io(error)) => {
-            tracing::debug!(error, "the tables cannot be opened again yet");
+            tracing::debug!(error, "cannot reopen the tables of the ledger yet; retrying");
             return Ok(());
         }
         reopened => reopened?,

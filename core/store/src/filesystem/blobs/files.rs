@@ -99,7 +99,7 @@ impl BlobFiles {
         if let Err(error) =
             derived::write(self.context.disk(), &self.context.layout, digest, &Derived { identity, list })
         {
-            tracing::debug!(%digest, %error, "what is known of a blob was not written down");
+            tracing::debug!(%digest, %error, "cannot store the verification data of a blob");
         }
     }
 
@@ -149,7 +149,7 @@ impl BlobFiles {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             stat => stat?,
         };
-        tracing::error!(%digest, "a blob is damaged and was put into quarantine; a push of it heals it");
+        tracing::error!(%digest, "a blob is damaged and was moved into quarantine; push it again to repair it");
         self.open.forget(digest);
         self.verified.remove(digest);
         disk.rename(&path, &layout.quarantined(digest))?;

@@ -189,7 +189,7 @@ impl OpenFile {
         let fill = |buffer: &mut [u8]| self.file.read_at(buffer, offset).map(Some);
         match self.buffers.fill(max, fill)? {
             Some(bytes) if !bytes.is_empty() => Ok((bytes, self.file.stat()?)),
-            _ => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "a blob's file is shorter than it was")),
+            _ => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file of a blob was truncated")),
         }
     }
 

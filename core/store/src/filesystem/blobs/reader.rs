@@ -83,7 +83,7 @@ impl BlobRead for Reader {
             inside.files.quarantine(&inside.file.digest, inside.file.identity())
         });
         if let Err(error) = put_aside.await? {
-            tracing::error!(digest = %self.0.file.digest, %error, "a damaged blob could not be put aside");
+            tracing::error!(digest = %self.0.file.digest, %error, "cannot move a damaged blob into quarantine");
         }
         read
     }

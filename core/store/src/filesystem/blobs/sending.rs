@@ -33,9 +33,7 @@ impl OpenFile {
             return Ok(None);
         }
         match self.file.send_to(socket, offset, max)? {
-            Some(0) => {
-                Err(io::Error::new(io::ErrorKind::UnexpectedEof, "a blob's file is shorter than it was"))
-            }
+            Some(0) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file of a blob was truncated")),
             Some(bytes) => Ok(Some(Sent { bytes, verified: is_same() })),
             None => Ok(None),
         }

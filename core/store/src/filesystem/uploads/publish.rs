@@ -42,6 +42,6 @@ pub(crate) fn publish(
 
 fn leave(context: &Context, session: &Session) {
     if let Err(error) = remove_files(context, &session.standing) {
-        tracing::warn!(upload = %session.standing.id(), %error, "files of a finished upload are left for the next start");
+        tracing::warn!(upload = %session.standing.id(), %error, "cannot remove the files of a finished upload; the next start removes them");
     }
 }

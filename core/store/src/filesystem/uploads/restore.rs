@@ -25,7 +25,7 @@ pub(crate) fn find(context: &Context) -> Result<Vec<Found>, StoreError> {
     let mut found = Vec::new();
     for entry in disk.list(&context.layout.uploads())? {
         let Some(id) = entry.name.to_str().and_then(|name| name.parse::<UploadId>().ok()) else {
-            tracing::warn!(name = ?entry.name, "left alone: not the name of an upload");
+            tracing::warn!(name = ?entry.name, "ignoring an unknown file in the directory of uploads");
             continue;
         };
         let slots = read_slots(context, &id)?;
@@ -84,8 +84,8 @@ pub(crate) fn restore(
     }
     let durable = records(slots).filter(|(_, record)| record.durable && record.status.offset <= size);
     match durable.max_by_key(|(_, record)| record.sequence) {
-        Some(base) => in_place(context, base, (last_slot, head), &data).map(Some),
-        None => copied(context, (last_slot, head), &*data).map(Some),
+        Some((base_slot, base)) => in_place(context, base_slot, base, last_slot, head, &data).map(Some),
+        None => copied(context, last_slot, head, &*data).map(Some),
     }
 }
 
@@ -110,8 +110,10 @@ fn was_published(
 /// Continues from the durable record `base`, or from `head` if the data up to there is correct.
 fn in_place(
     context: &Context,
-    (base_slot, base): (usize, &Record),
-    (head_slot, head): (usize, &Record),
+    base_slot: usize,
+    base: &Record,
+    head_slot: usize,
+    head: &Record,
     data: &Arc<dyn DiskFile>,
 ) -> Result<Work, StoreError> {
     let state = context.disk().open(&context.layout.state(&base.status.id), OpenMode::Read)?;
@@ -148,11 +150,7 @@ fn in_place(
 ///
 /// The old file cannot be used: after a power failure it may be the file of a published blob that still has its old
 /// name, and writing to it would damage the blob.
-fn copied(
-    context: &Context,
-    (slot, head): (usize, &Record),
-    data: &dyn DiskFile,
-) -> Result<Work, StoreError> {
+fn copied(context: &Context, slot: usize, head: &Record, data: &dyn DiskFile) -> Result<Work, StoreError> {
     let disk = context.disk();
     let (path, copy_path) = (context.layout.data(&head.status.id), context.layout.data_copy(&head.status.id));
     remove_tree(disk, &copy_path)?;

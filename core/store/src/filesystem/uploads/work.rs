@@ -242,7 +242,7 @@ impl Work {
     /// After a failed write it is unknown what the disk has of this upload. It cannot be continued, and a restarted
     /// node must not find it, because it would read the page cache instead of the disk.
     fn fail_with(&mut self, context: &Context, standing: &Standing, error: StoreError) -> StoreError {
-        tracing::error!(upload = %standing.id(), %error, "an upload failed on the disk and is given up");
+        tracing::error!(upload = %standing.id(), %error, "cannot write an upload to the disk; the upload is cancelled");
         self.data = None;
         self.sealed = None;
         self.failed = Some(error.clone());

@@ -186,7 +186,7 @@ impl Drop for FilesystemWriter {
         rest.running = self.running.take();
         self.context.runtime.spawn("keep the rest of an upload", async move {
             if let Err(error) = rest.drain().await {
-                tracing::debug!(%error, "the rest of an upload was not kept");
+                tracing::debug!(%error, "cannot store the last bytes of an interrupted upload");
             }
         });
     }

@@ -17,7 +17,7 @@ const ORIGINAL: &str = "appc_manifest";
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
     /// Not an image manifest.
-    #[error("the manifest in the ACI is no image manifest: {0}")]
+    #[error("the manifest in the ACI is not an image manifest: {0}")]
     Invalid(String),
     /// It needs something that images here cannot express.
     #[error("the manifest in the ACI has a {0}, which is not supported")]

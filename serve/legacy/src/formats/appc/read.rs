@@ -90,7 +90,7 @@ impl AciReader {
     /// What the ACI has, and the last bytes of the layer.
     pub fn finish(self) -> Result<(AciFacts, Bytes), ArchiveError> {
         let mut split = self.0.finish()?;
-        let missing = |what: &str| ArchiveError::Damaged(format!("it has no {what}, so it is no ACI"));
+        let missing = |what: &str| ArchiveError::Damaged(format!("it has no {what}, so it is not an ACI"));
         let manifest = split.manifest.take().ok_or_else(|| missing("file `manifest`"))?;
         if !split.has_files {
             return Err(missing("directory `rootfs`"));
@@ -136,7 +136,9 @@ impl Visitor for Split {
             _ => None,
         };
         let foreign = || {
-            ArchiveError::Damaged("it has files beside `manifest` and `rootfs`, so it is no ACI".to_owned())
+            ArchiveError::Damaged(
+                "it has files beside `manifest` and `rootfs`, so it is not an ACI".to_owned(),
+            )
         };
         if entry.path.is_empty() && entry.kind == Kind::Directory {
             return Ok(());

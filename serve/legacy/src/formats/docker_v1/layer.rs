@@ -60,7 +60,7 @@ pub enum LayerError {
     #[error("the layer is compressed with {0}: send it with gzip, or uncompressed")]
     Compression(&'static str),
     /// The gzip stream is damaged or incomplete.
-    #[error("the layer is no valid gzip stream: {0}")]
+    #[error("the layer is not a valid gzip stream: {0}")]
     Damaged(String),
     /// No bytes at all.
     #[error("the layer is empty: an empty tar archive has 1,024 bytes")]

@@ -60,7 +60,7 @@ impl Link {
                 arrived = now;
                 let content = Bytes::copy_from_slice(&segment.to_be_bytes());
                 fetcher
-                    .receive(Duration::from_micros(now), (segment, content), Some(segments - 1), false)
+                    .receive(Duration::from_micros(now), segment, content, Some(segments - 1), false)
                     .unwrap();
             }
             while let Some(content) = fetcher.read() {
@@ -136,8 +136,8 @@ fn refusals_and_contradictions_end_it() {
     fetcher.send(Duration::ZERO);
     assert_eq!(fetcher.refuse(Duration::ZERO, NackReason::Duplicate), Ok(()));
     assert_eq!(fetcher.refuse(Duration::ZERO, NackReason::NoRoute), Err(FetchError::Missing));
-    fetcher.receive(Duration::ZERO, (0, Bytes::new()), Some(5), false).unwrap();
-    let other = fetcher.receive(Duration::ZERO, (1, Bytes::new()), Some(6), false);
+    fetcher.receive(Duration::ZERO, 0, Bytes::new(), Some(5), false).unwrap();
+    let other = fetcher.receive(Duration::ZERO, 1, Bytes::new(), Some(6), false);
     assert_eq!(other, Err(FetchError::Inconsistent));
 }
 
@@ -147,7 +147,7 @@ fn what_the_reader_does_not_take_is_bounded() {
     let now = Duration::ZERO;
     let mut received = 0;
     while let Some(segment) = fetcher.send(now) {
-        fetcher.receive(now, (segment, Bytes::new()), Some(1 << 40), false).unwrap();
+        fetcher.receive(now, segment, Bytes::new(), Some(1 << 40), false).unwrap();
         received += 1;
     }
     assert_eq!(received, AHEAD_MAX);

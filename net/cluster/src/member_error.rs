@@ -1,0 +1,119 @@
+//! Why a request to a member fails. Between members, the error travels as its message in `Answer::Refused`.
+
+use std::io;
+
+use dockless_meta::LedgerError;
+
+use crate::entry::FormatError;
+use crate::message::Answer;
+use crate::roster::Exclusion;
+
+/// Why this node or another member did not carry out a request.
+#[derive(Debug, thiserror::Error)]
+pub enum MemberError {
+    /// Another member refused, with this message.
+    #[error("{0}")]
+    Refused(String),
+    /// The node at these addresses did not respond.
+    #[error("{} does not answer: {source}", .addresses.join(", "))]
+    NoResponse {
+        /// The addresses of the node.
+        addresses: Vec<String>,
+        /// The error of the connection.
+        source: io::Error,
+    },
+    /// A message violates the protocol.
+    #[error("{0}")]
+    Protocol(&'static str),
+    /// A later attempt may succeed.
+    #[error("{0}")]
+    NotReady(&'static str),
+    /// The request would break a rule of the membership.
+    #[error("{0}")]
+    NotAllowed(&'static str),
+    /// The members cannot dial a joining node at these addresses.
+    #[error("the members cannot reach the node at {}: open that port, or correct `cluster.advertise`", .0.join(", "))]
+    JoinerUnreachable(Vec<String>),
+    /// This member is needed, and does not respond.
+    #[error("{0} does not answer: start it, or remove it")]
+    MemberDown(String),
+    /// A member must be upgraded first.
+    #[error("{what} a newer release on {member}: upgrade all members first")]
+    Outdated {
+        /// The feature with its verb, such as "volumes need".
+        what: &'static str,
+        /// The name of the member.
+        member: String,
+    },
+    /// This member is the better survivor for a recovery.
+    #[error("{0} has later changes: run the command there")]
+    LaterChanges(String),
+    /// This many blobs could not be replicated to this node.
+    #[error("{0} blobs are missing")]
+    BlobsMissing(usize),
+    /// Only this many of the remaining members have every blob, which is no quorum.
+    #[error("only {0} of the other nodes have all images: wait, or remove it anyway with --force")]
+    TooFewReplicas(usize),
+    /// The node to be removed holds the lease of this volume.
+    #[error("the volume {0} is in use there: unmount it, or remove the node anyway with --force")]
+    VolumeInUse(String),
+    /// The node to be removed is still in the raft group of volumes.
+    #[error("it cannot leave the raft group of volumes: {0}")]
+    StillInVolumeGroup(#[source] Box<MemberError>),
+    /// A member did not store the new secret.
+    #[error("{member}: {source}; run the command again")]
+    RotationInterrupted {
+        /// The name of the member.
+        member: String,
+        /// Its error.
+        source: Box<MemberError>,
+    },
+    /// The node takes no part in its cluster.
+    #[error(transparent)]
+    Excluded(#[from] Exclusion),
+    /// The node that got the request takes no part in its cluster.
+    #[error("the node that was asked says: {0}")]
+    ReceiverExcluded(#[source] Exclusion),
+    /// A message or log entry cannot be decoded.
+    #[error(transparent)]
+    Format(#[from] FormatError),
+    /// The ledger failed.
+    #[error(transparent)]
+    Ledger(#[from] LedgerError),
+    /// The registry failed.
+    #[error(transparent)]
+    Registry(#[from] dockless_registry::Error),
+    /// The engine of volumes failed.
+    #[error(transparent)]
+    Volume(#[from] dockless_volume::Error),
+    /// The disk or a connection failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The raft failed. Its error type differs for each call.
+    #[error(transparent)]
+    Raft(Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl MemberError {
+    pub(crate) const STARTING: Self = Self::NotReady("the node is starting");
+    pub(crate) const STOPPING: Self = Self::NotReady("the node is stopping");
+    pub(crate) const BEHIND: Self = Self::NotReady("this node is behind");
+
+    pub(crate) fn raft(error: impl std::error::Error + Send + Sync + 'static) -> Self {
+        Self::Raft(Box::new(error))
+    }
+
+    /// The error for a response other than the expected one.
+    pub(crate) fn unexpected(answer: Answer) -> Self {
+        match answer {
+            Answer::Refused { why } => Self::Refused(why),
+            _ => Self::Protocol("another node sent an unexpected response"),
+        }
+    }
+}
+
+impl From<MemberError> for Answer {
+    fn from(error: MemberError) -> Self {
+        Self::Refused { why: error.to_string() }
+    }
+}
