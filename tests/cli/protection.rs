@@ -45,7 +45,7 @@ async fn a_pipe_is_read_or_refused_but_never_empty() {
     let _ = node.stderr_line("can be read only once");
 
     let data = home.path().join("data");
-    let (empty, mut writer) = pipe(home.path(), "");
+    let (empty, mut writer) = pipe(home.path(), "\n");
     refused_start(&data, &["--config", &empty]).assert_stderr("the pipe is empty");
     assert!(writer.wait().unwrap().success());
     refused_start(&data, &["--htpasswd", &empty]).assert_stderr("it is a pipe");

@@ -63,16 +63,20 @@ pub fn read_file_or_pipe(disk: &dyn Disk, path: &Path, bytes_max: usize) -> io::
         return read_file(disk, path, bytes_max);
     }
     let mut bytes = Vec::new();
-    match File::open(path)?.take(bytes_max as u64 + 1).read_to_end(&mut bytes)? {
-        0 => Err(io::Error::new(
+    if File::open(path)?.take(bytes_max as u64 + 1).read_to_end(&mut bytes)? > bytes_max {
+        return Err(io::Error::new(
+            ErrorKind::FileTooLarge,
+            format!("more than the {bytes_max} bytes allowed"),
+        ));
+    }
+    // `echo "$(command)"` writes a line break even if the command fails.
+    if bytes.trim_ascii().is_empty() {
+        return Err(io::Error::new(
             ErrorKind::UnexpectedEof,
             "the pipe is empty; check the program that writes it",
-        )),
-        read if read > bytes_max => {
-            Err(io::Error::new(ErrorKind::FileTooLarge, format!("more than the {bytes_max} bytes allowed")))
-        }
-        _ => Ok(bytes),
+        ));
     }
+    Ok(bytes)
 }
 
 impl Disk for RealDisk {
