@@ -17,10 +17,10 @@ use dockless_runtime::disk::RealDisk;
 use http_body_util::BodyExt as _;
 use serde_json::json;
 
-use super::NodeArgs;
 use super::admin_client::AdminClient;
 use super::progress::Progress;
 use super::target::Target;
+use super::{NodeArgs, missing};
 use crate::failure::{Exit, Failure};
 use crate::output;
 
@@ -89,6 +89,9 @@ impl Export {
         let mut output = Output::open(Arc::new(RealDisk), &self.to)?;
         let copied = plan.write(&mut client, &mut output, &self.to).await?;
         output.finish().map_err(failed(&self.to))?;
+        for digest in &plan.missing {
+            output::note(&format!("the platform {digest} was omitted, because this node does not have it"));
+        }
         let images = plan.images.iter().filter(|image| is_asked_for(&image.target));
         if self.node.json {
             let row = |image: &NamedImage| json!({ "image": image.target.to_string(), "digest": image.manifest.digest });
@@ -98,10 +101,6 @@ impl Export {
         }
         for image in images {
             output::line(&format!("exported {}", image.target))?;
-        }
-        if !plan.missing.is_empty() {
-            let platforms = output::count(plan.missing.len() as u64, "platform");
-            output::note(&format!("{platforms} were omitted, because this node does not have them"));
         }
         output::line(&format!("{} written to {}", output::size(copied), self.to.display()))
     }
@@ -252,7 +251,10 @@ impl Plan {
                 progress.add(*size);
                 continue;
             };
-            let mut body = client.blob(repository, digest).await?;
+            let mut body = client
+                .blob(repository, digest)
+                .await
+                .map_err(missing::about(format!("{repository}@{digest}")))?;
             let (mut hasher, mut read) = (Hasher::new(digest.algorithm()), 0);
             while let Some(frame) = body.frame().await {
                 let frame = frame.map_err(|error| {

@@ -17,6 +17,7 @@ use crate::output;
 REPOSITORY:TAG removes the tag and keeps the manifest. REPOSITORY@DIGEST
 removes the manifest and every tag that points to it; with --blob it removes
 the blob from the repository. REPOSITORY alone removes the whole repository.
+In REPOSITORY:TAG@DIGEST only the digest counts, as for docker.
 
 In a swarm, a removal applies to all members. The command names the tags that
 it concerns first, and asks on a terminal if this node did not have them all.

@@ -81,3 +81,20 @@ async fn a_tag_from_a_mirror_has_all_platforms_or_is_not_set() {
     refused.assert_stderr("not set: own.lan/app:1");
     assert!(!on(&late.data(), &["ls"]).expect(0).stdout.contains("own.lan"));
 }
+
+#[tokio::test]
+async fn a_tag_fetches_an_uncached_image_and_refuses_an_incomplete_one() {
+    let (registry, images) = two_platforms().await;
+    let broken = ImageBuilder::new(3).build();
+    registry.client().push_blob("team/app", &broken.config).await;
+    registry.client().push_manifest("team/app", "broken", &broken.manifest).await;
+    let node = mirror_of(&registry, &[]);
+    let refused = on(&node.data(), &["tag", "docker.io/team/app:broken", "own.lan/app:broken"]).expect(1);
+    refused.assert_stderr(&format!("lacks the blob {}", broken.layers[0].digest));
+    on(&node.data(), &["tag", "docker.io/team/app:1", "own.lan/app:1"]).expect(0);
+    drop(registry);
+    for image in &images {
+        assert_complete(&node, "own.lan/app", image).await;
+    }
+    assert!(!on(&node.data(), &["tags", "own.lan/app"]).expect(0).stdout.contains("broken"));
+}

@@ -98,9 +98,9 @@ impl Registry {
     }
 
     /// Fetches the parts of an image that only sources have, before it is copied to another repository, where they
-    /// would not be found. A part that exists nowhere cannot be pulled under the old name either, and stays missing.
+    /// would not be found. A part that was never pushed here stays missing, as clients may push single platforms.
     ///
-    /// [`Error::Unavailable`] names a part that may exist, but could not be fetched.
+    /// [`Error::Unavailable`] names a part that could not be fetched, or that an upstream registry lacks.
     pub(crate) async fn fetch_parts(&self, context: &RequestContext, image: &Digest) -> Result<(), Error> {
         if self.mirror.is_empty() {
             return Ok(());
@@ -116,9 +116,12 @@ impl Registry {
                     "the image has more than {MANIFESTS_MAX} manifests"
                 )));
             }
-            match self.fetch_manifest_and_blobs(context, digest).await {
+            match self.fetch_manifest_and_blobs(context, digest.clone()).await {
                 Ok(children) => open.extend(children),
-                Err(Error::ManifestUnknown) => {}
+                Err(Error::ManifestUnknown) if digest == *image || !self.is_mirrored(repository) => {}
+                Err(Error::ManifestUnknown) => {
+                    return Err(Error::Unavailable(format!("the registry of {repository} lacks {name}")));
+                }
                 Err(Error::Unavailable(why) | Error::Denied(why)) => {
                     return Err(Error::Unavailable(format!("cannot fetch {name} of {repository}: {why}")));
                 }
@@ -141,6 +144,12 @@ impl Registry {
             if kind == ReferenceKind::Blob {
                 let (copied, name) = (self.mirror.copy(context, &blob).await, Reference::Digest(blob));
                 match self.mirror.unless_unreachable(&context.repository, Some(&name), copied).await {
+                    Err(Error::BlobUnknown) if self.is_mirrored(&context.repository) => {
+                        return Err(Error::Unavailable(format!(
+                            "its registry lacks the blob {}",
+                            name.as_str()
+                        )));
+                    }
                     Ok(_) | Err(Error::BlobUnknown) => {}
                     Err(error) => return Err(error),
                 }

@@ -7,7 +7,7 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_meta::{Usage, View};
-use dockless_oci::{Digest, ErrorCode, RepositoryName, Tag};
+use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
 use dockless_registry::{Error, PullCount, Registry, SearchTerms};
 use dockless_rest::repositories::{
@@ -143,8 +143,13 @@ pub(super) async fn set_tag(
     let digest = match (new.digest, new.from) {
         (Some(digest), None) => digest,
         (None, Some(from)) => {
-            let found = registry.snapshot()?.tag(source, &from).map_err(Error::from)?;
-            found.ok_or(Error::ManifestUnknown)?
+            let reference = Reference::Tag(from.clone());
+            registry.refresh(source, &reference).await?;
+            if registry.is_mirrored(source) {
+                call.gate().for_report().look_up(&call.context(source), &reference).await?.0.digest
+            } else {
+                registry.snapshot()?.tag(source, &from).map_err(Error::from)?.ok_or(Error::ManifestUnknown)?
+            }
         }
         _ => {
             return Err(wrong(
