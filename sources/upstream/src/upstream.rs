@@ -21,6 +21,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use reqwest::Response;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
 use crate::address::UpstreamAddress;
 use crate::blob::{self, Download};
@@ -177,8 +178,43 @@ impl UpstreamRegistry {
             answer = self.get_manifest(Method::GET, repository, &Reference::Tag(tag)).await?;
         }
         let Some(answer) = answer else { return Ok(Bytes::new()) };
+        if next_page(answer.headers()).is_some() {
+            return self.join_referrer_pages(answer, &there, &rest).await;
+        }
         let body = self.client.collect(answer, PAGE_BYTES_MAX).await;
         body.map_err(|why| self.client.unavailable(&why))
+    }
+
+    /// One index with the referrers of `page` and of all pages after it.
+    async fn join_referrer_pages(
+        &self,
+        mut page: Response,
+        repository: &str,
+        list: &str,
+    ) -> Result<Bytes, SourceError> {
+        let invalid =
+            |error: serde_json::Error| self.client.unavailable(&format!("returned an invalid list: {error}"));
+        let (mut manifests, mut bytes_left) = (Vec::new(), PAGE_BYTES_MAX);
+        for _ in 0..PAGES_MAX {
+            let next = next_page(page.headers());
+            let body =
+                self.client.collect(page, bytes_left).await.map_err(|why| self.client.unavailable(&why))?;
+            bytes_left = bytes_left.saturating_sub(body.len());
+            manifests.extend(serde_json::from_slice::<ReferrerPage>(&body).map_err(invalid)?.manifests);
+            let Some(query) = next else {
+                let index =
+                    json!({ "schemaVersion": 2, "mediaType": media_type::OCI_INDEX, "manifests": manifests });
+                return Ok(index.to_string().into());
+            };
+            let rest = format!("{list}?{query}");
+            let request = Request { method: Method::GET, repository, rest: &rest, headers: HeaderMap::new() };
+            page = self
+                .client
+                .send(request)
+                .await?
+                .ok_or_else(|| self.client.refused("lacks a page of a list"))?;
+        }
+        Err(self.client.refused("returned a list of referrers that does not end"))
     }
 
     async fn get_manifest(
@@ -200,6 +236,12 @@ pub(crate) fn manifest_request<'a>(method: Method, repository: &'a str, rest: &'
 #[derive(Deserialize)]
 struct Referrers {
     manifests: Vec<Referrer>,
+}
+
+/// A page of referrers, whose descriptors are passed on as they are.
+#[derive(Deserialize)]
+struct ReferrerPage {
+    manifests: Vec<Value>,
 }
 
 #[derive(Deserialize)]

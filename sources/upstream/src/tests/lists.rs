@@ -108,3 +108,23 @@ async fn lists_that_fail_are_named_and_the_others_are_used() {
     assert_eq!(named, ["cannot list the repositories of closed", "cannot list the tags of hub/a"]);
     assert_eq!(matching(&node, "hub/b*:*").await, (images, Vec::new()));
 }
+
+#[tokio::test]
+async fn all_pages_of_referrers_are_read() {
+    let digests = [0_u8, 1, 2].map(|number| dockless_oci::Digest::sha256(&[number]));
+    let pages = digests.clone();
+    let mock = Mock::start(move |head| {
+        let number = head.target.split_once("?page=").map_or(0, |(_, number)| number.parse().unwrap());
+        let reply = Reply::new(200, format!(r#"{{"manifests":[{{"digest":"{}"}}]}}"#, pages[number]));
+        if number < 2 {
+            reply.header("link", format!(r#"<?page={}>; rel="next""#, number + 1))
+        } else {
+            reply
+        }
+    })
+    .await;
+    let node = Node::hurried(vec![settings(&format!("hub={}", mock.url()))], 4);
+    let repository = "hub/app".parse().unwrap();
+    let listed = dockless_registry::Upstream::referrers(&*node.upstreams[0], &repository, &digests[0]).await;
+    assert_eq!(listed.unwrap(), digests);
+}
