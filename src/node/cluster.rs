@@ -112,6 +112,10 @@ pub(super) fn refusal(status: StatusCode, message: &str) -> SwarmAnswer {
     SwarmAnswer::Json(status, ErrorBody::one(ErrorCode::Denied, message).to_json())
 }
 
+fn invalid_body(error: &serde_json::Error) -> SwarmAnswer {
+    refusal(StatusCode::BAD_REQUEST, &format!("invalid request body: {error}"))
+}
+
 fn json(response: &impl Serialize) -> SwarmAnswer {
     match serde_json::to_vec(response) {
         Ok(body) => SwarmAnswer::Json(StatusCode::OK, body),
@@ -138,7 +142,10 @@ async fn answer(
         }
         "create" if writing => json(&JoinToken { token: cluster.create().await?.to_string() }),
         "join" if writing => {
-            let Ok(JoinToken { token }) = serde_json::from_slice(&request.body) else { return Ok(None) };
+            let JoinToken { token } = match serde_json::from_slice(&request.body) {
+                Ok(body) => body,
+                Err(error) => return Ok(Some(invalid_body(&error))),
+            };
             cluster.join(token.parse()?).await?;
             json(&cluster.status().await)
         }
@@ -148,8 +155,9 @@ async fn answer(
             json(&cluster.status().await)
         }
         "remove" if writing => {
-            let Ok(RemoveNode { node, force }) = serde_json::from_slice(&request.body) else {
-                return Ok(None);
+            let RemoveNode { node, force } = match serde_json::from_slice(&request.body) {
+                Ok(body) => body,
+                Err(error) => return Ok(Some(invalid_body(&error))),
             };
             cluster.remove(&node, force).await?;
             json(&cluster.status().await)
