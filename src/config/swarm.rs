@@ -156,7 +156,7 @@ impl Swarm {
         text.parse().map(Some).map_err(refused)
     }
 
-    /// Refuses what cannot be meant.
+    /// Validates the `[swarm]` section.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         let contradiction = |text: String| Err(ConfigError::Contradiction(text));
         if self.token.is_some() && self.token_file.is_some() {

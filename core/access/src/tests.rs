@@ -482,7 +482,7 @@ fn a_token_of_a_node_with_other_salts_counts_until_the_file_changes() {
 
 #[test]
 fn a_foreign_token_proves_only_its_scopes() {
-    let caller = Caller::with_push_token("alice", "own", (0, u64::MAX, false));
+    let caller = Caller::with_push_token("alice", "own", 0, u64::MAX, false);
     let (own, other) = ("own".parse().unwrap(), "other".parse().unwrap());
     assert!(caller.has_permission(&own, Action::Push));
     assert!(caller.is_entitled(&other, Action::Push) && !caller.has_permission(&other, Action::Push));

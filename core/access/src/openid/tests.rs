@@ -167,7 +167,7 @@ async fn the_secret_is_sent_in_the_way_that_the_provider_accepts() {
         let client = OpenIdProvider::new(Runtime::real(), settings(&issuer)).unwrap();
         let refusal = client.finish("http://127.0.0.1:5000/", "s.n.v", "s", "good").await.err();
         assert_eq!(
-            refusal.as_deref(),
+            refusal.map(|error| error.to_string()).as_deref(),
             (secret == "another").then_some("the provider refuses: invalid_client")
         );
     }

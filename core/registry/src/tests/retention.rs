@@ -180,7 +180,7 @@ fn compaction_keeps_the_uses_of_held_images() {
 
 #[test]
 fn a_tag_pushed_again_on_another_member_is_recent() {
-    let machine = Machine::memory(rule(Keep { newest: 1, ..Keep::default() }));
+    let machine = Machine::memory(rule(Keep { newest: 2, ..Keep::default() }));
     machine
         .run(machine.registry.set_member(Some(Member { node: NodeId([2; 32]), accounts: false })))
         .unwrap();

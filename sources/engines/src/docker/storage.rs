@@ -129,7 +129,7 @@ mod tests {
             real.blocking("wait", move || begins.recv()).await.unwrap().unwrap();
             assert!(open_late(root.path()).await.is_ok());
             let said = open_late(Path::new("/elsewhere")).await.err();
-            assert!(said.is_some_and(|why| why.contains("does the engine's disk hang?")));
+            assert!(said.is_some_and(|why| why.to_string().contains("does the engine's disk hang?")));
             drop(release);
         });
         assert_eq!(hung, Ok(()));

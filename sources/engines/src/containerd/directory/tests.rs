@@ -251,7 +251,7 @@ async fn unreadable_directories_are_reported() {
     let place = Place::new();
     let nowhere = place.directory.path().join("nowhere");
     let told = Directory::open(Runtime::real(), Arc::default(), vec![nowhere]).await.err().unwrap();
-    assert!(told.contains("/nowhere: "), "{told}");
+    assert!(told.to_string().contains("/nowhere: "), "{told}");
     let roots = vec![place.directory.path().to_owned()];
     let directory = Directory::open(Runtime::real(), Arc::default(), roots).await.unwrap();
     let unknown = Digest::sha256(b"unknown");
