@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 const USERS: &str = "you:$2y$05$RrLK8L0CbxICgaGDVH/y8eKnM1/SD8.OlRyHv/jXn0ECr.j.kAzl.\n";
 
 /// What the client writes when it asks over HTTP instead.
-const OVER_HTTP: &str = "over HTTP";
+const OVER_HTTP: &str = "falling back to HTTP";
 
 /// The longest that a busy machine may take.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -140,7 +140,7 @@ async fn a_pull_completes_over_http_when_ndn_fails_before_or_in_the_middle() {
     drop((server, forwarder));
     connection.read_to_end(&mut answer).await.unwrap();
     assert!(answer.ends_with(&layer.bytes));
-    assert!(client.stderr().contains("resuming over HTTP"), "{}", client.stderr());
+    assert!(client.stderr().contains("falling back to HTTP for the rest"), "{}", client.stderr());
 }
 
 #[tokio::test]

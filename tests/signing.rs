@@ -416,7 +416,7 @@ async fn ndn_carries_only_the_blobs_of_signed_images() {
     for image in &images {
         layer(&gateway.client(), "app", image).await.expect(200);
     }
-    assert!(gateway.stderr_line("over HTTP").contains(images[1].layers[0].digest.hex()));
+    assert!(gateway.stderr_line("falling back to HTTP").contains(images[1].layers[0].digest.hex()));
 }
 
 #[tokio::test]

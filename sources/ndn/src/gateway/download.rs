@@ -95,11 +95,11 @@ impl Download {
     async fn transfer(&mut self, first: Vec<Bytes>, reader: ObjectReader) -> Result<(), BodyError> {
         if let Err(error) = self.over_ndn(first, reader).await {
             let at = self.passed + self.held_bytes as u64;
-            tracing::info!(digest = %self.digest, at, %error, "fetching a blob over NDN failed; resuming over HTTP");
+            tracing::info!(digest = %self.digest, at, %error, "fetching a blob over NDN failed; falling back to HTTP for the rest");
             self.over_http().await?;
         }
         if !self.is_right() {
-            tracing::warn!(digest = %self.digest, "a blob from NDN does not match its digest; fetching its end again over HTTP");
+            tracing::warn!(digest = %self.digest, "a blob from NDN does not match its digest; falling back to HTTP for its end");
             self.gateway.distrusted.insert(self.digest.clone(), ());
             self.held.clear();
             self.held_bytes = 0;
