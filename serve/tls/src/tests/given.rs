@@ -110,7 +110,7 @@ fn unusable_files_are_reported() {
         (text(&leaf), &encrypted, "key.pem holds a key that is encrypted with a passphrase"),
         (text(&leaf), &old_encrypted, "openssl pkey -in /given/key.pem"),
         (text(&middle), &key, "key.pem does not belong to the certificate"),
-        (text(&leaf[..leaf.len() / 2]), &key, "cert.pem is not PEM: it breaks off"),
+        (text(&leaf[..leaf.len() / 2]), &key, "cert.pem is not PEM: it ends before"),
     ];
     for (certificate, key, expected) in table {
         let error = open(certificate, key).unwrap_err();
