@@ -19,7 +19,7 @@ const LENGTH: usize = 67 * MIB;
 fn bytes() -> Bytes {
     // The period is not divisible by a power of two, so all blocks are different.
     let period: Vec<u8> = (0..65_537_u32).map(|at| (at.wrapping_mul(at) >> 7).to_le_bytes()[0]).collect();
-    period.into_iter().cycle().take(LENGTH).collect()
+    Bytes::from(period.repeat(LENGTH.div_ceil(period.len()))).slice(..LENGTH)
 }
 
 /// Pushes the bytes in requests of 1 MiB until the power is cut. Returns the number of acknowledged bytes.
