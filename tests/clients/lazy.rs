@@ -189,10 +189,6 @@ fn the_mounted_tree_equals_that_of_umoci_for_every_kind_of_layer() {
     assert_same(&describe(&sandbox, &again), &describe(&sandbox, &root), "the committed changes");
     let manifest: Value = serde_json::from_slice(&node.manifest("changed", "1").1).unwrap();
     assert!(manifest["layers"][3]["size"].as_u64().unwrap() < 1000, "{manifest}");
-    sandbox.tool("sh").args(["-ec", "ln usr/ping usr/pong; ln usr/ping usr/pung"]).within(&root).ok();
-    node.command("commit").arg(&root).arg("changed:2").ok();
-    let linked = mount(&node, &sandbox, "changed:2");
-    assert_eq!(sandbox.tool("stat").words("-c %h usr/ping usr/pong").within(linked).ok(), "3\n3\n");
     // A directory and a file are mounted over the image, after a change below the mount point.
     sandbox.tool("sh").args(["-ec", "echo hidden >usr/lib/hidden"]).within(&root).ok();
     let uncovered = describe(&sandbox, &root);
@@ -201,6 +197,10 @@ fn the_mounted_tree_equals_that_of_umoci_for_every_kind_of_layer() {
     node.command("commit").arg(&root).arg("changed:3").ok();
     sandbox.tool("umount").words("old usr/lib").within(&root).ok();
     assert_same(&describe(&sandbox, &mount(&node, &sandbox, "changed:3")), &uncovered, "files below mounts");
+    sandbox.tool("sh").args(["-ec", "ln usr/ping usr/pong; ln usr/ping usr/pung"]).within(&root).ok();
+    node.command("commit").arg(&root).arg("changed:2").ok();
+    let linked = mount(&node, &sandbox, "changed:2");
+    assert_eq!(sandbox.tool("stat").words("-c %h usr/ping usr/pong").within(linked).ok(), "3\n3\n");
     contains_all(&sandbox.tool("touch").arg(again.join("new")).fails(), &["Read-only"]);
     node.command("commit").arg(sandbox.path("zoo")).arg("whole:1").ok();
     assert_same(&unpacked("whole"), &expected, "a committed directory");
