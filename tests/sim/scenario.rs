@@ -1,6 +1,7 @@
 //! The actions of clients, in steps, and what the clients learn from the responses.
 
 use std::cell::RefCell;
+use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -115,9 +116,11 @@ pub(crate) fn image(note: &'static str, blobs: &[Blob], tags: &[&'static str]) -
 
 impl Blob {
     pub(crate) fn bytes(self) -> Bytes {
-        (0..self.length)
-            .map(|at| (at / 7).to_le_bytes()[0] ^ (at >> 9).to_le_bytes()[0] ^ self.seed)
-            .collect()
+        // The checks after each cut ask for the same few blobs again.
+        thread_local!(static MADE: RefCell<HashMap<(usize, u8), Bytes>> = RefCell::default());
+        let byte = |at: usize| (at / 7).to_le_bytes()[0] ^ (at >> 9).to_le_bytes()[0] ^ self.seed;
+        let make = || (0..self.length).map(byte).collect();
+        MADE.with_borrow_mut(|made| made.entry((self.length, self.seed)).or_insert_with(make).clone())
     }
 
     pub(crate) fn digest(self) -> Digest {

@@ -48,7 +48,7 @@ impl FileImage {
 
     pub(super) fn resize(&mut self, size: usize) {
         let old = self.current.len();
-        self.current.resize(size, 0);
+        resize(&mut self.current, size);
         self.sizes.push(size);
         if size < old {
             self.dirty.retain(|page, _| page * PAGE < size);
@@ -67,7 +67,7 @@ impl FileImage {
         if versions.last().is_some_and(|last| last[..bytes.len()] == *bytes) {
             return;
         }
-        let version = if bytes.iter().all(|byte| *byte == 0) {
+        let version = if *bytes == ZERO[..bytes.len()] {
             ZERO.clone()
         } else {
             let mut version = [0; PAGE];
@@ -82,7 +82,7 @@ impl FileImage {
 
     pub(super) fn sync(&mut self) {
         let size = self.current.len();
-        self.durable.resize(size, 0);
+        resize(&mut self.durable, size);
         for page in std::mem::take(&mut self.dirty).into_keys() {
             let range = page * PAGE..size.min((page + 1) * PAGE);
             self.durable[range.clone()].copy_from_slice(&self.current[range]);
@@ -120,7 +120,8 @@ impl FileImage {
         };
         let durable_pages = self.durable.len().div_ceil(PAGE);
         let mut image = std::mem::take(&mut self.durable);
-        image.resize(image.len().max(size).next_multiple_of(PAGE), 0);
+        let whole_pages = image.len().max(size).next_multiple_of(PAGE);
+        resize(&mut image, whole_pages);
         for (page, versions) in std::mem::take(&mut self.dirty) {
             let range = page * PAGE..(page + 1) * PAGE;
             if range.end <= image.len() {
@@ -128,7 +129,6 @@ impl FileImage {
             }
         }
         image.truncate(size);
-        image.resize(size, 0);
         if kind == CrashKind::KeepAll || kind == CrashKind::Mixed && random.one_in(2) {
             self.durable_changed = self.changed;
         }
@@ -136,6 +136,15 @@ impl FileImage {
         self.current.clone_from(&image);
         self.durable = image;
         self.sizes.clear();
+    }
+}
+
+/// `Vec::resize` with zeros, which writes byte by byte in the unoptimised builds that run the simulations.
+fn resize(bytes: &mut Vec<u8>, size: usize) {
+    bytes.truncate(size);
+    bytes.reserve(size - bytes.len());
+    while bytes.len() < size {
+        bytes.extend_from_slice(&ZERO[..PAGE.min(size - bytes.len())]);
     }
 }
 
