@@ -123,9 +123,10 @@ impl Settings {
         merge(&mut merged, environment::parse(sources.environment)?);
         merge(&mut merged, sources.flags);
         environment::check_empty(sources.environment, &merged, sources.file.is_some())?;
-        let settings: Self = merged
+        let mut settings: Self = merged
             .try_into()
             .map_err(|error: toml::de::Error| ConfigError::Contradiction(error.to_string()))?;
+        settings.adopt_guest_token(disk);
         settings.check()?;
         Ok(settings)
     }

@@ -11,6 +11,7 @@ mod cluster;
 mod comparison;
 mod data;
 mod engines;
+mod guests;
 mod listening;
 mod load;
 pub(crate) mod mounts;
@@ -173,7 +174,7 @@ impl Services {
         let (swarm, members) = swarm::open(runtime, settings, directory, &access, metrics);
         let beside = swarm::beside(runtime, settings)?;
         let via = format!("1.1 dockless-{}", hex_id(&*runtime.entropy, 8));
-        let (upstreams, agent) = upstreams::open(runtime, settings, metrics, &via, data).await?;
+        let (upstreams, agent) = upstreams::open(runtime, settings, metrics, &via, &swarm, data).await?;
         let others = [beside.clone(), Some(SwarmSource::new(swarm.clone()) as Arc<dyn Source>)];
         let others =
             others.into_iter().flatten().chain(ndn::source(runtime, settings)).chain(upstreams).collect();

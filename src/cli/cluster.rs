@@ -63,6 +63,9 @@ struct Token {
     /// Print the token for agents instead, which gives read-only access to all images
     #[arg(long)]
     agent: bool,
+    /// Print the command for guests instead: laptops and build machines, which may do only what their users may
+    #[arg(long, conflicts_with = "agent")]
+    guest: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -90,6 +93,9 @@ impl Cluster {
             | Commands::Status(plain)
             | Commands::Rotate(plain)
             | Commands::Recover(plain) => &plain.node,
+            Commands::Token(Token { guest: true, node, .. }) => {
+                return super::swarm::print_guest_token(node).await;
+            }
             Commands::Token(token) => &token.node,
             Commands::Join(join) => &join.node,
             Commands::Remove(remove) => &remove.node,

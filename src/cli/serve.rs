@@ -82,6 +82,8 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "REGISTRY")]
     upstream: Vec<UpstreamAddress>,
     /// Join the swarm of this token, as `dockless swarm create` prints it (also DOCKLESS_SWARM_TOKEN)
+    ///
+    /// With the token of `dockless swarm token --guest`, the node is a guest instead of a member.
     #[arg(long, value_name = "TOKEN")]
     swarm_token: Option<String>,
     /// Run as an agent of the cluster at this address, such as `https://a.lan:5000`; may be given several times

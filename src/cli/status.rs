@@ -1,12 +1,13 @@
 //! `dockless status`: the state of the node.
 
 use clap::Args;
+use dockless_rest::guests::{GuestStatus, MemberOfGuest};
 use dockless_rest::node;
 use dockless_tls::Trust;
 use serde::Serialize;
 
 use super::NodeArgs;
-use super::admin_client::Received;
+use super::admin_client::{NoArguments, Received};
 use crate::failure::Failure;
 use crate::output;
 
@@ -30,7 +31,12 @@ impl Status {
     /// Prints the version, addresses, readiness, and the fingerprint that `dockless trust` shows on other machines.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let mut client = self.node.connect().await?;
-        let status: Received<node::Status> = client.get("status").await?;
+        let mut status: Received<node::Status> = client.get("status").await?;
+        if status.guest.is_some() {
+            // The last greeting may be a minute old.
+            client.post::<GuestStatus>("swarm/guest", &NoArguments {}).await?;
+            status = client.get("status").await?;
+        }
         // A node without TLS has no certificate authority.
         let trust = client.get_optional("trust").await?;
         if self.node.json {
@@ -56,7 +62,9 @@ fn shown(status: &node::Status, trust: Option<&Trust>) -> String {
         lines.push(("read only", "yes".to_owned()));
     }
     lines.push(("connections", status.connections.to_string()));
-    for upstream in &status.upstreams {
+    lines.extend(status.guest.iter().flat_map(guest_lines));
+    let is_members = |name: &str| status.guest.is_some() && name == dockless_upstream::CLUSTER;
+    for upstream in status.upstreams.iter().filter(|upstream| !is_members(&upstream.name)) {
         let state = upstream.problem.as_deref().or(upstream.note.as_deref()).unwrap_or("answers");
         lines.push(("mirrors", format!("{}: {state}", upstream.name)));
     }
@@ -71,6 +79,23 @@ fn shown(status: &node::Status, trust: Option<&Trust>) -> String {
     lines.extend(status.scrub.damaged.iter().map(|digest| ("damaged", format!("{digest}: push it again"))));
     lines.extend(trust.map(|trust| ("fingerprint", trust.fingerprint.clone())));
     lines.iter().map(|(name, value)| format!("{name:<13}{value}\n")).collect()
+}
+
+/// The role of a guest, and its members.
+fn guest_lines(guest: &GuestStatus) -> Vec<(&'static str, String)> {
+    let reached = guest.members.iter().filter(|member| member.reached).count();
+    let role = format!(
+        "guest; reaches {reached} of {} members and {} other guests",
+        guest.members.len(),
+        guest.guests
+    );
+    let member = |MemberOfGuest { member, reached }: &MemberOfGuest| {
+        let address = member.addresses.first().map_or("-", String::as_str);
+        let state = if *reached { "answers" } else { "does not answer" };
+        ("member", format!("{} {:.8} at {address}: {state}", member.name, member.id))
+    };
+    let problem = guest.problem.iter().map(|problem| ("warning", problem.clone()));
+    [("role", role)].into_iter().chain(guest.members.iter().map(member)).chain(problem).collect()
 }
 
 #[cfg(test)]

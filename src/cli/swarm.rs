@@ -28,7 +28,8 @@ Two machines that serve each other's images:
   b$ docker pull 127.0.0.1:5000/you/app:1
 
 A node that is started with --swarm-token, DOCKLESS_SWARM_TOKEN or
-`swarm.token_file` joins automatically. Anyone with the token can join.")]
+`swarm.token_file` joins automatically. Anyone with the token can join, and read
+and change everything: give laptops the token of `dockless swarm token --guest`.")]
 pub(crate) struct Swarm {
     #[command(subcommand)]
     action: Action,
@@ -43,7 +44,7 @@ enum Action {
     /// Show the members and the under-replicated repositories
     Status(Plain),
     /// Print the command with which other nodes join
-    Token(Plain),
+    Token(Token),
     /// Replace the secret: all members learn the new one, except those that you name
     Rotate(Rotate),
     /// Hand this node's images over to other members, then leave the swarm
@@ -58,6 +59,15 @@ enum Action {
 
 #[derive(Args)]
 struct Plain {
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+#[derive(Args)]
+struct Token {
+    /// Print the command for guests instead: laptops and build machines, which may do only what their users may
+    #[arg(long)]
+    guest: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -117,7 +127,8 @@ impl Swarm {
             Action::Create(Plain { node }) => {
                 print_token(node, &node.connect().await?.post("swarm/create", &NoArguments {}).await?)
             }
-            Action::Token(Plain { node }) => {
+            Action::Token(Token { guest: true, node }) => print_guest_token(node).await,
+            Action::Token(Token { node, .. }) => {
                 print_token(node, &node.connect().await?.get("swarm/token").await?)
             }
             Action::Rotate(Rotate { without, node }) => {
@@ -149,6 +160,12 @@ fn print(node: &NodeArgs, answer: &impl Serialize, text: &str) -> Result<(), Fai
 
 fn print_token(node: &NodeArgs, answer: &JoinToken) -> Result<(), Failure> {
     print(node, answer, &format!("dockless swarm join {}\n", answer.token))
+}
+
+/// Prints the command with which a guest of the node's swarm or cluster starts.
+pub(super) async fn print_guest_token(node: &NodeArgs) -> Result<(), Failure> {
+    let answer: JoinToken = node.connect().await?.get("swarm/guest-token").await?;
+    print(node, &answer, &format!("dockless serve --swarm-token {}\n", answer.token))
 }
 
 impl Lookup {

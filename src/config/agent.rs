@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use dockless_oci::hex;
 use dockless_runtime::Disk;
-use dockless_transport::Secret as SharedSecret;
+use dockless_transport::{GuestToken, Secret as SharedSecret};
 use dockless_upstream::{CLUSTER, Servers};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -92,6 +92,21 @@ impl Agent {
         self.token.is_some() || self.token_file.is_some()
     }
 
+    /// Whether the node is a guest: an agent whose token is a guest token.
+    pub(crate) fn is_guest(&self) -> bool {
+        self.token.as_ref().is_some_and(|token| GuestToken::is_meant(token.reveal()))
+    }
+
+    /// The token of a guest.
+    ///
+    /// # Errors
+    /// The token is invalid. The error does not quote it.
+    pub(crate) fn guest_token(&self) -> Result<Option<GuestToken>, ConfigError> {
+        let token = self.token.as_ref().filter(|_| self.is_guest());
+        let invalid = |error| ConfigError::Contradiction(format!("`swarm.token`: {error}"));
+        token.map(|token| token.reveal().parse()).transpose().map_err(invalid)
+    }
+
     /// Validates the section, and refuses settings that an agent would ignore.
     pub(super) fn check(settings: &Settings) -> Result<(), ConfigError> {
         let contradiction = |text: String| Err(ConfigError::Contradiction(text));
@@ -115,7 +130,14 @@ impl Agent {
                 "`agent.servers` has an invalid address; write only scheme, host and port: `https://a.lan:5000`".to_owned(),
             );
         }
-        if agent.servers.is_empty() && (settings.upstream.is_empty() || !agent.names.is_empty()) {
+        let is_guest = agent.guest_token()?.is_some();
+        if is_guest && (!agent.servers.is_empty() || agent.ca.is_some()) {
+            return contradiction(
+                "a guest finds and recognises the members by its token: remove `agent.servers` and `agent.ca`".to_owned(),
+            );
+        }
+        let has_cluster = is_guest || !agent.servers.is_empty();
+        if !has_cluster && (settings.upstream.is_empty() || !agent.names.is_empty()) {
             return contradiction(
                 "this agent has no cluster: set `agent.servers`, or only `upstream` for a mirror".to_owned(),
             );
@@ -134,11 +156,12 @@ impl Agent {
             ("read_only", settings.read_only),
             ("s3.listen", !settings.s3.listen.is_empty()),
             ("swarm.token", swarm.token.is_some() || swarm.token_file.is_some()),
-            ("trust.policy", !settings.trust.policy.is_empty() && !agent.servers.is_empty()),
+            ("trust.policy", !settings.trust.policy.is_empty() && has_cluster),
         ];
         match of_servers.iter().find(|(_, is_set)| *is_set) {
             Some((key, _)) => {
-                contradiction(format!("an agent cannot have `{key}`: remove it, or set it on the servers"))
+                let node = if is_guest { "a guest" } else { "an agent" };
+                contradiction(format!("{node} cannot have `{key}`: remove it, or set it on the servers"))
             }
             None => Ok(()),
         }
@@ -151,6 +174,25 @@ impl Agent {
 }
 
 impl Settings {
+    /// Moves a guest token from where it was given to `agent.token`, which makes the node an agent.
+    pub(super) fn adopt_guest_token(&mut self, disk: &dyn Disk) {
+        let (swarm, agent) = (&mut self.swarm, &mut self.agent);
+        let (value, file) = match agent.is_on() {
+            true => (&mut agent.token, &mut agent.token_file),
+            false => (&mut swarm.token, &mut swarm.token_file),
+        };
+        let token = match (&*value, &*file) {
+            (Some(token), None) => Some(token.clone()),
+            // The node reports an unreadable file when it starts. Other commands do not need it.
+            (None, Some(path)) => read_text(disk, path).ok().map(Secret::from),
+            _ => None,
+        };
+        if let Some(token) = token.filter(|token| GuestToken::is_meant(token.reveal())) {
+            (*value, *file) = (None, None);
+            agent.token = Some(token);
+        }
+    }
+
     /// The token of this node, if it is an agent.
     ///
     /// # Errors

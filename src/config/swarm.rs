@@ -34,7 +34,7 @@ const ZONE_BYTES_MAX: usize = 64;
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Swarm {
     /// The token of the swarm to join, as printed by `dockless swarm create`, or 64 hexadecimal digits. Everybody who has
-    /// it can join.
+    /// it can join. With the token of `dockless swarm token --guest`, the node is a guest; see `docs/guests.md`.
     pub(crate) token: Option<Secret>,
     /// A file with the value of `swarm.token`.
     pub(crate) token_file: Option<PathBuf>,
@@ -234,7 +234,8 @@ impl Settings {
             absent_after: swarm.absent_after.0,
             surplus_after: swarm.surplus_after.0,
             spread_above: swarm.spread_above.0,
-            share: swarm.share.clone(),
+            // Guests share blobs by their permits, and no repository.
+            share: if self.agent.is_guest() { Vec::new() } else { swarm.share.clone() },
             private: match swarm.private {
                 // Only agents are in the swarm of agents, and each checks its own clients.
                 Private::Nobody if !self.agent.is_on() => dockless_swarm::Private::Nobody,
@@ -266,6 +267,9 @@ impl Settings {
     /// # Errors
     /// The file cannot be read, or the token is invalid. The error does not quote it.
     pub(crate) fn swarm_token(&self, disk: &dyn Disk) -> Result<Option<Token>, ConfigError> {
+        if let Some(guest) = self.agent.guest_token()? {
+            return Ok(Some(Token::new(guest.secret, Vec::new())));
+        }
         if let Some(agent) = self.own_agent_token(disk)? {
             return Ok(Some(Token::new(agent.swarm(), Vec::new())));
         }

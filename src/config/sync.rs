@@ -37,7 +37,11 @@ impl Sync {
     /// Validates the `[[sync]]` tables.
     pub(super) fn check(settings: &Settings) -> Result<(), ConfigError> {
         let contradiction = |text: String| Err(ConfigError::Contradiction(text));
-        if !settings.sync.is_empty() && settings.upstream.is_empty() && settings.agent.servers.is_empty() {
+        if !settings.sync.is_empty()
+            && settings.upstream.is_empty()
+            && settings.agent.servers.is_empty()
+            && !settings.agent.is_guest()
+        {
             return contradiction(
                 "`sync` is set but `upstream` is not, so there is nothing to fetch".to_owned(),
             );

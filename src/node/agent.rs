@@ -10,11 +10,12 @@ use dockless_api::BUCKETS_PREFIX;
 use dockless_oci::RepositoryName;
 use dockless_registry::{DECRYPTED_PREFIX, RequestContext, Source, SourceError, Upstream as _};
 use dockless_runtime::Runtime;
+use dockless_swarm::Swarm;
 use dockless_upstream::{
-    Account, CLUSTER, CallerCheck, Servers, UpstreamMetrics, UpstreamRegistry, UpstreamSetupError,
+    Account, CLUSTER, CallerCheck, Members, Servers, UpstreamMetrics, UpstreamRegistry, UpstreamSetupError,
 };
 use futures_util::future::Either;
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response};
 
 use crate::config::Settings;
 use crate::failure::Failure;
@@ -27,6 +28,8 @@ pub(super) type Mirrored = (Arc<UpstreamRegistry>, dockless_upstream::Settings);
 
 struct AgentRegistries {
     servers: Option<Arc<Servers>>,
+    /// Set if the agent is a guest.
+    members: Option<Arc<Members>>,
     /// The names of the cluster in images.
     names: Vec<String>,
     /// Each with its check, unless all clients may read its copies.
@@ -40,20 +43,28 @@ pub(super) async fn open(
     mirrored: Vec<Mirrored>,
     metrics: &UpstreamMetrics,
     sources: &mut Vec<Arc<dyn Source>>,
+    swarm: &Swarm,
     data: &Path,
 ) -> Result<Option<Arc<Agent>>, Failure> {
-    let Some(token) = settings.own_agent_token(&*runtime.disk)? else { return Ok(None) };
     let agent = &settings.agent;
     let unusable = |error: UpstreamSetupError| {
         Failure::usage(format!("cannot use `agent.servers` or `agent.ca`: {error}"))
     };
-    let ca = agent.ca(&*runtime.disk)?;
-    let servers =
-        (!agent.servers.is_empty()).then(|| Servers::new(runtime.clone(), &agent.servers, ca.as_deref()));
-    let servers = servers.transpose().map_err(unusable)?;
-    if let Some(servers) = &servers {
-        let cluster = UpstreamRegistry::cluster(runtime.clone(), servers.clone(), &token.login(), metrics);
-        sources.insert(0, cluster.map_err(unusable)?);
+    let (mut servers, mut members) = (None, None);
+    if let Some(token) = agent.guest_token()? {
+        let joined = super::guests::join(runtime, token, swarm, data).await?;
+        let registry = UpstreamRegistry::members(runtime.clone(), joined.clone(), metrics);
+        sources.insert(0, registry.map_err(|error| Failure::usage(error.to_string()))?);
+        (servers, members) = (Some(joined.servers()), Some(joined));
+    } else {
+        let Some(token) = settings.own_agent_token(&*runtime.disk)? else { return Ok(None) };
+        let ca = agent.ca(&*runtime.disk)?;
+        if !agent.servers.is_empty() {
+            let named = Servers::new(runtime.clone(), &agent.servers, ca.as_deref()).map_err(unusable)?;
+            let cluster = UpstreamRegistry::cluster(runtime.clone(), named.clone(), &token.login(), metrics);
+            sources.insert(0, cluster.map_err(unusable)?);
+            servers = Some(named);
+        }
     }
     let mut upstreams = Vec::new();
     for (registry, settings) in mirrored {
@@ -64,7 +75,7 @@ pub(super) async fn open(
     let hosts =
         agent.servers.iter().filter_map(|server| Some(server.split_once("://")?.1.trim_end_matches('/')));
     let names = hosts.map(str::to_owned).chain(agent.names.iter().cloned()).collect();
-    let registries = Arc::new(AgentRegistries { servers, names, upstreams });
+    let registries = Arc::new(AgentRegistries { servers, members, names, upstreams });
     Ok(Some(Agent::open(runtime.clone(), registries, data.join(FILE)).await))
 }
 
@@ -72,6 +83,18 @@ pub(super) async fn open(
 impl Registries for AgentRegistries {
     fn has_cluster(&self) -> bool {
         self.servers.is_some()
+    }
+
+    fn is_guest(&self) -> bool {
+        self.members.is_some()
+    }
+
+    fn note_reader(&self, copy: &RepositoryName, authorization: Option<&HeaderValue>) {
+        match (&self.members, authorization) {
+            (Some(members), Some(authorization)) => members.note_login(copy, authorization),
+            (Some(members), None) => members.note_public(copy),
+            (None, _) => {}
+        }
     }
 
     fn locate(&self, context: &RequestContext) -> Option<Location> {

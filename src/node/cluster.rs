@@ -112,11 +112,11 @@ pub(super) fn refusal(status: StatusCode, message: &str) -> SwarmAnswer {
     SwarmAnswer::Json(status, ErrorBody::one(ErrorCode::Denied, message).to_json())
 }
 
-fn invalid_body(error: &serde_json::Error) -> SwarmAnswer {
+pub(super) fn invalid_body(error: &serde_json::Error) -> SwarmAnswer {
     refusal(StatusCode::BAD_REQUEST, &format!("invalid request body: {error}"))
 }
 
-fn json(response: &impl Serialize) -> SwarmAnswer {
+pub(super) fn json(response: &impl Serialize) -> SwarmAnswer {
     match serde_json::to_vec(response) {
         Ok(body) => SwarmAnswer::Json(StatusCode::OK, body),
         Err(error) => {

@@ -32,7 +32,7 @@ struct Protection {
     is_set: fn(&Settings) -> bool,
 }
 
-const PROTECTIONS: [Protection; 7] = [
+const PROTECTIONS: [Protection; 8] = [
     Protection { key: "access.accounts", is_login: true, is_set: |settings| settings.access.accounts },
     Protection {
         key: "access.htpasswd",
@@ -44,7 +44,14 @@ const PROTECTIONS: [Protection; 7] = [
         is_login: true,
         is_set: |settings| settings.access.token.realm.is_some(),
     },
-    Protection { key: "agent.servers", is_login: true, is_set: |settings| settings.agent.is_on() },
+    Protection {
+        key: "agent.servers",
+        is_login: true,
+        is_set: |settings| settings.agent.is_on() && !settings.agent.is_guest(),
+    },
+    Protection {
+        key: "--swarm-token dlg1-…", is_login: true, is_set: |settings| settings.agent.is_guest()
+    },
     Protection { key: "access.rules", is_login: false, is_set: |settings| !settings.access.rules.is_empty() },
     Protection {
         key: "tags.immutable",

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use dockless_api::{MemberStream, SwarmAnswer, SwarmApi, SwarmParts, SwarmRequest};
+use dockless_api::{Guest, MemberStream, Peer, SwarmAnswer, SwarmApi, SwarmParts, SwarmRequest};
 use dockless_cluster::Cluster;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
@@ -12,14 +12,17 @@ use dockless_registry::{
     InternalRegistry, Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceStatus,
     SourceTraits,
 };
+use dockless_rest::nodes::JoinToken;
 use dockless_runtime::{MetricRegistry, Runtime};
 use dockless_store::DataDirectory;
 use dockless_swarm::{Request, Response, Swarm};
+use dockless_transport::GuestStream;
 use dockless_upstream::Beside;
-use http::StatusCode;
+use http::{Method, StatusCode};
 use tokio::sync::mpsc;
 
 use super::cluster;
+use super::guests::Guests;
 use crate::config::{AgentToken, Settings};
 use crate::failure::Failure;
 
@@ -37,12 +40,27 @@ pub(super) fn open(
 ) -> (Arc<Swarm>, mpsc::Receiver<MemberStream>) {
     let (streams, mut incoming) = mpsc::channel(WAITING_MAX);
     let (accepted, connections) = mpsc::channel(WAITING_MAX);
-    let swarm =
-        Swarm::new(runtime.clone(), settings.swarm(), directory.swarm(), access.clone(), streams, metrics);
+    // A guest must not use the files of an earlier membership.
+    let files = if settings.agent.is_guest() { directory.swarm().join("guest") } else { directory.swarm() };
+    let swarm = Swarm::new(runtime.clone(), settings.swarm(), files, access.clone(), streams, metrics);
+    let ((queue, mut guests), of_guests) = (mpsc::channel(WAITING_MAX), accepted.clone());
+    swarm.admit_guests(queue);
+    runtime.spawn("guests", async move {
+        while let Some(GuestStream { node, address, issuer, stream }) = guests.recv().await {
+            let peer = Peer::Guest(Guest { node, address, issuer });
+            if of_guests.send(MemberStream { peer, stream: Box::new(stream) }).await.is_err() {
+                return;
+            }
+        }
+    });
     runtime.spawn("members", async move {
         while let Some(stream) = incoming.recv().await {
-            let dockless_transport::IncomingStream { node, address, stream } = stream;
-            if accepted.send(MemberStream { node, address, stream: Box::new(stream) }).await.is_err() {
+            let dockless_transport::IncomingStream { node, stream, .. } = stream;
+            if accepted
+                .send(MemberStream { peer: Peer::Member(node), stream: Box::new(stream) })
+                .await
+                .is_err()
+            {
                 return;
             }
         }
@@ -88,7 +106,17 @@ pub(super) async fn start(
             .hint("leave out `swarm.token`, `swarm.token_file` and `--swarm-token`"));
     }
     let agents = settings.cluster_agent_token(&*runtime.disk)?;
-    Ok(SwarmParts { api: Arc::new(Api { swarm: swarm.clone(), cluster, agents }), registry: shared })
+    swarm.guest_queue().into_iter().for_each(|queue| cluster.admit_guests(queue));
+    let guests =
+        Guests::new(runtime.clone(), (!settings.agent.is_on()).then(|| swarm.clone()), cluster.clone());
+    let api = Api {
+        swarm: swarm.clone(),
+        cluster,
+        agents,
+        guests: guests.clone(),
+        is_guest: settings.agent.is_guest(),
+    };
+    Ok(SwarmParts { api: Arc::new(api), guests, registry: shared })
 }
 
 struct Api {
@@ -96,9 +124,31 @@ struct Api {
     cluster: Arc<Cluster>,
     /// The configured token of agents.
     agents: Option<AgentToken>,
+    guests: Arc<Guests>,
+    is_guest: bool,
 }
 
 impl Api {
+    /// Answers the requests about guests, and refuses those that a guest cannot carry out.
+    async fn administer_guests(&self, asked: &SwarmRequest) -> Option<SwarmAnswer> {
+        let is_change = asked.method == Method::POST;
+        Some(match asked.path.as_str() {
+            "guest" => cluster::json(&self.swarm.guest_status(is_change).await?),
+            path if self.is_guest && (is_change || path.ends_with("token")) => cluster::refusal(
+                StatusCode::CONFLICT,
+                "this node is a guest: run that on a member, or start the node with another `--swarm-token`",
+            ),
+            "guest-token" => match self.guests.token() {
+                Some(token) => cluster::json(&JoinToken { token: token.to_string() }),
+                None => cluster::refusal(
+                    StatusCode::CONFLICT,
+                    "only members of a swarm or cluster have guests: create one with `dockless swarm create`",
+                ),
+            },
+            _ => return None,
+        })
+    }
+
     fn token_of_agents(&self) -> Option<AgentToken> {
         self.agents.clone().or_else(|| Some(AgentToken::of_cluster(&self.cluster.token().ok()?.secret)))
     }
@@ -133,6 +183,9 @@ impl SwarmApi for Api {
     }
 
     async fn administer(&self, asked: SwarmRequest) -> SwarmAnswer {
+        if let Some(answer) = self.administer_guests(&asked).await {
+            return answer;
+        }
         if self.cluster.is_joined() && ["create", "join"].contains(&asked.path.as_str()) {
             return cluster::refusal(StatusCode::CONFLICT, "this node is in a cluster, not in a swarm");
         }
@@ -140,6 +193,9 @@ impl SwarmApi for Api {
     }
 
     async fn administer_cluster(&self, asked: SwarmRequest) -> SwarmAnswer {
+        if let Some(answer) = self.administer_guests(&asked).await {
+            return answer;
+        }
         cluster::administer(&self.cluster, self.token_of_agents(), &asked).await
     }
 }

@@ -22,6 +22,7 @@ pub(super) async fn open(
     settings: &Settings,
     metrics: &MetricRegistry,
     via: &str,
+    swarm: &dockless_swarm::Swarm,
     data: &Path,
 ) -> Result<(Vec<Arc<dyn Source>>, Option<Arc<Agent>>), Failure> {
     if !has_copies(settings) {
@@ -38,7 +39,7 @@ pub(super) async fn open(
     let mirrored =
         settings.upstreams(&*runtime.disk)?.into_iter().map(open).collect::<Result<Vec<_>, _>>()?;
     let mut sources = mirrored.iter().map(|(registry, _)| registry.clone() as Arc<dyn Source>).collect();
-    let agent = super::agent::open(runtime, settings, mirrored, &metrics, &mut sources, data).await?;
+    let agent = super::agent::open(runtime, settings, mirrored, &metrics, &mut sources, swarm, data).await?;
     Ok((sources, agent))
 }
 

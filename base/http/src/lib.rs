@@ -11,6 +11,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use reqwest::redirect::Policy;
 use reqwest::{ClientBuilder, Proxy};
+pub use rustls::ClientConfig as TlsConfig;
 use rustls::client::VerifierBuilderError;
 use rustls::pki_types::pem;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -84,7 +85,12 @@ pub fn direct_client(ca: Option<&[u8]>) -> Result<ClientBuilder, SetupError> {
     Ok(builder(tls).no_proxy())
 }
 
-fn builder(tls: rustls::ClientConfig) -> ClientBuilder {
+/// Like [`direct_client`], with a TLS configuration that identifies the server in its own way.
+pub fn client_with(tls: TlsConfig) -> ClientBuilder {
+    builder(tls).no_proxy()
+}
+
+fn builder(tls: TlsConfig) -> ClientBuilder {
     reqwest::Client::builder()
         .user_agent(concat!("dockless/", env!("CARGO_PKG_VERSION")))
         .redirect(Policy::none())

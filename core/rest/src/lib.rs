@@ -5,6 +5,7 @@
 
 pub mod accounts;
 pub mod activity;
+pub mod guests;
 pub mod images;
 pub mod node;
 pub mod nodes;

@@ -82,6 +82,9 @@ pub struct Status {
     pub quotas: Vec<QuotaStatus>,
     /// The latest verification of all blobs.
     pub scrub: ScrubProgress,
+    /// Present if the node is a guest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guest: Option<crate::guests::GuestStatus>,
 }
 
 /// A mirrored registry.

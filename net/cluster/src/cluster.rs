@@ -8,18 +8,19 @@ use std::time::Duration;
 
 use dockless_meta::{Ledger as _, LedgerError, LocalLedger, OpenError, Replica, View};
 use dockless_registry::InternalRegistry;
+use dockless_rest::guests::KnownMember;
 use dockless_rest::nodes::{ClusterMember, ClusterStatus};
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::remove_tree;
 use dockless_store::BlobStore;
-use dockless_transport::{SECRET_BYTES, Secret, SecureChannel, StartError};
+use dockless_transport::{GuestStream, SECRET_BYTES, Secret, SecureChannel, StartError};
 use dockless_volume::Engine;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
 
 use crate::entry::{Members, Node, Position, Progress, to_json};
 use crate::identity::Identity;
-use crate::keyring::{Keyring, OnLoginKey};
+use crate::keyring::{GuestQueue, Keyring, OnLoginKey};
 use crate::ledger::RaftLedger;
 use crate::member::{Content, Member, Parts};
 use crate::member_error::MemberError;
@@ -169,6 +170,7 @@ pub struct Cluster {
     volumes: OnceLock<Arc<Engine>>,
     member: RwLock<Option<Arc<Member>>>,
     on_login_key: OnLoginKey,
+    guests: GuestQueue,
     /// Held while the node joins, leaves or recovers a cluster.
     pub(crate) changing: tokio::sync::Mutex<()>,
 }
@@ -203,6 +205,7 @@ impl Cluster {
             volumes: OnceLock::new(),
             member: RwLock::default(),
             on_login_key: Arc::default(),
+            guests: Arc::default(),
             changing: tokio::sync::Mutex::default(),
         });
         let (within, place) = (runtime.clone(), cluster.directory.clone());
@@ -323,6 +326,11 @@ impl Cluster {
     pub fn token(&self) -> Result<Token, ClusterError> {
         let member = self.member().ok_or(ClusterError::Alone)?;
         Ok(Token { addresses: member.node.addresses.clone(), ..member.keyring.identity().token })
+    }
+
+    /// Sends the connections of guests to `queue` from now on. A second call has no effect.
+    pub fn admit_guests(&self, queue: tokio::sync::mpsc::Sender<GuestStream>) {
+        let _ = self.guests.set(queue);
     }
 
     /// Begins a cluster with this node, which keeps its data, as the first member. Called again, it returns the same token.
@@ -587,7 +595,8 @@ impl Cluster {
         let (secret, seeds) =
             self.settings.token.clone().map(|token| (token.secret, token.addresses)).unzip();
         let (runtime, directory) = (self.runtime.clone(), self.directory.clone());
-        let keyring = Keyring::new(runtime, directory, identity.clone(), secret, self.on_login_key.clone())?;
+        let (on_login_key, guests) = (self.on_login_key.clone(), self.guests.clone());
+        let keyring = Keyring::new(runtime, directory, identity.clone(), secret, on_login_key, guests)?;
         let parts = Parts {
             runtime: self.runtime.clone(),
             id: identity.id,
@@ -624,6 +633,13 @@ impl Cluster {
             }
         });
         Ok(member)
+    }
+
+    /// This member, and then the others.
+    pub fn members_for_guests(&self) -> Vec<KnownMember> {
+        let Some(member) = self.member() else { return Vec::new() };
+        let known = |node: Node| KnownMember { id: node.key, name: node.name, addresses: node.addresses };
+        [member.node.clone()].into_iter().chain(member.others().into_values()).map(known).collect()
     }
 
     /// How the cluster is. Asks all nodes.

@@ -6,9 +6,9 @@ use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use dockless_runtime::Runtime;
-use dockless_transport::{PeerStream, Secret, SecureChannel};
+use dockless_transport::{Accepted, GuestStream, PeerStream, Secret, SecureChannel};
 use tokio::net::TcpStream;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 
 use crate::identity::Identity;
 use crate::message::PROTOCOL;
@@ -16,6 +16,9 @@ use crate::peers::Dial;
 
 /// Told the key for login tokens whenever it changes; `None` outside a cluster.
 pub(crate) type OnLoginKey = Arc<OnceLock<Box<dyn Fn(Option<[u8; 32]>) + Send + Sync>>>;
+
+/// Receives the connections of guests.
+pub(crate) type GuestQueue = Arc<OnceLock<mpsc::Sender<GuestStream>>>;
 
 /// An identity with a channel for each of its secrets.
 struct Keys {
@@ -39,6 +42,7 @@ pub(crate) struct Keyring {
     /// The secret in the configuration.
     configured: Option<Secret>,
     on_login_key: OnLoginKey,
+    guests: GuestQueue,
     changing: Mutex<()>,
 }
 
@@ -49,9 +53,18 @@ impl Keyring {
         identity: Identity,
         configured: Option<Secret>,
         on_login_key: OnLoginKey,
+        guests: GuestQueue,
     ) -> io::Result<Arc<Self>> {
         let keys = watch::Sender::new(Keys::new(identity)?);
-        Ok(Arc::new(Self { runtime, directory, keys, configured, on_login_key, changing: Mutex::default() }))
+        Ok(Arc::new(Self {
+            runtime,
+            directory,
+            keys,
+            configured,
+            on_login_key,
+            guests,
+            changing: Mutex::default(),
+        }))
     }
 
     fn keys(&self) -> Arc<Keys> {
@@ -66,12 +79,20 @@ impl Keyring {
         self.keys().identity.secrets().any(|own| own == secret)
     }
 
-    /// Completes the handshake of another node; returns its key and the secret that it used.
-    pub(crate) async fn accept(&self, socket: TcpStream) -> io::Result<(String, Secret, PeerStream)> {
-        let keys = self.keys();
-        let (number, key, stream) = SecureChannel::accept_any(&keys.channels, socket).await?;
+    /// Completes the handshake of another node; returns its key and the secret that it used. `None` for a guest,
+    /// whose connection goes to the HTTP server.
+    pub(crate) async fn accept(&self, socket: TcpStream) -> io::Result<Option<(String, Secret, PeerStream)>> {
+        let (keys, address) = (self.keys(), socket.peer_addr().ok().map(|address| address.ip()));
+        let (number, key, stream) = match SecureChannel::accept_any(&keys.channels, socket, address).await? {
+            Accepted::Member(number, key, stream) => (number, key, stream),
+            Accepted::Guest(guest) => {
+                // With a full queue, the guest tries another member.
+                let _ = self.guests.get().map(|guests| guests.try_send(guest).is_ok());
+                return Ok(None);
+            }
+        };
         let secret = keys.identity.secrets().nth(number).expect("each channel has a secret");
-        Ok((key.to_string(), secret.clone(), stream))
+        Ok(Some((key.to_string(), secret.clone(), stream)))
     }
 
     /// Changes the identity, on the disk first.

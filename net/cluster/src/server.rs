@@ -80,7 +80,7 @@ async fn serve(member: &Member, socket: TcpStream) -> io::Result<()> {
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the handshake took too long");
     let accepted =
         timeout(&*member.runtime.clock, SecureChannel::HANDSHAKE_MAX, member.keyring.accept(socket));
-    let (key, secret, stream) = accepted.await.map_err(late)??;
+    let Some((key, secret, stream)) = accepted.await.map_err(late)?? else { return Ok(()) };
     answer_all(member, &key, &secret, stream).await
 }
 

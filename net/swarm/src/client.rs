@@ -49,6 +49,8 @@ pub(crate) enum PeerError {
     Timeout(Duration),
     #[error("it responded with {0}")]
     Status(StatusCode),
+    #[error("guests do not send this request")]
+    NotForGuests,
 }
 
 /// Connections without a request, by member, each with the time of its last use.
@@ -64,11 +66,22 @@ pub(crate) struct MemberClient {
     discovery: Discovery,
     idle: Arc<Mutex<Idle>>,
     sent: Sent,
+    is_guest: bool,
 }
 
 impl MemberClient {
-    pub(crate) fn new(runtime: Runtime, discovery: Discovery, sent: Sent) -> Self {
-        Self { runtime, discovery, idle: Arc::default(), sent }
+    pub(crate) fn new(runtime: Runtime, discovery: Discovery, sent: Sent, is_guest: bool) -> Self {
+        Self { runtime, discovery, idle: Arc::default(), sent, is_guest }
+    }
+
+    /// Every request passes here, so that a guest reveals no names to other guests and takes none from them.
+    fn outgoing(&self, mut request: Request<Full<Bytes>>) -> Result<Request<Full<Bytes>>, PeerError> {
+        if self.is_guest {
+            *request.uri_mut() =
+                crate::guest::target_for_guest(request.uri()).ok_or(PeerError::NotForGuests)?;
+        }
+        self.count(&request);
+        Ok(request)
     }
 
     fn count(&self, request: &Request<Full<Bytes>>) {
@@ -93,7 +106,7 @@ impl MemberClient {
         node: &NodeId,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, PeerError> {
-        self.count(&request);
+        let request = self.outgoing(request)?;
         self.discovery.touch(node);
         // The member may have closed an idle connection: then a new one is used.
         while let Some(mut sender) = self.take_idle(node) {
@@ -120,7 +133,7 @@ impl MemberClient {
         request: Request<Full<Bytes>>,
         limit: Duration,
     ) -> Result<Option<(Response<()>, Bytes)>, PeerError> {
-        self.count(&request);
+        let request = self.outgoing(request)?;
         let whole = async {
             let mut sender = dockless_http::handshake(&self.runtime, stream).await?;
             read(sender.send_request(request).await?).await

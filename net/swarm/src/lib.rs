@@ -14,6 +14,7 @@
 //! | `replication` | replicas on other members and on this node |
 //! | `names` | current tags and manifests, and whether content is absent |
 //! | `locator`, `heartbeats` | which members have a repository or should have it, and which are alive |
+//! | `guest` | a node that is no member: its permits, and the little that it exchanges with other guests |
 //! | `compat` | members of earlier releases |
 //! | `peers` | this node, its connections and the members that it knows |
 
@@ -22,6 +23,7 @@ mod compat;
 mod downloader;
 mod error;
 pub mod fuzz;
+mod guest;
 mod heartbeats;
 mod ledger;
 mod locator;
@@ -45,6 +47,7 @@ mod wire;
 
 pub use dockless_transport::{SwarmToken as Token, TokenError, with_port as address};
 pub use error::HandOverError;
+pub use guest::{Guest, Host};
 pub use message::{Request, Response};
 pub use settings::{Private, Role, Settings};
 pub use source::SwarmSource;

@@ -22,6 +22,7 @@ pub(crate) use self::clocks::{Clocks, check_clock};
 pub(crate) use self::departures::{DEPARTURES_MAX, Departures};
 pub(crate) use self::status::{JOINED_WITHIN, NodeStatuses};
 use crate::client::MemberClient;
+use crate::guest::Guest;
 use crate::settings::Role;
 use crate::sharing::Sharing;
 
@@ -41,6 +42,8 @@ pub(crate) struct Peers {
     pub(crate) discovery: Discovery,
     pub(crate) client: MemberClient,
     pub(crate) sharing: Sharing,
+    /// Set if this node and all that it knows are guests.
+    pub(crate) guest: Option<Arc<Guest>>,
     pub(crate) registry: InternalRegistry,
     /// Engines of this machine whose images other members may pull, and the registry beside this node.
     pub(crate) engines: Vec<Arc<dyn Source>>,

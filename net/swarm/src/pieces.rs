@@ -9,6 +9,7 @@ mod connect;
 mod download;
 mod file;
 mod first;
+mod guests;
 mod link;
 mod session;
 mod shared;
@@ -229,6 +230,9 @@ impl Pieces {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Option<Arc<SharedBlob>> {
+        if self.peers.guest.is_some() {
+            return self.blob_for_guest(node, digest).await;
+        }
         let member = self.peers.discovery.member(node);
         let clock = &self.peers.runtime.clock;
         let until = clock.monotonic() + INTRODUCED_WITHIN / 2;

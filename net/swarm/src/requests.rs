@@ -18,6 +18,9 @@ use crate::wire::{FetchRequest, Names, PAGE_MAX};
 impl Swarm {
     /// Handles a request of another member.
     pub async fn answer(self: &Arc<Self>, node: &NodeId, request: Request) -> Response {
+        if let Some(response) = self.answer_guest(node, &request).await {
+            return response;
+        }
         if request.path == "rotate" && request.method == Method::POST {
             let Ok(rotation) = serde_json::from_slice(&request.body) else { return Response::unknown() };
             let swarm = self.clone();
@@ -58,7 +61,9 @@ impl Swarm {
     /// Whether another member may read a repository.
     #[must_use]
     pub fn may_read(&self, node: &NodeId, repository: &RepositoryName) -> bool {
-        let Some(running) = self.running() else { return false };
+        let Some(running) = self.running().filter(|running| running.peers.guest.is_none()) else {
+            return false;
+        };
         running.peers.sharing.may_read(running.peers.discovery.member(node).as_ref(), repository)
     }
 }

@@ -37,6 +37,12 @@ impl SwarmSource {
     fn about(&self, repository: &RepositoryName) -> Option<Arc<Running>> {
         self.swarm.running().filter(|running| running.peers.sharing.is_shared(repository))
     }
+
+    /// As [`SwarmSource::about`], for blobs. Guests share no repository, but blobs by their permits.
+    fn about_blobs(&self, repository: &RepositoryName) -> Option<Arc<Running>> {
+        self.about(repository)
+            .or_else(|| self.swarm.running().filter(|running| running.peers.guest.is_some()))
+    }
 }
 
 #[async_trait]
@@ -65,7 +71,7 @@ impl Source for SwarmSource {
         context: &RequestContext,
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
-        let Some(running) = self.about(&context.repository) else { return Ok(None) };
+        let Some(running) = self.about_blobs(&context.repository) else { return Ok(None) };
         running.downloader.blob(&context.repository, digest).await
     }
 
@@ -75,7 +81,7 @@ impl Source for SwarmSource {
         digest: &Digest,
         rest: Range<u64>,
     ) -> Result<Option<BlobStream>, SourceError> {
-        let Some(running) = self.about(&context.repository) else { return Ok(None) };
+        let Some(running) = self.about_blobs(&context.repository) else { return Ok(None) };
         running.downloader.resume_blob(&context.repository, digest, rest).await
     }
 

@@ -1,5 +1,6 @@
 //! The swarm membership of a node, and the tasks that run while it is a member.
 
+mod guests;
 mod names;
 
 use std::io;
@@ -20,6 +21,7 @@ use tokio::sync::mpsc;
 use crate::client::{MemberClient, Sent};
 use crate::downloader::Downloader;
 use crate::error::HandOverError;
+use crate::guest::Guest;
 use crate::heartbeats::{HEARTBEAT_EVERY, Heartbeats};
 use crate::locator::Locator;
 use crate::names::NameResolver;
@@ -102,6 +104,10 @@ pub struct Swarm {
     lookups: LookupCounters,
     /// Receives the connections of other members.
     connections: mpsc::Sender<IncomingStream>,
+    /// Receives the connections of guests.
+    guests: OnceLock<mpsc::Sender<dockless_transport::GuestStream>>,
+    /// Set if this node is a guest itself.
+    guest: OnceLock<Arc<Guest>>,
     registry: OnceLock<(InternalRegistry, Vec<Arc<dyn Source>>)>,
     running: RwLock<Option<(Arc<Running>, ShutdownTrigger)>>,
     /// Held while the membership changes.
@@ -192,6 +198,8 @@ impl Swarm {
             offered,
             lookups,
             connections,
+            guests: OnceLock::new(),
+            guest: OnceLock::new(),
             registry: OnceLock::new(),
             running: RwLock::default(),
             changing: tokio::sync::Mutex::default(),
@@ -212,6 +220,10 @@ impl Swarm {
     /// # Errors
     /// [`SwarmError`]. It is not an error if no other member answers.
     pub async fn start(self: &Arc<Self>, token: Option<Token>) -> Result<(), SwarmError> {
+        // Other guests have no say in the secret or key of a guest.
+        if let (Some(_), Some(token)) = (self.guest.get(), &token) {
+            return self.run(token.clone(), Entry::Joiner).await;
+        }
         self.runtime.spawn("new secret of the swarm", self.clone().look_for_successor());
         self.runtime.spawn("heartbeats", self.clone().send_heartbeats());
         let _changing = self.changing.lock().await;
@@ -346,7 +358,8 @@ impl Swarm {
             self.registry.get().cloned().ok_or_else(|| {
                 SwarmError::Start(StartError::Other("the node has no registry yet".to_owned()))
             })?;
-        let key = self.state.key().await?;
+        let guest = self.guest.get().cloned();
+        let key = if let Some(guest) = &guest { guest.key.clone() } else { self.state.key().await? };
         let (position, is_cache) = (position_of_node(&key.id()), self.settings.role == Role::Cache);
         let is_pure_cache = self.state.is_pure_cache(is_cache).await?;
         let sharing = Sharing {
@@ -380,7 +393,13 @@ impl Swarm {
             position,
             joined_at: (entry == Entry::Joiner).then(|| self.runtime.clock.monotonic()),
             stopping,
-            client: MemberClient::new(self.runtime.clone(), discovery.clone(), self.sent.clone()),
+            client: MemberClient::new(
+                self.runtime.clone(),
+                discovery.clone(),
+                self.sent.clone(),
+                guest.is_some(),
+            ),
+            guest: guest.clone(),
             discovery,
             sharing,
             registry,
@@ -391,6 +410,7 @@ impl Swarm {
             received: self.received.clone(),
         });
         let running = Arc::new(self.start_parts(token, peers, is_pure_cache).await);
+        self.pass_on_guests(&mut incoming);
         let (connections, runtime) = (self.connections.clone(), self.runtime.clone());
         // Weak, because the port is in use until the last handle of the discovery is dropped.
         let accepting = Arc::downgrade(&running);
@@ -406,7 +426,10 @@ impl Swarm {
                 });
             }
         });
-        running.peers.spawn("members to remember", remember(running.clone(), self.state.clone()));
+        match guest {
+            Some(guest) => running.peers.spawn("greetings", running.clone().run_as_guest(guest)),
+            None => running.peers.spawn("members to remember", remember(running.clone(), self.state.clone())),
+        }
         self.is_member.store(true, Ordering::SeqCst);
         *self.running.write().unwrap_or_else(PoisonError::into_inner) = Some((running, stop));
         Ok(())

@@ -1,6 +1,7 @@
 //! Encrypted connections between nodes that share a secret, for protocols with a port of their own.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector};
 
 use crate::certificate::{Certificates, node_behind};
 use crate::discovery::StartError;
+use crate::guest::{GuestAcceptor, GuestStream};
 use crate::identity::NodeKey;
 use crate::secret::Secret;
 use crate::transport::PeerStream;
@@ -23,6 +25,15 @@ pub struct SecureChannel {
     server: TlsAcceptor,
     client: TlsConnector,
     name: ServerName<'static>,
+    guests: GuestAcceptor,
+}
+
+/// A connection that another node opened.
+pub enum Accepted {
+    /// Of a node with the secret of the channel that has this index.
+    Member(usize, NodeId, PeerStream),
+    /// Of a guest.
+    Guest(GuestStream),
 }
 
 impl SecureChannel {
@@ -40,7 +51,13 @@ impl SecureChannel {
         server.alpn_protocols = vec![protocol.to_vec()];
         let mut client: ClientConfig = (*certificates.http).clone();
         client.alpn_protocols = vec![protocol.to_vec()];
-        Ok(Self { server: Arc::new(server).into(), client: Arc::new(client).into(), name: certificates.name })
+        let guests = GuestAcceptor::new(secret).map_err(|error| StartError::Other(error.to_string()))?;
+        Ok(Self {
+            server: Arc::new(server).into(),
+            client: Arc::new(client).into(),
+            name: certificates.name,
+            guests,
+        })
     }
 
     /// Encrypts a connection that this node opened; also returns the node at the other end.
@@ -69,21 +86,27 @@ impl SecureChannel {
         Ok((node, Box::new(stream)))
     }
 
-    /// As [`SecureChannel::accept`], with the one of `channels` whose secret the other node uses; also returns its index.
+    /// As [`SecureChannel::accept`], with the one of `channels` whose secret the other node uses. The first one also
+    /// accepts guests, whose `address` is passed on.
     ///
     /// # Errors
     /// As [`SecureChannel::connect`].
-    pub async fn accept_any<S>(channels: &[Self], socket: S) -> io::Result<(usize, NodeId, PeerStream)>
+    pub async fn accept_any<S>(channels: &[Self], socket: S, address: Option<IpAddr>) -> io::Result<Accepted>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+        if let Some(channel) = channels.first()
+            && GuestAcceptor::is_meant(&start.client_hello())
+        {
+            return channel.guests.accept(start, address).await.map(Accepted::Guest);
+        }
         let is_meant = |channel: &Self| start.client_hello().server_name() == Some(&*channel.name.to_str());
         let unknown = || io::Error::new(io::ErrorKind::PermissionDenied, "the node has another secret");
         let index = channels.iter().position(is_meant).ok_or_else(unknown)?;
         let stream = start.into_stream(channels[index].server.config().clone()).await?;
         let node = node_behind(stream.get_ref().1.peer_certificates()).ok_or_else(nameless)?;
-        Ok((index, node, Box::new(stream)))
+        Ok(Accepted::Member(index, node, Box::new(stream)))
     }
 }
 

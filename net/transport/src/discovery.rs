@@ -19,6 +19,7 @@ use crate::actor::{self, Actor, Command};
 use crate::certificate::Certificates;
 use crate::dial;
 use crate::dial_back::{self, DIAL_BACK};
+use crate::guest::GuestAcceptor;
 use crate::http_streams::{HTTP_OVER_LIBP2P, HttpStreams};
 use crate::identity::peer_of;
 use crate::member::{Contact, Member, agent, with_upstreams};
@@ -109,15 +110,20 @@ impl Discovery {
         let other = |error: &dyn std::fmt::Display| StartError::Other(error.to_string());
         let certificates =
             Certificates::new(&settings.secret, &settings.key).map_err(|error| other(&error))?;
-        let (http, incoming) = transport::incoming();
+        let (http, guests, incoming) = transport::incoming();
         let mut former = Vec::new();
         for one in &settings.former {
             let certificates =
                 Certificates::new(&one.secret, &settings.key).map_err(|error| other(&error))?;
             former.push((certificates, one.clone()));
         }
-        let secure =
-            Secure { certificates: certificates.clone(), http: http.clone(), former: Arc::new(former) };
+        let secure = Secure {
+            certificates: certificates.clone(),
+            http: http.clone(),
+            guest_acceptor: GuestAcceptor::new(&settings.secret).map_err(|error| other(&error))?,
+            guests,
+            former: Arc::new(former),
+        };
         let own = settings.key.id();
         let members: BTreeMap<_, _> = settings
             .remembered

@@ -12,6 +12,7 @@ mod channel;
 mod dial;
 mod dial_back;
 mod discovery;
+mod guest;
 mod http_streams;
 mod identity;
 mod member;
@@ -27,8 +28,9 @@ mod tests;
 mod token;
 mod transport;
 
-pub use channel::SecureChannel;
+pub use channel::{Accepted, SecureChannel};
 pub use discovery::{Discovery, StartError};
+pub use guest::{GuestStream, GuestToken, Issuer, Permit};
 pub use identity::{NodeKey, position_of, position_of_node, verify};
 pub use member::{Contact, DIRECTORIES, Member, PARTS, PROTOCOL};
 pub use secret::{Former, SECRET_BYTES, Secret};

@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use dockless_oci::{Digest, hex};
 
+use crate::guest::GuestToken;
 use crate::secret::{SECRET_BYTES, Secret};
 
 /// The length of the checksum, which detects mistyped tokens.
@@ -47,6 +48,11 @@ pub enum TokenError {
     /// A cluster token was expected.
     #[error("this is the token of a swarm: use it with `dockless swarm join`")]
     OfSwarm,
+    /// The token of members was expected.
+    #[error(
+        "this is a guest token, with which a node is started: stop this one, and run `dockless serve --swarm-token TOKEN`"
+    )]
+    OfGuest,
     /// A part is missing, or a character is wrong.
     #[error("the {0} token was cut off or mistyped: copy it again completely")]
     Damaged(TokenKind),
@@ -77,7 +83,12 @@ impl<const IS_CLUSTER: bool> JoinToken<IS_CLUSTER> {
     }
 }
 
-fn checksum(secret: &[u8]) -> Vec<u8> {
+/// The token in a text that a user has pasted.
+pub(crate) fn last_word(text: &str) -> &str {
+    text.trim_start_matches('\u{feff}').split_whitespace().last().unwrap_or_default()
+}
+
+pub(crate) fn checksum(secret: &[u8]) -> Vec<u8> {
     hex::decode(&Digest::sha256(secret).hex()[..CHECK_BYTES * 2]).unwrap_or_default()
 }
 
@@ -123,7 +134,10 @@ impl<const IS_CLUSTER: bool> FromStr for JoinToken<IS_CLUSTER> {
 
     /// Parses a token as users paste it: with surrounding white space, or with the whole command.
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        let text = text.trim_start_matches('\u{feff}').split_whitespace().last().unwrap_or_default();
+        let text = last_word(text);
+        if GuestToken::is_meant(text) {
+            return Err(TokenError::OfGuest);
+        }
         if IS_CLUSTER && text.starts_with(TokenKind::Swarm.prefix()) {
             return Err(TokenError::OfSwarm);
         }

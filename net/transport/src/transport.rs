@@ -22,6 +22,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 use tokio_util::compat::{FuturesAsyncReadCompatExt as _, TokioAsyncReadCompatExt as _};
 
 use crate::certificate::{Certificates, HTTP_PROTOCOL, node_behind};
+use crate::guest::{GuestAcceptor, GuestStream};
 use crate::identity::peer_of;
 use crate::secret::Former;
 
@@ -50,18 +51,27 @@ pub struct IncomingStream {
 }
 
 /// The HTTP connections that other members open. Ends when the node leaves the swarm.
-pub struct Incoming(pub(crate) mpsc::Receiver<IncomingStream>);
+pub struct Incoming {
+    members: mpsc::Receiver<IncomingStream>,
+    guests: Option<mpsc::Receiver<GuestStream>>,
+}
 
 impl Incoming {
     /// The next connection.
     pub async fn next(&mut self) -> Option<IncomingStream> {
-        self.0.recv().await
+        self.members.recv().await
+    }
+
+    /// The connections that guests open; `None` after the first call.
+    pub fn guests(&mut self) -> Option<mpsc::Receiver<GuestStream>> {
+        self.guests.take()
     }
 }
 
-pub(crate) fn incoming() -> (mpsc::Sender<IncomingStream>, Incoming) {
-    let (sender, receiver) = mpsc::channel(WAITING_MAX);
-    (sender, Incoming(receiver))
+pub(crate) fn incoming() -> (mpsc::Sender<IncomingStream>, mpsc::Sender<GuestStream>, Incoming) {
+    let ((of_members, members), (of_guests, guests)) =
+        (mpsc::channel(WAITING_MAX), mpsc::channel(WAITING_MAX));
+    (of_members, of_guests, Incoming { members, guests: Some(guests) })
 }
 
 /// Adds TLS to connections and selects the protocol.
@@ -69,6 +79,8 @@ pub(crate) fn incoming() -> (mpsc::Sender<IncomingStream>, Incoming) {
 pub(crate) struct Secure {
     pub(crate) certificates: Certificates,
     pub(crate) http: mpsc::Sender<IncomingStream>,
+    pub(crate) guest_acceptor: GuestAcceptor,
+    pub(crate) guests: mpsc::Sender<GuestStream>,
     /// Replaced secrets, with their certificates.
     pub(crate) former: Arc<Vec<(Certificates, Former)>>,
 }
@@ -127,6 +139,13 @@ impl Secure {
             return Ok((peer_of(&node), StreamMuxerBox::new(muxer)));
         }
         let hello = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+        if GuestAcceptor::is_meant(&hello.client_hello()) {
+            let address = socket_address(point.get_remote_address()).map(|address| address.ip());
+            let guest = self.guest_acceptor.accept(hello, address).await?;
+            // With a full queue, the guest tries another member.
+            let _ = self.guests.try_send(guest);
+            return Err(io::Error::other("taken over by the HTTP server"));
+        }
         let name = hello.client_hello().server_name().unwrap_or_default().to_owned();
         if let Some((certificates, former)) =
             self.former.iter().find(|(certificates, _)| certificates.name.to_str() == name)

@@ -2,6 +2,7 @@
 
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
+use dockless_common::swarm::Group;
 use dockless_oci::ErrorCode;
 use dockless_registry::{QuotaUse, ScrubStatus, SourceKind};
 use dockless_rest::node::{DiskStatus, QuotaStatus, ScrubProgress, Status, UpstreamStatus};
@@ -10,7 +11,7 @@ use dockless_tls::Certificates;
 use http::{Response, StatusCode};
 
 use super::health::{self, SOURCES_MAX};
-use super::{Node, json};
+use super::{Node, json, nodes};
 
 /// `GET status`
 pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, ApiError> {
@@ -61,6 +62,7 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         disk: disk.map(|disk| DiskStatus { free: disk.free, reserve: disk.reserve }),
         quotas,
         scrub: ScrubProgress { began_ms, finished_ms, blobs, bytes, damaged },
+        guest: nodes::get(node, Group::Swarm, "guest").await,
     })
 }
 

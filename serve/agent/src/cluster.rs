@@ -4,8 +4,6 @@
 //! and its trust policy count at once. Its permission also covers the layers of that manifest for a minute. While the
 //! cluster is down, a token is enough that the agent can verify, except for what the cluster has refused.
 
-use std::sync::atomic::Ordering;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
@@ -14,22 +12,17 @@ use dockless_common::call::Call;
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::Credentials;
-use dockless_runtime::timeout;
 use futures_util::future::Either;
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 
 use crate::SendError;
-use crate::forward::{self, unreachable};
-use crate::{Agent, Answer, CONSENT_HOLDS, Chunks, REVALIDATION_TIMEOUT, copies};
-
-/// How long after a failure the cluster is not asked if the agent can do without it, so that a pull waits only once.
-const FAILURE_HOLDS_MS: u64 = 1_000;
+use crate::{Agent, Answer, CONSENT_HOLDS, Chunks, copies, forward};
 
 /// The manifests of a layer that are looked at. With more, the cluster is asked, or the layer refused during an outage.
 const PARENTS_MAX: usize = 64;
 
 /// From a layer to its manifest, and from there to an index.
-const DEPTH_MAX: usize = 2;
+pub(crate) const DEPTH_MAX: usize = 2;
 
 /// What the agent knows of a client without asking the cluster.
 struct Caller {
@@ -47,14 +40,33 @@ impl Agent {
         copy: &RepositoryName,
     ) -> Answer {
         let caller = self.caller(call, endpoint);
-        let known = copies::digest(call, endpoint, copy);
+        let (known, is_guest) = (copies::digest(call, endpoint, copy), self.logins.is_some());
+        // A range of a blob that arrives from another guest would be served before it can be verified.
+        if is_guest
+            && call.headers.contains_key(header::RANGE)
+            && known.as_ref().is_none_or(|digest| !has_copy(call, copy, digest))
+        {
+            return self.forward(call, uri).await;
+        }
         if let (Endpoint::Blob { .. }, Some(digest)) = (endpoint, &known)
             && parents(call, copy, digest).iter().any(|manifest| self.was_just_allowed(call, copy, manifest))
         {
+            self.registries.note_reader(copy, self.authorization(call.headers).as_ref());
             return self.serve_or_forward(call, uri, endpoint, copy, digest, caller.is_anonymous).await;
         }
-        let is_permitted = self.is_permitted_in_outage(call, &caller, copy, known.as_ref());
-        let answer = match self.ask_cluster(call, uri, is_permitted).await {
+        let login = self.login_of(call).await;
+        let is_permitted = match &known {
+            _ if !is_guest => self.is_permitted_in_outage(call, &caller, copy, known.as_ref()),
+            Some(digest) => {
+                self.has_pulled(call, login.as_ref(), copy, digest)
+                    && !self.is_refused(call, copy, digest, DEPTH_MAX)
+            }
+            None => false,
+        };
+        // containerd sends its credentials only after a challenge.
+        let may_log_in =
+            is_guest && caller.is_anonymous && known.is_some() && copies::tag(endpoint).is_some();
+        let answer = match self.ask_cluster(call, uri, is_permitted || may_log_in).await {
             Ok(answer) if !answer.status().is_server_error() => answer,
             failed => {
                 let served = match &known {
@@ -68,11 +80,23 @@ impl Agent {
                     .filter(|served| !copies::digest_in(served.headers()).is_some_and(is_refused))
                 {
                     Some(response) => Ok(response),
-                    None => forward::relay(call, failed.map_err(unreachable)?).await,
+                    None => match self.challenge(call, endpoint, login.as_ref()) {
+                        Some(challenge) => Err(challenge),
+                        None => forward::relay(call, failed.map_err(|why| self.unreachable(why))?).await,
+                    },
                 };
             }
         };
         let (status, current) = (answer.status(), copies::digest_in(answer.headers()));
+        // A client that may only push gets an answer to a `HEAD` too.
+        let may_pull = (status.is_success() || status == StatusCode::NOT_MODIFIED)
+            && (*call.method == Method::GET || caller.token.is_some());
+        if may_pull {
+            self.registries.note_reader(copy, self.authorization(call.headers).as_ref());
+        }
+        if let Some(login) = &login {
+            self.note_answer(login, copy, status, current.as_ref().filter(|_| may_pull)).await;
+        }
         if let Some(tag) = copies::tag(endpoint)
             && (current.is_some() || status == StatusCode::NOT_FOUND)
             && current != known
@@ -86,7 +110,10 @@ impl Agent {
         match (&current, &known) {
             (Some(digest), _) if status.is_success() || status == StatusCode::NOT_MODIFIED => {
                 self.memory.forget_refused(copy, digest);
-                self.consents.insert(self.key_of_caller(call, copy, digest), self.runtime.clock.monotonic());
+                if may_pull {
+                    self.consents
+                        .insert(self.key_of_caller(call, copy, digest), self.runtime.clock.monotonic());
+                }
             }
             (_, Some(digest)) => self.note_refusal_of(call, &caller, copy, digest, status).await,
             _ => {}
@@ -195,21 +222,7 @@ impl Agent {
             headers.insert(header::IF_NONE_MATCH, HeaderValue::from_static("*"));
         }
         request.headers_mut().remove(header::CONTENT_LENGTH);
-        if !is_optional {
-            return self.registries.send(request).await;
-        }
-        let clock = &*self.runtime.clock;
-        let now_ms = || u64::try_from(clock.monotonic().as_millis()).unwrap_or(u64::MAX);
-        let failed_ms = self.cluster_failed_ms.load(Ordering::Relaxed);
-        if failed_ms > 0 && now_ms().saturating_sub(failed_ms) < FAILURE_HOLDS_MS {
-            return Err(SendError::BackingOff);
-        }
-        let answer = timeout(clock, REVALIDATION_TIMEOUT, self.registries.send(request)).await;
-        let answer = answer.unwrap_or(Err(SendError::TimedOut(REVALIDATION_TIMEOUT)));
-        if answer.is_err() {
-            self.cluster_failed_ms.store(now_ms(), Ordering::Relaxed);
-        }
-        answer
+        self.send(request, is_optional).await
     }
 
     /// Serves a caller whom the cluster accepts. The cluster also sends what only the caller may read, or what the agent
@@ -240,7 +253,7 @@ impl Agent {
 }
 
 /// The cached manifests that reference a blob or manifest.
-fn parents(call: &Call<'_>, copy: &RepositoryName, digest: &Digest) -> Vec<Digest> {
+pub(crate) fn parents(call: &Call<'_>, copy: &RepositoryName, digest: &Digest) -> Vec<Digest> {
     let view = call.registry.snapshot().ok();
     view.and_then(|view| view.referencing(copy, digest, PARENTS_MAX).ok()).unwrap_or_default()
 }

@@ -1,5 +1,7 @@
 //! Passes requests on to the cluster with the client's own credentials. The agent adds none, so it cannot write.
 
+use std::sync::atomic::Ordering;
+
 use bytes::{Bytes, BytesMut};
 use dockless_common::auth::challenge::TOKEN_PATH;
 use dockless_common::body::BoxError;
@@ -10,11 +12,15 @@ use dockless_common::error::ApiError;
 use dockless_common::reply;
 use dockless_registry::Error;
 use dockless_registry::access::TokenKey;
+use dockless_runtime::timeout;
 use futures_util::future::Either;
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderName, HeaderValue, Method, Request, Response, Uri, header};
 
-use crate::{Agent, Answer, Chunks};
+use crate::{Agent, Answer, Chunks, REVALIDATION_TIMEOUT, SendError};
+
+/// How long after a failure the cluster is not asked if the agent can do without it, so that a pull waits only once.
+const FAILURE_HOLDS_MS: u64 = 1_000;
 
 /// A body of at most this size is kept in memory, so that it can be sent to another server. Nearly all manifests fit.
 const REPEATABLE_BYTES_MAX: usize = 1 << 20;
@@ -56,12 +62,55 @@ impl Agent {
             );
         }
         let body = read_body(call.body).await?;
-        let answer = self.registries.send(request(call, uri, body)).await.map_err(unreachable)?;
+        let answer = self.send(request(call, uri, body), false).await.map_err(|why| self.unreachable(why))?;
+        relay(call, answer).await
+    }
+
+    /// Sends a request to the cluster. If the agent can do without the response, it waits only briefly.
+    pub(crate) async fn send(
+        &self,
+        mut request: Request<Either<Bytes, Chunks>>,
+        is_optional: bool,
+    ) -> Result<Response<Chunks>, SendError> {
+        if let Some(authorization) = self.logins.as_ref().and_then(|_| self.authorization(request.headers()))
+        {
+            request.headers_mut().insert(header::AUTHORIZATION, authorization);
+        }
+        let answer = if is_optional {
+            self.send_briefly(request).await?
+        } else {
+            self.registries.send(request).await?
+        };
         let key = answer.headers().get(reply::TOKEN_KEY).and_then(|key| TokenKey::parse(key.to_str().ok()?));
         if let Some(key) = key {
             self.memory.note_key(key);
         }
-        relay(call, answer).await
+        Ok(answer)
+    }
+
+    async fn send_briefly(
+        &self,
+        request: Request<Either<Bytes, Chunks>>,
+    ) -> Result<Response<Chunks>, SendError> {
+        let clock = &*self.runtime.clock;
+        let now_ms = || u64::try_from(clock.monotonic().as_millis()).unwrap_or(u64::MAX);
+        let failed_ms = self.cluster_failed_ms.load(Ordering::Relaxed);
+        if failed_ms > 0 && now_ms().saturating_sub(failed_ms) < FAILURE_HOLDS_MS {
+            return Err(SendError::BackingOff);
+        }
+        let answer = timeout(clock, REVALIDATION_TIMEOUT, self.registries.send(request)).await;
+        let answer = answer.unwrap_or(Err(SendError::TimedOut(REVALIDATION_TIMEOUT)));
+        if answer.is_err() {
+            self.cluster_failed_ms.store(now_ms(), Ordering::Relaxed);
+        }
+        answer
+    }
+
+    /// `503` for a cluster that gave no answer.
+    pub(crate) fn unreachable(&self, why: SendError) -> ApiError {
+        let who =
+            if self.logins.is_some() { "the registry of this guest" } else { "the cluster of this agent" };
+        Error::Unavailable(format!("{who} {why}")).into()
     }
 }
 
@@ -93,7 +142,7 @@ async fn read_body(body: &mut RequestBody) -> Result<Either<Bytes, Chunks>, ApiE
 
 /// The cluster's response as the client gets it.
 pub(crate) async fn relay(call: &mut Call<'_>, answer: Response<Chunks>) -> Answer {
-    let (mut head, mut chunks) = answer.into_parts();
+    let (mut head, chunks) = answer.into_parts();
     for name in DROPPED {
         head.headers.remove(name);
     }
@@ -109,21 +158,20 @@ pub(crate) async fn relay(call: &mut Call<'_>, answer: Response<Chunks>) -> Answ
     let body = match length {
         _ if *call.method == Method::HEAD => ResponseBody::empty(),
         Some(length) if length > REPEATABLE_BYTES_MAX as u64 => ResponseBody::stream(chunks, length),
-        _ => {
-            let mut whole = BytesMut::new();
-            while let Some(bytes) = chunks.next().await {
-                whole.extend_from_slice(&bytes.map_err(|error| Error::Unavailable(error.to_string()))?);
-                if whole.len() > UNSIZED_BYTES_MAX {
-                    return Err(unreachable("sent a long response without its length"));
-                }
-            }
-            ResponseBody::memory(whole.freeze())
-        }
+        _ => ResponseBody::memory(collect(chunks).await?),
     };
     Ok(Response::from_parts(head, body))
 }
 
-/// `503` for a cluster that gave no answer.
-pub(crate) fn unreachable(why: impl std::fmt::Display) -> ApiError {
-    Error::Unavailable(format!("the cluster of this agent {why}")).into()
+/// The whole body of a short response.
+pub(crate) async fn collect(mut chunks: Chunks) -> Result<Bytes, ApiError> {
+    let mut whole = BytesMut::new();
+    while let Some(bytes) = chunks.next().await {
+        whole.extend_from_slice(&bytes.map_err(|error| Error::Unavailable(error.to_string()))?);
+        if whole.len() > UNSIZED_BYTES_MAX {
+            let why = "the cluster of this agent sent a long response without its length";
+            return Err(Error::Unavailable(why.to_owned()).into());
+        }
+    }
+    Ok(whole.freeze())
 }

@@ -2,11 +2,13 @@
 //!
 //! An agent has no users. The registry that an image comes from decides who may read it: `cluster.rs` and `upstream.rs`
 //! ask it, and `copies.rs` then serves the agent's copy. `forward.rs` passes all other requests on to the cluster.
+//! A guest is an agent whose cluster is the members of its registry; `offline.rs` has its rules for outages.
 
 mod cluster;
 mod copies;
 mod forward;
 mod memory;
+mod offline;
 mod upstream;
 
 use std::path::PathBuf;
@@ -29,9 +31,10 @@ use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{Lru, Runtime};
 use futures_util::future::Either;
 use futures_util::stream::BoxStream;
-use http::{Method, Request, Response, StatusCode, Uri};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 
 use crate::memory::Memory;
+use crate::offline::Logins;
 
 /// How long a registry's consent counts for further requests, and so how long a revoked caller may still read layers.
 const CONSENT_HOLDS: Duration = Duration::from_secs(60);
@@ -69,6 +72,12 @@ pub enum Location {
 pub trait Registries: Send + Sync {
     /// Whether one of them is a cluster.
     fn has_cluster(&self) -> bool;
+
+    /// Whether the agent is a guest, which has no login of its own at the cluster.
+    fn is_guest(&self) -> bool;
+
+    /// The cluster lets a client with this `Authorization` pull from `copy`. A guest fetches content with it.
+    fn note_reader(&self, copy: &RepositoryName, authorization: Option<&HeaderValue>);
 
     /// `None` if the client means a registry that the agent does not know.
     fn locate(&self, context: &RequestContext) -> Option<Location>;
@@ -114,6 +123,8 @@ pub struct Agent {
     runtime: Runtime,
     registries: Arc<dyn Registries>,
     memory: Arc<Memory>,
+    /// Set on a guest.
+    logins: Option<Logins>,
     /// When a registry last let a caller pull from a repository, by [`Agent::consent_key`], or the cluster a manifest.
     consents: Lru<Digest, Duration>,
     /// Keeps the keys of `consents` from revealing passwords.
@@ -127,6 +138,7 @@ impl Agent {
     pub async fn open(runtime: Runtime, registries: Arc<dyn Registries>, file: PathBuf) -> Arc<Self> {
         Arc::new(Self {
             memory: Memory::open(runtime.clone(), file).await,
+            logins: registries.is_guest().then(Logins::new),
             consents: Lru::new(CONSENTS_MAX),
             salt: hex_id(&*runtime.entropy, 16),
             cluster_failed_ms: AtomicU64::new(0),
@@ -146,16 +158,25 @@ impl Agent {
     /// # Errors
     /// The response for a request that is refused or fails.
     pub async fn answer(&self, call: &mut Call<'_>, uri: &Uri, path: &str) -> Answer {
-        let has_cluster = self.registries.has_cluster();
+        let (has_cluster, is_guest) = (self.registries.has_cluster(), self.logins.is_some());
+        if is_guest && (path == TOKEN_PATH || path == "/token") {
+            return self.log_in(call, uri).await;
+        }
         if has_cluster && (path == TOKEN_PATH || path == "/token" || path.starts_with("/extensions/v2/")) {
             return self.forward(call, uri).await;
         }
         if path != "/v2" && !path.starts_with("/v2/") {
-            let message = "this is an agent, which answers only /v2: ask a server of its cluster";
+            let message = match is_guest {
+                true => "this is a guest, which answers only /v2: ask a member",
+                false => "this is an agent, which answers only /v2: ask a server of its cluster",
+            };
             return Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::Unsupported, message));
         }
         let endpoint = dockless_v2::endpoint(path)?;
         let is_read = *call.method == Method::GET || *call.method == Method::HEAD;
+        if is_guest && is_read && endpoint == Endpoint::Base {
+            return self.ping(call, uri).await;
+        }
         let Some(repository) = endpoint.repository() else {
             let answer = if has_cluster { self.forward(call, uri).await } else { Err(no_cluster()) };
             // Without this answer, docker and podman would not ask for the images that need no cluster.

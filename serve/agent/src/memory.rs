@@ -1,5 +1,5 @@
 //! What an agent must know while its registries are down, also after a restart: the keys of the cluster's tokens, which
-//! content was public, and what the cluster has refused since.
+//! content was public, and what the cluster has refused since. A guest also remembers who has pulled what.
 //!
 //! Content is remembered by digest, because a repository may have become private since, and have new images.
 
@@ -12,7 +12,8 @@ use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::access::TokenKey;
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::{read_file, write_file_durable};
-use hashlink::LinkedHashSet;
+use dockless_runtime::entropy::hex_id;
+use hashlink::{LinkedHashMap, LinkedHashSet};
 use serde::{Deserialize, Serialize};
 
 /// The number of keys: servers with a key of their own have one each, and a rotation adds one.
@@ -25,7 +26,13 @@ const ENTRIES_MAX: usize = 20_000;
 const ENTRY_DIGITS: usize = 32;
 
 /// More than the entries need.
-const FILE_BYTES_MAX: usize = 2 << 20;
+const FILE_BYTES_MAX: usize = 8 << 20;
+
+/// How long a guest without members serves a user what they have pulled: a week of travel.
+const PULL_HOLDS_MS: u64 = 7 * 24 * 3600 * 1000;
+
+/// A repeated pull is recorded after this time, so that not each one rewrites the file.
+const PULL_RENEWED_AFTER_MS: u64 = 3600 * 1000;
 
 /// How often changes are written. What a crash loses is refused until its registry answers.
 const SAVE_EVERY: Duration = Duration::from_secs(5);
@@ -37,6 +44,10 @@ struct Stored {
     keys: Vec<String>,
     public: Vec<String>,
     refused: Vec<String>,
+    /// The salt of the hashes of credentials.
+    salt: String,
+    /// Each with the time at which a member last allowed it, in milliseconds since 1970.
+    pulls: Vec<(String, u64)>,
 }
 
 #[derive(Default)]
@@ -44,12 +55,14 @@ struct State {
     keys: Vec<TokenKey>,
     public: LinkedHashSet<String>,
     refused: LinkedHashSet<String>,
+    pulls: LinkedHashMap<String, u64>,
     is_changed: bool,
 }
 
 pub(crate) struct Memory {
     runtime: Runtime,
     file: PathBuf,
+    salt: String,
     state: Mutex<State>,
     /// Held while the file is written.
     saving: futures_util::lock::Mutex<()>,
@@ -71,8 +84,11 @@ impl Memory {
         let keys = stored.keys.iter().filter_map(|key| TokenKey::parse(key)).collect();
         let (public, refused) = (stored.public.into_iter().collect(), stored.refused.into_iter().collect());
         // The file also marks the data directory as that of an agent.
-        let state = Mutex::new(State { keys, public, refused, is_changed: true });
-        let memory = Arc::new(Self { runtime: runtime.clone(), file, state, saving: Default::default() });
+        let pulls = stored.pulls.into_iter().collect();
+        let state = Mutex::new(State { keys, public, refused, pulls, is_changed: true });
+        let salt = if stored.salt.is_empty() { hex_id(&*runtime.entropy, 16) } else { stored.salt };
+        let memory =
+            Arc::new(Self { runtime: runtime.clone(), file, salt, state, saving: Default::default() });
         let (clock, weak) = (runtime.clock.clone(), Arc::downgrade(&memory));
         runtime.spawn("the agent's file", async move {
             loop {
@@ -141,6 +157,43 @@ impl Memory {
         state.is_changed |= was_there;
     }
 
+    pub(crate) fn salt(&self) -> &str {
+        &self.salt
+    }
+
+    /// Whether a member has allowed a pull or login recently enough.
+    pub(crate) fn has_pull(&self, key: &str) -> bool {
+        self.state()
+            .pulls
+            .get(key)
+            .is_some_and(|at_ms| self.runtime.clock.unix_ms().abs_diff(*at_ms) < PULL_HOLDS_MS)
+    }
+
+    pub(crate) fn note_pull(&self, key: String) {
+        let (mut state, now_ms) = (self.state(), self.runtime.clock.unix_ms());
+        if state.pulls.get(&key).is_none_or(|at_ms| now_ms.abs_diff(*at_ms) >= PULL_RENEWED_AFTER_MS) {
+            state.pulls.insert(key, now_ms);
+            state.is_changed = true;
+        }
+        if state.pulls.len() > ENTRIES_MAX {
+            state.pulls.pop_front();
+        }
+    }
+
+    /// Forgets the pulls whose keys begin with `prefix`, also on the disk, because a crash must not undo a refusal.
+    pub(crate) async fn forget_pulls(&self, prefix: &str) {
+        {
+            let mut state = self.state();
+            let before = state.pulls.len();
+            state.pulls.retain(|key, _| !key.starts_with(prefix));
+            if state.pulls.len() == before {
+                return;
+            }
+            state.is_changed = true;
+        }
+        self.save().await;
+    }
+
     /// Writes the file if something has changed.
     pub(crate) async fn save(&self) {
         let _alone = self.saving.lock().await;
@@ -151,7 +204,8 @@ impl Memory {
             }
             let keys = state.keys.iter().map(ToString::to_string).collect();
             let [public, refused] = [&state.public, &state.refused].map(|set| set.iter().cloned().collect());
-            Stored { keys, public, refused }
+            let pulls = state.pulls.iter().map(|(key, at_ms)| (key.clone(), *at_ms)).collect();
+            Stored { keys, public, refused, salt: self.salt.clone(), pulls }
         };
         let (disk, path) = (self.runtime.disk.clone(), self.file.clone());
         let write = move || -> io::Result<()> {

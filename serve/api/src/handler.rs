@@ -3,6 +3,7 @@
 mod agent;
 mod browser;
 mod close;
+mod guest;
 mod head;
 mod legacy;
 mod member;
@@ -176,6 +177,10 @@ impl Handler {
         B::Error: Into<BoxError>,
     {
         let (mut parts, body) = request.into_parts();
+        if matches!(connection.peer, Peer::Guest(_)) {
+            // Whatever a guest says, its requests are not those of a client on this machine.
+            parts.headers.insert(reply::AGENT, HeaderValue::from_static("1"));
+        }
         let origin = self.proxies.origin(connection, &parts.uri, &parts.headers);
         let mut record = self.record(&parts, connection, &origin);
         let clock = &self.runtime.clock;

@@ -9,11 +9,12 @@ mod server;
 mod tests;
 
 pub use dockless_admin::{NodeFacts, api_reference};
+pub use dockless_common::connection::{Guest, Peer};
 pub use dockless_common::objects::{ObjectAnswer, ObjectApi, ObjectBody, ObjectData};
 pub use dockless_common::query::encode_into;
 pub use dockless_common::readable;
 pub use dockless_common::settings::{Protocols, Settings, SettingsError};
-pub use dockless_common::swarm::{SwarmAnswer, SwarmApi, SwarmParts, SwarmRequest};
+pub use dockless_common::swarm::{GuestApi, SwarmAnswer, SwarmApi, SwarmParts, SwarmRequest};
 pub use dockless_common::telemetry::audit::{AuditLog, AuditTarget};
 pub use dockless_common::telemetry::details::Details as AuditDetails;
 pub use dockless_common::telemetry::{ContinueTrace, Telemetry};

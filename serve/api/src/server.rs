@@ -11,13 +11,12 @@ pub(crate) mod stream;
 mod tests;
 mod timer;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use dockless_common::connection::Peer;
 use dockless_common::objects::ObjectApi;
-use dockless_meta::NodeId;
 use dockless_runtime::{Shutdown, shutdown, timeout};
 use futures_util::future::{BoxFuture, join_all};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -51,19 +50,17 @@ pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + ?Sized> Duplex for T {}
 
-/// A connection from another member of the swarm.
+/// A connection to the port for members.
 pub struct MemberStream {
-    /// The member, as proved by the handshake.
-    pub node: NodeId,
-    /// Its address, unless the connection is relayed.
-    pub address: Option<SocketAddr>,
+    /// The member or guest, as proved by the handshake.
+    pub peer: Peer,
     /// The connection.
     pub stream: Box<dyn Duplex>,
 }
 
 impl std::fmt::Debug for MemberStream {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("MemberStream").field("node", &self.node).finish_non_exhaustive()
+        f.debug_struct("MemberStream").field("peer", &self.peer).finish_non_exhaustive()
     }
 }
 

@@ -4,7 +4,7 @@ pub mod activity;
 pub mod proxy;
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use dockless_meta::NodeId;
@@ -21,6 +21,19 @@ pub enum Peer {
     Unix,
     /// Another member of the swarm, authenticated by its key.
     Member(NodeId),
+    /// A guest, which passes on the requests of its clients.
+    Guest(Guest),
+}
+
+/// A node that has proved that it has a guest token. That gives it no permissions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Guest {
+    /// Its key.
+    pub node: NodeId,
+    /// Its address.
+    pub address: Option<IpAddr>,
+    /// The issuer of its token.
+    pub issuer: NodeId,
 }
 
 impl fmt::Display for Peer {
@@ -29,6 +42,7 @@ impl fmt::Display for Peer {
             Self::Tcp(address) => address.fmt(f),
             Self::Unix => f.write_str("unix"),
             Self::Member(node) => write!(f, "member {node:?}"),
+            Self::Guest(guest) => write!(f, "guest {:?}", guest.node),
         }
     }
 }

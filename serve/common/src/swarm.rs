@@ -10,6 +10,7 @@ use dockless_registry::MemberRegistry;
 use http::{Method, StatusCode};
 
 use crate::body::request::{RequestBody, RequestBodyError};
+use crate::connection::Guest;
 use crate::error::ApiError;
 use crate::query::Query;
 
@@ -77,10 +78,24 @@ pub trait SwarmApi: Send + Sync {
     async fn administer_cluster(&self, request: SwarmRequest) -> SwarmAnswer;
 }
 
+/// What a member does for guests besides answering their clients.
+pub trait GuestApi: Send + Sync {
+    /// Whether the token of a guest is still the current one.
+    fn admits(&self, guest: &Guest) -> bool;
+
+    /// The permit with which a guest gets a blob from other guests. The caller has checked its client's permission.
+    fn permit(&self, guest: &Guest, digest: Digest) -> Option<String>;
+
+    /// Answers the greeting of a guest with the addresses of members and of other guests.
+    fn welcome(&self, guest: &Guest, greeting: &[u8]) -> SwarmAnswer;
+}
+
 /// What the handler needs to answer members.
 pub struct SwarmParts {
     /// Answers requests about the swarm.
     pub api: Arc<dyn SwarmApi>,
+    /// Answers guests.
+    pub guests: Arc<dyn GuestApi>,
     /// The registry that members read. It never asks other members for content.
     pub registry: MemberRegistry,
 }

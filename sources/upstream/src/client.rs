@@ -19,6 +19,7 @@ use crate::address::UpstreamAddress;
 use crate::error::{RequestError, UpstreamSetupError};
 use crate::limits::{Limits, Operation, Pulls};
 use crate::login::{Account, AccountFiles, Logins};
+use crate::members::Members;
 use crate::servers::Servers;
 use crate::settings::{Settings, UpstreamMetrics};
 use crate::upstream::CLUSTER;
@@ -61,10 +62,18 @@ pub(crate) struct UpstreamClient {
     pub(crate) limits: Limits,
     metrics: UpstreamMetrics,
     problem: Mutex<Option<String>>,
-    /// For the cluster of an agent: its servers, and the `Authorization` of the agent.
-    pub(crate) cluster: Option<(Arc<Servers>, HeaderValue)>,
+    /// For the cluster of an agent: its servers, and the login there.
+    pub(crate) cluster: Option<(Arc<Servers>, ClusterLogin)>,
     /// For the registry beside a node: no request goes to another address, so redirects and challenges are errors.
     is_direct: bool,
+}
+
+/// How an agent logs in at its servers.
+pub(crate) enum ClusterLogin {
+    /// With its own `Authorization`.
+    Agent(HeaderValue),
+    /// A guest has none, and uses that of the client that pulls.
+    Guest(Arc<Members>),
 }
 
 /// A request for a repository.
@@ -202,7 +211,7 @@ impl UpstreamClient {
             )),
             status if status.is_redirection() && self.is_direct => Err(self
                 .unavailable("redirects clients, which is not supported: disable redirects in its configuration")),
-            StatusCode::UNAUTHORIZED if self.cluster.is_some() => Err(self.refused(
+            StatusCode::UNAUTHORIZED if matches!(self.cluster, Some((_, ClusterLogin::Agent(_)))) => Err(self.refused(
                 "does not accept `agent.token`, so layers are not shared: upgrade it if it is older than this agent, \
                  and get the token with `dockless cluster token --agent`",
             )),
@@ -296,12 +305,16 @@ impl UpstreamClient {
     /// Sends a request and follows redirects.
     async fn follow(&self, request: &Request<'_>) -> Result<Response, RequestError> {
         let mut url = self.url(request)?;
-        if let Some((servers, authorization)) = &self.cluster {
+        if let Some((servers, login)) = &self.cluster {
             // With `ns`, a name never stands for a repository of a registry that the cluster mirrors.
             url.query_pairs_mut().append_pair("ns", CLUSTER);
             let target = format!("{}?{}", url.path(), url.query().unwrap_or_default());
             let mut headers = request.headers.clone();
-            headers.insert(header::AUTHORIZATION, authorization.clone());
+            let authorization = match login {
+                ClusterLogin::Agent(own) => Some(own.clone()),
+                ClusterLogin::Guest(members) => members.login(request.repository),
+            };
+            headers.extend(authorization.map(|value| (header::AUTHORIZATION, value)));
             let answer = servers.send(&request.method, &target, &headers, Either::Left(Bytes::new())).await?;
             self.learn(request.operation(), &answer);
             return Ok(answer);

@@ -1,12 +1,11 @@
 //! The servers of an agent's cluster. A request that fails at one is repeated at the next, or on a new connection,
 //! which a load balancer leads to another one.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_http::{ClientOptions, DownloadError};
+use dockless_http::{ClientOptions, DownloadError, TlsConfig};
 use dockless_runtime::{Runtime, timeout};
 use futures_util::future::Either;
 use futures_util::stream::{self, BoxStream};
@@ -14,7 +13,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use reqwest::{Body, Response, Url};
+use reqwest::{Body, ClientBuilder, Response, Url};
 
 use crate::error::{RequestError, UpstreamSetupError};
 
@@ -29,6 +28,9 @@ const ATTEMPTS_MIN: usize = 5;
 
 /// The pause before the second attempt. It grows by as much with each one.
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// The longest pause, as a multiple of the first.
+const PAUSES_MAX: u32 = 4;
 
 /// How long a server may take to begin its response to a read, unless it is the last attempt.
 const READ_MAX: Duration = Duration::from_secs(10);
@@ -49,11 +51,9 @@ struct BodyError(#[source] RequestError);
 /// The addresses at which a cluster answers its clients.
 pub struct Servers {
     runtime: Runtime,
-    /// Scheme, host and port of each; not empty.
-    origins: Vec<String>,
-    /// The position of the one that is asked first.
-    preferred: AtomicUsize,
-    pooled: reqwest::Client,
+    /// Scheme, host and port of each, in the order in which they are asked; not empty.
+    origins: Mutex<Vec<String>>,
+    pub(crate) pooled: reqwest::Client,
     /// Opens a connection for each request.
     unpooled: reqwest::Client,
 }
@@ -61,14 +61,16 @@ pub struct Servers {
 /// Prefers the next server unless this one has answered, also if the request is given up.
 struct Attempt<'a> {
     servers: &'a Servers,
-    position: usize,
+    origin: &'a str,
     is_answered: bool,
 }
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
-        let next = self.position + usize::from(!self.is_answered);
-        self.servers.preferred.store(next % self.servers.origins.len(), Ordering::Relaxed);
+        let mut origins = self.servers.origins();
+        if let Some(position) = origins.iter().position(|origin| origin == self.origin) {
+            origins.rotate_left(position + usize::from(!self.is_answered));
+        }
     }
 }
 
@@ -91,22 +93,66 @@ impl Servers {
         ca: Option<&[u8]>,
     ) -> Result<Arc<Self>, UpstreamSetupError> {
         let origins: Option<Vec<String>> = addresses.iter().map(|address| Self::origin(address)).collect();
-        let origins = origins.filter(|origins| !origins.is_empty()).ok_or(UpstreamSetupError::Servers)?;
+        let builder = || Ok(dockless_http::client(ClientOptions { ca, ..ClientOptions::default() })?);
+        Self::build(runtime, origins.unwrap_or_default(), builder)
+    }
+
+    /// The members of a guest, which `tls` recognises at any address.
+    pub(crate) fn of_guest(
+        runtime: Runtime,
+        origins: Vec<String>,
+        tls: &TlsConfig,
+    ) -> Result<Arc<Self>, UpstreamSetupError> {
+        Self::build(runtime, origins, || Ok(dockless_http::client_with(tls.clone())))
+    }
+
+    fn build(
+        runtime: Runtime,
+        mut origins: Vec<String>,
+        builder: impl Fn() -> Result<ClientBuilder, UpstreamSetupError>,
+    ) -> Result<Arc<Self>, UpstreamSetupError> {
+        if origins.is_empty() {
+            return Err(UpstreamSetupError::Servers);
+        }
         let client = |idle_max: usize| -> Result<reqwest::Client, UpstreamSetupError> {
-            let builder = dockless_http::client(ClientOptions { ca, ..ClientOptions::default() });
-            let builder = builder?.connect_timeout(CONNECT_MAX);
             // Only HTTP/1 lets a stopping server close a connection with its response.
-            Ok(builder.http1_only().pool_max_idle_per_host(idle_max).build()?)
+            Ok(builder()?
+                .connect_timeout(CONNECT_MAX)
+                .http1_only()
+                .pool_max_idle_per_host(idle_max)
+                .build()?)
         };
         // Agents spread over the servers.
         let mut first = [0];
         runtime.entropy.fill(&mut first);
-        let preferred = AtomicUsize::new(usize::from(first[0]) % origins.len());
-        Ok(Arc::new(Self { runtime, origins, preferred, pooled: client(IDLE_MAX)?, unpooled: client(0)? }))
+        let first = usize::from(first[0]) % origins.len();
+        origins.rotate_left(first);
+        Ok(Arc::new(Self {
+            runtime,
+            origins: origins.into(),
+            pooled: client(IDLE_MAX)?,
+            unpooled: client(0)?,
+        }))
     }
 
-    pub(crate) fn first(&self) -> &str {
-        &self.origins[0]
+    fn origins(&self) -> MutexGuard<'_, Vec<String>> {
+        self.origins.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Uses other servers from now on, those that were `reached` first. The current one stays first if it is among
+    /// them, because it has the running uploads.
+    pub(crate) fn replace(&self, mut reached: Vec<String>, others: Vec<String>) {
+        let mut origins = self.origins();
+        let current = reached.iter().position(|origin| Some(origin) == origins.first());
+        reached.rotate_left(current.unwrap_or(0));
+        if !reached.is_empty() {
+            *origins = [reached, others].concat();
+        }
+    }
+
+    /// The first in alphabetical order, for messages.
+    pub(crate) fn first(&self) -> String {
+        self.origins().iter().min().cloned().unwrap_or_default()
     }
 
     /// Passes on a request whose URI is a path and query. A body in memory is sent again if a server fails, a stream
@@ -145,21 +191,21 @@ impl Servers {
             Either::Right(chunks) => Either::Right(Arc::new(Mutex::new(chunks))),
         };
         let (clock, is_stream) = (&*self.runtime.clock, matches!(body, Either::Right(_)));
-        let (first, attempts) =
-            (self.preferred.load(Ordering::Relaxed), self.origins.len().max(ATTEMPTS_MIN));
+        let origins = self.origins().clone();
+        let attempts = origins.len().max(ATTEMPTS_MIN);
         let mut last = Err(RequestError::Timeout(READ_MAX));
         for (number, pause) in (0..attempts).zip(0u32..) {
             if pause > 0 {
-                clock.sleep(PAUSE * pause).await;
+                clock.sleep(PAUSE * pause.min(PAUSES_MAX)).await;
             }
-            let position = (first + number) % self.origins.len();
-            let url = url(&self.origins[position], target).ok_or_else(|| {
+            let origin = origins[number % origins.len()].as_str();
+            let url = url(origin, target).ok_or_else(|| {
                 RequestError::InvalidPath(target.split('?').next().unwrap_or_default().to_owned())
             })?;
             // A pooled connection may turn out to be closed when it is too late for a stream.
             let client = if number == 0 && !is_stream { &self.pooled } else { &self.unpooled };
             let request = client.request(method.clone(), url).headers(headers.clone());
-            let mut attempt = Attempt { servers: self, position, is_answered: false };
+            let mut attempt = Attempt { servers: self, origin, is_answered: false };
             let is_read = *method == Method::GET || *method == Method::HEAD;
             let limit = if is_read && number + 1 < attempts { READ_MAX } else { ANSWER_MAX };
             let sent = match &body {

@@ -25,10 +25,11 @@ use serde_json::{Value, json};
 
 use crate::address::UpstreamAddress;
 use crate::blob::{self, Download};
-use crate::client::{CATALOG, Request, UpstreamClient, is_web_page};
+use crate::client::{CATALOG, ClusterLogin, Request, UpstreamClient, is_web_page};
 use crate::error::UpstreamSetupError;
 use crate::limits::Pulls;
 use crate::login::secret;
+use crate::members::Members;
 use crate::name;
 use crate::servers::Servers;
 use crate::settings::{Settings, UpstreamMetrics};
@@ -102,11 +103,34 @@ impl UpstreamRegistry {
         token: &str,
         metrics: &UpstreamMetrics,
     ) -> Result<Arc<Self>, UpstreamSetupError> {
-        let address = format!("{CLUSTER}={}", servers.first()).parse::<UpstreamAddress>();
+        let login = ClusterLogin::Agent(secret(&format!("Bearer {token}")).ok_or(UpstreamSetupError::Token)?);
+        Self::of_servers(runtime, &servers.first(), servers, login, metrics)
+    }
+
+    /// As [`UpstreamRegistry::cluster`], for the members of a guest.
+    ///
+    /// # Errors
+    /// If the settings of this machine are invalid.
+    pub fn members(
+        runtime: Runtime,
+        members: Arc<Members>,
+        metrics: &UpstreamMetrics,
+    ) -> Result<Arc<Self>, UpstreamSetupError> {
+        Self::of_servers(runtime, "https://member", members.servers(), ClusterLogin::Guest(members), metrics)
+    }
+
+    /// Messages call the servers by the host in `origin`.
+    fn of_servers(
+        runtime: Runtime,
+        origin: &str,
+        servers: Arc<Servers>,
+        login: ClusterLogin,
+        metrics: &UpstreamMetrics,
+    ) -> Result<Arc<Self>, UpstreamSetupError> {
+        let address = format!("{CLUSTER}={origin}").parse::<UpstreamAddress>();
         let settings = Settings::new(address?);
         let mut client = UpstreamClient::new(runtime, settings, metrics.clone())?;
-        client.cluster =
-            Some((servers, secret(&format!("Bearer {token}")).ok_or(UpstreamSetupError::Token)?));
+        client.cluster = Some((servers, login));
         let traits = SourceTraits {
             label: CLUSTER.to_owned(),
             kind: SourceKind::Upstream,

@@ -88,6 +88,11 @@ impl Downloader {
         without: &[NodeId],
         timeouts: &DownloadTimeouts,
     ) -> Result<Option<(Member, u64)>, SourceError> {
+        if let Some(guest) = &self.peers.guest {
+            let is_wanted =
+                |node: &NodeId| !without.contains(node) && self.suspects.weight(digest, node) == 0;
+            return Ok(guest.find_holder(&self.peers, repository, digest, is_wanted).await);
+        }
         let mut search = self
             .search_members(repository, ledger::stated(&self.peers.registry, repository, digest).is_some());
         let (mut absent, mut failed) = (false, None);

@@ -72,11 +72,13 @@ impl Pieces {
             let opened = timeout(clock, INTRODUCED_WITHIN, self.open_connection(blob, node)).await;
             return opened.map_err(|_| ErrorKind::TimedOut)?;
         };
-        timeout(clock, INTRODUCED_WITHIN, open_channel(&link, blob)).await.unwrap_or_else(|_| {
-            // Its machine may be gone, which the connection would notice much later.
-            link.close();
-            Err(ErrorKind::TimedOut.into())
-        })
+        timeout(clock, INTRODUCED_WITHIN, open_channel(&link, blob, self.peers.public_name(&blob.repository)))
+            .await
+            .unwrap_or_else(|_| {
+                // Its machine may be gone, which the connection would notice much later.
+                link.close();
+                Err(ErrorKind::TimedOut.into())
+            })
     }
 
     /// The link to a member; `None` if it is an older one.
@@ -100,7 +102,7 @@ impl Pieces {
     }
 
     async fn open_connection(&self, blob: &SharedBlob, node: &NodeId) -> io::Result<Option<Neighbour>> {
-        if blob.size < WITHOUT_LINK_BYTES_MIN {
+        if blob.size < WITHOUT_LINK_BYTES_MIN || self.peers.guest.is_some() {
             return Ok(None);
         }
         let line = compat::pieces::first_line(&blob.digest, &blob.repository);
@@ -194,10 +196,14 @@ impl Pieces {
     }
 }
 
-async fn open_channel(link: &Arc<Link>, blob: &SharedBlob) -> io::Result<Option<Neighbour>> {
+async fn open_channel(
+    link: &Arc<Link>,
+    blob: &SharedBlob,
+    repository: &str,
+) -> io::Result<Option<Neighbour>> {
     let refused = || if link.is_closed() { Err(ErrorKind::ConnectionAborted.into()) } else { Ok(None) };
     let Some(Ends { mut input, mut output }) = link.open() else { return refused() };
-    output.write(&mut Control::Open(format!("{} {}", blob.digest, blob.repository)).encode()).await?;
+    output.write(&mut Control::Open(format!("{} {repository}", blob.digest)).encode()).await?;
     let Ok((kind, rest)) = input.next().await else { return refused() };
     match Control::decode(kind, &rest) {
         Ok(Some(Control::Accept { size, is_relay })) if size == blob.size => {

@@ -103,7 +103,7 @@ impl Pieces {
     }
 
     /// Fetches a blob for other members. Returns `false` if this node neither mirrors the repository nor is in a zone.
-    fn fetch(self: &Arc<Self>, asked: FetchRequest) -> bool {
+    pub(super) fn fetch(self: &Arc<Self>, asked: FetchRequest) -> bool {
         if !self.peers.registry.is_mirrored(&asked.repository) && self.peers.sharing.settings.zone.is_empty()
         {
             return false;

@@ -219,7 +219,8 @@ impl Connection {
 
     /// Sends messages and pieces.
     async fn transmit(&self, mut write: Output, mut commands: mpsc::Receiver<Command>) -> io::Result<()> {
-        let mut waiting = Waiting::default();
+        let withholds = self.pieces.peers.withholds(&self.node, &self.blob.digest);
+        let mut waiting = Waiting { withholds, ..Waiting::default() };
         loop {
             if waiting.pieces.is_empty() {
                 let command = commands.recv().await.ok_or(ErrorKind::BrokenPipe)?;
@@ -299,11 +300,15 @@ struct Waiting {
     pieces: VecDeque<usize>,
     /// Whether the other member must learn something: see [`SharedBlob::news`].
     has_news: bool,
+    /// Whether the other end may only send.
+    withholds: bool,
 }
 
 impl Waiting {
     fn take(&mut self, command: Command) -> io::Result<()> {
         match command {
+            Command::Tell(Message::List { .. }) if self.withholds => {}
+            Command::Send(_) if self.withholds => return Err(ErrorKind::PermissionDenied.into()),
             Command::Tell(message) => self.add(&message),
             Command::News => self.has_news = true,
             Command::Send(piece) => self.pieces.push_back(piece),

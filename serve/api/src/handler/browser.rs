@@ -35,7 +35,7 @@ impl Handler {
         // A proxy decides itself which hosts it serves. On loopback, it cannot be told from a browser.
         let is_proxy = match connection.peer {
             Peer::Tcp(peer) => !peer.ip().to_canonical().is_loopback() && self.proxies.trusts(peer.ip()),
-            Peer::Unix | Peer::Member(_) => true,
+            Peer::Unix | Peer::Member(_) | Peer::Guest(_) => true,
         };
         // A browser has no credentials for a rebound name.
         let changes_need_login = self.access.required() && !self.settings.anonymous_writes;

@@ -42,7 +42,7 @@ impl Handler {
             return Err(head::plain_refused(origin));
         }
         if self.settings.protocols.torrents
-            && !matches!(connection.peer, Peer::Member(_))
+            && !matches!(connection.peer, Peer::Member(_) | Peer::Guest(_))
             && self.agent.get().is_none()
             && let Some(torrent) = legacy::torrent_request(parts.uri.path())
         {
@@ -53,6 +53,9 @@ impl Handler {
         let path = percent_decode(parts.uri.path(), false).ok_or_else(ApiError::no_such_endpoint)?;
         if let Peer::Member(member) = &connection.peer {
             return self.answer_member(member, &path, query, request).await;
+        }
+        if let Peer::Guest(guest) = &connection.peer {
+            return Box::pin(self.answer_guest(guest, &path, query, request)).await;
         }
         if let Some(role) = self.agent_for(&path, connection) {
             return self.pass_to_agent(role, &path, query, request).await;
@@ -135,7 +138,7 @@ impl Handler {
         admin::dockyard::answer(&self.node(), &mut call, root, &path["/volume".len()..]).await
     }
 
-    async fn answer_v2(&self, path: &str, query: Query, request: Incoming<'_>) -> Answer {
+    pub(super) async fn answer_v2(&self, path: &str, query: Query, request: Incoming<'_>) -> Answer {
         let Incoming { parts, body, connection, origin, record } = request;
         if parts.headers.get(header::VIA).is_some_and(|via| via == BESIDE) {
             let message = "this is a node of Dockless: join its swarm instead";
@@ -172,7 +175,7 @@ impl Handler {
         Ok(response)
     }
 
-    async fn answer_signatures(&self, path: &str, query: Query, request: Incoming<'_>) -> Answer {
+    pub(super) async fn answer_signatures(&self, path: &str, query: Query, request: Incoming<'_>) -> Answer {
         let Incoming { parts, body, origin, record, .. } = request;
         let signatures = v2::signatures::Signatures::parse(path)?;
         record.route = "signatures";
@@ -263,7 +266,7 @@ impl Handler {
         caller.map_err(|refusal| token::refused(refusal, realm, service, wanted))
     }
 
-    async fn answer_token(&self, query: Query, request: Incoming<'_>) -> Answer {
+    pub(super) async fn answer_token(&self, query: Query, request: Incoming<'_>) -> Answer {
         let Incoming { parts, body, origin, record, .. } = request;
         record.route = "token";
         let request = TokenRequest {

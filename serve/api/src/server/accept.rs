@@ -101,7 +101,7 @@ async fn accept(socket: &mut ListenerSocket) -> io::Result<(Socket, Peer)> {
             Ok((Socket::Unix(stream), Peer::Unix))
         }
         ListenerSocket::Members(streams) => match streams.recv().await {
-            Some(MemberStream { node, stream, .. }) => Ok((Socket::Member(stream), Peer::Member(node))),
+            Some(MemberStream { peer, stream }) => Ok((Socket::Member(stream), peer)),
             // The node left the swarm: no more connections will come.
             None => std::future::pending().await,
         },

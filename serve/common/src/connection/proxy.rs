@@ -134,6 +134,7 @@ impl TrustedProxies {
             Peer::Tcp(address) => (self.trusts(address.ip()), Some(canonical(address.ip()))),
             Peer::Unix => (self.unix, None),
             Peer::Member(_) => (false, None),
+            Peer::Guest(guest) => (false, guest.address.map(canonical)),
         };
         let host = own_host.and_then(sane_host);
         let direct = RequestOrigin { scheme: connection.scheme, host, client: peer, doubt: None };

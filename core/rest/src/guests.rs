@@ -1,0 +1,71 @@
+//! Guests: what they and members tell each other, and the state of a guest.
+
+use std::net::SocketAddr;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The path to which a guest posts its [`Greeting`].
+pub const GREETING_PATH: &str = "/guest/v1/greeting";
+
+/// The header in which a member sends a guest the permit for a blob that its client may read.
+pub const PERMIT_HEADER: &str = "dockless-permit";
+
+/// What a guest regularly tells each member.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Greeting {
+    /// Where it listens for other guests.
+    pub addresses: Vec<SocketAddr>,
+}
+
+/// The response to a [`Greeting`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Welcome {
+    /// The member that responds.
+    pub own: KnownMember,
+    /// The other members that have the same users.
+    pub members: Vec<KnownMember>,
+    /// Some other guests.
+    pub guests: Vec<KnownGuest>,
+}
+
+/// A member that guests may use.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct KnownMember {
+    /// Its id.
+    pub id: String,
+    /// Its host name.
+    pub name: String,
+    /// Its names or addresses, with ports.
+    pub addresses: Vec<String>,
+}
+
+/// Another guest.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct KnownGuest {
+    /// Its id.
+    pub id: String,
+    /// Where it listens.
+    pub addresses: Vec<SocketAddr>,
+}
+
+/// The state of a node that is a guest.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct GuestStatus {
+    /// The members that it knows.
+    pub members: Vec<MemberOfGuest>,
+    /// Why it reaches none of them.
+    pub problem: Option<String>,
+    /// The number of other guests that it reaches.
+    pub guests: usize,
+}
+
+/// A member as a guest sees it.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MemberOfGuest {
+    /// The member. The address at which it last answered comes first.
+    #[serde(flatten)]
+    pub member: KnownMember,
+    /// Whether it answered the last time.
+    pub reached: bool,
+}

@@ -1,0 +1,122 @@
+//! Guests: nodes that use a swarm or cluster without being members.
+//!
+//! Members derive two things from their secret. One is the secret of the guests, with which these connect to members
+//! and to each other. The other is the key of the [`Issuer`], of which a [`GuestToken`] has only the public half. So a
+//! guest can recognise members and their [`Permit`]s, but cannot pose as one.
+
+mod handshake;
+mod permit;
+
+use std::fmt;
+use std::str::FromStr;
+
+use dockless_meta::NodeId;
+use dockless_oci::hex;
+
+pub(crate) use self::handshake::GuestAcceptor;
+pub use self::handshake::GuestStream;
+pub use self::permit::Permit;
+use crate::identity::NodeKey;
+use crate::secret::{SECRET_BYTES, Secret};
+use crate::token::{TokenError, TokenKind, checksum, last_word, with_port};
+
+/// The part that all members of a swarm or cluster play towards guests.
+#[derive(Clone, Debug)]
+pub struct Issuer {
+    guests: Secret,
+    key: NodeKey,
+}
+
+impl Issuer {
+    /// The issuer of the members with this secret.
+    #[must_use]
+    pub fn new(members: &Secret) -> Self {
+        Self {
+            guests: Secret(members.derive("guests")),
+            key: NodeKey::from_seed(members.derive("guest issuer")),
+        }
+    }
+
+    /// Its public key.
+    #[must_use]
+    pub fn id(&self) -> NodeId {
+        self.key.id()
+    }
+
+    /// The token for guests, which find their first member at one of `addresses`.
+    #[must_use]
+    pub fn token(&self, addresses: Vec<String>) -> GuestToken {
+        GuestToken { secret: self.guests.clone(), issuer: self.id(), addresses }
+    }
+}
+
+/// An invitation for guests: the prefix, then secret, issuer and a checksum in hexadecimal, `@`, and addresses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GuestToken {
+    /// The secret that all guests share.
+    pub secret: Secret,
+    /// The public key of the [`Issuer`].
+    pub issuer: NodeId,
+    /// Names or addresses of members, with ports.
+    pub addresses: Vec<String>,
+}
+
+impl GuestToken {
+    const PREFIX: &str = "dlg1-";
+
+    /// Whether a text is meant as a guest token, even if it is damaged.
+    #[must_use]
+    pub fn is_meant(text: &str) -> bool {
+        last_word(text).starts_with(Self::PREFIX)
+    }
+}
+
+impl fmt::Display for GuestToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let keys = [self.secret.0, self.issuer.0].concat();
+        let (digits, check) = (hex::encode(&keys), hex::encode(&checksum(&keys)));
+        write!(f, "{}{digits}{check}@{}", Self::PREFIX, self.addresses.join(","))
+    }
+}
+
+impl FromStr for GuestToken {
+    type Err = TokenError;
+
+    /// Parses a token as users paste it: with surrounding white space, or with the whole command.
+    fn from_str(text: &str) -> Result<Self, TokenError> {
+        let damaged = TokenError::Damaged(TokenKind::Swarm);
+        let rest = last_word(text).strip_prefix(Self::PREFIX).ok_or(TokenError::Unknown(TokenKind::Swarm))?;
+        let (digits, addresses) = rest.split_once('@').unwrap_or((rest, ""));
+        let bytes = hex::decode(&digits.to_ascii_lowercase()).ok_or(damaged)?;
+        let (secret, rest) = bytes.split_first_chunk::<SECRET_BYTES>().ok_or(damaged)?;
+        let (issuer, check) = rest.split_first_chunk::<32>().ok_or(damaged)?;
+        if *check != checksum(&[*secret, *issuer].concat()) {
+            return Err(damaged);
+        }
+        let addresses = addresses.split(',').filter(|address| !address.is_empty());
+        let addresses = addresses.map(|address| with_port(address).ok_or(TokenError::Addresses));
+        Ok(Self {
+            secret: Secret(*secret),
+            issuer: NodeId(*issuer),
+            addresses: addresses.collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::SwarmToken;
+
+    #[test]
+    fn a_guest_token_is_parsed_as_pasted_and_is_no_swarm_token() {
+        let token =
+            Issuer::new(&Secret([1; 32])).token(vec!["a.lan:5001".to_owned(), "[::1]:6000".to_owned()]);
+        let text = token.to_string();
+        assert_eq!(format!("dockless serve --swarm-token {text}\n").parse(), Ok(token));
+        assert_eq!(text.parse::<SwarmToken>(), Err(TokenError::OfGuest));
+        for damaged in [&text[..100], &text.replacen("dlg1-", "dlg1-00", 1)] {
+            assert_eq!(damaged.parse::<GuestToken>(), Err(TokenError::Damaged(TokenKind::Swarm)));
+        }
+    }
+}

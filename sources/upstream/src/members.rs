@@ -1,0 +1,246 @@
+//! The members that a guest uses: it learns them from each other, and reads there with its clients' credentials.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_http::TlsConfig;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_rest::guests::{
+    GREETING_PATH, Greeting, GuestStatus, KnownGuest, KnownMember, MemberOfGuest, PERMIT_HEADER, Welcome,
+};
+use dockless_runtime::disk::{read_file, write_file_durable};
+use dockless_runtime::{Lru, Runtime, timeout};
+use futures_util::FutureExt as _;
+use futures_util::future::{Either, join_all, select_ok};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+
+use crate::error::{RequestError, UpstreamSetupError};
+use crate::servers::Servers;
+use crate::upstream::CLUSTER;
+
+/// The number of members that a guest knows. A request is tried at each before it fails.
+const MEMBERS_MAX: usize = 16;
+
+/// The time limit for a greeting, with its handshake.
+const WELCOME_MAX: Duration = Duration::from_secs(3);
+
+/// The delay before the next address of a member is tried in parallel (RFC 8305, section 5).
+const NEXT_AFTER: Duration = Duration::from_millis(250);
+
+/// The time limit for a permit. Without one, the blob comes from a member.
+const PERMIT_MAX: Duration = Duration::from_secs(5);
+
+/// More than the list of members needs.
+const FILE_BYTES_MAX: usize = 1 << 20;
+
+/// How long a client's credentials are used for its repository: as long as a token usually lasts.
+const LOGIN_HOLDS: Duration = Duration::from_secs(15 * 60);
+
+/// The number of repositories for which credentials are remembered.
+const LOGINS_MAX: usize = 1_000;
+
+/// The members of a guest's swarm or cluster.
+pub struct Members {
+    runtime: Runtime,
+    servers: Arc<Servers>,
+    /// The addresses in the token.
+    seeds: Vec<String>,
+    file: PathBuf,
+    status: Mutex<GuestStatus>,
+    /// The content of the file. Locked during a greeting.
+    saved: tokio::sync::Mutex<Vec<KnownMember>>,
+    /// The `Authorization` that a member last accepted for each repository, and when.
+    logins: Lru<String, (HeaderValue, Duration)>,
+}
+
+impl Members {
+    /// Does not connect yet. `file` keeps the members for the next start.
+    ///
+    /// # Errors
+    /// If no address of a member is known.
+    pub async fn open(
+        runtime: Runtime,
+        tls: TlsConfig,
+        seeds: Vec<String>,
+        file: PathBuf,
+    ) -> Result<Arc<Self>, UpstreamSetupError> {
+        let (disk, path) = (runtime.disk.clone(), file.clone());
+        let read = move || -> io::Result<Vec<KnownMember>> {
+            Ok(serde_json::from_slice(&read_file(&*disk, &path, FILE_BYTES_MAX)?)?)
+        };
+        let read = runtime.blocking("read the members", read).await.map_err(io::Error::other).flatten();
+        let known = read.unwrap_or_else(|error| {
+            if error.kind() != ErrorKind::NotFound {
+                tracing::warn!(%error, file = %file.display(), "cannot read the remembered members; starting with those in the token");
+            }
+            Vec::new()
+        });
+        let addresses = known.iter().filter_map(|member| member.addresses.first()).chain(&seeds);
+        let servers = Servers::of_guest(runtime.clone(), origins(addresses), &tls)?;
+        let members = known.iter().map(|member| MemberOfGuest { member: member.clone(), reached: false });
+        let status = Mutex::new(GuestStatus { members: members.collect(), ..GuestStatus::default() });
+        Ok(Arc::new(Self {
+            runtime,
+            servers,
+            seeds,
+            file,
+            status,
+            saved: known.into(),
+            logins: Lru::new(LOGINS_MAX),
+        }))
+    }
+
+    /// Sends requests to the members that were last reached.
+    #[must_use]
+    pub fn servers(&self) -> Arc<Servers> {
+        self.servers.clone()
+    }
+
+    /// The result of the last greeting.
+    #[must_use]
+    pub fn status(&self) -> GuestStatus {
+        self.current().clone()
+    }
+
+    fn current(&self) -> MutexGuard<'_, GuestStatus> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A member has let a client with this `Authorization` pull from the repository that is cached as `copy`.
+    pub fn note_login(&self, copy: &RepositoryName, authorization: &HeaderValue) {
+        let Some(repository) = name_there(copy) else { return };
+        let mut authorization = authorization.clone();
+        authorization.set_sensitive(true);
+        self.logins.insert(repository.to_owned(), (authorization, self.runtime.clock.monotonic()));
+    }
+
+    /// A member has let a client without credentials pull from it, so none are needed.
+    pub fn note_public(&self, copy: &RepositoryName) {
+        if let Some(repository) = name_there(copy) {
+            self.logins.remove(&repository.to_owned());
+        }
+    }
+
+    /// The `Authorization` for a repository, by its name at the members.
+    pub(crate) fn login(&self, repository: &str) -> Option<HeaderValue> {
+        let (authorization, at) = self.logins.get(&repository.to_owned())?;
+        (self.runtime.clock.monotonic() < at + LOGIN_HOLDS).then_some(authorization)
+    }
+
+    /// The permit for a blob of the repository that is cached as `copy`; `None` if no member gives one.
+    pub async fn permit(&self, copy: &RepositoryName, digest: &Digest) -> Option<String> {
+        let repository = name_there(copy)?;
+        let mut headers = HeaderMap::new();
+        headers.insert(header::IF_NONE_MATCH, HeaderValue::from_static("*"));
+        headers.extend(self.login(repository).map(|login| (header::AUTHORIZATION, login)));
+        let target = format!("/v2/{repository}/blobs/{digest}?ns={CLUSTER}");
+        let asking = self.servers.send(&Method::GET, &target, &headers, Either::Left(Bytes::new()));
+        let answer = timeout(&*self.runtime.clock, PERMIT_MAX, asking).await.ok()?.ok()?;
+        Some(answer.headers().get(PERMIT_HEADER)?.to_str().ok()?.to_owned())
+    }
+
+    /// Greets all known members and those that they name. Returns other guests; `None` if no member answers.
+    pub async fn greet(&self, addresses: Vec<SocketAddr>) -> Option<Vec<KnownGuest>> {
+        let mut saved = self.saved.lock().await;
+        let body = Bytes::from(serde_json::to_vec(&Greeting { addresses }).ok()?);
+        let known: Vec<KnownMember> = self.status().members.into_iter().map(|one| one.member).collect();
+        let places = known.iter().map(|member| &member.addresses).chain([&self.seeds]);
+        let first = join_all(places.map(|addresses| self.greet_at(addresses, &body))).await;
+        let problem =
+            first.iter().rev().find_map(|answer| Some(format!("a member {}", answer.as_ref().err()?)));
+        let mut welcomes: Vec<Welcome> = first.into_iter().flatten().collect();
+        if welcomes.is_empty() {
+            let mut status = self.current();
+            status.members.iter_mut().for_each(|member| member.reached = false);
+            status.problem = problem;
+            return None;
+        }
+        let mut new = merge(&welcomes);
+        new.retain(|one| !one.reached && known.iter().all(|old| old.id != one.member.id));
+        let second = join_all(new.iter().map(|one| self.greet_at(&one.member.addresses, &body))).await;
+        welcomes.extend(second.into_iter().flatten());
+        let members = merge(&welcomes);
+        let reached = members.iter().filter(|one| one.reached).filter_map(|one| one.member.addresses.first());
+        let others = members.iter().filter(|one| !one.reached).filter_map(|one| one.member.addresses.first());
+        self.servers.replace(origins(reached), origins(others));
+        let mut list: Vec<KnownMember> = members.iter().map(|one| one.member.clone()).collect();
+        list.sort_by(|one, other| one.id.cmp(&other.id));
+        if list != *saved && self.save(&list).await {
+            *saved = list;
+        }
+        *self.current() = GuestStatus { members, ..GuestStatus::default() };
+        let guests = welcomes.into_iter().flat_map(|welcome| welcome.guests);
+        Some(
+            guests.map(|guest| (guest.id.clone(), guest)).collect::<BTreeMap<_, _>>().into_values().collect(),
+        )
+    }
+
+    /// The welcome from the first of `addresses` that answers, which then is the first address of its member.
+    async fn greet_at(&self, addresses: &[String], body: &Bytes) -> Result<Welcome, RequestError> {
+        let clock = &*self.runtime.clock;
+        let attempts = addresses.iter().zip(0_u32..).map(|(address, place)| {
+            let request =
+                self.servers.pooled.post(format!("https://{address}{GREETING_PATH}")).body(body.clone());
+            async move {
+                clock.sleep(NEXT_AFTER * place).await;
+                let answer = request.send().await?;
+                if answer.status() != StatusCode::OK {
+                    return Err(RequestError::Status(answer.status()));
+                }
+                let mut welcome: Welcome =
+                    serde_json::from_slice(&answer.bytes().await?).map_err(RequestError::InvalidWelcome)?;
+                welcome.own.addresses.retain(|other| other != address);
+                welcome.own.addresses.insert(0, address.clone());
+                Ok(welcome)
+            }
+            .boxed()
+        });
+        let attempts: Vec<_> = attempts.collect();
+        if attempts.is_empty() {
+            return Err(RequestError::Timeout(Duration::ZERO));
+        }
+        let first = timeout(clock, WELCOME_MAX, select_ok(attempts)).await;
+        Ok(first.map_err(|_| RequestError::Timeout(WELCOME_MAX))??.0)
+    }
+
+    /// Returns whether the file was written.
+    async fn save(&self, members: &[KnownMember]) -> bool {
+        let (disk, path, members) = (self.runtime.disk.clone(), self.file.clone(), members.to_vec());
+        let write = move || -> io::Result<()> {
+            write_file_durable(&*disk, &path, &serde_json::to_vec(&members)?, true)
+        };
+        let written =
+            self.runtime.blocking("write the members", write).await.map_err(io::Error::other).flatten();
+        if let Err(error) = &written {
+            tracing::warn!(%error, file = %self.file.display(), "cannot remember the members; retrying after the next greeting");
+        }
+        written.is_ok()
+    }
+}
+
+/// The members that have answered, and then those that they name.
+fn merge(welcomes: &[Welcome]) -> Vec<MemberOfGuest> {
+    let answered = welcomes.iter().map(|welcome| (&welcome.own, true));
+    let named = welcomes.iter().flat_map(|welcome| &welcome.members).map(|member| (member, false));
+    let mut members: Vec<MemberOfGuest> = Vec::new();
+    for (member, reached) in answered.chain(named) {
+        let is_new = members.iter().all(|known| known.member.id != member.id);
+        if is_new && members.len() < MEMBERS_MAX && !member.addresses.is_empty() {
+            members.push(MemberOfGuest { member: member.clone(), reached });
+        }
+    }
+    members
+}
+
+fn origins<'a>(addresses: impl Iterator<Item = &'a String>) -> Vec<String> {
+    addresses.filter_map(|address| Servers::origin(&format!("https://{address}"))).collect()
+}
+
+fn name_there(copy: &RepositoryName) -> Option<&str> {
+    copy.as_str().strip_prefix(CLUSTER)?.strip_prefix('/')
+}
