@@ -10,6 +10,7 @@ mod blobs;
 mod cluster;
 mod comparison;
 mod data;
+mod disk;
 mod engines;
 mod guests;
 mod listening;
@@ -105,7 +106,7 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
     start.notifier.tell(State::Ready);
 
     engines::warn_of_problems(runtime, registry);
-    upstreams::make_room(runtime, settings, registry, data);
+    disk::watch(runtime, settings, registry);
     workers::start(runtime, settings, registry, cluster.clone(), data);
     if let Some(set) = &stateful_set {
         runtime.spawn("members of the StatefulSet", set.clone().keep_members(cluster.clone()));
@@ -137,9 +138,9 @@ struct Context<'a> {
 impl<'a> Context<'a> {
     async fn open(settings: &'a Settings, data: &Path) -> Result<Self, Failure> {
         let metrics = Arc::new(MetricRegistry::new());
-        let runtime = counting_runtime(&metrics);
         let data = std::path::absolute(data)
             .map_err(|error| Failure::failed(format!("{}: {error}", data.display())))?;
+        let runtime = counting_runtime(&metrics).with_budget(&data, settings.reserve().0);
         let directory = data::open(&runtime, &data).await?;
         Ok(Self { runtime, settings, metrics, data, directory })
     }

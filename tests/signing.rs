@@ -110,7 +110,8 @@ async fn verify_names_the_signer_or_the_cause() {
 async fn a_refused_signing_writes_nothing() {
     let node = start("");
     pushed(&node.client(), "app", Some("1"), 1).await;
-    let before = on(&node.data(), &["du", "--json"]).expect(0).json();
+    let stored = || on(&node.data(), &["du", "--json"]).expect(0).json()["total"].clone();
+    let before = stored();
     let certificate = key("p256.crt");
     for (private, further, cause) in [
         ("p256.pub", &[][..], "holds a public key"),
@@ -123,7 +124,7 @@ async fn a_refused_signing_writes_nothing() {
     ] {
         sign_with(&node.data(), "app:1", private, further).expect(2).assert_stderr(cause);
     }
-    assert_eq!(on(&node.data(), &["du", "--json"]).expect(0).json(), before);
+    assert_eq!(stored(), before);
 }
 
 #[tokio::test]

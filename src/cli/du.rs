@@ -1,8 +1,8 @@
-//! `dockless du`: how much the repositories hold.
+//! `dockless du`: how much the repositories and the data directory hold.
 
 use clap::Args;
 use dockless_rest::repositories::{RepositoryRow, Totals};
-use dockless_rest::storage::Unused;
+use dockless_rest::storage::{DataUsage, Unused};
 use serde::Serialize;
 
 use super::gc;
@@ -16,7 +16,8 @@ use crate::output::{self, Table};
 #[command(after_help = "\
 Sizes include manifests and blobs. A shared blob counts in each repository that
 references it, and once in the total. Unreferenced content counts until garbage
-collection deletes it; a note below the table says when that is due.")]
+collection deletes it; a note below the table says when that is due. A second
+table accounts for all files of the data directory.")]
 pub(crate) struct Du {
     /// Only this repository
     repository: Option<Target>,
@@ -30,6 +31,7 @@ struct Output<'a> {
     total: Option<&'a Totals>,
     unused: &'a Unused,
     repositories: &'a [RepositoryRow],
+    disk: Option<&'a DataUsage>,
 }
 
 impl Du {
@@ -49,6 +51,7 @@ impl Du {
             None => (None, Unused::default()),
             totals => (totals, client.get("gc").await?),
         };
+        let disk: Option<DataUsage> = client.get_optional("disk").await?;
         let mut repositories = client.repositories().await?;
         repositories.retain(|repository| repository.held);
         repositories.sort_by(|a, b| b.bytes.cmp(&a.bytes).then_with(|| a.name.cmp(&b.name)));
@@ -57,9 +60,11 @@ impl Du {
                 total: totals.as_ref(),
                 unused: &unused,
                 repositories: &repositories,
+                disk: disk.as_ref(),
             });
         }
-        output::text(&format!("{}{}", all(&repositories, totals.as_ref()), gc::outlook(&unused)))
+        let files = disk.as_ref().map(files).unwrap_or_default();
+        output::text(&format!("{}{}{files}", all(&repositories, totals.as_ref()), gc::outlook(&unused)))
     }
 }
 
@@ -84,4 +89,14 @@ fn all(repositories: &[RepositoryRow], totals: Option<&Totals>) -> String {
         table.row(vec![output::size(*bytes), blobs.to_string(), "(total, each once)".to_owned()]);
     }
     table.render()
+}
+
+/// The text for the data directory.
+fn files(disk: &DataUsage) -> String {
+    let mut table = Table::new(&[">ON DISK", "FILES"]);
+    for kind in &disk.kinds {
+        table.row(vec![output::size(kind.bytes), kind.description.clone()]);
+    }
+    table.row(vec![output::size(disk.bytes), "(the data directory)".to_owned()]);
+    format!("\n{}", table.render())
 }

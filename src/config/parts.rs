@@ -24,7 +24,6 @@ impl Settings {
         dockless_store::Settings {
             upload_bytes_max: self.uploads.bytes_max.0,
             uploads_max: self.uploads.open_max,
-            free_bytes_min: self.reserve().0,
         }
     }
 
@@ -35,11 +34,9 @@ impl Settings {
 
     /// The settings of the ledger.
     pub(crate) fn ledger(&self) -> dockless_meta::Settings {
-        let defaults = dockless_meta::Settings::default();
         dockless_meta::Settings {
             cache_bytes: in_memory(self.limits.ledger_cache_bytes_max),
-            reserve_bytes: defaults.reserve_bytes.min(self.reserve().0),
-            ..defaults
+            ..dockless_meta::Settings::default()
         }
     }
 
@@ -71,7 +68,6 @@ impl Settings {
                 .collect(),
             cache_bytes_max: in_memory(self.limits.cache_bytes_max),
             data_directory: Some(data.to_owned()),
-            disk_free_min: self.reserve().0,
         }
     }
 
@@ -222,10 +218,8 @@ mod tests {
     }
 
     #[test]
-    fn the_ledger_reserves_no_more_of_the_disk_than_is_to_stay_free() {
-        let reserve =
-            |text: &str| settings(&format!("limits.disk_free_min = '{text}'")).ledger().reserve_bytes;
-        assert_eq!((reserve("0"), reserve("5MiB"), reserve("10GiB")), (0, 5 << 20, 64 << 20));
+    fn the_reserve_can_be_set_under_its_older_name() {
+        assert_eq!(settings("limits.disk_free_min = '5MiB'").reserve().0, 5 << 20);
     }
 
     #[test]

@@ -548,7 +548,7 @@ impl Default for Limits {
             copies_bytes_max: None,
             cache_bytes_max: Size(dockless_registry::Settings::default().cache_bytes_max as u64),
             ledger_cache_bytes_max: Size(dockless_meta::Settings::default().cache_bytes as u64),
-            disk_free_min: Size(dockless_store::Settings::default().free_bytes_min),
+            disk_free_min: Size(dockless_runtime::budget::RESERVE_BYTES),
         }
     }
 }

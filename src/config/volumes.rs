@@ -92,7 +92,6 @@ impl Settings {
         dockless_volume::Settings {
             name: rustix::system::uname().nodename().to_string_lossy().into_owned(),
             read_only: self.read_only,
-            free_bytes_min: self.reserve().0,
             scrub_every: self.storage.scrub_every.0,
             trusted_keys: self.volumes.trusted_keys.clone(),
             ..dockless_volume::Settings::new(directory.to_owned())

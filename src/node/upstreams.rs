@@ -2,18 +2,14 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use dockless_agent::Agent;
-use dockless_registry::{Registry, Source};
+use dockless_registry::Source;
 use dockless_runtime::{MetricRegistry, Runtime};
 use dockless_upstream::{UpstreamMetrics, UpstreamRegistry};
 
 use crate::config::Settings;
 use crate::failure::Failure;
-
-/// How often the disk usage of copies is checked. The disk reserve `storage.reserve` covers the time in between.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
 
 /// Creates the sources, and the agent in front of them if the node is one. They do not connect yet. `via` is sent in the
 /// header of that name.
@@ -45,29 +41,4 @@ pub(super) async fn open(
 
 fn has_copies(settings: &Settings) -> bool {
     !settings.upstream.is_empty() || settings.agent.is_on()
-}
-
-/// Regularly removes copies while they use too much space.
-pub(super) fn make_room(runtime: &Runtime, settings: &Settings, registry: &Registry, data: &Path) {
-    if !has_copies(settings) {
-        return;
-    }
-    let bytes_max = settings.limits.copies_bytes_max.map_or(u64::MAX, |size| size.0);
-    let free_wanted = settings.reserve().0.saturating_mul(2);
-    let (within, registry, data) = (runtime.clone(), registry.clone(), data.to_owned());
-    runtime.spawn("room for copies", async move {
-        loop {
-            within.clock.sleep(LOOK_EVERY).await;
-            let (disk, data) = (within.disk.clone(), data.clone());
-            let free = within.blocking("free space", move || disk.free_bytes(&data)).await;
-            let Ok(Ok(free)) = free else { continue };
-            match registry.evict_copies(bytes_max, free_wanted.saturating_sub(free)).await {
-                Ok(0) => {}
-                Ok(bytes) => {
-                    tracing::info!(bytes, "evicted cached images of mirrored registries to free space")
-                }
-                Err(error) => tracing::warn!(%error, "cannot evict cached images of mirrored registries"),
-            }
-        }
-    });
 }

@@ -52,7 +52,7 @@ impl Machine {
     ) -> Result<Self, String> {
         let simulation = Simulation::with_disk(seed, disk.clone());
         simulation.clock().jump_wall(i64::try_from(later.as_millis()).map_err(|error| error.to_string())?);
-        let runtime = simulation.runtime();
+        let runtime = simulation.runtime().with_budget(DATA, dockless_runtime::budget::RESERVE_BYTES);
         let directory = DataDirectory::open(&*runtime.disk, Path::new(DATA)).map_err(|e| e.to_string())?;
         let (registry, ledger, store) = simulation.block_on(async {
             let store = FilesystemStore::open(runtime.clone(), directory.store(), StoreSettings::default());

@@ -27,7 +27,7 @@ pub use counted::CountedDisk;
 pub use durable::{create_dir_durable, read_file, remove_durable, rename_durable, write_file_durable};
 pub use exact::{read_exact_at, read_kernel_file, write_all_at, write_all_vectored_at};
 pub use foreign::{ForeignFile, ForeignRoot};
-pub use real::{RealDisk, is_pipe, link_file, read_file_or_pipe, restrict_to_owner};
+pub use real::{RealDisk, is_pipe, link_file, read_file_or_pipe, resolve_links, restrict_to_owner};
 pub use tree::remove_tree;
 
 /// Gives access to files. Paths are as in the operating system.
@@ -79,6 +79,15 @@ pub trait Disk: Send + Sync {
     /// # Errors
     /// `NotFound`, or another error of the disk.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
+
+    /// The space that a file or a directory itself takes: whole blocks, without the holes of a sparse file. A symbolic
+    /// link is not followed.
+    ///
+    /// # Errors
+    /// `NotFound`, or another error of the disk.
+    fn used_bytes(&self, path: &Path) -> io::Result<u64> {
+        Ok(self.stat(path)?.size)
+    }
 }
 
 /// An open file. Offsets are absolute, so that any number of threads may share it.

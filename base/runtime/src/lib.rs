@@ -5,6 +5,7 @@
 //! conformance suites.
 
 mod backoff;
+pub mod budget;
 pub mod clock;
 #[cfg(any(test, feature = "simulation"))]
 pub mod conformance;
@@ -21,6 +22,7 @@ pub mod size;
 pub mod spawn;
 
 pub use backoff::Backoff;
+pub use budget::{Allocation, CacheEntry, DiskBudget, Evictable, Priority};
 pub use clock::{Clock, Elapsed, timeout};
 pub use disk::{Disk, DiskEntry, DiskFile, OpenMode, Stat};
 pub use entropy::Entropy;

@@ -1,4 +1,4 @@
-//! The four traits in one handle.
+//! The four traits and the disk budget in one handle.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use crate::budget::DiskBudget;
 use crate::clock::{Clock, real::RealClock};
 use crate::disk::{Disk, RealDisk};
 use crate::entropy::{Entropy, real::RealEntropy};
@@ -22,6 +23,8 @@ pub struct Runtime {
     pub spawn: Arc<dyn Spawn>,
     /// Files.
     pub disk: Arc<dyn Disk>,
+    /// The free space of the data directory.
+    pub budget: Arc<DiskBudget>,
 }
 
 impl std::fmt::Debug for Runtime {
@@ -56,6 +59,7 @@ impl Runtime {
             entropy: Arc::new(RealEntropy),
             spawn: Arc::new(RealSpawn::new(handle)),
             disk: Arc::new(RealDisk),
+            budget: Arc::default(),
         }
     }
 

@@ -64,6 +64,7 @@ impl Simulation {
             entropy: self.entropy.clone(),
             spawn: Arc::new(SimSpawn::new(self.executor.clone())),
             disk: self.disk.clone(),
+            budget: Arc::default(),
         }
     }
 

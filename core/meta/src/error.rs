@@ -15,6 +15,9 @@ pub enum LedgerError {
     /// The disk is full, or nearly full so that only deletions are accepted. Nothing was changed.
     #[error("the disk of the ledger is full")]
     Full,
+    /// Without these members of a cluster, too few can store the blobs of a manifest. Nothing was changed.
+    #[error("the disk of the registry is full on the cluster member {}: `dockless du` there shows what takes the space", .0.join(" and on "))]
+    MembersFull(Vec<String>),
     /// The disk became full while the command was written. If the journal has it, it takes effect once there is space.
     #[error("the disk of the ledger became full; the change may take effect once it has room")]
     Delayed,

@@ -19,9 +19,6 @@ pub struct Settings {
     /// Memory for pages of the tables, for reads and unwritten changes together. The default has room for the inner
     /// pages of the tables of some million tags.
     pub cache_bytes: usize,
-    /// Free bytes on the disk below which only deletions are accepted: space for the checkpoint of what the journal has
-    /// already, and for the deletions.
-    pub reserve_bytes: u64,
 }
 
 impl Default for Settings {
@@ -33,7 +30,6 @@ impl Default for Settings {
             snapshots_kept: 3,
             segment_bytes: 64 << 20,
             cache_bytes: 128 << 20,
-            reserve_bytes: 64 << 20,
         }
     }
 }

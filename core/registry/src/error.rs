@@ -82,9 +82,7 @@ pub enum Error {
     #[error("{0}")]
     QuotaExceeded(String),
     /// The disk is full.
-    #[error(
-        "the disk of the registry is full: delete images that are not needed, or ask its operator for more space"
-    )]
+    #[error("the disk of the registry is full: `dockless du` shows its operator what takes the space")]
     DiskFull,
     /// There are too many open uploads (`uploads.open_max`).
     #[error("too many uploads are open: finish or cancel some, or wait until abandoned ones expire")]
@@ -107,6 +105,7 @@ impl From<LedgerError> for Error {
                 Self::Unavailable("the registry is stopping: try again in a moment".to_owned())
             }
             LedgerError::Full => Self::DiskFull,
+            error @ LedgerError::MembersFull(_) => Self::QuotaExceeded(error.to_string()),
             LedgerError::Delayed => Self::Unavailable(
                 "the disk of the registry became full: the change may take effect once space is free"
                     .to_owned(),

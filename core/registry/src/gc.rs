@@ -4,11 +4,13 @@
 //! through both lists, and the ledger checks each entry again when it is removed. Content that a client was told to
 //! exist ([`want`](crate::Registry::want)) is kept until its push had time to finish.
 
-mod eviction;
+mod cached_image;
+pub(crate) mod eviction;
 pub mod forecast;
 pub mod plan;
 mod pulled;
 pub mod retention;
+mod untagged;
 mod use_log;
 pub mod uses;
 mod wanted;
@@ -24,6 +26,7 @@ use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::{Runtime, Shutdown, timeout};
 use futures_util::future::join_all;
+use tokio::sync::RwLockWriteGuard;
 
 use self::forecast::{Forecast, Space};
 use self::plan::Planned;
@@ -295,6 +298,33 @@ impl GarbageCollector {
         Ok(new.or(known.map(|(_, space)| space)))
     }
 
+    /// Deletes those files of a locked group that are orphans and due; returns their number and their bytes.
+    async fn delete_files(
+        &self,
+        _alone: RwLockWriteGuard<'_, ()>,
+        digests: &[Digest],
+        is_due: impl Fn(&OrphanBlob) -> bool,
+    ) -> Result<(u64, u64), Error> {
+        let view = self.local.view()?;
+        let mut loose = Vec::new();
+        for digest in digests {
+            if view.orphan(digest)?.is_some_and(|entry| is_due(&entry)) {
+                loose.push(digest.clone());
+            }
+        }
+        drop(view);
+        let bytes = self.local.blobs.delete(&loose).await?;
+        self.layers.forget(&loose).await?;
+        let forgetting = loose.iter().map(|digest| {
+            self.local.note_present(digest);
+            self.local.submit(Command::ForgetBlob { digest: digest.clone() })
+        });
+        for forgotten in join_all(forgetting).await {
+            forgotten??;
+        }
+        Ok((loose.len() as u64, bytes))
+    }
+
     /// Lists unused content again, so that removals that were decided before have no effect.
     async fn postpone_removal(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
         let view = self.local.view()?;
@@ -530,32 +560,17 @@ impl<'a> Run<'a> {
             Wait::Full => self.local.settings.gc_grace,
             // It may be content of a source that restricts access, which a client is still reading.
             Wait::None if loose.expected => push_pause(&self.local.settings),
-            Wait::None => Duration::ZERO,
+            Wait::None => return true,
         };
         loose.since_ms + millis(wait) <= self.now_ms
     }
 
     /// Deletes files of one group that are still orphans.
     async fn remove_group(&mut self, digests: &[Digest]) -> Result<(), Error> {
-        let _alone = self.local.file_lock(&digests[0]).write().await;
-        let view = self.local.view()?;
-        let mut loose = Vec::new();
-        for digest in digests {
-            if view.orphan(digest)?.is_some_and(|entry| self.is_loose(&entry)) {
-                loose.push(digest.clone());
-            }
-        }
-        drop(view);
-        self.done.bytes += self.local.blobs.delete(&loose).await?;
-        self.gc.layers.forget(&loose).await?;
-        let forgetting = loose.iter().map(|digest| {
-            self.local.note_present(digest);
-            self.local.submit(Command::ForgetBlob { digest: digest.clone() })
-        });
-        for forgotten in join_all(forgetting).await {
-            forgotten??;
-            self.done.files += 1;
-        }
+        let alone = self.local.file_lock(&digests[0]).write().await;
+        let (files, bytes) = self.gc.delete_files(alone, digests, |orphan| self.is_loose(orphan)).await?;
+        self.done.files += files;
+        self.done.bytes += bytes;
         Ok(())
     }
 }

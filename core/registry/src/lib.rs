@@ -57,6 +57,7 @@ mod tag_order;
 #[cfg(test)]
 mod tests;
 mod upload;
+mod usage;
 mod volumes;
 
 pub use accounts::LedgerAccounts;
@@ -68,6 +69,7 @@ pub use decryption::{DECRYPTED_PREFIX, Decrypted};
 pub use delete::Removed;
 pub use error::Error;
 pub use gate::{Gate, MemberRegistry, ReadBack};
+pub use gc::eviction::ReplicaHolders;
 pub use internal::InternalRegistry;
 pub use layout::LayoutFile;
 pub use local::Membership;
@@ -97,6 +99,7 @@ pub use source::{
     SourceStatus, SourceTraits, StreamedBlob, Upstream, UpstreamName,
 };
 pub use upload::SMALL_BYTES_MAX;
+pub use usage::{DiskContent, DiskUsage};
 pub use volumes::{FrozenVolumes, VolumeStorage};
 
 pub use dockless_access::{

@@ -37,6 +37,9 @@ pub trait Membership: Send + Sync {
     /// Whether the node is in a cluster at all.
     fn is_member(&self) -> bool;
 
+    /// The name of the node, if it is in one.
+    fn name(&self) -> Option<String>;
+
     /// Whether all members are known to have this node's retention rules and immutable tags.
     fn shares_retention(&self) -> bool;
 

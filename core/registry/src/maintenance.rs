@@ -1,6 +1,6 @@
 //! Maintenance while the registry works: garbage collection, retention, scrubbing, and moving blobs between stores.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dockless_oci::{Digest, RepositoryName};
@@ -9,6 +9,7 @@ use dockless_store::StoreError;
 use futures_util::{StreamExt as _, stream};
 
 use crate::error::Error;
+use crate::gc::eviction::ReplicaHolders;
 use crate::gc::forecast::Space;
 use crate::gc::plan::Planned;
 use crate::gc::retention::{Keep, Pruned, Retention};
@@ -81,10 +82,14 @@ impl Registry {
         Box::pin(async move { self.gc.recent_space(wait).await })
     }
 
-    /// Evicts copies until they have at most `bytes_max` bytes and at least `wanted` bytes less than now; returns the
-    /// freed bytes. Pushed images are never evicted.
-    pub fn evict_copies(&self, bytes_max: u64, wanted: u64) -> BoxFuture<'_, Result<u64, Error>> {
-        Box::pin(async move { self.gc.evict_copies(&self.mirror, bytes_max, wanted).await })
+    /// Evicts images of mirrored registries until they have at most `bytes_max` bytes; returns the freed bytes.
+    pub fn evict_copies(&self, bytes_max: u64) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move { self.evictor.limit_mirrors(bytes_max).await })
+    }
+
+    /// Connects the swarm, whose replicas let this node evict its own copies.
+    pub fn set_replica_holders(&self, holders: Weak<dyn ReplicaHolders>) {
+        self.evictor.set_holders(holders);
     }
 
     /// Removes the tags of a repository that do not meet `keep`; with `dry_run` only lists them.
@@ -95,6 +100,19 @@ impl Registry {
         dry_run: bool,
     ) -> BoxFuture<'a, Result<Pruned, Error>> {
         Box::pin(async move { self.gc.pruner(&self.mirror).prune(repository, keep, dry_run).await })
+    }
+
+    /// Removes the manifests of a repository that nothing keeps and that were not used for a time, with their files; with
+    /// `dry_run` only lists them. Returns the top-level ones, and the freed bytes.
+    pub fn prune_untagged<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        unused_for: Duration,
+        dry_run: bool,
+    ) -> BoxFuture<'a, Result<(Vec<Digest>, u64), Error>> {
+        let (gc, mirror, repository) = (self.gc.clone(), self.mirror.clone(), repository.clone());
+        let work = async move { gc.prune_untagged(&mirror, &repository, unused_for, dry_run).await };
+        Box::pin(self.local.detached("prune", work))
     }
 
     /// The retention rule of a repository. A mirror follows only rules that name its upstream registry.

@@ -15,6 +15,7 @@ mod health;
 mod in_place;
 mod lists;
 mod lookup;
+mod pass_through;
 mod read_ahead;
 mod referrers;
 pub(crate) mod report;
@@ -31,7 +32,7 @@ mod visibility;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_runtime::{BoxFuture, MetricRegistry};
+use dockless_runtime::{BoxFuture, MetricRegistry, Priority};
 use futures_util::FutureExt as _;
 
 use self::download::Downloads;
@@ -45,7 +46,7 @@ use self::successor::Successors;
 use self::tags::TagChecks;
 use self::tracked_source::{Answers, TrackedSource};
 use self::visibility::Visibilities;
-use crate::content::{BlobBody, BlobContent, Manifest};
+use crate::content::{BlobContent, Manifest};
 use crate::error::Error;
 use crate::local::LocalStorage;
 use crate::names::NameSync;
@@ -179,28 +180,36 @@ impl Mirror {
         }
     }
 
-    /// Gets a blob from a source. It is verified, or is verified while it is read. The errors are those of
-    /// [`Mirror::manifest`].
+    /// Gets a blob from a source, also if the disk has no room for it. It is verified, or is verified while it is read.
+    /// The errors are those of [`Mirror::manifest`].
     pub(crate) async fn blob(
         &self,
         context: &RequestContext,
         digest: &Digest,
     ) -> Result<Won<BlobContent>, Error> {
         if let Some(download) = self.downloads.find(&context.repository, digest) {
-            let blob = download.read();
-            let content = BlobContent { size: blob.size, body: BlobBody::File(blob) };
-            return Ok(Won { content, source: download.source, from: Some(download.from.clone()) });
+            return Ok(self.follow(context, digest, &download));
         }
         let wanted = digest.clone();
         let ask: Ask<Found> = Arc::new(move |request: SourceRequest| request.blob(wanted.clone()).boxed());
         let key = LookupKey::blob(context, digest);
-        let Won { content: found, source, .. } = self.ask(&self.blobs, key.clone(), ask.clone()).await?;
-        if let Some((content, from)) = found.take() {
-            return Ok(Won { content, source, from });
+        let mut asked = self.ask(&self.blobs, key.clone(), ask.clone()).await;
+        loop {
+            let Won { content: found, source, .. } = match asked {
+                Err(Error::DiskFull) => return Box::pin(self.pass_through(context, digest)).await,
+                asked => asked?,
+            };
+            let content = match found {
+                Found::Arriving(download) => return Ok(self.follow(context, digest, &download)),
+                Found::Shared(content) => Some(content),
+                Found::Once(content) => lock(&content).take(),
+            };
+            if let Some(content) = content {
+                return Ok(Won { content, source, from: None });
+            }
+            // An unshared lookup keeps its result.
+            asked = self.begin(&key, &ask).await.map_err(|refused| refused.error);
         }
-        let own = self.begin(&key, &ask).await.map_err(|refused| refused.error)?;
-        let (content, from) = own.content.take().expect("an unshared lookup keeps its result");
-        Ok(Won { content, source: own.source, from })
     }
 
     /// The size of a blob according to a source. Only if the source does not know it, the blob is copied.
@@ -218,7 +227,8 @@ impl Mirror {
             return Ok(size);
         }
         let wanted = digest.clone();
-        let ask = move |request: SourceRequest| request.copy(wanted.clone()).boxed();
+        let priority = if self.is_mirrored(&context.repository) { Priority::Cache } else { Priority::Push };
+        let ask = move |request| SourceRequest { priority, ..request }.copy(wanted.clone()).boxed();
         let Won { content: size, source, .. } =
             self.ask(&self.copies, LookupKey::blob(context, digest), Arc::new(ask)).await?;
         let source = self.sources[source].traits.label.as_str();

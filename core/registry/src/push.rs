@@ -131,6 +131,7 @@ impl Registry {
         let missing = self.count_missing(repository, &digest, &parsed.facts).await?;
         let subject = parsed.facts.subject.clone();
         let used: Vec<Digest> = parsed.facts.references.iter().map(|used| used.digest.clone()).collect();
+        self.local.restore_lost(&used).await?;
         let put = PutManifest {
             repository: repository.clone(),
             digest: digest.clone(),

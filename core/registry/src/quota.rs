@@ -356,8 +356,7 @@ impl Collector for SpaceCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let Some(quotas) = self.0.upgrade() else { return Ok(()) };
         let local = &quotas.local;
-        let directory = local.settings.data_directory.as_ref();
-        if let Some(free) = directory.and_then(|directory| local.runtime.disk.free_bytes(directory).ok()) {
+        if let Some(Ok(free)) = local.runtime.budget.free_bytes() {
             let gauge = gauge(free);
             let help = "Free bytes on the disk of the data directory";
             gauge.encode(encoder.encode_descriptor("disk_free_bytes", help, None, gauge.metric_type())?)?;

@@ -30,9 +30,8 @@ pub struct DiskSpace {
 impl Registry {
     /// The free space of the disk; `None` if it is unknown, or if the registry is in memory.
     pub fn disk(&self) -> Option<DiskSpace> {
-        let directory = self.settings().data_directory.as_ref()?;
-        let free = self.local.runtime.disk.free_bytes(directory).ok()?;
-        Some(DiskSpace { free, reserve: self.settings().disk_free_min })
+        let budget = &self.local.runtime.budget;
+        Some(DiskSpace { free: budget.free_bytes()?.ok()?, reserve: budget.reserve() })
     }
 
     /// The usage of all quotas. Reads every repository that has one.
@@ -63,9 +62,9 @@ impl Registry {
     }
 
     fn disk_reason(&self) -> Option<Reason> {
-        let directory = self.settings().data_directory.as_ref()?;
-        let limit = self.settings().disk_free_min;
-        let message = match self.local.runtime.disk.free_bytes(directory) {
+        let (directory, budget) = (self.local.settings.data_directory.as_ref()?, &self.local.runtime.budget);
+        let limit = budget.reserve();
+        let message = match budget.free_bytes()? {
             Ok(free) if free >= limit => return None,
             Ok(free) => {
                 format!("the disk of {} has {free} bytes free, less than {limit}", directory.display())
@@ -83,6 +82,11 @@ impl Registry {
     /// Whether the node is in a cluster.
     pub fn is_in_cluster(&self) -> bool {
         self.local.membership().is_some_and(|membership| membership.is_member())
+    }
+
+    /// The name of this node in its cluster.
+    pub fn member_name(&self) -> Option<String> {
+        self.local.membership()?.name()
     }
 
     /// When an open upload on this node last received bytes, in milliseconds since 1970; `None` without open uploads.

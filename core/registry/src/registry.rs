@@ -12,6 +12,7 @@ use dockless_store::BlobStore;
 use crate::decryption::DecryptionCache;
 use crate::error::Error;
 use crate::gate::RecentPushes;
+use crate::gc::eviction::Evictor;
 use crate::gc::{self, GarbageCollector};
 use crate::layers::Layers;
 use crate::local::LocalStorage;
@@ -29,6 +30,7 @@ use crate::source::Source;
 use crate::statistics::{Statistics, TotalsCollector};
 use crate::sweep;
 use crate::tag_order::TagOrders;
+use crate::usage::RecentUsage;
 
 /// The number of promised blobs that are remembered: those of about a thousand pushes.
 const PROMISED_MAX: usize = 20_000;
@@ -72,6 +74,8 @@ pub struct Registry {
     pub(crate) name_cache: Arc<NameCache>,
     pub(crate) tag_orders: Arc<TagOrders>,
     pub(crate) gc: Arc<GarbageCollector>,
+    pub(crate) evictor: Arc<Evictor>,
+    pub(crate) usage: Arc<RecentUsage>,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) scrubber: Arc<Scrubber>,
     pub(crate) layers: Arc<Layers>,
@@ -103,10 +107,13 @@ impl Registry {
         let mirror =
             Arc::new(Mirror::new(local.clone(), NameSync(parts.names), parts.sources, parts.metrics));
         let pulls = Arc::new(Pulls::new(mirror.labels(), parts.metrics));
-        let Settings { data_directory, index, disk_free_min, .. } = local.settings.clone();
-        let layers = Arc::new(Layers::new(local.runtime.clone(), data_directory, index, disk_free_min));
+        let Settings { data_directory, index, .. } = local.settings.clone();
+        let layers = Arc::new(Layers::new(local.runtime.clone(), data_directory, index));
         layers.register(parts.metrics);
         let gc = Arc::new(GarbageCollector::new(local.clone(), layers.clone()));
+        let evictor = Arc::new(Evictor::new(local.clone(), gc.clone(), mirror.clone()));
+        local.runtime.budget.register(Arc::<Evictor>::downgrade(&evictor));
+        local.runtime.budget.register(Arc::<Layers>::downgrade(&layers));
         let quotas = Arc::new(Quotas::new(local.clone()));
         let scrubber = Arc::new(Scrubber::new(local.clone()));
         parts.metrics.register_collector(Box::new(SpaceCollector(Arc::downgrade(&quotas))));
@@ -128,6 +135,8 @@ impl Registry {
             name_cache: Arc::default(),
             tag_orders: Arc::default(),
             gc,
+            evictor,
+            usage: Arc::default(),
             quotas,
             scrubber,
             layers,

@@ -49,10 +49,8 @@ pub struct Settings {
     pub scrub_every: Option<Duration>,
     /// `limits.cache_bytes_max`: the size of the cache for manifests and small blobs; 0 disables it.
     pub cache_bytes_max: usize,
-    /// The data directory, whose free space is part of the readiness; `None` for a registry in memory.
+    /// The data directory; `None` for a registry in memory.
     pub data_directory: Option<std::path::PathBuf>,
-    /// The node is not ready while the disk has fewer free bytes.
-    pub disk_free_min: u64,
 }
 
 impl Default for Settings {
@@ -75,7 +73,6 @@ impl Default for Settings {
             index: IndexSettings::default(),
             cache_bytes_max: 64 << 20,
             data_directory: None,
-            disk_free_min: dockless_store::Settings::default().free_bytes_min,
         }
     }
 }

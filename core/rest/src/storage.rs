@@ -101,18 +101,21 @@ pub struct PlannedManifest {
     pub reason: String,
 }
 
-/// A request to delete all tags that none of its fields keeps.
+/// A request to delete all tags that none of its fields keeps. With only `untagged_ms`, all tags are kept.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Prune {
     /// The repository.
     pub repository: RepositoryName,
     /// The number of most recently pushed tags that are kept.
-    #[serde(default)]
-    pub keep: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep: Option<usize>,
     /// Tags that were pushed within this time are kept as well.
     pub older_than_ms: Option<u64>,
-    /// Only list the tags.
+    /// Also delete the manifests that have had neither a tag nor a pull for this time, and free their space at once.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub untagged_ms: Option<u64>,
+    /// Only list the tags and manifests.
     #[serde(default)]
     pub dry_run: bool,
 }
@@ -126,6 +129,12 @@ pub struct Pruned {
     pub removed: Vec<Tag>,
     /// The number of tags that are kept.
     pub kept: u64,
+    /// The manifests without a tag that were deleted, or would be. Their platforms and referrers are not listed.
+    #[serde(default)]
+    pub untagged: Vec<Digest>,
+    /// The size of the files that were deleted with them.
+    #[serde(default)]
+    pub bytes: u64,
 }
 
 /// A request to move blobs to the backend that `storage.driver` selects.
@@ -178,4 +187,25 @@ pub struct BackupVolumes {
     pub directory: PathBuf,
     /// The volumes that are not there, each with the reason.
     pub left_out: Vec<(String, String)>,
+}
+
+/// What the data directory takes on its disk.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct DataUsage {
+    /// The size of all its files, in whole blocks.
+    pub bytes: u64,
+    /// The same by the kind of the files. Kinds without files are left out.
+    pub kinds: Vec<KindUsage>,
+}
+
+/// What one kind of files takes.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct KindUsage {
+    /// `images`, `unreferenced`, `transfers`, `volumes`, `cached_images`, `spans`, `exports`, `indexes`, `ledger`,
+    /// `quarantine`, `ballast` or `other`.
+    pub kind: String,
+    /// The kind in words.
+    pub description: String,
+    /// The size of the files.
+    pub bytes: u64,
 }

@@ -3,7 +3,7 @@
 //! `spans/DIGEST-ID/` has a copy of the `index`, the sparse file `data`, `present` with a byte for each span, the
 //! [order](crate::order), and `record`. Nothing is synced: each span is verified whenever it is read.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -45,7 +45,7 @@ impl Record {
     }
 
     pub(crate) fn write(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
-        write_derived(disk, &Self::path(directory), &serde_json::to_vec(self)?, 0)
+        write_derived(disk, &Self::path(directory), &serde_json::to_vec(self)?)
     }
 
     pub(crate) fn add(&mut self, repository: &RepositoryName) {
@@ -71,7 +71,7 @@ impl CachedLayer {
     /// Replaces the directory with one that has no spans.
     pub(crate) fn create(disk: &dyn Disk, directory: &Path, index: &[u8], record: &Record) -> io::Result<()> {
         remove_tree(disk, directory)?;
-        write_derived(disk, &directory.join("index"), index, 0)?;
+        write_derived(disk, &directory.join("index"), index)?;
         record.write(disk, directory)
     }
 
@@ -145,10 +145,7 @@ impl CachedLayer {
     }
 
     /// Stores a verified span, given decrypted.
-    pub(crate) fn write(&self, disk: &dyn Disk, span: usize, plain: Bytes, free_min: u64) -> io::Result<()> {
-        if disk.free_bytes(&self.directory)? < free_min {
-            return Err(ErrorKind::StorageFull.into());
-        }
+    pub(crate) fn write(&self, span: usize, plain: Bytes) -> io::Result<()> {
         let start = self.index().stored_range(span).start;
         write_all_at(&*self.data, &self.data_cipher.apply(start, plain), start)?;
         write_all_at(&*self.present_file, &[1], span as u64)?;

@@ -133,8 +133,7 @@ impl LazyImage {
     ) -> BoxFuture<'a, Option<Self>> {
         Box::pin(async move {
             let settings = IndexSettings { read_timeout, ..IndexSettings::default() };
-            let (shared, mut layers) =
-                (Arc::new(Layers::new(runtime.clone(), None, settings, 0)), Vec::new());
+            let (shared, mut layers) = (Arc::new(Layers::new(runtime.clone(), None, settings)), Vec::new());
             for directory in directories {
                 layers.push((
                     shared.open_cached(&data.join("spans").join(directory), &Cipher(None)).await.ok()??,
@@ -177,6 +176,22 @@ impl LazyImage {
             present_bytes: sum(|layer| layer.cached.present_bytes()),
             bytes: sum(|layer| layer.index().stored_size()),
         }
+    }
+
+    /// Allocates the disk space that a mount needs: that of layers which can only be read after they were unpacked.
+    pub fn allocate(&self) -> BoxFuture<'_, Result<(), SpanError>> {
+        Box::pin(async move {
+            let mut allocations = Vec::new();
+            for (layer, _) in self.layers.iter() {
+                if layer.index().layout == Layout::Unpacked && lock(&layer.allocation).is_none() {
+                    allocations.push((layer, layer.allocate_rest().await?));
+                }
+            }
+            for (layer, allocation) in allocations {
+                *lock(&layer.allocation) = Some(allocation);
+            }
+            Ok(())
+        })
     }
 
     /// Merges the entries of the layers.

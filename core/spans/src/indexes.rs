@@ -11,7 +11,7 @@ use bytes::Bytes;
 use dockless_index::{Builder, INDEX_BYTES_MAX, IndexError, Layout};
 use dockless_oci::{Descriptor, Digest};
 use dockless_runtime::disk::{read_file, remove_tree, write_all_at};
-use dockless_runtime::{Disk, OpenMode};
+use dockless_runtime::{Disk, OpenMode, Priority};
 use dockless_store::{Blob, READ_BYTES_MAX, StoreError};
 use futures_util::FutureExt as _;
 
@@ -57,10 +57,12 @@ impl Layers {
         cipher: &Cipher,
         file: &Bytes,
     ) -> Result<(), SpanError> {
-        let (path, file, free_min) =
-            (self.index_path(digest, cipher.id().as_deref())?, file.clone(), self.disk_free_min);
-        // An index that cannot be stored is built again when it is needed.
-        let write = self.on_disk(move |disk| write_derived(disk, &path, &file, free_min)).map(drop);
+        let (path, file) = (self.index_path(digest, cipher.id().as_deref())?, file.clone());
+        // An index that cannot be stored is built again when it is needed. It lives as long as its blob.
+        let Ok(_allocation) = self.runtime.budget.allocate(Priority::Push, file.len() as u64).await else {
+            return Ok(());
+        };
+        let write = self.on_disk(move |disk| write_derived(disk, &path, &file)).map(drop);
         // Garbage collection removes the index with the blob, and must not come between check and write.
         repository.while_stored(digest, Box::pin(write)).await
     }
@@ -219,13 +221,10 @@ pub(crate) fn read_index(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
     }
 }
 
-/// Replaces a file, atomically for readers and without sync, if the disk keeps `free_min` bytes.
-pub(crate) fn write_derived(disk: &dyn Disk, path: &Path, bytes: &[u8], free_min: u64) -> io::Result<()> {
+/// Replaces a file, atomically for readers and without sync.
+pub(crate) fn write_derived(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let (directory, temporary) = (path.parent().unwrap_or(path), path.with_extension("new"));
     disk.create_dir_all(directory)?;
-    if disk.free_bytes(directory)? < free_min.saturating_add(bytes.len() as u64) {
-        return Err(io::ErrorKind::StorageFull.into());
-    }
     let file = disk.open(&temporary, OpenMode::ReadWriteOrCreate)?;
     file.set_len(0)?;
     write_all_at(&*file, bytes, 0)?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use dockless_index::{Builder, Compression, Decompressor, IndexError, LayerIndex, Layout};
 use dockless_oci::Digest;
-use dockless_runtime::{Backoff, Runtime, SingleFlight, timeout};
+use dockless_runtime::{Allocation, Backoff, Priority, Runtime, SingleFlight, timeout};
 use dockless_store::Blob;
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
@@ -65,7 +65,8 @@ pub(crate) struct Layer {
     runtime: Runtime,
     shared: Arc<Shared>,
     read_timeout: Duration,
-    disk_free_min: u64,
+    /// The space for the spans that are missing, once the whole layer is needed.
+    pub(crate) allocation: Mutex<Option<Allocation>>,
     /// Whether the index has turned out to be wrong.
     is_rejected: AtomicBool,
     reader: Mutex<ReaderState>,
@@ -99,7 +100,7 @@ impl Layer {
             runtime: layers.runtime.clone(),
             shared: layers.shared.clone(),
             read_timeout: layers.settings.read_timeout,
-            disk_free_min: layers.disk_free_min,
+            allocation: Mutex::default(),
             is_rejected: AtomicBool::new(false),
             reader: Mutex::default(),
             decompressing: SingleFlight::default(),
@@ -313,10 +314,15 @@ impl Layer {
         stored: Bytes,
         caches: bool,
     ) -> Result<Option<Bytes>, SpanError> {
-        let layer = self.clone();
+        let (layer, mut allocation) = (self.clone(), None);
+        if caches {
+            allocation = self.runtime.budget.allocate(Priority::Cache, stored.len() as u64).await.ok();
+        }
         let accept = move || {
             let plain = layer.cached.verify(span, stored)?;
-            if caches && let Err(error) = layer.write(span, plain.clone()) {
+            if let Some(_allocation) = allocation
+                && let Err(error) = layer.write(span, plain.clone())
+            {
                 tracing::debug!(layer = %layer.index().digest, span, %error, "caching a span failed; it will be fetched again");
             }
             Some(plain)
@@ -326,8 +332,22 @@ impl Layer {
 
     /// Blocks.
     fn write(&self, span: usize, plain: Bytes) -> std::io::Result<()> {
-        self.shared.written.fetch_add(plain.len() as u64, Ordering::Relaxed);
-        self.cached.write(&*self.runtime.disk, span, plain, self.disk_free_min)
+        let bytes = plain.len() as u64;
+        self.shared.written.fetch_add(bytes, Ordering::Relaxed);
+        self.cached.write(span, plain)?;
+        if let Some(allocation) = &mut *lock(&self.allocation) {
+            allocation.resize(allocation.bytes().saturating_sub(bytes));
+        }
+        Ok(())
+    }
+
+    /// Allocates the space for all missing spans. Readers cannot do without it, so caches give way as for a push.
+    pub(crate) async fn allocate_rest(&self) -> Result<Allocation, SpanError> {
+        let missing = self.index().stored_size().saturating_sub(self.cached.present_bytes());
+        if missing == 0 {
+            return Ok(self.runtime.budget.empty_allocation(Priority::Push));
+        }
+        self.runtime.budget.allocate(Priority::Push, missing).await.map_err(disk_error)
     }
 
     /// Fills the cache from the whole layer, read from its beginning. It goes on if the caller gives up.
@@ -342,6 +362,10 @@ impl Layer {
     }
 
     async fn fill(self: &Arc<Self>, origin: &Origin) -> Result<(), SpanError> {
+        if lock(&self.allocation).is_none() {
+            let allocation = self.allocate_rest().await?;
+            *lock(&self.allocation) = Some(allocation);
+        }
         let (index, local) = (self.index(), lock(&origin.local).clone());
         let content = match local {
             Some(content) => content,

@@ -87,8 +87,6 @@ pub struct Layers {
     /// The data directory; `None` for a registry in memory.
     data: Option<PathBuf>,
     settings: IndexSettings,
-    /// Spans are not cached while the disk has fewer free bytes.
-    disk_free_min: u64,
     /// By their directory in the span cache.
     open: Mutex<HashMap<PathBuf, Weak<Layer>>>,
     /// Directories of mounts whose images are not open yet.
@@ -121,14 +119,13 @@ struct Shared {
 }
 
 impl Layers {
-    /// Uses the data directory `data`, and caches nothing while its disk has less than `disk_free_min` bytes free.
+    /// Uses the data directory `data`.
     #[must_use]
-    pub fn new(runtime: Runtime, data: Option<PathBuf>, settings: IndexSettings, disk_free_min: u64) -> Self {
+    pub fn new(runtime: Runtime, data: Option<PathBuf>, settings: IndexSettings) -> Self {
         Self {
             runtime,
             data,
             settings,
-            disk_free_min,
             open: Mutex::default(),
             kept: Mutex::default(),
             recent: Lru::new(RECENT_MAX),

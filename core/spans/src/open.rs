@@ -6,10 +6,11 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use dockless_index::IndexError;
 use dockless_oci::Digest;
+use dockless_runtime::Priority;
 use dockless_runtime::disk::remove_tree;
 
 use crate::cache::{CachedLayer, Record};
-use crate::error::{SpanError, index_error};
+use crate::error::{SpanError, disk_error, index_error};
 use crate::layer::{Layer, Origin};
 use crate::parts::{LayerPart, PartRequest};
 use crate::repository::Repository;
@@ -64,6 +65,9 @@ impl Layers {
         index: Bytes,
         is_verified: bool,
     ) -> Result<Option<Arc<Layer>>, SpanError> {
+        // Before the lock, which an eviction takes too. Without the index no file of the layer can be read.
+        let allocated = self.runtime.budget.allocate(Priority::Push, index.len() as u64).await;
+        let _allocation = allocated.map_err(disk_error)?;
         let _alone = self.directories.write().await;
         if let Some(layer) = self.open_locked(directory, cipher).await? {
             return Ok(Some(layer));

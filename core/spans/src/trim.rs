@@ -1,12 +1,13 @@
-//! Bounds the span cache, and removes the layers of deleted images from it.
+//! Bounds the span cache, lets it give way on a full disk, and removes the layers of deleted images from it.
 
-use std::path::Path;
-use std::sync::Weak;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::disk::remove_tree;
+use dockless_runtime::{BoxFuture, CacheEntry, Disk, Evictable};
 
 use crate::cache::Record;
 use crate::error::SpanError;
@@ -49,29 +50,9 @@ impl Layers {
     /// Removes the layers that no image uses any more, then those that were used least recently. Open ones stay, and do
     /// not count.
     pub async fn trim(&self, images: &dyn IsReferenced) -> Result<(), SpanError> {
-        if !self.may_trim.load(Ordering::Relaxed) {
-            return Ok(());
-        }
         self.shared.written.store(0, Ordering::Relaxed);
-        let open: Vec<_> = lock(&self.open).values().filter_map(Weak::upgrade).collect();
-        for layer in open.into_iter().filter(|layer| !layer.is_rejected()) {
-            // On a full disk the old record stays.
-            let _: Result<(), SpanError> = layer.save().await;
-            self.recent.remove(&layer.cached.directory);
-        }
-        let root = self.directory("spans")?;
-        let list = move |disk: &dyn dockless_runtime::Disk| {
-            let mut entries = Vec::new();
-            for entry in found(disk.list(&root))?.unwrap_or_default() {
-                let directory = root.join(entry.name);
-                let used = disk.stat(&Record::path(&directory)).map_or(0, |stat| stat.changed_ns);
-                entries.push((used, Record::read(disk, &directory).unwrap_or_default(), directory));
-            }
-            entries.sort_by_key(|(used, ..)| -used);
-            Ok(entries)
-        };
         let mut bytes = 0;
-        for (_, record, directory) in self.on_disk(list).await? {
+        for (_, record, directory) in self.list().await? {
             let _alone = self.directories.write().await;
             if self.is_in_use(&directory) {
                 continue;
@@ -87,6 +68,47 @@ impl Layers {
         Ok(())
     }
 
+    /// Closes the layers that nobody reads, and lists all with their last use, the latest first. Nothing is listed before
+    /// trimming is allowed.
+    async fn list(&self) -> Result<Vec<(i128, Record, PathBuf)>, SpanError> {
+        if !self.may_trim.load(Ordering::Relaxed) {
+            return Ok(Vec::new());
+        }
+        let open: Vec<_> = lock(&self.open).values().filter_map(Weak::upgrade).collect();
+        for layer in open.into_iter().filter(|layer| !layer.is_rejected()) {
+            // On a full disk the old record stays.
+            let _: Result<(), SpanError> = layer.save().await;
+            self.recent.remove(&layer.cached.directory);
+        }
+        let root = self.directory("spans")?;
+        let list = move |disk: &dyn Disk| {
+            let mut entries = Vec::new();
+            for entry in found(disk.list(&root))?.unwrap_or_default() {
+                let directory = root.join(entry.name);
+                let mut record = Record::read(disk, &directory).unwrap_or_default();
+                // Spans may have been written after the record.
+                record.bytes = record.bytes.max(disk.used_bytes(&directory.join("data")).unwrap_or(0));
+                entries.push((used_ns(disk, &directory), record, directory));
+            }
+            entries.sort_by_key(|(used, ..)| -used);
+            Ok(entries)
+        };
+        self.on_disk(list).await
+    }
+
+    /// Removes a layer unless it was used after `listed_ns`; returns whether it did.
+    async fn evict(self: Arc<Self>, directory: PathBuf, listed_ns: i128) -> bool {
+        let _alone = self.directories.write().await;
+        if self.is_in_use(&directory) {
+            return false;
+        }
+        let remove = move |disk: &dyn Disk| {
+            let is_unused = used_ns(disk, &directory) <= listed_ns;
+            if is_unused { remove_tree(disk, &directory).map(|()| true) } else { Ok(false) }
+        };
+        self.on_disk(remove).await.unwrap_or(false)
+    }
+
     fn is_in_use(&self, directory: &Path) -> bool {
         let mut kept = lock(&self.kept);
         kept.retain(|names| names.strong_count() > 0);
@@ -96,6 +118,27 @@ impl Layers {
             .any(|names| names.iter().any(|name| directory.ends_with(name)));
         is_kept || self.open_now(directory).is_some()
     }
+}
+
+impl Evictable for Layers {
+    fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
+        Box::pin(async move {
+            // A failure of the disk was logged.
+            let layers = self.list().await.unwrap_or_default();
+            let entry = |(used_ns, Record { bytes, .. }, directory): (i128, Record, PathBuf)| {
+                let this = self.clone();
+                let evict =
+                    Box::pin(async move { if this.evict(directory, used_ns).await { bytes } else { 0 } });
+                CacheEntry { used_ms: u64::try_from(used_ns / 1_000_000).unwrap_or(0), bytes, evict }
+            };
+            layers.into_iter().filter(|(.., directory)| !self.is_in_use(directory)).map(entry).collect()
+        })
+    }
+}
+
+/// When a layer was last used, in nanoseconds since 1970.
+fn used_ns(disk: &dyn Disk, directory: &Path) -> i128 {
+    disk.stat(&Record::path(directory)).map_or(0, |stat| stat.changed_ns)
 }
 
 fn is_referenced(images: &dyn IsReferenced, record: &Record, directory: &Path) -> Result<bool, SpanError> {

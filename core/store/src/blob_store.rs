@@ -36,6 +36,16 @@ pub trait BlobStore: Send + Sync {
     /// [`StoreError::Io`].
     async fn open(&self, digest: &Digest) -> Result<Option<Blob>, StoreError>;
 
+    /// Whether somebody reads the file of a blob, so that deleting it would free nothing yet.
+    fn is_open(&self, _digest: &Digest) -> bool {
+        false
+    }
+
+    /// Whether blobs are kept on the disk of this node.
+    fn is_on_disk(&self) -> bool {
+        false
+    }
+
     /// The chain list of a blob, if the blob exists and has one.
     ///
     /// # Errors
@@ -65,7 +75,7 @@ pub trait BlobStore: Send + Sync {
     ///
     /// # Errors
     /// [`StoreError::OffsetMismatch`] if the length is another one (older writers are fenced before, so that it is
-    /// final), [`StoreError::UploadUnknown`], [`StoreError::DiskFull`], [`StoreError::Io`].
+    /// final), [`StoreError::UploadUnknown`], [`StoreError::Io`].
     async fn append(&self, id: &UploadId, at: Option<u64>) -> Result<Box<dyn UploadWriter>, StoreError>;
 
     /// Reads between one and `max` bytes of an unfinished upload. They are not verified; used by readers that follow a

@@ -33,7 +33,7 @@ pub type Store = Arc<dyn BlobStore>;
 /// The settings that the cases need.
 #[must_use]
 pub fn settings() -> Settings {
-    Settings { upload_bytes_max: 8 << 20, uploads_max: 32, free_bytes_min: 0 }
+    Settings { upload_bytes_max: 8 << 20, uploads_max: 32 }
 }
 
 /// All cases.

@@ -96,6 +96,28 @@ impl FilesystemStore {
         Ok(Arc::new(Self { context, files, shards: Arc::new(shards), sessions: Arc::new(sessions) }))
     }
 
+    async fn begin_upload(&self, upload: NewUpload) -> Result<UploadId, StoreError> {
+        let id = UploadId::random(&*self.context.runtime.entropy);
+        let resumable = upload.resumable;
+        let status = upload.status(id.clone(), self.context.runtime.clock.unix_ms())?;
+        let mut work = Work::new(Progress::new(status.hint), Marks::new(), Vec::new());
+        work.resumable = resumable;
+        let session = Arc::new(Session::live(status, work));
+        // Inserted before its files exist, so that concurrent calls cannot exceed the limit.
+        self.sessions.insert(&session, self.context.settings.uploads_max)?;
+        let sessions = self.sessions.clone();
+        let begun = self.with_work("begin an upload", &session, move |context, standing, work| {
+            let begun = context.try_allocate(0).and_then(|_| work.begin(context, standing));
+            if begun.is_err() {
+                sessions.remove(standing.id());
+                // The caller needs the first error.
+                let _ = remove_files(context, standing);
+            }
+            begun
+        });
+        begun.await.map(|()| id)
+    }
+
     /// Runs `job` with the files of an upload after the jobs before it.
     async fn with_work<T: Send + 'static>(
         &self,
@@ -162,6 +184,14 @@ impl BlobStore for FilesystemStore {
         Ok(file.map(|file| Blob::new(file.size, Arc::new(Reader::new(self.files.clone(), file)))))
     }
 
+    fn is_open(&self, digest: &Digest) -> bool {
+        self.files.is_open(digest)
+    }
+
+    fn is_on_disk(&self) -> bool {
+        true
+    }
+
     async fn chain_list(&self, digest: &Digest) -> Result<Option<ChainList>, StoreError> {
         let (files, digest) = (self.files.clone(), digest.clone());
         let list = move || Ok(files.open(&digest)?.and_then(|file| files.list(&file)));
@@ -169,25 +199,7 @@ impl BlobStore for FilesystemStore {
     }
 
     async fn begin(&self, upload: NewUpload) -> Result<UploadId, StoreError> {
-        let id = UploadId::random(&*self.context.runtime.entropy);
-        let resumable = upload.resumable;
-        let status = upload.status(id.clone(), self.context.runtime.clock.unix_ms())?;
-        let mut work = Work::new(Progress::new(status.hint), Marks::new(), Vec::new());
-        work.resumable = resumable;
-        let session = Arc::new(Session::live(status, work));
-        // Inserted before its files exist, so that concurrent calls cannot exceed the limit.
-        self.sessions.insert(&session, self.context.settings.uploads_max)?;
-        let sessions = self.sessions.clone();
-        let begun = self.with_work("begin an upload", &session, move |context, standing, work| {
-            let begun = context.check_space(0).and_then(|()| work.begin(context, standing));
-            if begun.is_err() {
-                sessions.remove(standing.id());
-                // The caller needs the first error.
-                let _ = remove_files(context, standing);
-            }
-            begun
-        });
-        begun.await.map(|()| id)
+        self.context.with_room(0, || self.begin_upload(upload.clone())).await
     }
 
     async fn upload(&self, id: &UploadId) -> Result<UploadStatus, StoreError> {
@@ -205,13 +217,13 @@ impl BlobStore for FilesystemStore {
     async fn append(&self, id: &UploadId, at: Option<u64>) -> Result<Box<dyn UploadWriter>, StoreError> {
         let session = self.sessions.get(id)?;
         let generation = session.standing.fence();
-        if session.standing.is_awake() && !self.context.was_low() {
+        if session.standing.is_awake() {
             let mut stage = session.lock().await;
             session.work(&self.context, &mut stage)?.unseal();
         } else {
-            let look = |context: &Context, _: &Standing, work: &mut Work| {
+            let look = |_: &Context, _: &Standing, work: &mut Work| {
                 work.unseal();
-                context.check_space(0)
+                Ok(())
             };
             self.with_work("look at an upload", &session, look).await?;
         }
@@ -295,7 +307,7 @@ impl BlobStore for FilesystemStore {
     }
 
     async fn store(&self, digest: &Digest, bytes: Bytes) -> Result<(), StoreError> {
-        self.store_bytes(digest, bytes).await
+        self.context.with_room(bytes.len() as u64, || self.store_bytes(digest, bytes.clone())).await
     }
 
     async fn take_over(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {

@@ -9,13 +9,10 @@ pub struct Settings {
     /// The maximum number of unfinished uploads, including abandoned ones. Default 4,096: a hundred clients that push a
     /// hundred layers in parallel need less than half of them, and all together take a few MiB of memory.
     pub uploads_max: usize,
-    /// Uploads are refused if the disk has fewer free bytes than this. Default 256 MiB, which leaves space for the
-    /// journal and a checkpoint of the tables, so that deletions still work.
-    pub free_bytes_min: u64,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { upload_bytes_max: 1 << 40, uploads_max: 4096, free_bytes_min: 256 << 20 }
+        Self { upload_bytes_max: 1 << 40, uploads_max: 4096 }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use dockless_runtime::Priority;
 use dockless_runtime::disk::{create_dir_durable, remove_tree};
 use dockless_runtime::entropy::hex_id;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -45,8 +46,11 @@ impl Storage {
             let writing = changed_chunks(newer, number, &page).into_iter().map(|chunk| {
                 let blocks = chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS;
                 let (old, extents, pin) = (old.clone(), newer.find(&blocks), pin.clone());
+                let budget = self.runtime.budget.clone();
                 self.with_files(move |store| {
                     let bytes = encode_chunk(&store.read(&old, &extents, &blocks)?);
+                    let allocate = |length: usize| budget.try_allocate(Priority::Compaction, length as u64);
+                    let _allocation = bytes.as_ref().map(|bytes| allocate(bytes.len())).transpose()?;
                     let stored =
                         bytes.map(|bytes| store.add(&bytes, &pin).map(|id| (id, bytes.len() as u32)));
                     Ok((Page::position(chunk), stored.transpose()?))

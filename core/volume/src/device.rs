@@ -1,18 +1,19 @@
 //! A volume on the node that holds its lease: reads, writes and syncs. `device/keeper.rs` works beside them.
 
 mod keeper;
+mod space;
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_runtime::disk::create_dir_durable;
-use dockless_runtime::timeout;
+use dockless_runtime::{Allocation, Priority, timeout};
 use tokio::sync::watch;
 
+use self::space::LogSpace;
 use crate::api::{BLOCK_BYTES, Device, IO_BYTES_MAX};
 use crate::catalog::{Command, Fence, Tail};
 use crate::chunk::CHUNK_BLOCKS;
@@ -34,9 +35,6 @@ const APPEND_BYTES: u64 = 1 << 20;
 
 /// From this size on, a sync of dense writes replicates their chunks instead of their records, and so only once.
 const BULK_BYTES: u64 = 16 << 20;
-
-/// The free space is checked again after this many bytes.
-const SPACE_CHECK_BYTES: u64 = 1 << 20;
 
 /// How long a release waits for the last compaction, which goes on afterwards.
 const RELEASE_WAIT: Duration = Duration::from_millis(400);
@@ -76,8 +74,7 @@ pub(crate) struct OpenVolume {
     progress: watch::Sender<Progress>,
     /// The last record that a quorum has. Held while more are sent, so that waiting syncs share the next command.
     replicated: tokio::sync::Mutex<u64>,
-    /// Bytes that may be written before the free space is checked again.
-    allowance: AtomicU64,
+    space: LogSpace,
 }
 
 /// How a log is opened.
@@ -129,6 +126,8 @@ impl OpenVolume {
             storage.replay(&tail, &log).await?;
         }
         let base_pin = storage.store.pin(lease.base.root.clone(), Vec::new());
+        let (budget, backlog) = (storage.runtime.budget.clone(), log.backlog().bytes);
+        let space = storage.runtime.blocking("volumes-open", move || LogSpace::new(&budget, backlog)).await?;
         let device = Arc::new(Self {
             storage: storage.clone(),
             fence: lease.fence.clone(),
@@ -136,7 +135,7 @@ impl OpenVolume {
             life: watch::Sender::default(),
             progress: watch::Sender::new(Progress { compacted: base, ..Progress::default() }),
             replicated: tokio::sync::Mutex::new(end),
-            allowance: AtomicU64::new(0),
+            space,
         });
         drop(pin);
         storage.add_device(device.clone());
@@ -167,6 +166,7 @@ impl OpenVolume {
         let mut first = why.clone();
         self.life.send_modify(|life| first = life.ended.get_or_insert(why).clone());
         lock(&self.parts).take();
+        self.keep_room_for_compaction();
         first
     }
 
@@ -269,7 +269,7 @@ impl OpenVolume {
     }
 
     /// Appends a write, or zeros if `data` is empty.
-    async fn append(&self, blocks: Range<u32>, data: Bytes) -> Result<(), Error> {
+    async fn append(self: &Arc<Self>, blocks: Range<u32>, data: Bytes) -> Result<(), Error> {
         if blocks.is_empty() {
             return Ok(());
         }
@@ -282,28 +282,42 @@ impl OpenVolume {
                 self.patiently(|| self.compacted(oldest)).await?;
             }
         }
-        let is_allowed = self
-            .allowance
-            .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes))
-            .is_ok();
-        let append = move || {
-            if !is_allowed {
-                // Compacting the log will take as much again.
-                storage.check_space(SPACE_CHECK_BYTES + backlog.min(storage.settings.compact_bytes))?;
-            }
-            Ok::<(), Error>(log.append(&blocks, &data)?)
-        };
-        let appended = self.storage.runtime.blocking("volumes-write", append).await?;
+        let mut appended = self.write_record(log.clone(), blocks.clone(), data.clone(), None).await;
+        if matches!(appended, Err(Error::Full(_))) {
+            appended = match self.allocate(&blocks).await {
+                Ok(allocation) => self.write_record(log, blocks, data, Some(allocation)).await,
+                Err(error) => Err(error),
+            };
+        }
         if matches!(appended, Err(Error::Full(_))) {
             // That frees what was overwritten.
             self.want(oldest);
         }
         appended?;
-        if !is_allowed {
-            self.allowance.store(SPACE_CHECK_BYTES, Ordering::Relaxed);
-        }
         self.storage.counters.written_bytes.inc_by(bytes);
         Ok(())
+    }
+
+    /// Without an allocation, it takes space that is free now. Zeros need none, since they free space.
+    async fn write_record(
+        self: &Arc<Self>,
+        log: Arc<Log>,
+        blocks: Range<u32>,
+        data: Bytes,
+        mut allocation: Option<Allocation>,
+    ) -> Result<(), Error> {
+        let this = self.clone();
+        let write = move || {
+            if allocation.is_none() && !data.is_empty() {
+                let budget = &this.storage.runtime.budget;
+                allocation = Some(budget.try_allocate(Priority::Volume, space::needed_for(&blocks))?);
+            }
+            log.append(&blocks, &data)?;
+            this.keep_room_for_compaction();
+            drop(allocation);
+            Ok(())
+        };
+        self.storage.runtime.blocking("volumes-write", write).await?
     }
 
     fn want(&self, sequence: u64) {

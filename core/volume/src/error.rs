@@ -56,8 +56,8 @@ impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
         match error.kind() {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Self::Full(
-                "the disk of the node is full, or only `storage.reserve` is left: remove volumes, snapshots or images, \
-                 or give it more room"
+                "the disk of the node is full, and half of `storage.reserve` is used: `dockless du` shows what takes the \
+                 space"
                     .to_owned(),
             ),
             _ => Self::Failed(format!("the files of volumes: {error}")),

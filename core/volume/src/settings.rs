@@ -12,8 +12,6 @@ pub struct Settings {
     pub name: String,
     /// Refuse all changes, and new leases.
     pub read_only: bool,
-    /// Writes are refused when fewer bytes than this are free on the disk.
-    pub free_bytes_min: u64,
     /// How often all chunks are verified; `None` means never.
     pub scrub_every: Option<Duration>,
     /// Public keys of other nodes whose snapshots are accepted, in hexadecimal.
@@ -30,7 +28,6 @@ impl Settings {
             directory,
             name: String::new(),
             read_only: false,
-            free_bytes_min: 0,
             scrub_every: None,
             trusted_keys: Vec::new(),
             // More would rewrite fewer chunks, but a fail-over has to copy the log.

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag, hex};
 use dockless_registry::{Caller, Error as RegistryError, Manifest, PutRequest, RequestContext, TagCondition};
+use dockless_runtime::Priority;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -274,9 +275,9 @@ impl Engine {
             Ok(None) | Err(RegistryError::BlobUnknown) => return Err(incomplete()),
             read => read?.unwrap_or_default(),
         };
+        let _allocation = storage.runtime.budget.allocate(Priority::Push, bytes.len() as u64).await?;
         let within = storage.clone();
         let store = move || {
-            within.check_space(bytes.len() as u64)?;
             let is_intact = ChunkId::of(&bytes) == file;
             Ok::<_, Error>(is_intact.then(|| within.store.put(file, &bytes)).transpose()?)
         };

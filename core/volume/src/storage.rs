@@ -9,18 +9,18 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dockless_runtime::disk::{create_dir_durable, read_file, remove_durable, write_file_durable};
-use dockless_runtime::{Disk, Runtime};
+use dockless_runtime::{Disk, Priority, Runtime};
 use tokio::sync::watch;
 
 use crate::catalog::{Catalog, Command, Entry, Fence, Outcome, Refusal, VOLUMES_MAX};
-use crate::chunk::{ChunkId, Root};
+use crate::chunk::{ChunkId, FILE_BYTES_MAX, Root};
 use crate::device::OpenVolume;
 use crate::error::Error;
 use crate::metrics::Counters;
@@ -50,7 +50,7 @@ const FETCHES_MAX: usize = 8;
 /// Why a file is fetched.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// A volume is being read, which may use the reserve of the disk.
+    /// A volume is being read or compacted, which may use the reserve of the disk.
     Read,
     /// This member is to have a copy.
     Copy,
@@ -289,6 +289,7 @@ impl Storage {
         let outcome = catalog.apply(command, raw);
         if outcome.is_ok() {
             let (disk, directory) = (&*self.runtime.disk, &self.settings.directory);
+            self.runtime.budget.release_ballast();
             self.key.keep(disk, directory)?;
             write_file_durable(disk, &directory.join(CATALOG_FILE), &catalog.encode(), true)?;
             self.state.send_modify(|state| state.own = Some(catalog));
@@ -350,11 +351,7 @@ impl Storage {
     pub(crate) async fn obtain(self: &Arc<Self>, file: ChunkId, need: Need) -> Result<(), Error> {
         let _alone = self.fetching[usize::from(file.0[0])].lock().await;
         let this = self.clone();
-        let look = move || match this.store.has(file) {
-            false if need == Need::Copy => this.check_space(0).map(|()| false),
-            has => Ok(has),
-        };
-        if self.runtime.blocking("volumes-look", look).await?? {
+        if self.runtime.blocking("volumes-look", move || this.store.has(file)).await? {
             return Ok(());
         }
         let Some(replicas) = self.replicas() else {
@@ -363,6 +360,9 @@ impl Storage {
                 self.store.path(file).display()
             )));
         };
+        // A quorum of copies is part of a write.
+        let priority = if need == Need::Copy { Priority::Overwrite } else { Priority::Compaction };
+        let _allocation = self.runtime.budget.allocate(priority, FILE_BYTES_MAX as u64).await?;
         let (this, bytes) = (self.clone(), replicas.fetch(file).await?);
         self.counters.fetched_bytes.inc_by(bytes.len() as u64);
         Ok(self.runtime.blocking("volumes-store", move || this.store.put(file, &bytes)).await??)
@@ -382,20 +382,5 @@ impl Storage {
             }
         }
         Err(Error::Failed("chunks are damaged again as soon as they are stored: check the disk".to_owned()))
-    }
-
-    /// Refuses unless the disk keeps its reserve after `bytes` more. Blocks.
-    pub(crate) fn check_space(&self, bytes: u64) -> Result<(), Error> {
-        // A compaction needs room before it frees any.
-        const MARGIN: u64 = 16 << 20;
-        let (disk, directory) = (&self.runtime.disk, &self.settings.directory);
-        // The directory does not exist before the first file.
-        let free = disk
-            .free_bytes(directory)
-            .or_else(|_| disk.free_bytes(directory.parent().unwrap_or(directory)))?;
-        if free < self.settings.free_bytes_min + MARGIN + bytes {
-            return Err(io::Error::from(ErrorKind::StorageFull).into());
-        }
-        Ok(())
     }
 }

@@ -119,6 +119,12 @@ fn a_full_disk_refuses_writes_until_it_has_room() {
             matches!(&refusal, Error::Full(why) if why.contains("storage.reserve")) && written > 0,
             "{refusal}"
         );
+        // As a file system does when it deletes a file.
+        world.sleep_ms(5_000).await;
+        while fill(&*device, written).await.is_ok() {
+            written += 1;
+        }
+        device.write(0, vec![9; 4096].into()).await.unwrap();
         device.sync().await.unwrap();
         assert_eq!(device.read(u64::from(written - 1) * MIB, 1).await.unwrap(), [written][..]);
         device.zero(0, 64 * MIB).await.unwrap();

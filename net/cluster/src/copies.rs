@@ -43,6 +43,13 @@ const CONFIRM_MAX: Duration = Duration::from_secs(30);
 /// How long a check of all files counts that took longer than its caller waited, so that the next attempt succeeds.
 const SLOW_CHECK_VALID: Duration = Duration::from_secs(600);
 
+/// Whether a member has the blobs of a push.
+enum Held {
+    Yes,
+    No,
+    DiskFull,
+}
+
 /// Copies what this node lacks: first of everything in the ledger, then of each push.
 pub(crate) async fn run(member: Arc<Member>) {
     while member.content.get().is_none() {
@@ -252,9 +259,12 @@ impl Member {
         let members = self.members();
         let held = if self.acknowledge == Acknowledge::Local || members.is_quorum(&BTreeSet::from([self.id]))
         {
-            self.hold(&put.repository, &digests).await.is_ok()
+            match self.hold(&put.repository, &digests).await {
+                Err(error) if error.is_disk_full() => return Err(LedgerError::Full),
+                held => held.is_ok(),
+            }
         } else {
-            self.quorum_holds(&members, &put.repository, &digests).await
+            self.quorum_holds(&members, &put.repository, &digests).await?
         };
         if held {
             return Ok(());
@@ -273,23 +283,34 @@ impl Member {
         ))
     }
 
-    async fn quorum_holds(&self, members: &Members, repository: &RepositoryName, digests: &[Digest]) -> bool {
+    /// An error if full disks prevent it.
+    async fn quorum_holds(
+        &self,
+        members: &Members,
+        repository: &RepositoryName,
+        digests: &[Digest],
+    ) -> Result<bool, LedgerError> {
         let (applied, until) = (self.applied(), self.runtime.clock.monotonic() + SPREAD_MAX);
         let mut holding = FuturesUnordered::new();
         for (id, node) in &members.nodes {
             if members.voters.iter().any(|voters| voters.contains(id)) {
                 let holds = self.holds((*id != self.id).then_some(node), repository, digests, applied, until);
-                holding.push(holds.map(|holds| holds.then_some(*id)).boxed());
+                holding.push(holds.map(move |held| (*id, node, held)).boxed());
             }
         }
-        let mut holders = BTreeSet::new();
-        while let Some(holder) = holding.next().await {
-            holders.extend(holder);
+        let (mut holders, mut full) = (BTreeSet::new(), Vec::new());
+        while let Some((id, node, held)) = holding.next().await {
+            match held {
+                Held::Yes => drop(holders.insert(id)),
+                Held::DiskFull => full.push(node.name.clone()),
+                Held::No => {}
+            }
             if members.is_quorum(&holders) {
-                return true;
+                return Ok(true);
             }
         }
-        false
+        full.sort();
+        if full.is_empty() { Ok(false) } else { Err(LedgerError::MembersFull(full)) }
     }
 
     /// Whether a node has some blobs before `until`; without a node, this one.
@@ -300,13 +321,13 @@ impl Member {
         digests: &[Digest],
         applied: u64,
         until: Duration,
-    ) -> bool {
+    ) -> Held {
         let clock = &*self.runtime.clock;
         for digests in digests.chunks(HELD_AT_ONCE) {
             loop {
                 let left = until.saturating_sub(clock.monotonic());
                 if left.is_zero() || self.check().is_err() {
-                    return false;
+                    return Held::No;
                 }
                 let held = match node {
                     None => self.hold(repository, digests).await,
@@ -318,6 +339,7 @@ impl Member {
                 };
                 match held {
                     Ok(()) => break,
+                    Err(why) if why.is_disk_full() => return Held::DiskFull,
                     Err(why) => {
                         let node = node.map_or("this node", |node| &node.name);
                         tracing::debug!(node, %why, "a member has not replicated the layers of a push yet; retrying");
@@ -326,6 +348,6 @@ impl Member {
                 }
             }
         }
-        true
+        Held::Yes
     }
 }

@@ -186,7 +186,9 @@ impl Ledger for RaftLedger {
             return self.apply_local(command).await;
         }
         let member = self.member();
-        if !command.is_removal() {
+        if command.is_removal() {
+            member.runtime.budget.release_ballast();
+        } else {
             member.replica.check()?;
         }
         match &command {

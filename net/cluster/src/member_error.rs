@@ -103,6 +103,11 @@ impl MemberError {
         Self::Raft(Box::new(error))
     }
 
+    /// Whether this node or the other member has no room on its disk. Only its message tells, which all releases begin alike.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.to_string().contains("the disk of the registry is full")
+    }
+
     /// The error for a response other than the expected one.
     pub(crate) fn unexpected(answer: Answer) -> Self {
         match answer {

@@ -120,6 +120,11 @@ impl Membership for Cluster {
         self.is_joined()
     }
 
+    fn name(&self) -> Option<String> {
+        let member = self.member()?;
+        member.members().nodes.get(&member.id).map(|node| node.name.clone())
+    }
+
     fn shares_retention(&self) -> bool {
         let Some(member) = self.member() else { return true };
         let own = &member.profile.policy;

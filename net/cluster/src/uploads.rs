@@ -209,6 +209,14 @@ impl BlobStore for ClusterStore {
         self.own.open(digest).await
     }
 
+    fn is_open(&self, digest: &Digest) -> bool {
+        self.own.is_open(digest)
+    }
+
+    fn is_on_disk(&self) -> bool {
+        self.own.is_on_disk()
+    }
+
     async fn chain_list(&self, digest: &Digest) -> Result<Option<ChainList>, StoreError> {
         self.own.chain_list(digest).await
     }

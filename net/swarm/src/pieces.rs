@@ -10,6 +10,7 @@ mod download;
 mod file;
 mod first;
 mod guests;
+mod interrupted;
 mod link;
 mod session;
 mod shared;

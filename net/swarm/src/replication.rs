@@ -11,6 +11,7 @@ mod release;
 mod spread;
 mod state;
 mod summary;
+mod surplus;
 mod tracker;
 
 use std::sync::{Arc, Mutex};
@@ -120,6 +121,7 @@ impl Replication {
             is_pure_cache,
             offered,
         });
+        replication.peers.registry.set_replica_holders(Arc::<Self>::downgrade(&replication));
         replication.peers.spawn("replication", replication.clone().maintain_replicas());
         replication.peers.spawn("surplus replicas", replication.clone().keep_evicting_surplus());
         replication.peers.spawn("state of replication", replication.clone().save_changes());

@@ -451,6 +451,7 @@ impl Swarm {
         })
         .await;
         let pieces = Pieces::new(peers.clone(), locator.clone(), self.state.pieces());
+        self.runtime.budget.register(Arc::<Pieces>::downgrade(&pieces));
         let downloader = Downloader::new(peers.clone(), locator.clone(), names.clone(), pieces.clone());
         peers.spawn("claims", locator.clone().keep_claims());
         peers.spawn("directory", locator.clone().keep_directory());

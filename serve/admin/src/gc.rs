@@ -8,14 +8,14 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_oci::Digest;
-use dockless_registry::Registry;
 use dockless_registry::access::Action;
 use dockless_registry::gc::Wait;
 use dockless_registry::gc::retention::{Keep, Retention};
+use dockless_registry::{Error, Registry};
 use dockless_rest::repositories::RemovedRepository;
 use dockless_rest::storage::{
-    Collect, Collected, Deleted, Freed, Move, Moved, MovedBlobs, Plan, PlannedManifest, Prune, Pruned,
-    RetentionRule, Unused,
+    Collect, Collected, DataUsage, Deleted, Freed, KindUsage, Move, Moved, MovedBlobs, Plan, PlannedManifest,
+    Prune, Pruned, RetentionRule, Unused,
 };
 use http::Response;
 
@@ -90,12 +90,32 @@ pub(super) async fn plan(registry: &Registry, query: &Query) -> Result<Response<
 /// `POST prune`
 pub(super) async fn prune(call: &mut Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let body = call.body.collect(BODY_BYTES_MAX).await?;
-    let Prune { repository, keep, older_than_ms, dry_run } = parse_body(&body)?;
+    let Prune { repository, keep, older_than_ms, untagged_ms, dry_run } = parse_body(&body)?;
     call.require(&repository, Action::Delete)?;
-    let keep =
-        Keep { newest: keep, pushed_within: older_than_ms.map(Duration::from_millis), ..Keep::default() };
-    let pruned = call.registry.prune(&repository, keep, dry_run).await?;
-    json(&Pruned { repository, removed: pruned.removed, kept: pruned.kept })
+    let mut answer = Pruned { repository, removed: Vec::new(), kept: 0, untagged: Vec::new(), bytes: 0 };
+    let (registry, repository) = (call.registry, &answer.repository);
+    if keep.is_some() || older_than_ms.is_some() || untagged_ms.is_none() {
+        let pushed_within = older_than_ms.map(Duration::from_millis);
+        let keep = Keep { newest: keep.unwrap_or(0), pushed_within, ..Keep::default() };
+        let pruned = registry.prune(repository, keep, dry_run).await?;
+        (answer.removed, answer.kept) = (pruned.removed, pruned.kept);
+    } else {
+        answer.kept = registry.snapshot()?.usage(repository).map_err(Error::from)?.tags;
+    }
+    if let Some(unused_for) = untagged_ms.map(Duration::from_millis) {
+        (answer.untagged, answer.bytes) = registry.prune_untagged(repository, unused_for, dry_run).await?;
+    }
+    json(&answer)
+}
+
+/// `GET disk`
+pub(super) async fn disk(registry: &Registry) -> Result<Response<ResponseBody>, ApiError> {
+    let usage = registry.disk_usage().await?;
+    let kinds = usage.iter().map(|(content, &bytes)| {
+        let (kind, description) = content.names();
+        KindUsage { kind: kind.to_owned(), description: description.to_owned(), bytes }
+    });
+    json(&DataUsage { bytes: usage.values().sum(), kinds: kinds.collect() })
 }
 
 /// `DELETE repositories?name=`

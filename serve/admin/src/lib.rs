@@ -109,6 +109,7 @@ pub enum Place {
     Pulls,
     Changes,
     Gc,
+    Disk,
     Backup,
     /// Moving blobs to where new ones are kept.
     Settle,
@@ -195,6 +196,7 @@ pub async fn answer(
         (Place::Plan, _) if reading => gc::plan(registry, &call.query).await,
         (Place::Prune, &Method::POST) => gc::prune(call).await,
         (Place::Prune, _) => Err(ApiError::wrong_method("POST")),
+        (Place::Disk, _) if reading => gc::disk(registry).await,
         (Place::Gc, _) if reading => gc::outlook(registry).await,
         (Place::Gc, &Method::POST) => gc::collect(registry, call.body).await,
         (Place::Backup, &Method::POST) => status::backup(node).await,
@@ -230,6 +232,7 @@ fn place(path: &str) -> Result<Place, ApiError> {
         "changes" => return Ok(Place::Changes),
         "backup" => return Ok(Place::Backup),
         "storage/move" => return Ok(Place::Settle),
+        "disk" => return Ok(Place::Disk),
         "gc" => return Ok(Place::Gc),
         "prefetch/images" => return Ok(Place::Prefetch(prefetch::Step::Images)),
         "prefetch/plan" => return Ok(Place::Prefetch(prefetch::Step::Plan)),

@@ -212,7 +212,8 @@ impl Handler {
                             origin: &origin,
                             record,
                         });
-                        answered.instrument(span).await.unwrap_or_else(ApiError::into_response)
+                        let refuse = |error: ApiError| error.naming_member(&self.registry).into_response();
+                        answered.instrument(span).await.unwrap_or_else(refuse)
                     }
                 };
                 if !self.settings.allowed_origins.is_empty() {

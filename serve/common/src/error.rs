@@ -1,8 +1,8 @@
 //! The only mapping from errors to status, error code and message. Internal details go to the log, never to the client.
 
 use dockless_oci::error_code::{ErrorBody, ErrorCode, ErrorEntry};
-use dockless_registry::Error;
 use dockless_registry::access::AccountError;
+use dockless_registry::{Error, Registry};
 use dockless_store::{StoreError, UploadStatus};
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 
@@ -39,6 +39,18 @@ impl ApiError {
     pub fn with(mut self, name: HeaderName, value: impl AsRef<str>) -> Self {
         if let Ok(value) = HeaderValue::from_str(value.as_ref()) {
             self.headers.push((name, value));
+        }
+        self
+    }
+
+    /// Adds the name of this node to the refusal of a full disk: behind a load balancer nobody knows which member answered.
+    pub fn naming_member(mut self, registry: &Registry) -> Self {
+        if self.status == StatusCode::PAYLOAD_TOO_LARGE
+            && let Some(entry) = self.body.errors.first_mut()
+            && entry.message == Error::DiskFull.to_string()
+            && let Some(name) = registry.member_name()
+        {
+            entry.message = entry.message.replacen(':', &format!(" on the cluster member {name}:"), 1);
         }
         self
     }

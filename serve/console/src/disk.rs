@@ -7,7 +7,7 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::{count, date, size};
 use dockless_registry::gc::forecast::Space;
-use dockless_registry::{DiskSpace, Error, QuotaUse, SearchTerms};
+use dockless_registry::{DiskSpace, DiskUsage, Error, QuotaUse, SearchTerms};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
@@ -71,6 +71,9 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
 /// How long the page waits to know what will be freed.
 const FORECAST_WAIT: Duration = Duration::from_millis(20);
 
+/// How long it waits for the sizes of the files: enough for some ten thousand.
+const USAGE_WAIT: Duration = Duration::from_millis(500);
+
 /// The whole node: what it holds, what is free, and what will be freed.
 async fn node(visit: &Visit<'_>) -> Result<Markup, ApiError> {
     let registry = visit.call.registry;
@@ -80,6 +83,7 @@ async fn node(visit: &Visit<'_>) -> Result<Markup, ApiError> {
     let ask = move || (asked.disk(), asked.quotas());
     let (disk, quotas) = visit.call.runtime.blocking("disk space", ask).await.map_err(Error::from)?;
     let space = registry.recent_space(FORECAST_WAIT).await?;
+    let usage = registry.recent_disk_usage(USAGE_WAIT).await?;
     Ok(html! {
         p class="facts" {
             span { (size(totals.bytes)) " in " (count(totals.blobs, "blob")) }
@@ -88,11 +92,30 @@ async fn node(visit: &Visit<'_>) -> Result<Markup, ApiError> {
                 span { (size(reserve)) " kept free" }
             }
         }
+        h2 { "Data directory" }
+        @if let Some(usage) = usage { (files(&usage)) }
+        @else { p { "Its files are being counted. Load the page again in a moment." } }
         (used(&quotas?))
         h2 { "Will be freed" }
         @if let Some(space) = space { (freed(&space)) }
         @else { p { "This is being calculated. Load the page again in a moment." } }
     })
+}
+
+fn files(usage: &DiskUsage) -> Markup {
+    let total = usage.values().sum();
+    html! {
+        table {
+            caption { "Counted within the last minute. Caches give way when the disk is needed." }
+            thead { tr { th scope="col" { "Files" } th scope="col" class="number" { "Size" } } }
+            tbody {
+                @for (content, bytes) in usage {
+                    tr { td { (content.names().1) } td class="number" { (size(*bytes)) (bar(*bytes, total)) } }
+                }
+                tr { td { "all" } td class="number" { (size(total)) } }
+            }
+        }
+    }
 }
 
 fn freed(space: &Space) -> Markup {

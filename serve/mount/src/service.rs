@@ -139,6 +139,7 @@ impl Service {
                 let owner = RequestContext::by_owner(&record.repository);
                 let image =
                     self.registry.owner_gate().open_image(&owner, &record, IfUnindexed::Download).await?;
+                image.allocate().await?;
                 let (name, tree) = (image_name(&record), Arc::new(image.tree().await?));
                 *opened = Some(Opened {
                     pieces: vec![Piece { directories: image.directories(), record }],

@@ -18,11 +18,11 @@ use dockless_oci::Digest;
 use dockless_registry::SourceError;
 use dockless_runtime::disk::remove_tree;
 use dockless_runtime::metric::Gauge;
-use dockless_runtime::{Runtime, TaskLost};
+use dockless_runtime::{BoxFuture, CacheEntry, Evictable, Runtime, TaskLost};
 use dockless_store::{Blob, BlobRead, BlobStore as _, FilesystemStore, Settings, StoreError};
 use tokio::sync::{OnceCell, oneshot};
 
-use index::{SpoolIndex, SpooledBlob};
+use index::{SpoolIndex, SpooledBlob, USES_PER_MS};
 
 pub(crate) use filling::Filling;
 pub(crate) use index::Pin;
@@ -75,7 +75,9 @@ impl Spool {
             index: Mutex::default(),
             changes: Arc::default(),
         };
-        Self { inner: Arc::new(inner) }
+        let inner = Arc::new(inner);
+        inner.runtime.budget.register(Arc::<Inner>::downgrade(&inner));
+        Self { inner }
     }
 
     /// Pins the blob with this digest; `None` if it is not there.
@@ -116,7 +118,9 @@ impl Spool {
 impl Inner {
     fn index(&self) -> MutexGuard<'_, SpoolIndex> {
         // Every change is complete before anything can panic.
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut index = self.index.lock().unwrap_or_else(PoisonError::into_inner);
+        index.now = index.now.max(self.runtime.clock.unix_ms() * USES_PER_MS);
+        index
     }
 
     /// Opens the store. Complete files of an earlier run are kept if they fit.
@@ -133,8 +137,7 @@ impl Inner {
         // Damaged files are of no use here.
         let (disk, damaged) = (self.runtime.disk.clone(), self.directory.join("quarantine"));
         self.runtime.blocking("empty the quarantine", move || remove_tree(&*disk, &damaged)).await??;
-        let settings =
-            Settings { upload_bytes_max: self.bytes_max, uploads_max: FILLING_MAX, ..Settings::default() };
+        let settings = Settings { upload_bytes_max: self.bytes_max, uploads_max: FILLING_MAX };
         let store = FilesystemStore::open(self.runtime.clone(), self.directory.clone(), settings).await?;
         for upload in store.uploads().await? {
             store.cancel(&upload.id).await?;
@@ -210,6 +213,19 @@ impl Inner {
         Ok(reservation)
     }
 
+    /// Removes a blob unless it was used after `used`; returns the freed bytes.
+    async fn evict(self: Arc<Self>, digest: Digest, used: u64) -> u64 {
+        let (Some(store), _changing) = (self.store.get(), self.changes.lock().await) else { return 0 };
+        let Some(size) = self.index().take_if_unused(&digest, used) else { return 0 };
+        if store.remove(&digest).await.is_err() {
+            self.index().put_back(digest, size);
+            return 0;
+        }
+        self.index().bytes -= size;
+        self.show();
+        size
+    }
+
     /// Runs `work` to its end even if the caller is cancelled.
     async fn to_the_end<T: Send + 'static>(
         &self,
@@ -239,6 +255,26 @@ impl Inner {
 
     fn show(&self) {
         self.gauge.set(i64::try_from(self.index().bytes).unwrap_or(i64::MAX));
+    }
+}
+
+impl Evictable for Inner {
+    fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
+        Box::pin(async move {
+            let (disk, directory) = (self.runtime.disk.clone(), self.directory.clone());
+            let exists =
+                self.runtime.blocking("look for a spool", move || disk.stat(&directory).is_ok()).await;
+            if exists != Ok(true) || self.store().await.is_err() {
+                return Vec::new();
+            }
+            let entry = |(used, digest, bytes): (u64, Digest, u64)| CacheEntry {
+                used_ms: used / USES_PER_MS,
+                bytes,
+                evict: Box::pin(self.clone().evict(digest, used)),
+            };
+            let unused = self.index().unused();
+            unused.into_iter().map(entry).collect()
+        })
     }
 }
 

@@ -60,6 +60,10 @@ impl Disk for CountedDisk {
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         self.disk.free_bytes(path)
     }
+
+    fn used_bytes(&self, path: &Path) -> io::Result<u64> {
+        self.disk.used_bytes(path)
+    }
 }
 
 impl DiskFile for CountedFile {

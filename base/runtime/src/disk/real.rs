@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind, IoSlice, Read as _};
 use std::os::fd::AsFd;
 use std::os::fd::BorrowedFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -42,6 +42,12 @@ pub fn restrict_to_owner(path: &Path) -> io::Result<()> {
 pub fn link_file(from: &Path, to: &Path) -> io::Result<()> {
     // A symbolic link would be linked itself.
     std::fs::hard_link(std::fs::canonicalize(from)?, to)
+}
+
+/// `path` without symbolic links, as the kernel shows it; itself if it does not exist.
+#[must_use]
+pub fn resolve_links(path: &Path) -> PathBuf {
+    std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned())
 }
 
 /// Whether `path` is a pipe of this machine, such as `<(command)` or a redirected `/dev/stdin`.
@@ -130,6 +136,11 @@ impl Disk for RealDisk {
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(path)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    }
+
+    fn used_bytes(&self, path: &Path) -> io::Result<u64> {
+        // The unit of `st_blocks`.
+        Ok(std::fs::symlink_metadata(path)?.blocks() * 512)
     }
 }
 

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 
 use bytes::Bytes;
+use dockless_runtime::Priority;
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::{remove_durable, rename_durable};
 use tokio::sync::watch;
@@ -263,12 +264,7 @@ impl Replica {
     /// # Errors
     /// [`LedgerError::Full`].
     pub fn check(&self) -> Result<(), LedgerError> {
-        let free = self.runtime.disk.free_bytes(&self.directory);
-        if free.is_ok_and(|free| free < self.settings.reserve_bytes) {
-            Err(LedgerError::Full)
-        } else {
-            Ok(())
-        }
+        self.runtime.budget.try_allocate(Priority::Ledger, 0).map(drop).map_err(|_| LedgerError::Full)
     }
 
     /// Writes a last checkpoint and closes the file.

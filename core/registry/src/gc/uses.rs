@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use dockless_meta::command::PULLS_MAX;
 use dockless_meta::{Command, Keeper, is_object_tag};
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_runtime::timeout;
+use dockless_runtime::{Lru, timeout};
 use futures_util::future::join;
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +28,9 @@ const RECORDED_WITHIN: Duration = Duration::from_secs(1);
 
 /// The maximum number of manifests in a report, which keeps it below the 8 MiB of a response between members.
 const REPORTED_MAX: usize = 40_000;
+
+/// The number of manifests whose exact last use is remembered, about 2 MB.
+const LATEST_MAX: usize = 10_000;
 
 /// A member whose clock seems to be behind by more than this has a wrong clock, not a slow connection.
 const CLOCK_BEHIND_MAX_MS: u64 = 60_000;
@@ -70,6 +73,8 @@ pub(crate) struct UseTracker {
     local: Arc<LocalStorage>,
     pub(crate) log: UseLog,
     recent_pulls: RecentPulls,
+    /// The exact times of the latest uses, which the log rounds, for the order of evictions.
+    pub(super) latest: Lru<Digest, u64>,
     /// Weak, because they own the registry.
     peers: OnceLock<Vec<Weak<dyn UsePeers>>>,
     /// Why the latest collection kept content that may have expired.
@@ -112,7 +117,14 @@ impl Inquiry {
 impl UseTracker {
     pub(super) fn new(local: Arc<LocalStorage>) -> Self {
         let (log, recent_pulls) = (UseLog::new(&local.settings), RecentPulls::default());
-        Self { local, log, recent_pulls, peers: OnceLock::new(), paused: Mutex::default() }
+        Self {
+            local,
+            log,
+            recent_pulls,
+            latest: Lru::new(LATEST_MAX),
+            peers: OnceLock::new(),
+            paused: Mutex::default(),
+        }
     }
 
     fn peers(&self) -> Vec<Arc<dyn UsePeers>> {
@@ -164,6 +176,7 @@ impl UseTracker {
     ) {
         self.recent_pulls.note(repository, digest);
         let now_ms = self.local.runtime.clock.unix_ms();
+        self.latest.insert(digest.clone(), now_ms);
         let is_object = matches!(reference, Reference::Tag(tag) if is_object_tag(tag));
         if is_object || !self.log.note(repository, digest, now_ms) {
             return;

@@ -70,6 +70,21 @@ impl LocalStorage {
         self.detached("blob", work).await
     }
 
+    /// Writes lost files of small blobs again from the cache in memory. It serves their pulls, so nothing else would notice
+    /// the loss, and clients would not upload them.
+    pub(crate) async fn restore_lost(&self, digests: &[Digest]) -> Result<(), Error> {
+        for digest in digests {
+            let Some(bytes) = self.cache.get(digest) else { continue };
+            let _staying = self.file_lock(digest).read().await;
+            let is_linked = !self.view()?.blob_holders(digest, None, 1)?.is_empty();
+            if is_linked && !self.has_file(digest).await? {
+                self.blobs.store(digest, bytes).await?;
+                self.note_present(digest);
+            }
+        }
+        Ok(())
+    }
+
     /// Submits a manifest to the ledger. With immutable tags, pushes by digest are checked as well, because the same
     /// bytes with another media type would change the manifest of a tag.
     pub(crate) async fn commit(self: &Arc<Self>, put: PutManifest, is_mirrored: bool) -> Result<(), Error> {

@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use dockless_oci::{Digest, RepositoryName};
-use dockless_runtime::Clock;
+use dockless_oci::digest::Hasher;
+use dockless_oci::{Algorithm, Digest, RepositoryName};
+use dockless_runtime::{Clock, timeout};
 use dockless_store::{Blob, BlobRead, BlobStore, ChainList, Sent, StoreError, UploadId};
 use tokio::sync::watch;
 
@@ -29,11 +30,21 @@ const UNREAD_MAX: Duration = Duration::from_secs(30);
 /// A reader whose offset is at least this far beyond the received bytes asks the source for that part directly.
 const AHEAD_BYTES_MIN: u64 = 1 << 20;
 
+/// How long a read of bytes that have arrived may take.
+const READ_WITHIN: Duration = Duration::from_secs(10);
+
 /// After wrong bytes for a digest, its blob is verified completely before it is served, for this long.
 const SUSPECTED_FOR: Duration = Duration::from_secs(600);
 
 /// The maximum number of such digests.
 const SUSPECTS_MAX: usize = 10_000;
+
+/// The beginning of a blob that clients may have read unverified.
+#[derive(Clone)]
+pub(super) struct Served {
+    pub(super) bytes: u64,
+    pub(super) digest: Digest,
+}
 
 type Key = (RepositoryName, Digest);
 
@@ -58,6 +69,8 @@ pub(crate) struct Download {
     arriving_file: Option<Arc<dyn BlobRead>>,
     /// The file of the upload, if the store has one. Readers that are slower than the source are served from it.
     pub(super) upload_file: OnceLock<Option<Arc<dyn BlobRead>>>,
+    /// Set before the transfer ends for lack of space.
+    pub(super) served: OnceLock<Served>,
     blobs: Arc<dyn BlobStore>,
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
@@ -103,6 +116,11 @@ impl Downloads {
         let mut same =
             under_way.iter().filter(|((repository, other), _)| other == digest && among(repository));
         same.find_map(|(_, download)| download.upgrade())
+    }
+
+    /// The blobs that are being received.
+    pub(crate) fn running(&self) -> Vec<Key> {
+        lock(&self.under_way).keys().cloned().collect()
     }
 
     /// How many bytes of a blob have been received for a repository.
@@ -158,6 +176,7 @@ impl Download {
             arriving: file.map(Arc::downgrade),
             arriving_file: file.and_then(|file| file.reader()),
             upload_file: OnceLock::new(),
+            served: OnceLock::new(),
             blobs,
             clock,
             state: Mutex::new(state),
@@ -243,6 +262,26 @@ impl Download {
         state.is_verified = true;
         drop(state);
         self.changed.send_replace(());
+    }
+
+    /// Sets [`Download::served`], unless the bytes cannot be read.
+    pub(super) async fn hash_served(self: &Arc<Self>, algorithm: Algorithm) {
+        let (blob, mut hasher, mut offset) = (self.read(), Hasher::new(algorithm), 0);
+        let bytes = {
+            let state = self.state();
+            state.received().min(self.open_until(&state))
+        };
+        while offset < bytes {
+            let read = blob.read(offset, usize::try_from(bytes - offset).unwrap_or(usize::MAX));
+            match timeout(&*self.clock, READ_WITHIN, read).await {
+                Ok(Ok(part)) if !part.is_empty() => {
+                    hasher.update(&part);
+                    offset += part.len() as u64;
+                }
+                _ => return,
+            }
+        }
+        self.served.get_or_init(|| Served { bytes, digest: hasher.finish() });
     }
 
     /// Ends the transfer with the verified blob, or with the reason of its failure.

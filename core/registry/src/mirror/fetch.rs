@@ -60,7 +60,11 @@ impl Mirror {
         let from_member = self.is_member(won.source) && !self.local.settings.read_only;
         if from_member || self.is_mirrored(&context.repository) {
             self.check_visibility(&context.repository, Some(&won.content.digest)).await;
-            self.keep_copy(&context.repository, &won.content).await?;
+            match self.keep_copy(&context.repository, &won.content).await {
+                // It is served without being stored.
+                Err(Error::DiskFull) => {}
+                kept => kept?,
+            }
         }
         Ok((won.content, won.source))
     }

@@ -1,10 +1,10 @@
 //! Requests to one source, with the verification of its responses.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use dockless_meta::Command;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_runtime::BoxFuture;
+use dockless_runtime::{BoxFuture, Priority};
 use dockless_store::Blob;
 use futures_util::FutureExt as _;
 
@@ -12,9 +12,10 @@ use super::download::{Download, Downloads, HELD_BACK_BYTES};
 use super::failover::Failover;
 use super::in_place::InPlace;
 use super::lookup::{LookupKey, Response, TransferError};
+use super::pass_through::SourceStream;
 use super::tracked_source::TrackedSource;
 use super::transfer::{
-    IN_PLACE_WITHIN, MEMBERS_WITHIN, PROGRESS_WITHIN, Transfer, UPSTREAM_WITHIN, bytes_of,
+    IN_PLACE_WITHIN, MEMBERS_WITHIN, PROGRESS_WITHIN, Transfer, UPSTREAM_WITHIN, bytes_of, is_disk_full,
 };
 use super::verify;
 use crate::cache::ITEM_BYTES_MAX;
@@ -40,24 +41,6 @@ pub(super) enum Found {
     Arriving(Arc<Download>),
 }
 
-impl Found {
-    /// The blob, unless only one request can use it and another one has it. Also returns the node that sends it, if the
-    /// source has several.
-    pub(super) fn take(self) -> Option<(BlobContent, Option<Arc<str>>)> {
-        match self {
-            Self::Shared(content) => Some((content, None)),
-            Self::Once(content) => {
-                Some((content.lock().unwrap_or_else(PoisonError::into_inner).take()?, None))
-            }
-            Self::Arriving(download) => {
-                let blob = download.read();
-                let content = BlobContent { size: blob.size, body: BlobBody::File(blob) };
-                Some((content, Some(download.from.clone())))
-            }
-        }
-    }
-}
-
 /// A request to one source.
 pub(super) struct SourceRequest {
     pub(super) local: Arc<LocalStorage>,
@@ -68,6 +51,8 @@ pub(super) struct SourceRequest {
     /// The position of the source.
     pub(super) source: usize,
     pub(super) context: RequestContext,
+    /// What a blob is stored for.
+    pub(super) priority: Priority,
 }
 
 impl SourceRequest {
@@ -185,6 +170,9 @@ impl SourceRequest {
             }
             downloads.remove(&repository, &digest);
             followed.ended(taken.inspect_err(|error| {
+                if is_disk_full(error) {
+                    return;
+                }
                 let from = &followed.from;
                 tracing::warn!(%repository, %digest, %from, %error, "downloading a blob failed; the pulls that read it are aborted");
             }));
@@ -239,6 +227,38 @@ impl SourceRequest {
         promise_size(transfer.run().boxed())
     }
 
+    /// Requests the bytes of a blob from `offset` on, or from its beginning. They are not stored.
+    pub(super) async fn stream(self, digest: Digest, offset: u64) -> Response<SourceStream> {
+        let (source, context) = (&self.tracked.source, &self.context);
+        let stated = self.local.stated_size(&context.repository, &digest).unwrap_or(None);
+        let (size, mut bytes, has_file, verdict) = match source.blob(context, &digest).await {
+            Ok(None) => return Response::No,
+            Err(error) => return Response::Failed(error),
+            Ok(Some(SourceBlob::InPlace(blob))) => {
+                (Some(blob.size), bytes_of(blob, digest.clone()), false, None)
+            }
+            Ok(Some(SourceBlob::Foreign { size, bytes })) => (size.or(stated), bytes, false, None),
+            Ok(Some(SourceBlob::Streamed(StreamedBlob { size, bytes, file, verdict, .. }))) => {
+                (Some(size), bytes, file.is_some(), Some(verdict))
+            }
+        };
+        // A response needs its length.
+        let Some(size) = size else { return Response::Broken(Error::DiskFull) };
+        // Bytes that arrive in a file take space too.
+        if (offset > 0 || has_file)
+            && let Ok(Some(rest)) = source.resume_blob(context, &digest, offset..size).await
+        {
+            if offset > 0 {
+                return Response::Good(SourceStream { size, offset, bytes: rest, verdict: None });
+            }
+            bytes = rest;
+        }
+        let clock = self.local.runtime.clock.clone();
+        let failover = Failover { clock, sources: self.sources, context: self.context, digest, size };
+        let bytes = failover.begin(self.source, bytes);
+        Response::Good(SourceStream { size, offset: 0, bytes, verdict })
+    }
+
     /// A blob that is read in place. Small ones are verified first, so that another source can be asked if they are
     /// damaged.
     async fn in_place(self, blob: Blob, digest: Digest) -> Response<Found> {
@@ -262,12 +282,16 @@ impl SourceRequest {
             _ => PROGRESS_WITHIN,
         };
         let link = link && tracked.traits.kind != SourceKind::Cluster;
+        // Every member of a cluster keeps every blob.
+        let priority =
+            if tracked.traits.kind == SourceKind::Cluster { Priority::Push } else { self.priority };
         Transfer {
             local,
             tracked,
             repository,
             digest,
             link,
+            priority,
             size,
             bytes,
             arrived: None,
@@ -321,6 +345,7 @@ fn size_once_whole(download: Arc<Download>) -> BoxFuture<'static, Response<u64>>
     async move {
         match download.whole().await {
             Ok(size) => Response::Good(size),
+            Err(why) if is_disk_full(&why) => why.into(),
             Err(why) => Response::Failed(SourceError::Refused(why.to_string())),
         }
     }

@@ -5,7 +5,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use dockless_oci::Reference;
-use dockless_runtime::{BoxFuture, TRACES, timeout};
+use dockless_runtime::{BoxFuture, Priority, TRACES, timeout};
 use futures_util::FutureExt as _;
 use futures_util::future::poll_fn;
 use tracing::field::Empty;
@@ -112,6 +112,7 @@ impl<T: Send + 'static> RunningLookup<T> {
             tracked,
             source,
             context,
+            priority: Priority::Cache,
         });
         let response = async move {
             timeout(&*clock, ANSWER_MAX, response).await.unwrap_or_else(|_| {

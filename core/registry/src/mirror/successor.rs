@@ -158,7 +158,11 @@ impl Mirror {
             if !successors.is_current(handover) {
                 return Ok(());
             }
-            self.copy_image(repository, image).await?;
+            match self.copy_image(repository, image).await {
+                // It will never be complete here, and is passed through.
+                Err(Error::DiskFull) => break,
+                copied => copied?,
+            }
             if !self.has_references(repository, image).await? {
                 return Err(Error::BlobUnknown);
             }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dockless_oci::{Algorithm, Digest, RepositoryName};
-use dockless_runtime::{BoxFuture, Clock, timeout};
+use dockless_runtime::{Allocation, BoxFuture, Clock, Priority, timeout};
 use dockless_store::{Blob, NewUpload, StoreError, UploadId};
 use futures_util::stream;
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -47,6 +47,8 @@ pub(super) struct Transfer {
     pub(super) repository: RepositoryName,
     pub(super) digest: Digest,
     pub(super) link: bool,
+    /// What its space on the disk is needed for.
+    pub(super) priority: Priority,
     /// The size according to the source.
     pub(super) size: Option<u64>,
     pub(super) bytes: BlobStream,
@@ -81,7 +83,17 @@ impl Drop for Upload {
 
 impl Transfer {
     /// Runs the transfer; returns the blob, open for reading.
+    ///
+    /// [`Error::DiskFull`] if it does not fit. Its readers can then [continue](super::pass_through) without it.
     pub(super) async fn run(mut self) -> Result<Blob, TransferError> {
+        let stored = self.store().await;
+        if let Some(download) = self.download.as_ref().filter(|_| stored.as_ref().is_err_and(is_disk_full)) {
+            download.hash_served(self.digest.algorithm()).await;
+        }
+        stored
+    }
+
+    async fn store(&mut self) -> Result<Blob, TransferError> {
         // A read-only node still stores copies of upstream registries and of other nodes of its cluster.
         let is_copy =
             self.tracked.source.upstream().is_some() || self.tracked.traits.kind == SourceKind::Cluster;
@@ -90,14 +102,18 @@ impl Transfer {
             // Another source may have the blob in place.
             return Err(TransferError::Source(SourceError::Denied(why)));
         }
-        if let Some(file) = self.file.take()
-            && let Some(blob) = self.take_file(&*file).await?
-        {
-            return Ok(blob);
+        let mut allocation = self.allocate().await?;
+        if let Some(file) = self.file.take() {
+            if let Some(blob) = self.take_file(&*file, &mut allocation).await? {
+                return Ok(blob);
+            }
+            // The bytes that are in the file are written once more.
+            drop(allocation);
+            allocation = self.allocate().await?;
         }
         let mut upload = self.begin().await?;
         let Some(id) = upload.id.clone() else { return Err(StoreError::UploadUnknown.into()) };
-        self.receive(&id).await?;
+        self.receive(&id, allocation).await?;
         if let Some(download) = &self.download
             && self.local.blobs.has_digest(&id, &self.digest).await?
         {
@@ -115,6 +131,19 @@ impl Transfer {
         self.opened(size).await
     }
 
+    fn allocate(&self) -> BoxFuture<'static, Result<Allocation, Error>> {
+        let (budget, priority, size) = (self.local.runtime.budget.clone(), self.priority, self.size);
+        Box::pin(
+            async move { budget.allocate(priority, size.unwrap_or(0)).await.map_err(|_| Error::DiskFull) },
+        )
+    }
+
+    /// Keeps the space for the bytes after `received`. Fails if the disk is needed for something more important.
+    fn advance(&self, allocation: &mut Allocation, received: u64) -> Result<(), Error> {
+        allocation.resize(self.size.unwrap_or(0).saturating_sub(received));
+        if allocation.is_revoked() { Err(Error::DiskFull) } else { Ok(()) }
+    }
+
     async fn opened(&mut self, size: u64) -> Result<Blob, TransferError> {
         let blob = self.local.blobs.open(&self.digest).await?;
         let blob = blob.filter(|blob| blob.size == size).ok_or_else(|| {
@@ -127,7 +156,11 @@ impl Transfer {
     }
 
     /// Waits until the blob is complete in a file, which the store then takes over. `None` if the bytes must be copied.
-    async fn take_file(&mut self, file: &dyn ArrivingFile) -> Result<Option<Blob>, TransferError> {
+    async fn take_file(
+        &mut self,
+        file: &dyn ArrivingFile,
+        allocation: &mut Allocation,
+    ) -> Result<Option<Blob>, TransferError> {
         let Some(size) = self.size.filter(|size| self.local.blobs.takes_verified(*size)) else {
             return Ok(None);
         };
@@ -135,6 +168,7 @@ impl Transfer {
         while held < size {
             let Some(more) = stall.wait(held, file.grown(held)).await? else { return Ok(None) };
             held = more;
+            self.advance(allocation, held)?;
             if let Some(download) = &self.download {
                 download.grew(held);
                 self.check_readers(download)?;
@@ -180,7 +214,7 @@ impl Transfer {
         async move { local.detached("source upload", begin).await }.boxed()
     }
 
-    async fn receive(&mut self, id: &UploadId) -> Result<(), TransferError> {
+    async fn receive(&mut self, id: &UploadId, mut allocation: Allocation) -> Result<(), TransferError> {
         let mut writer = self.local.blobs.append(id, Some(0)).await?;
         if let Some(download) = &self.download {
             download.began(id);
@@ -204,6 +238,8 @@ impl Transfer {
                 download.received(part.clone(), written);
                 self.check_readers(download)?;
             }
+            // The store allocates for each write itself.
+            self.advance(&mut allocation, received)?;
             writer.write(part).await.map_err(|error| match error {
                 StoreError::TooLarge { .. } => {
                     damaged(format!("the blob {} exceeds `uploads.bytes_max`", self.digest))
@@ -260,6 +296,11 @@ impl StallTimer {
             // Other bytes may have arrived.
         }
     }
+}
+
+/// Whether a transfer has failed because this node has no room for the blob.
+pub(super) fn is_disk_full(error: &TransferError) -> bool {
+    matches!(error, TransferError::Ours(Error::DiskFull))
 }
 
 fn damaged(what: String) -> TransferError {

@@ -89,8 +89,8 @@ impl Registry {
         Ok(idle)
     }
 
-    /// Removes manifests of which enough other nodes have copies, but not their tags. Garbage collection then removes
-    /// the blobs.
+    /// Removes manifests of which enough other nodes have copies, but not their tags, and the blobs that only they
+    /// reference.
     pub fn drop_copies<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -98,12 +98,15 @@ impl Registry {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             self.local.writable()?;
+            let mut blobs = BTreeSet::new();
             for digest in manifests {
+                let facts = self.local.view()?.facts(repository, &digest)?.unwrap_or_default();
+                blobs.extend(facts.references.into_iter().map(|reference| reference.digest));
                 // It may have been removed meanwhile.
                 let _ =
                     self.local.submit(Command::DropCopy { repository: repository.clone(), digest }).await?;
             }
-            Ok(())
+            self.evictor.remove_blobs(repository, blobs).await.map(drop)
         })
     }
 
@@ -115,14 +118,14 @@ impl Registry {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             self.local.writable()?;
-            for digest in blobs {
+            for digest in blobs.iter().cloned() {
                 // It may have been removed meanwhile.
                 let _ = self
                     .local
                     .submit(Command::DropBlobCopy { repository: repository.clone(), digest })
                     .await?;
             }
-            Ok(())
+            self.evictor.remove_blobs(repository, blobs).await.map(drop)
         })
     }
 }

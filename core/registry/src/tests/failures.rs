@@ -83,8 +83,7 @@ fn a_failed_ledger_is_reported_by_readiness() {
 
 #[test]
 fn a_nearly_full_disk_is_reported_by_readiness() {
-    let settings =
-        Settings { data_directory: Some(DATA.into()), disk_free_min: 1 << 20, ..Settings::default() };
+    let settings = Settings { data_directory: Some(DATA.into()), ..Settings::default() };
     let machine = Machine::durable(Simulation::new(1), settings);
     assert_eq!(machine.registry.readiness(), []);
     machine.simulation.disk().set_capacity(1 << 20);

@@ -92,7 +92,7 @@ impl Machine {
         sources: Vec<Arc<dyn Source>>,
     ) -> Self {
         let metrics = MetricRegistry::new();
-        let runtime = simulation.runtime();
+        let runtime = simulation.runtime().with_budget("/", 1 << 20);
         let parts = Parts { ledger, blobs, runtime, settings, sources, names: None, metrics: &metrics };
         let registry = InternalRegistry::new(parts);
         Self { simulation, registry, memory, metrics }

@@ -1,8 +1,6 @@
-//! What all parts of the driver share: the runtime, the paths, the limits and the check of free space.
+//! What all parts of the driver share: the runtime, the paths, the limits and the allocation of space.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use dockless_runtime::{Disk, Runtime};
+use dockless_runtime::{Allocation, Disk, Priority, Runtime};
 
 use super::layout::Layout;
 use crate::error::StoreError;
@@ -30,31 +28,37 @@ pub(crate) struct Context {
     pub(crate) layout: Layout,
     pub(crate) settings: Settings,
     pub(crate) pace: Pace,
-    /// Whether the disk was nearly full at the last check, for callers that must not block.
-    low: AtomicBool,
 }
 
 impl Context {
     pub(crate) fn new(runtime: Runtime, layout: Layout, settings: Settings, pace: Pace) -> Self {
-        Self { runtime, layout, settings, pace, low: AtomicBool::new(false) }
+        Self { runtime, layout, settings, pace }
     }
 
     pub(crate) fn disk(&self) -> &dyn Disk {
         &*self.runtime.disk
     }
 
-    /// Returns an error if `bytes` more would leave less than the minimum of free space. Blocks.
-    pub(crate) fn check_space(&self, bytes: u64) -> Result<(), StoreError> {
-        let low = self.settings.free_bytes_min > 0 && {
-            let free = self.disk().free_bytes(self.layout.root())?;
-            free < self.settings.free_bytes_min.saturating_add(bytes)
-        };
-        self.low.store(low, Ordering::Relaxed);
-        if low { Err(StoreError::DiskFull) } else { Ok(()) }
+    /// Allocates space that is free now. Blocks.
+    pub(crate) fn try_allocate(&self, bytes: u64) -> Result<Allocation, StoreError> {
+        Ok(self.runtime.budget.try_allocate(Priority::Push, bytes)?)
     }
 
-    /// Whether [`Context::check_space`] should be called before anything else.
-    pub(crate) fn was_low(&self) -> bool {
-        self.low.load(Ordering::Relaxed)
+    /// Allocates space that caches may have to give up. It costs a change of threads, so jobs try without it first.
+    pub(crate) async fn allocate(&self, bytes: u64) -> Result<Allocation, StoreError> {
+        Ok(self.runtime.budget.allocate(Priority::Push, bytes).await?)
+    }
+
+    /// Runs work that allocates `bytes`, and once more if caches have to make room for it.
+    pub(crate) async fn with_room<T, F: Future<Output = Result<T, StoreError>>>(
+        &self,
+        bytes: u64,
+        work: impl Fn() -> F,
+    ) -> Result<T, StoreError> {
+        match work().await {
+            Err(StoreError::DiskFull) => drop(self.allocate(bytes).await?),
+            done => return done,
+        }
+        work().await
     }
 }

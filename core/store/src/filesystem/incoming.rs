@@ -36,7 +36,7 @@ impl FilesystemStore {
                 return Err(StoreError::DigestMismatch { computed });
             }
             let context = files.context();
-            context.check_space(bytes.len() as u64)?;
+            let _allocation = context.try_allocate(bytes.len() as u64)?;
             let path = context.layout.incoming_files().join(id.as_str());
             let list = progress.chain().filter(|_| digest.algorithm() == Algorithm::Sha256);
             let stored = write(context, &path, &bytes)

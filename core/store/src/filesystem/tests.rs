@@ -28,7 +28,7 @@ use crate::upload::{NewUpload, UploadId};
 const ROOT: &str = "/data/store";
 
 /// Settings without effective limits.
-const WIDE: Settings = Settings { upload_bytes_max: 1 << 40, uploads_max: 100, free_bytes_min: 0 };
+const WIDE: Settings = Settings { upload_bytes_max: 1 << 40, uploads_max: 100 };
 
 /// Uploads become durable each time they have grown by this many bytes.
 const DURABLE_BYTES: u64 = 4 << 20;

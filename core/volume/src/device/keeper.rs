@@ -98,6 +98,7 @@ impl OpenVolume {
         let clock = &*self.storage.runtime.clock;
         let mut progress = self.progress.subscribe();
         let (mut seen, mut grew_at, mut zeroed_looks, mut frozen) = (0, clock.monotonic(), 0, None);
+        let mut looked_at = clock.monotonic();
         loop {
             let (log, base) = match self.parts() {
                 Ok((log, base)) => (log, base.lease.base.sequence),
@@ -105,6 +106,12 @@ impl OpenVolume {
             };
             if std::mem::replace(&mut seen, log.last()) != seen {
                 grew_at = clock.monotonic();
+                if clock.monotonic() >= looked_at + LOOK_EVERY {
+                    looked_at = clock.monotonic();
+                    if self.is_short_of_room(&log).await {
+                        self.want(seen);
+                    }
+                }
             }
             zeroed_looks = if log.backlog().zeroed >= ZEROED_BYTES { zeroed_looks + 1 } else { 0 };
             let is_released = self.life.borrow().is_released;
@@ -186,6 +193,7 @@ impl OpenVolume {
         // Before the trim, so that a sync does not look for these records.
         self.progress.send_modify(|progress| (progress.compacted, progress.problem) = (sequence, None));
         storage.runtime.blocking("volumes-trim", move || log.trim(sequence)).await??;
+        self.keep_room_for_compaction();
         // The chunks of the old base can go now.
         storage.state.send_modify(|_| {});
         Ok(true)

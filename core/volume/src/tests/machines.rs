@@ -124,6 +124,7 @@ impl World {
         let (kill, killed) = shutdown();
         let spawn = Arc::new(Process { spawn: self.runtime.spawn.clone(), killed });
         let runtime = Runtime { spawn, disk: self.machines[node].disk.clone(), ..self.runtime.clone() };
+        let runtime = runtime.with_budget("/data", 16 << 20);
         let settings = Settings { name: format!("node{node}"), ..self.settings.clone() };
         let engine = Engine::open(runtime.clone(), settings, self.is_cluster()).await.unwrap();
         let running = Running { engine: engine.clone(), runtime, applied: watch::Sender::default(), kill };

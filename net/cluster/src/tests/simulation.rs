@@ -240,6 +240,7 @@ impl World {
             entropy: Arc::new(SimEntropy::new(self.seed ^ (self.starts << 32))),
             spawn: process.clone(),
             disk: self.disks[&id].clone(),
+            budget: Arc::default(),
         };
         let port = Port {
             from: id,

@@ -18,10 +18,6 @@ pub(crate) const JOINED_WITHIN: Duration = Duration::from_secs(10);
 /// The number of members whose status is remembered: more than a node knows.
 const REMEMBERED_MAX: usize = 2_048;
 
-/// A member is short of space if less than this multiple of `storage.reserve` is free. The rest is left for the
-/// repositories that it keeps already.
-const CROWDED_BELOW: u64 = 2;
-
 /// The status of other members and of this node.
 pub(crate) struct NodeStatuses {
     /// Each with the session in which it was given.
@@ -84,14 +80,15 @@ impl Peers {
     /// Updates the status of this node.
     pub(crate) fn update_status(&self) {
         let has_others = !self.discovery.select(|member| member.is_reachable().then_some(())).is_empty();
-        let disk = self.registry.disk();
+        // What is left above the reserve is for the repositories that it keeps already.
+        let is_crowded = self.runtime.budget.is_short();
         let mut own = lock(&self.statuses.own);
         if has_others {
             own.joined_at.get_or_insert(self.runtime.clock.monotonic());
         } else {
             (own.joined_at, own.registered_ms) = (None, None);
         }
-        own.is_crowded = disk.is_some_and(|disk| disk.free < disk.reserve.saturating_mul(CROWDED_BELOW));
+        own.is_crowded = is_crowded;
     }
 
     /// The status of this node, as it tells a member.

@@ -1,6 +1,6 @@
 //! Receives a blob in pieces and returns its bytes in order.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::ArrivingFile;
-use dockless_runtime::timeout;
+use dockless_runtime::{Priority, timeout};
 use dockless_store::{BlobRead, READ_BYTES_MAX, StoreError, VerifiedFile};
 use dockless_transport::Member;
 use tokio::sync::watch;
@@ -66,11 +66,8 @@ impl PieceDownload {
         size: u64,
         holder: &Member,
     ) -> io::Result<Self> {
-        // If some pieces do not arrive, the blob is copied, and needs its space twice for a moment.
-        if pieces.peers.registry.disk().is_some_and(|disk| disk.free < disk.reserve.saturating_add(size * 2))
-        {
-            return Err(ErrorKind::StorageFull.into());
-        }
+        // Only a check: the transfer of the registry allocates the space, or does without the file.
+        drop(pieces.peers.runtime.budget.allocate(Priority::Cache, size).await?);
         let directory = pieces.directory.clone();
         let opening = pieces.opening.lock().await;
         let blob = match pieces.find(digest) {

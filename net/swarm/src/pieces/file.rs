@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use dockless_oci::Digest;
 use dockless_runtime::disk::write_all_at;
-use dockless_runtime::{DiskFile, OpenMode, Runtime, Stat};
+use dockless_runtime::{DiskFile, OpenMode, Priority, Runtime, Stat};
 use dockless_store::{BlobRead, UploadReader, piece_bytes};
 
 use crate::lock;
@@ -87,6 +87,7 @@ impl PieceFile {
         if writes.is_sealed {
             return Ok(());
         }
+        let _allocation = self.runtime.budget.try_allocate(Priority::Push, bytes.len() as u64)?;
         let is_unchanged = writes.identity.take() == Some(self.file.stat()?);
         write_all_at(&*self.file, bytes, piece as u64 * self.piece_bytes)?;
         writes.identity = Some(self.file.stat()?).filter(|_| is_unchanged);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_overlay::Purpose;
 use dockless_overlay::placement::guarantors;
@@ -42,7 +43,42 @@ impl Drop for Leaving<'_> {
     }
 }
 
+/// The members that must confirm the shares of a repository that this node does not keep.
+pub(super) struct Guarantors {
+    pub(super) is_spread: bool,
+    of_parts: Vec<(Parts, Vec<NodeId>)>,
+    /// Those of its names and manifests, if this node keeps no share at all.
+    pub(super) of_names: Option<Vec<NodeId>>,
+}
+
+impl Guarantors {
+    /// What each member must confirm before this node gives up `released`.
+    pub(super) fn shares_by_member(self, released: Parts) -> BTreeMap<NodeId, Parts> {
+        let parts = self.of_parts.into_iter().filter(|(part, _)| released.contains(*part));
+        let mut shares = BTreeMap::<_, Parts>::new();
+        for (share, holders) in parts.chain(self.of_names.map(|holders| (Parts::NONE, holders))) {
+            holders.into_iter().for_each(|holder| *shares.entry(holder).or_default() |= share);
+        }
+        shares
+    }
+}
+
 impl Replication {
+    pub(super) fn guarantors(&self, repository: &RepositoryName) -> Result<Guarantors, ReplicationError> {
+        let mut members = self.locator.present();
+        members.retain(|_, member| member.is_reachable());
+        let Placement { ranking, parts, .. } = self.locator.placement(repository, &members)?;
+        let (mut copies, own) = (self.peers.sharing.settings.copies, self.peers.discovery.id());
+        if self.peers.is_cache() {
+            // Its copy does not count, so giving it up takes no replica from a swarm that has too few members.
+            copies = copies.min(ranking.nodes.len()).max(1);
+        }
+        let of = |nodes: &[NodeId]| guarantors(nodes, copies, &own).map(<[NodeId]>::to_vec);
+        let of_parts: Vec<_> = parts.iter().filter_map(|(part, nodes)| Some((*part, of(nodes)?))).collect();
+        let of_names = of(&ranking.nodes).filter(|_| of_parts.len() == parts.len());
+        Ok(Guarantors { is_spread: !parts.is_empty(), of_parts, of_names })
+    }
+
     /// Removes replicas that are not used here and that the replica holders have, until the node leaves the swarm.
     pub(super) async fn keep_evicting_surplus(self: Arc<Self>) {
         let surplus_after = self.peers.sharing.settings.surplus_after;
@@ -69,7 +105,6 @@ impl Replication {
                 if let Err(error) = self.evict_surplus(&repository, unused_for).await {
                     tracing::debug!(%repository, %error, "evicting a surplus replica failed; it is kept until the next check");
                 }
-                *lock(&self.state.releasing) = None;
                 tokio::task::yield_now().await;
             }
         }
@@ -80,31 +115,21 @@ impl Replication {
         repository: &RepositoryName,
         unused_for: Duration,
     ) -> Result<(), ReplicationError> {
-        let mut members = self.locator.present();
-        members.retain(|_, member| member.is_reachable());
-        let Placement { ranking, parts, .. } = self.locator.placement(repository, &members)?;
-        let (copies, own) = (self.peers.sharing.settings.copies, self.peers.discovery.id());
-        // The members that must confirm each share that this node does not keep.
-        let mut shares: Vec<_> = parts
-            .iter()
-            .filter_map(|(part, nodes)| Some((*part, guarantors(nodes, copies, &own)?)))
-            .collect();
-        let holders = guarantors(&ranking.nodes, copies, &own).filter(|_| shares.len() == parts.len());
-        if self.state.is_leaving() || holders.is_none() && shares.is_empty() {
+        let guarantors = self.guarantors(repository)?;
+        if self.state.is_leaving() || guarantors.of_names.is_none() && guarantors.of_parts.is_empty() {
             return Ok(());
         }
         let mut idle = self.idle_manifests(repository, unused_for)?;
         let (mut blobs, mut released) = (BTreeSet::new(), None);
-        if let Some(holders) = holders {
-            shares.push((Parts::NONE, holders));
-        } else {
+        if guarantors.of_names.is_none() {
             blobs = self.blobs_only_of(repository, &idle)?;
-            blobs.retain(|blob| shares.iter().any(|(part, _)| *part == Parts::of(blob.hex())));
+            blobs.retain(|blob| guarantors.of_parts.iter().any(|(part, _)| *part == Parts::of(blob.hex())));
             let parts = released.insert(Parts::NONE);
             blobs.iter().for_each(|blob| *parts |= Parts::of(blob.hex()));
-            shares.retain(|(part, _)| parts.contains(*part));
         }
-        if idle.is_empty() || shares.is_empty() {
+        let is_spread = guarantors.is_spread;
+        let wanted = guarantors.shares_by_member(released.unwrap_or(Parts::ALL));
+        if idle.is_empty() || wanted.is_empty() {
             return Ok(());
         }
         if !self.is_placed(repository) {
@@ -112,14 +137,11 @@ impl Replication {
             self.locator.look_up(LookupRequest::new(repository, Some(&[]), Purpose::Register)).await;
             return Ok(());
         }
-        let mut wanted = BTreeMap::<_, Parts>::new();
-        for (share, holders) in shares {
-            holders.iter().for_each(|holder| *wanted.entry(holder).or_default() |= share);
-        }
-        *lock(&self.state.releasing) = Some((repository.clone(), released));
+        let _releasing = self.state.begin_release(repository, released).await;
         for (holder, share) in wanted {
-            let share = (!parts.is_empty()).then_some(share);
-            let confirmation = self.replicate_to(&self.peers.member(holder), repository, share, None).await?;
+            let share = is_spread.then_some(share);
+            let confirmation =
+                self.replicate_to(&self.peers.member(&holder), repository, share, None).await?;
             idle.retain(|digest| !confirmation.incomplete.contains(digest));
         }
         let idle = &idle & &self.idle_manifests(repository, unused_for)?;

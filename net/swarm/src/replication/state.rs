@@ -27,8 +27,24 @@ pub(crate) struct ReplicaState {
     pub(super) jobs: Mutex<HashMap<JobKey, Job>>,
     pub(super) leaving: AtomicBool,
     /// The repository whose surplus replica is being evicted, and the parts if its manifests stay.
-    pub(super) releasing: Mutex<Option<(RepositoryName, Option<Parts>)>>,
+    releasing: Mutex<Option<(RepositoryName, Option<Parts>)>>,
+    /// Held by a [`Releasing`].
+    releases: tokio::sync::Mutex<()>,
+    /// Until when no cached image is evicted, because the replica holders did not answer.
+    pub(super) unconfirmed_until: Mutex<Duration>,
     pub(super) spread: Mutex<Spread>,
+}
+
+/// While this exists, the node confirms nothing of what it is giving up.
+pub(super) struct Releasing<'a> {
+    state: &'a ReplicaState,
+    _alone: tokio::sync::MutexGuard<'a, ()>,
+}
+
+impl Drop for Releasing<'_> {
+    fn drop(&mut self) {
+        *lock(&self.state.releasing) = None;
+    }
 }
 
 /// Identifies a request that its sender repeats until it gets the result.
@@ -55,6 +71,17 @@ impl ReplicaState {
     pub(crate) async fn load(files: &State) -> Arc<Self> {
         let spread = Mutex::new(files.load("spread").await);
         Arc::new(Self { spread, ..Self::default() })
+    }
+
+    /// Begins to give up a repository, or only some `parts` of it.
+    pub(super) async fn begin_release(
+        &self,
+        repository: &RepositoryName,
+        parts: Option<Parts>,
+    ) -> Releasing<'_> {
+        let _alone = self.releases.lock().await;
+        *lock(&self.releasing) = Some((repository.clone(), parts));
+        Releasing { state: self, _alone }
     }
 
     /// A node confirms nothing that it is giving up: two nodes could otherwise rely on each other.

@@ -110,6 +110,9 @@ impl Pins {
                 .owner_gate()
                 .open_image(&RequestContext::by_owner(&record.repository), &record, IfUnindexed::Fail)
                 .await?;
+            if image.allocate().await.is_err() {
+                return Ok(None);
+            }
             let (name, pin) = (
                 hex_id(&*self.runtime.entropy, 16),
                 Pin { owner, piece: Piece { record, directories: image.directories() } },
@@ -187,7 +190,10 @@ impl Pins {
             .and_then(|record| chain_ids(&record.diff_ids).position(|id| id == *chain_id));
         if let Some(record) = known.record.as_ref().filter(|_| position.is_some() && !known.is_checked) {
             let check = async {
-                self.registry.owner_gate().open_image(&context, record, IfUnindexed::Fail).await?.tree().await
+                let image =
+                    self.registry.owner_gate().open_image(&context, record, IfUnindexed::Fail).await?;
+                image.allocate().await?;
+                Ok::<_, dockless_registry::Error>(image.tree().await?)
             };
             if let Err(error) = check.await {
                 tracing::info!(repository = %record.repository, image = %record.digest, %error, "cannot start an image lazily; containerd pulls it completely");

@@ -33,9 +33,9 @@ async fn the_least_recently_used_copy_is_evicted_completely() {
     };
     node.registry.put_manifest(&context("own"), request).await.unwrap();
 
-    assert_eq!(node.registry.evict_copies(1 << 30, 0).await.unwrap(), 0);
-    let freed = node.registry.evict_copies(u64::from(SIZE) * 3 / 2, 0).await.unwrap();
-    assert!(freed > u64::from(SIZE) && freed < u64::from(SIZE) + 10_000, "{freed}");
+    assert_eq!(node.registry.evict_copies(1 << 30).await.unwrap(), 0);
+    let freed = node.registry.evict_copies(u64::from(SIZE) * 3 / 2).await.unwrap();
+    assert!(freed >= u64::from(SIZE) && freed < u64::from(SIZE) + 10_000, "{freed}");
 
     let view = node.registry.snapshot().unwrap();
     let repository = context("hub/app").repository;

@@ -101,6 +101,9 @@ fn commit(shared: &Shared, mut batch: Vec<Submission>) {
         let (kept, refused) = batch.into_iter().partition(|submission| submission.command.is_removal());
         answer_all(refused, &LedgerError::Full);
         batch = kept;
+        if !batch.is_empty() {
+            shared.runtime.budget.release_ballast();
+        }
     }
     let (mut entries, mut records, mut waiting) = (Vec::new(), Vec::new(), Vec::new());
     for Submission { time_ms, command, record, reply, permit } in batch {

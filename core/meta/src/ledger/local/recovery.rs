@@ -41,6 +41,7 @@ fn recover(shared: &Shared) -> Result<(), OpenError> {
     if !matches!(*shared.state(), State::Full) {
         return Ok(());
     }
+    shared.runtime.budget.release_ballast();
     match reopen(shared) {
         // The disk may be too full even for that. The tables in memory stay readable.
         Err(OpenError::Io(error)) => {
@@ -48,9 +49,6 @@ fn recover(shared: &Shared) -> Result<(), OpenError> {
             return Ok(());
         }
         reopened => reopened?,
-    }
-    if shared.is_nearly_full() {
-        return Ok(());
     }
     match shared.tables.checkpoint() {
         Err(TableError::Full) => return Ok(()),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-use dockless_runtime::Runtime;
+use dockless_runtime::{Priority, Runtime};
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::error::LedgerError;
@@ -157,10 +157,9 @@ impl Shared {
         self.changed.notify_one();
     }
 
-    /// Disks that do not report their free space are taken to have enough.
+    /// Whether the disk has room for deletions only. Blocks.
     pub(super) fn is_nearly_full(&self) -> bool {
-        let free = self.runtime.disk.free_bytes(&self.directory);
-        free.is_ok_and(|free| free < self.settings.reserve_bytes)
+        self.runtime.budget.try_allocate(Priority::Ledger, 0).is_err()
     }
 
     /// Writes a checkpoint, so that a crash loses nothing that was applied so far and needs no replay of it. Blocks.

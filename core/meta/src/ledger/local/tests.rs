@@ -289,9 +289,11 @@ fn writes_continue_after_the_disk_was_full() {
 #[test]
 fn a_nearly_full_disk_takes_only_removals() {
     let simulation = Simulation::new(9);
-    let ledger = try_open(&simulation).unwrap();
+    let runtime = simulation.runtime().with_budget("/", 512 << 20);
+    let ledger =
+        simulation.block_on(LocalLedger::open(runtime, PathBuf::from(DIRECTORY), settings())).unwrap();
     simulation.block_on(ledger.submit(numbered(0))).unwrap();
-    simulation.disk().set_capacity(settings().reserve_bytes);
+    simulation.disk().set_capacity(64 << 20);
     assert_eq!(simulation.block_on(ledger.submit(numbered(1))), Err(LedgerError::Full));
     simulation.block_on(ledger.submit(sample::delete("r", "manifest 0"))).unwrap().outcome.unwrap();
     simulation.disk().set_capacity(u64::MAX);

@@ -53,6 +53,11 @@ impl BlobFiles {
         self.open.get(digest).filter(|file| file.is_verified())
     }
 
+    /// Whether a blob has readers. Never blocks.
+    pub(crate) fn is_open(&self, digest: &Digest) -> bool {
+        self.open.get(digest).is_some()
+    }
+
     /// Opens the file of a blob, if there is one. Blocks.
     pub(crate) fn open(&self, digest: &Digest) -> Result<Option<Arc<OpenFile>>, StoreError> {
         let disk = self.context.disk();

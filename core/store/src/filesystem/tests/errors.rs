@@ -71,9 +71,9 @@ fn errors_do_not_change_the_upload() {
     for expected in 0..ROWS {
         let simulation = Simulation::new(51);
         let disk = simulation.disk();
-        let settings = Settings { upload_bytes_max: 500_000, uploads_max: 3, free_bytes_min: 2 << 20 };
+        let settings = Settings { upload_bytes_max: 500_000, uploads_max: 3 };
         simulation.block_on(async {
-            let store = open(simulation.runtime(), settings).await;
+            let store = open(simulation.runtime().with_budget("/", 2 << 20), settings).await;
             let id = store.begin(new_upload(None)).await.unwrap();
             let held = content(3, 1000);
             append(&*store, &id, &held, 1000).await.unwrap();

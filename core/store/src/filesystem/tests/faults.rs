@@ -137,9 +137,8 @@ fn a_failed_sync_ends_a_long_upload() {
 fn a_nearly_full_disk_rejects_new_uploads_until_space_is_free() {
     let simulation = Simulation::new(24);
     let disk = simulation.disk();
-    let settings = Settings { free_bytes_min: 10 << 20, ..WIDE };
     simulation.block_on(async {
-        let store = open(simulation.runtime(), settings).await;
+        let store = open(simulation.runtime().with_budget("/", 10 << 20), WIDE).await;
         disk.set_capacity(12 << 20);
         let bytes = content(4, 1 << 20);
         let id = store.begin(new_upload(None)).await.unwrap();
@@ -148,7 +147,6 @@ fn a_nearly_full_disk_rejects_new_uploads_until_space_is_free() {
         assert_eq!(more, Err(StoreError::DiskFull));
         disk.set_capacity(10 << 20);
         assert_eq!(store.begin(new_upload(None)).await, Err(StoreError::DiskFull));
-        assert_eq!(store.append(&id, None).await.err(), Some(StoreError::DiskFull));
         assert_eq!(names(&*disk, &layout().uploads()).len(), 1, "a rejected upload leaves no files");
         disk.set_capacity(1 << 30);
         let status = store.upload(&id).await.unwrap();

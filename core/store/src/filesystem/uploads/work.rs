@@ -95,7 +95,6 @@ impl Work {
             return Ok(());
         }
         let length: u64 = bytes.iter().map(|bytes| bytes.len() as u64).sum();
-        context.check_space(length)?;
         let data = self.data(context, standing)?;
         let offset = self.offset();
         let mut pieces: Vec<IoSlice<'_>> = bytes.iter().map(|bytes| IoSlice::new(bytes)).collect();

@@ -17,6 +17,13 @@ use crate::upload::UploadWriter;
 /// receive buffer for each of its bytes.
 const COPY_BELOW_BYTES: usize = 8 * 1024;
 
+/// What a job did with its bytes.
+enum Job {
+    Written,
+    /// The disk has no room for them unless caches give way.
+    Returned(Vec<Bytes>),
+}
+
 /// Buffers up to 1 MiB, while up to 1 MiB is being written.
 pub(crate) struct FilesystemWriter {
     context: Arc<Context>,
@@ -28,7 +35,9 @@ pub(crate) struct FilesystemWriter {
     waiting_bytes: usize,
     /// Small pieces that follow `waiting`.
     small: BytesMut,
-    running: Option<oneshot::Receiver<Result<(), StoreError>>>,
+    running: Option<oneshot::Receiver<Result<Job, StoreError>>>,
+    /// Whether the last job returned its bytes.
+    needs_room: bool,
     /// Whether bytes were written that no record covers yet.
     unrecorded: bool,
     failed: Option<StoreError>,
@@ -48,6 +57,7 @@ impl FilesystemWriter {
             waiting_bytes: 0,
             small: BytesMut::new(),
             running: None,
+            needs_room: false,
             unrecorded: false,
             failed: None,
             keeps_rest: true,
@@ -93,18 +103,29 @@ impl FilesystemWriter {
     /// Waits for the previous job, then starts the next one.
     async fn start(&mut self, last: bool) -> Result<(), StoreError> {
         self.finish().await?;
+        let mut allocation = None;
+        if self.needs_room {
+            allocation = Some(self.context.allocate(self.waiting_bytes.min(WRITE_BYTES) as u64).await?);
+            self.needs_room = false;
+        }
         let mut stage = self.session.lock().await;
         let batch = self.next_batch();
+        let length = batch.iter().map(|bytes| bytes.len() as u64).sum();
         let (done, running) = oneshot::channel();
         let (context, session, generation) = (self.context.clone(), self.session.clone(), self.generation);
         let work = move || {
+            let allocation = allocation.or_else(|| context.try_allocate(length).ok());
             let result = if session.standing.is_fenced(generation) {
                 Err(StoreError::Fenced)
+            } else if allocation.is_none() && length > 0 {
+                Ok(Job::Returned(batch))
             } else {
                 session
                     .work(&context, &mut stage)
                     .and_then(|work| work.take(&context, &session.standing, &batch, last))
+                    .map(|()| Job::Written)
             };
+            drop(allocation);
             drop(stage);
             // Nobody waits for the result if the writer was dropped.
             let _ = done.send(result);
@@ -116,22 +137,30 @@ impl FilesystemWriter {
     }
 
     async fn finish(&mut self) -> Result<(), StoreError> {
-        match &mut self.running {
-            None => Ok(()),
-            Some(running) => {
-                let result = running.await;
-                self.running = None;
-                result.unwrap_or_else(|_| Err(StoreError::Io("the node is stopping".into())))
+        let Some(running) = &mut self.running else { return Ok(()) };
+        let result = running.await;
+        self.running = None;
+        if let Job::Returned(batch) =
+            result.unwrap_or_else(|_| Err(StoreError::Io("the node is stopping".into())))?
+        {
+            self.needs_room = true;
+            for bytes in batch.into_iter().rev() {
+                self.waiting_bytes += bytes.len();
+                self.waiting.push_front(bytes);
             }
         }
+        Ok(())
     }
 
     /// Writes all buffered bytes and records the progress.
     async fn drain(&mut self) -> Result<(), StoreError> {
-        while self.waiting_bytes > 0 || self.unrecorded {
+        loop {
+            self.finish().await?;
+            if self.waiting_bytes == 0 && !self.unrecorded {
+                return Ok(());
+            }
             self.start(self.waiting_bytes <= WRITE_BYTES).await?;
         }
-        self.finish().await
     }
 
     fn check(&self) -> Result<(), StoreError> {

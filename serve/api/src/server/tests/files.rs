@@ -42,7 +42,7 @@ impl Files {
         let directory = tempfile::tempdir().unwrap();
         let disk = Arc::new(ByteCountingDisk::new(Arc::new(RealDisk), |_| true).always_cached());
         let runtime = Runtime { disk: disk.clone(), ..Runtime::real() };
-        let limits = dockless_store::Settings { free_bytes_min: 0, ..dockless_store::Settings::default() };
+        let limits = dockless_store::Settings::default();
         let store =
             FilesystemStore::open(runtime.clone(), directory.path().join("store"), limits).await.unwrap();
         let tls = Certificates::own(&runtime, directory.path(), &[]).await.unwrap();

@@ -4,8 +4,9 @@ use super::*;
 
 /// A ledger without reserved space, so that only the disk can reject a write.
 fn without_reserve(simulation: &Simulation) -> Arc<LocalLedger> {
-    let settings = Settings { reserve_bytes: 0, ..settings() };
-    simulation.block_on(LocalLedger::open(simulation.runtime(), PathBuf::from(DIRECTORY), settings)).unwrap()
+    simulation
+        .block_on(LocalLedger::open(simulation.runtime(), PathBuf::from(DIRECTORY), settings()))
+        .unwrap()
 }
 
 /// Leaves this many free bytes on the disk.
@@ -74,5 +75,24 @@ fn a_full_disk_at_any_operation_loses_nothing() {
         drop(ledger);
         let ledger = try_open(&simulation).unwrap();
         assert!((0..5).all(|number| has(&*ledger, number) != refused.contains(&number)));
+    }
+}
+
+#[test]
+fn a_disk_that_others_have_filled_still_records_deletions() {
+    let simulation = Simulation::new(9);
+    let runtime = simulation.runtime().with_budget("/", 16 << 20);
+    runtime.spawn("watch", runtime.budget.clone().watch());
+    let ledger =
+        simulation.block_on(LocalLedger::open(runtime, PathBuf::from(DIRECTORY), settings())).unwrap();
+    for number in 0..100 {
+        simulation.block_on(ledger.submit(numbered(number))).unwrap();
+    }
+    simulation.run_for(Duration::from_secs(5));
+    leave(&simulation.disk(), 0);
+    assert_eq!(simulation.block_on(ledger.submit(numbered(100))), Err(LedgerError::Full));
+    for number in 0..100 {
+        let delete = sample::delete("r", &format!("manifest {number}"));
+        simulation.block_on(ledger.submit(delete)).unwrap().outcome.unwrap();
     }
 }

@@ -1,0 +1,168 @@
+//! `prune --untagged`: removes the manifests of one repository that nothing keeps, without waiting for their time.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_meta::{CHANGES_MAX, Command, Member, NameChange, Stamp, Unused, UnusedCause};
+use dockless_oci::manifest::ReferenceKind;
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+
+use super::{GarbageCollector, PAGE, Run, Wait, millis, push_pause};
+use crate::error::Error;
+use crate::mirror::Mirror;
+use crate::names::Freshness;
+use crate::page::scan;
+use crate::settings::is_bucket;
+
+impl GarbageCollector {
+    pub(crate) async fn prune_untagged(
+        &self,
+        mirror: &Arc<Mirror>,
+        repository: &RepositoryName,
+        unused_for: Duration,
+        dry_run: bool,
+    ) -> Result<(Vec<Digest>, u64), Error> {
+        if !dry_run {
+            self.local.writable()?;
+        }
+        if !self.local.view()?.repository_exists(repository)? {
+            return Err(Error::NameUnknown);
+        }
+        let member = self.local.view()?.member()?.filter(|_| !mirror.is_mirrored(repository));
+        if member.is_some() {
+            self.require_all_tags(mirror, repository).await?;
+        }
+        let _alone = self.running.lock().await;
+        let mut run = Run::new(self, Wait::None, None).await?;
+        if !unused_for.is_zero() && !run.inquiry.gather(&self.uses, repository).await {
+            return Err(Error::Unavailable(run.inquiry.problem.unwrap_or_default()));
+        }
+        let mut due = run.untagged(repository, unused_for)?;
+        let mut listed: Vec<Digest> = due.iter().map(|unused| unused.digest.clone()).collect();
+        if dry_run {
+            return Ok((listed, 0));
+        }
+        let view = self.local.view()?;
+        // Also those of pushes that the quota has refused.
+        let abandoned = view.unused_in(ReferenceKind::Blob, repository, PAGE)?;
+        let mut blobs: BTreeSet<Digest> = abandoned.into_iter().map(|unused| unused.digest).collect();
+        drop(view);
+        // Each round releases the platforms and signatures of what it removed.
+        while !due.is_empty() && run.remove_untagged(mirror, member, repository, due, &mut blobs).await? {
+            run.now_ms = self.local.runtime.clock.unix_ms();
+            due = run.untagged(repository, unused_for)?;
+        }
+        let view = self.local.view()?;
+        listed.retain(|digest| matches!(view.manifest_head(repository, digest), Ok(None)));
+        let mut due = Vec::new();
+        for blob in &blobs {
+            due.extend(
+                view.unused_since(ReferenceKind::Blob, repository, blob)?.filter(|one| run.is_due(one, 0)),
+            );
+        }
+        drop(view);
+        for page in due.chunks(PAGE) {
+            run.remove_all(page.to_vec()).await?;
+        }
+        run.remove_files().await?;
+        Ok((listed, run.done.bytes))
+    }
+
+    /// Refuses unless this member of a swarm knows everything that the tags of a repository keep.
+    async fn require_all_tags(&self, mirror: &Mirror, repository: &RepositoryName) -> Result<(), Error> {
+        if mirror.names.refresh(repository, None).await != Freshness::Current {
+            let why = "no other member of the swarm answers, so it is unknown which manifests have a tag: try again";
+            return Err(Error::Unavailable(why.to_owned()));
+        }
+        let view = self.local.view()?;
+        for row in scan(|after: Option<&(Tag, _)>, limit| {
+            view.tags(repository, after.map(|(tag, _)| tag.as_str()), limit)
+        }) {
+            let (tag, digest) = row?;
+            if view.manifest_head(repository, &digest)?.is_none() {
+                return Err(Error::Unavailable(format!(
+                    "this member does not have the image of {repository}:{tag}, which may use untagged manifests: prune \
+                     on a member that keeps a replica of the repository"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Run<'_> {
+    /// The manifests that no tag, index, subject or running push keeps, and that were not used for a time.
+    fn untagged(&self, repository: &RepositoryName, unused_for: Duration) -> Result<Vec<Unused>, Error> {
+        let (view, mut due) = (self.local.view()?, Vec::new());
+        let pushed_ms = self.now_ms.saturating_sub(millis(push_pause(&self.local.settings)));
+        let is_uploading = self.uploads.contains_key(repository);
+        for digest in scan(|after, limit| view.manifests(repository, after, limit)) {
+            let digest = digest?;
+            let Some(unused) = view.unused_since(ReferenceKind::Manifest, repository, &digest)? else {
+                continue;
+            };
+            // Its index may follow. In a bucket it is a part of an unfinished object.
+            let is_being_pushed = unused.cause == UnusedCause::Pushed
+                && (unused.since_ms > pushed_ms || is_uploading || is_bucket(repository))
+                || self.gc.wanted.last(repository, &digest) > pushed_ms;
+            let used_ms = unused.since_ms.max(self.gc.uses.log.last_use(&view, repository, &digest)?);
+            let is_used = !unused_for.is_zero() && used_ms.saturating_add(millis(unused_for)) > self.now_ms;
+            if is_being_pushed || is_used || view.keeper(repository, &digest)?.is_some() {
+                continue;
+            }
+            // Signatures may be kept in a repository of their own.
+            let subject = view.facts(repository, &digest)?.and_then(|facts| facts.subject);
+            let is_for_other = match subject.filter(|_| unused.cause == UnusedCause::Pushed) {
+                Some(subject) => !view.manifest_holders(&subject, 1)?.is_empty(),
+                None => false,
+            };
+            due.extend((!is_for_other).then_some(unused));
+        }
+        Ok(due)
+    }
+
+    /// Removes manifests with their signature tags, and adds their `blobs`. Returns whether any was removed.
+    async fn remove_untagged(
+        &mut self,
+        mirror: &Arc<Mirror>,
+        member: Option<Member>,
+        repository: &RepositoryName,
+        due: Vec<Unused>,
+        blobs: &mut BTreeSet<Digest>,
+    ) -> Result<bool, Error> {
+        let (view, mut deletions) = (self.local.view()?, Vec::new());
+        for Unused { digest, since_ms, .. } in &due {
+            let references = view.facts(repository, digest)?.unwrap_or_default().references;
+            blobs.extend(references.into_iter().map(|reference| reference.digest));
+            let Some(Member { node, accounts }) = member else { continue };
+            // Dated back, so that a later push on another member wins.
+            let name = Reference::Digest(digest.clone());
+            let pushed_ms = view.change(repository, &name)?.map_or(0, |change| change.stamp.time_ms);
+            let stamp = Stamp { time_ms: pushed_ms.max(*since_ms) + 1, node };
+            let repository = repository.clone();
+            deletions.push((
+                digest.clone(),
+                NameChange { repository, name, target: None, stamp, accounts, signature: None },
+            ));
+        }
+        drop(view);
+        let mut removed = 0;
+        for page in due.chunks(PAGE) {
+            removed += self.remove_all(page.to_vec()).await?;
+        }
+        // Otherwise the other members would replicate them to this one again.
+        let view = self.local.view()?;
+        deletions.retain(|(digest, _)| matches!(view.manifest_head(repository, digest), Ok(None)));
+        drop(view);
+        for page in deletions.chunks(CHANGES_MAX) {
+            let changes = page.iter().map(|(_, change)| change.clone()).collect();
+            self.local.submit(Command::MergeChanges { changes }).await??;
+            mirror.names.deleted(repository).await;
+        }
+        if let Some(signed) = self.signed.remove(repository) {
+            self.gc.pruner(mirror).expire_tags(repository, signed, &mut self.inquiry).await?;
+        }
+        Ok(removed > 0)
+    }
+}

@@ -1,0 +1,210 @@
+//! What the files of the data directory take, by their kind.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use dockless_meta::View;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::budget::BALLAST_FILE;
+use dockless_runtime::disk::{read_kernel_file, resolve_links};
+use dockless_runtime::{BoxFuture, Disk, timeout};
+
+use crate::error::Error;
+use crate::registry::Registry;
+
+/// How long a result counts as recent.
+const AGE_MAX: Duration = Duration::from_secs(60);
+
+/// The repositories of a blob that are looked at. With more, it counts as stored.
+const HOLDERS_MAX: usize = 1_000;
+
+/// Enough for the mounts of some thousand containers.
+const MOUNT_TABLE_BYTES_MAX: usize = 64 << 20;
+
+/// A kind of files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskContent {
+    /// The blobs of pushed images and objects, and of replicas.
+    Images,
+    /// Blobs that no repository has.
+    Unreferenced,
+    /// Unfinished uploads and downloads.
+    Transfers,
+    /// The chunks and logs of volumes.
+    Volumes,
+    /// The blobs of mirrored registries, and those for which other members of a swarm keep the replicas.
+    CachedImages,
+    /// The span cache, with the layers of mounted images.
+    Spans,
+    /// Layers that container engines exported.
+    Exports,
+    /// The indexes of layers, and what verifies blobs.
+    Indexes,
+    /// The ledger and the log of a cluster.
+    Ledger,
+    /// Damaged files.
+    Quarantine,
+    /// The file that keeps room for deletions.
+    Ballast,
+    /// Keys, logs, directories and files of other programs.
+    Other,
+}
+
+impl DiskContent {
+    /// Its name in the REST API, and its description for people.
+    pub fn names(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Images => ("images", "pushed images and replicas"),
+            Self::Unreferenced => ("unreferenced", "blobs of no repository"),
+            Self::Transfers => ("transfers", "unfinished uploads and downloads"),
+            Self::Volumes => ("volumes", "volumes"),
+            Self::CachedImages => ("cached_images", "cache: images of mirrors and other members"),
+            Self::Spans => ("spans", "cache: spans of layers, and mounted images"),
+            Self::Exports => ("exports", "cache: exports of engines"),
+            Self::Indexes => ("indexes", "indexes and checksums of layers"),
+            Self::Ledger => ("ledger", "ledger: tags, manifests and accounts"),
+            Self::Quarantine => ("quarantine", "damaged blobs in quarantine"),
+            Self::Ballast => ("ballast", "ballast: room for deletions on a full disk"),
+            Self::Other => ("other", "keys, logs and other files"),
+        }
+    }
+
+    /// The kind of a path below the data directory; `None` for blobs, where the ledger decides.
+    fn of(path: &Path) -> Option<Self> {
+        let mut names = path.iter().map(|name| name.to_str().unwrap_or_default());
+        Some(match (names.next().unwrap_or_default(), names.next().unwrap_or_default()) {
+            ("store", "blobs") => return None,
+            ("store", "uploads" | "incoming") | ("swarm", "pieces") => Self::Transfers,
+            ("store", "chains") | ("index", _) => Self::Indexes,
+            ("store", "quarantine") => Self::Quarantine,
+            ("volumes", _) => Self::Volumes,
+            ("spans", _) => Self::Spans,
+            ("engines", _) => Self::Exports,
+            ("ledger" | "raft", _) => Self::Ledger,
+            (BALLAST_FILE, _) => Self::Ballast,
+            _ => Self::Other,
+        })
+    }
+}
+
+/// The bytes that each kind of files takes on the disk, in whole blocks.
+pub type DiskUsage = BTreeMap<DiskContent, u64>;
+
+/// The latest usage, with the time of its calculation.
+#[derive(Default)]
+pub(crate) struct RecentUsage {
+    known: Mutex<Option<(Duration, DiskUsage)>>,
+    calculating: tokio::sync::Mutex<()>,
+}
+
+impl Registry {
+    /// What the data directory takes; empty for a registry in memory. Looks at every file.
+    pub fn disk_usage(&self) -> BoxFuture<'_, Result<DiskUsage, Error>> {
+        Box::pin(async move {
+            let this = self.clone();
+            self.local.runtime.blocking("disk usage", move || this.measure()).await?
+        })
+    }
+
+    /// As [`Registry::disk_usage`], at most a minute old. Waits no longer than `wait`, and then returns an older result or
+    /// `None`.
+    pub fn recent_disk_usage(&self, wait: Duration) -> BoxFuture<'_, Result<Option<DiskUsage>, Error>> {
+        Box::pin(async move {
+            let clock = &*self.local.runtime.clock;
+            let known = self.usage.known.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            if let Some((_, usage)) = known.as_ref().filter(|(at, _)| clock.monotonic() < *at + AGE_MAX) {
+                return Ok(Some(usage.clone()));
+            }
+            let (this, recent) = (self.clone(), self.usage.clone());
+            let calculating = self.local.detached("disk usage", async move {
+                let Ok(_alone) = recent.calculating.try_lock() else { return Ok(None) };
+                let usage = this.disk_usage().await?;
+                let known = Some((this.local.runtime.clock.monotonic(), usage.clone()));
+                *recent.known.lock().unwrap_or_else(PoisonError::into_inner) = known;
+                Ok(Some(usage))
+            });
+            let new = timeout(clock, wait, calculating).await.unwrap_or(Ok(None))?;
+            Ok(new.or(known.map(|(_, usage)| usage)))
+        })
+    }
+
+    /// Blocks.
+    fn measure(&self) -> Result<DiskUsage, Error> {
+        let (disk, mut usage) = (&*self.local.runtime.disk, DiskUsage::new());
+        let Some(data) = &self.local.settings.data_directory else { return Ok(usage) };
+        let (mounts, mut cached) = (mounts_below(disk, data), HashMap::new());
+        let failed =
+            |error: io::Error| Error::Internal(format!("reading the data directory failed: {error}"));
+        let mut waiting = vec![PathBuf::new()];
+        while let Some(directory) = waiting.pop() {
+            let entries = unless_gone(disk.list(&data.join(&directory))).map_err(failed)?;
+            let view = self.local.view()?;
+            for entry in entries {
+                let path = directory.join(entry.name);
+                if mounts.contains(&path) {
+                    continue;
+                }
+                let kind = match DiskContent::of(&path) {
+                    Some(kind) => kind,
+                    None => self.kind_of_blob(&view, &path, &mut cached)?,
+                };
+                let bytes = unless_gone(disk.used_bytes(&data.join(&path))).map_err(failed)?;
+                *usage.entry(kind).or_default() += bytes;
+                // Operators move directories such as `store` to another disk, and leave a link.
+                let is_link =
+                    || path.iter().count() == 1 && disk.stat(&data.join(&path)).is_ok_and(|stat| stat.is_dir);
+                if entry.is_dir || is_link() {
+                    waiting.push(path);
+                }
+            }
+        }
+        usage.retain(|_, bytes| *bytes > 0);
+        Ok(usage)
+    }
+
+    /// `path` is `store/blobs/ALGORITHM/SHARD/HEX`. `cached` remembers the answers about repositories.
+    fn kind_of_blob(
+        &self,
+        view: &View,
+        path: &Path,
+        cached: &mut HashMap<RepositoryName, bool>,
+    ) -> Result<DiskContent, Error> {
+        let name = |position| path.iter().nth(position).unwrap_or_default().to_string_lossy();
+        let Ok(digest) = Digest::parse(&format!("{}:{}", name(2), name(4))) else {
+            return Ok(DiskContent::Other);
+        };
+        let holders = view.blob_holders(&digest, None, HOLDERS_MAX)?;
+        if holders.is_empty() {
+            return Ok(DiskContent::Unreferenced);
+        }
+        let mut is_cached =
+            |holder| *cached.entry(holder).or_insert_with_key(|name| self.evictor.is_cached(name));
+        let is_cached = holders.len() < HOLDERS_MAX && holders.into_iter().all(&mut is_cached);
+        Ok(if is_cached { DiskContent::CachedImages } else { DiskContent::Images })
+    }
+}
+
+/// Files come and go meanwhile, and `lost+found` belongs to root.
+fn unless_gone<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    match result {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
+            Ok(T::default())
+        }
+        result => result,
+    }
+}
+
+/// The mounts of volumes and images below `data`, relative to it. The node serves them, and must not wait for itself. A
+/// disk that is mounted directly in `data` is not among them.
+fn mounts_below(disk: &dyn Disk, data: &Path) -> HashSet<PathBuf> {
+    let table =
+        read_kernel_file(disk, Path::new("/proc/self/mountinfo"), MOUNT_TABLE_BYTES_MAX).unwrap_or_default();
+    let data = resolve_links(data);
+    let points =
+        table.lines().filter_map(|line| line.split(' ').nth(4)).map(|point| point.replace("\\040", " "));
+    let below = points.filter_map(|point| Some(Path::new(&point).strip_prefix(&data).ok()?.to_owned()));
+    below.filter(|point| point.iter().count() > 1).collect()
+}

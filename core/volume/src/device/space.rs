@@ -1,0 +1,96 @@
+//! The disk space of an open volume. When it may no longer grow, it can still be overwritten, and so be emptied.
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use dockless_runtime::{Allocation, DiskBudget, Priority};
+
+use super::OpenVolume;
+use crate::api::BLOCK_BYTES;
+use crate::chunk::{CHUNK_BLOCKS, PAGE_CHUNKS, Page};
+use crate::error::Error;
+use crate::lock;
+use crate::log::Log;
+
+/// A volume that is opened on a full disk may grow by one part in so many of what is left: its file system has to replay
+/// its journal. Each further mount then still finds room.
+const GRACE_SHARE: u64 = 8;
+
+pub(super) struct LogSpace {
+    /// As large as the log, for the chunks that its compaction writes.
+    compaction: Mutex<Allocation>,
+    /// See [`GRACE_SHARE`].
+    grace: AtomicU64,
+}
+
+impl LogSpace {
+    /// For a log of `backlog` bytes. Blocks.
+    pub(super) fn new(budget: &Arc<DiskBudget>, backlog: u64) -> Self {
+        let mut compaction = budget.empty_allocation(Priority::Overwrite);
+        compaction.resize(backlog);
+        let grace = budget.available(Priority::Overwrite) / GRACE_SHARE;
+        let grace = grace.saturating_sub(budget.available(Priority::Volume));
+        Self { compaction: Mutex::new(compaction), grace: grace.into() }
+    }
+}
+
+/// The space that a write takes in the log, and once more when it is compacted.
+pub(super) fn needed_for(blocks: &Range<u32>) -> u64 {
+    2 * BLOCK_BYTES * u64::from(blocks.end - blocks.start)
+}
+
+impl OpenVolume {
+    /// Allocates the space for a write that did not fit at once.
+    pub(super) async fn allocate(&self, blocks: &Range<u32>) -> Result<Allocation, Error> {
+        let (budget, bytes) = (&self.storage.runtime.budget, needed_for(blocks));
+        let refusal = match budget.allocate(Priority::Volume, bytes).await {
+            Ok(allocation) => return Ok(allocation),
+            Err(refusal) => refusal,
+        };
+        let take = |left: u64| left.checked_sub(bytes / 2);
+        if !self.has_chunks_of(blocks).await?
+            && self.space.grace.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err()
+        {
+            return Err(refusal.into());
+        }
+        Ok(budget.allocate(Priority::Overwrite, bytes).await?)
+    }
+
+    /// Follows the size of the log.
+    pub(super) fn keep_room_for_compaction(&self) {
+        let mut compaction = lock(&self.space.compaction);
+        let backlog = lock(&self.parts).as_ref().map_or(0, |(log, _)| log.backlog().bytes);
+        compaction.resize(backlog);
+    }
+
+    /// Whether scattered writes have changed so many chunks that their compaction must not wait for more.
+    pub(super) async fn is_short_of_room(&self, log: &Arc<Log>) -> bool {
+        let (budget, log) = (self.storage.runtime.budget.clone(), log.clone());
+        let compare = move || {
+            2 * log.chunk_count() * u64::from(CHUNK_BLOCKS) * BLOCK_BYTES
+                > budget.available(Priority::Compaction)
+        };
+        self.storage.runtime.blocking("volumes-space", compare).await.unwrap_or(false)
+    }
+
+    /// Whether all chunks that a write touches have data already.
+    async fn has_chunks_of(&self, blocks: &Range<u32>) -> Result<bool, Error> {
+        let (log, base) = self.parts()?;
+        let is_logged = |chunk: u32| {
+            let extents = log.find(&(chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS));
+            extents.iter().any(|extent| extent.data.is_some())
+        };
+        for chunk in blocks.start / CHUNK_BLOCKS..=(blocks.end - 1) / CHUNK_BLOCKS {
+            if is_logged(chunk) {
+                continue;
+            }
+            let Some(id) = base.lease.base.root.page(chunk / PAGE_CHUNKS) else { return Ok(false) };
+            let page = self.storage.with_files(move |store| store.page(id)).await?;
+            if !page.0.contains_key(&Page::position(chunk)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,51 @@
+//! The files of interrupted downloads, as a cache that gives way on a full disk.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_oci::Digest;
+use dockless_runtime::{BoxFuture, CacheEntry, Evictable, timeout};
+
+use super::Pieces;
+
+/// How long an eviction waits for downloads that open their files.
+const OPENED_WITHIN: Duration = Duration::from_secs(2);
+
+impl Pieces {
+    /// Deletes the file of a blob unless a download has it; returns whether it did.
+    async fn evict(&self, digest: &Digest) -> bool {
+        let runtime = &self.peers.runtime;
+        let opening = timeout(&*runtime.clock, OPENED_WITHIN, self.opening.lock()).await;
+        if opening.is_err() || self.find(digest).is_some() {
+            return false;
+        }
+        let (disk, path) = (runtime.disk.clone(), self.directory.join(digest.hex()));
+        matches!(runtime.blocking("delete pieces", move || disk.remove(&path)).await, Ok(Ok(())))
+    }
+}
+
+impl Evictable for Pieces {
+    fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
+        let runtime = self.peers.runtime.clone();
+        let list = move || -> io::Result<Vec<CacheEntry>> {
+            let (disk, mut entries) = (&self.peers.runtime.disk, Vec::new());
+            for file in disk.list(&self.directory)? {
+                let (path, this) = (self.directory.join(&file.name), self.clone());
+                if let Ok(digest) = Digest::parse(&format!("sha256:{}", file.name.display()))
+                    && self.find(&digest).is_none()
+                    && let (Ok(stat), Ok(bytes)) = (disk.stat(&path), disk.used_bytes(&path))
+                {
+                    let used_ms = u64::try_from(stat.changed_ns / 1_000_000).unwrap_or(0);
+                    let evict = Box::pin(async move { if this.evict(&digest).await { bytes } else { 0 } });
+                    entries.push(CacheEntry { used_ms, bytes, evict });
+                }
+            }
+            Ok(entries)
+        };
+        // The directory does not exist before the first download.
+        Box::pin(async move {
+            runtime.blocking("list pieces", list).await.ok().and_then(Result::ok).unwrap_or_default()
+        })
+    }
+}
