@@ -325,8 +325,8 @@ pub(crate) struct Storage {
     pub(crate) azure: bucket::Azure,
     /// The bucket for the driver `google`.
     pub(crate) google: bucket::Google,
-    /// Pushes are refused when less than this would stay free on the disk of the data directory; deletes still work. If not
-    /// set: `limits.disk_free_min`, its older name.
+    /// Pushes leave this much of the data directory's disk free, caches twice as much, and volumes half of it. Pulls and
+    /// deletes always work. If not set: `limits.disk_free_min`, its older name.
     pub(crate) reserve: Option<Size>,
     /// Quotas. Every quota that matches a repository applies. Uploaded bytes count at once, so concurrent pushes cannot
     /// exceed a quota together.
@@ -427,8 +427,8 @@ pub(crate) struct Limits {
     /// The maximum number of open connections. At the limit, new connections wait until one ends. If not set: 95 % of
     /// the open files that the system allows the process.
     pub(crate) connections_max: Option<usize>,
-    /// Disk space for the cache of mirrored registries. The least recently pulled images are evicted beyond it, and while
-    /// less than twice `storage.reserve` is free.
+    /// Disk space for the cache of mirrored registries. The least recently pulled images are evicted beyond it. If not
+    /// set, the cache takes what nothing else needs.
     pub(crate) copies_bytes_max: Option<Size>,
     /// Memory for the cache of manifests and small blobs; 0 disables it.
     pub(crate) cache_bytes_max: Size,

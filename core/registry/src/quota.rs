@@ -304,8 +304,8 @@ fn refusal(quota: &Quota, repository: &RepositoryName, used: u64) -> String {
         false => (quota.repositories.as_str(), "them together"),
     };
     format!(
-        "the quota of {of} is used up: {} of {} for {limit}; delete images that are not needed, or ask the operator of \
-         the registry for more",
+        "the quota of {of} is used up: {} of {} for {limit}; delete images that are not needed (`dockless prune` with \
+         `--untagged` frees those whose tag has moved), or ask the operator of the registry for more",
         in_words(used),
         in_words(quota.bytes)
     )

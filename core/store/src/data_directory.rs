@@ -8,6 +8,7 @@
 //! keys/        the node's keys and certificates, and which settings protect it
 //! swarm/       the node's key, the token of its swarm, and the other members
 //! raft/        the log of the node's cluster, and its key there
+//! ballast      space for recording deletions, which is given up when the disk is full
 //! bucket.id    the id by which the node owns its prefix in a bucket
 //! scrub.json   the progress of scrubbing, and the damaged blobs
 //! engines/     a cache of layers that container engines exported
