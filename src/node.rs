@@ -303,7 +303,7 @@ async fn open_registry(
     let blobs = blobs::open(runtime, settings, directory);
     let (cluster, blobs) = tokio::join!(cluster::open(runtime, settings, directory), blobs);
     let cluster = cluster?;
-    let ledger = cluster.ledger();
+    let ledger = swarm.ledger(cluster.ledger());
     protection::check(runtime, settings, directory, &*ledger).await?;
     let own_blobs = blobs?;
     let blobs = ClusterStore::new(own_blobs.clone(), cluster.clone());

@@ -1,5 +1,6 @@
 //! `dockless swarm`: nodes that serve each other's images.
 
+mod accounts;
 mod top;
 
 use std::time::Duration;
@@ -51,6 +52,10 @@ enum Action {
     Leave(Leave),
     /// Remove a permanently lost member from all member lists
     Forget(Forget),
+    /// Make members with separate accounts and settings share them, after showing the conflicts
+    Merge(accounts::Merge),
+    /// Remove an account that has lost its name, and give its repositories to the one that has the name
+    Resolve(accounts::Resolve),
     /// Show which members have a repository, or a manifest or blob by its digest
     Lookup(Lookup),
     /// Show running transfers of large layers, with their rates, senders and receivers
@@ -122,6 +127,8 @@ impl Swarm {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         match &self.action {
             Action::Top(top) => top.run().await,
+            Action::Merge(merge) => merge.run().await,
+            Action::Resolve(resolve) => resolve.run().await,
             Action::Join(join) => join.run().await,
             Action::Lookup(lookup) => lookup.run().await,
             Action::Create(Plain { node }) => {
@@ -213,19 +220,23 @@ impl Join {
     }
 }
 
-/// The state of the swarm, once the node has reached another member.
+/// The state of the swarm, once the node has reached another member and has its accounts.
 async fn wait_for_member(client: &mut AdminClient) -> Result<Option<Received<SwarmStatus>>, Failure> {
     let clock = Runtime::real().clock;
     let until = clock.monotonic() + JOIN_MAX;
+    let mut reached = None;
     while clock.monotonic() < until {
         let answer: Received<SwarmStatus> = client.get("swarm").await?;
         let is_reached = |member: &SwarmMember| member.connected || member.idle;
-        if answer.membership.as_ref().is_some_and(|swarm| swarm.members.iter().any(is_reached)) {
-            return Ok(Some(answer));
+        if let Some(swarm) = answer.membership.as_ref().filter(|swarm| swarm.members.iter().any(is_reached)) {
+            if !swarm.catching_up {
+                return Ok(Some(answer));
+            }
+            reached = Some(answer);
         }
         clock.sleep(POLL_EVERY).await;
     }
-    Ok(None)
+    Ok(reached)
 }
 
 /// The state of the swarm as text.
@@ -244,6 +255,7 @@ fn status(answer: &SwarmStatus) -> String {
         text.push('\n');
         text.push_str(&members(swarm.members.iter().cloned().map(Provider::Member)));
     }
+    text.push_str(&accounts::status(swarm));
     if !swarm.repositories.is_empty() {
         text.push_str(&format!(
             "\n{} repositories have fewer than {} replicas:\n",

@@ -68,8 +68,8 @@ pub(crate) struct Swarm {
     /// Patterns of the repositories that other members may read.
     #[schemars(with = "Vec<String>")]
     pub(crate) share: Vec<Pattern>,
-    /// Which members may pull repositories that require a login on this node: `nobody`, or `members` for those
-    /// members that also require logins.
+    /// Which members may pull repositories that require a login on this node: `shared` for those that share their
+    /// accounts with it, `members` for all that require logins, or `nobody`.
     pub(crate) private: Private,
     /// Patterns of the images of container engines that other members may pull; `**` matches all. None by default,
     /// because a developer's docker may have images that are not meant for others.
@@ -109,8 +109,10 @@ pub(crate) enum Role {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Private {
-    /// Nobody.
+    /// Members with the same accounts.
     #[default]
+    Shared,
+    /// Nobody.
     Nobody,
     /// Members whose users log in.
     Members,
@@ -239,10 +241,13 @@ impl Settings {
             private: match swarm.private {
                 // Only agents are in the swarm of agents, and each checks its own clients.
                 Private::Nobody if !self.agent.is_on() => dockless_swarm::Private::Nobody,
-                Private::Nobody | Private::Members => dockless_swarm::Private::Members,
+                Private::Shared if !self.agent.is_on() => dockless_swarm::Private::Shared,
+                Private::Shared | Private::Nobody | Private::Members => dockless_swarm::Private::Members,
             },
             upload_limit: swarm.upload_limit.map(|limit| limit.0),
             writers: swarm.writers.clone(),
+            is_agent: self.agent.is_on(),
+            has_token_key: self.access.token_key.is_some() || self.access.token_key_file.is_some(),
         }
     }
 

@@ -178,6 +178,14 @@ impl SwarmApi for Api {
         !token.contains('.') && self.token_of_agents().is_some_and(|agents| is_equal(agents.login()))
     }
 
+    fn is_caught_up(&self) -> bool {
+        self.swarm.is_caught_up()
+    }
+
+    async fn catch_up(&self) -> Result<(), dockless_registry::Error> {
+        self.swarm.catch_up().await.map_err(|why| dockless_registry::Error::Unavailable(why.to_string()))
+    }
+
     async fn answer(&self, member: &NodeId, asked: SwarmRequest) -> SwarmAnswer {
         answer(self.swarm.answer(member, request(asked)).await)
     }

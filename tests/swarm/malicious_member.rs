@@ -93,6 +93,7 @@ impl MaliciousMember {
             mdns: false,
             name: "malicious".to_owned(),
             accounts: true,
+            shares_accounts: false,
             is_cache: false,
             zone: String::new(),
             upstreams: Vec::new(),

@@ -292,7 +292,8 @@ async fn a_push_that_cannot_be_replicated_is_not_acknowledged() {
     )
     .unwrap();
     let share = ("DOCKLESS_SWARM_SHARE", "team/**");
-    let private = member(158, None, &[ACKNOWLEDGE, share], &["--config", rules.to_str().unwrap()]);
+    let nobody = ("DOCKLESS_SWARM_PRIVATE", "nobody");
+    let private = member(158, None, &[ACKNOWLEDGE, share, nobody], &["--config", rules.to_str().unwrap()]);
     let environment = vec![(ACKNOWLEDGE.0.to_owned(), ACKNOWLEDGE.1.to_owned())];
     let options = Options { environment, ..Default::default() };
     let alone = Process::start(&options);

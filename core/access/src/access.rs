@@ -168,7 +168,7 @@ impl Access {
     /// Signs new tokens with a key that all members of a cluster share; with `None`, again with the node's own.
     pub fn set_cluster_key(&self, key: Option<&[u8; KEY_BYTES]>) {
         if let Some(guard) = &self.guard {
-            guard.signer.set_cluster_key(key);
+            guard.signer.set_shared_keys(key.copied().as_slice(), true);
         }
     }
 
@@ -403,11 +403,10 @@ impl Access {
     }
 
     /// The secret with which the holder of a personal token or robot's token signs requests for object storage; `id` is that
-    /// of the token. It is derived from the key of this node, so that it need not be stored.
+    /// of the token. Outside a swarm it is derived from the key of this node, so that it need not be stored.
     pub async fn signing_secret(&self, id: &str) -> Option<String> {
         let guard = self.guard.as_ref()?;
-        let hash = guard.hash_of_token(id).await?;
-        Some(guard.signer.signing_secret(id, &hash))
+        guard.signing_secret(id).await
     }
 
     /// The caller with the token `id`, whose signature was checked.

@@ -4,6 +4,7 @@ mod audience;
 mod directory;
 mod groups;
 mod identity;
+pub mod merge;
 mod name;
 mod record;
 mod reserved;
@@ -27,8 +28,8 @@ use crate::secret;
 use crate::settings::Settings;
 
 pub use audience::{Audience, Reader, Visibility};
-pub(crate) use directory::{Directory, ReadToken};
-use directory::{LINEAGE_MAX, ORGANISATION, PUBLIC, TOKEN, USER};
+pub(crate) use directory::{Directory, ReadToken, TOKEN};
+use directory::{LINEAGE_MAX, ORGANISATION, PUBLIC, USER};
 pub use groups::GroupRules;
 pub use record::{Grant, Identity, Organisation, Permission, Role, Team, Token, User, Workload};
 pub(crate) use record::{decode, encode};
@@ -170,7 +171,7 @@ impl Accounts {
     /// As [`Accounts::current`], for code that cannot wait. Only the first call after a change reads the rows.
     pub(crate) fn current_blocking(&self) -> Arc<Directory> {
         let current = self.changed_store().and_then(|store| match store {
-            Some(store) => Ok(self.keep(Directory::read(store.rows()?)?)),
+            Some(store) => Ok(self.keep(Directory::load(&*store)?)),
             None => Ok(self.loaded()),
         });
         current.unwrap_or_else(|problem| self.last_known(&problem))
@@ -183,14 +184,14 @@ impl Accounts {
 
     async fn try_current(&self) -> Result<Arc<Directory>> {
         let Some(store) = self.changed_store()? else { return Ok(self.loaded()) };
-        let read = self.runtime.blocking("accounts", move || Directory::read(store.rows()?)).await;
+        let read = self.runtime.blocking("accounts", move || Directory::load(&*store)).await;
         Ok(self.keep(read.map_err(RowError::store)??))
     }
 
     /// The store, if its rows are not the loaded ones.
     fn changed_store(&self) -> std::result::Result<Option<Arc<dyn AccountStore>>, RowError> {
         let Some(store) = self.store.get() else { return Ok(None) };
-        Ok((store.revision()? != self.loaded().rows.revision).then(|| store.clone()))
+        Ok((store.accounts_revision()? != self.loaded().rows.revision).then(|| store.clone()))
     }
 
     /// If this replaces rows that another request read later, the next request notices the revision and reads again.
@@ -539,6 +540,7 @@ impl Accounts {
                 expires_ms,
                 parent: parent.clone(),
                 workload: workload.clone(),
+                signing_secret: None,
             };
             let made = NewToken { id: id.clone(), user: token.user(), secret: secret.clone(), expires_ms, parent: parent.clone() };
             Ok((vec![(format!("{TOKEN}{id}"), Some(encode(token)))], made))

@@ -214,6 +214,9 @@ impl Caller {
 
     /// As [`Caller::is_entitled`], for a name that was not parsed.
     pub fn is_entitled_by_name(&self, repository: &str, action: Action) -> bool {
+        if self.is_withheld(repository) {
+            return false;
+        }
         let granted = |policy: &Policy| policy.allows(self.user(), repository, action);
         let own =
             || self.administrator || granted(&self.policy) || self.account.as_deref().is_some_and(granted);
@@ -229,7 +232,12 @@ impl Caller {
         let granted = |policy: &Policy| policy.allows_login(user, repository, action);
         let limit = self.login.as_ref().and_then(|login| login.grants.as_deref());
         let own = self.administrator || granted(&self.policy) || self.account.as_deref().is_some_and(granted);
+        let own = own && !self.is_withheld(repository);
         self.owner || (own && limit.is_none_or(|limit| limit.allows(Some(user), repository, action)))
+    }
+
+    fn is_withheld(&self, repository: &str) -> bool {
+        !self.administrator && self.public.withholds(repository)
     }
 
     /// As [`Caller::is_entitled`], for listing repositories.

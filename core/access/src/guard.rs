@@ -113,11 +113,12 @@ impl Guard {
         self.known(&name, Some(id)).await.ok_or(Refusal::Invalid)
     }
 
-    /// The stored hash of a token that is valid now.
-    pub(super) async fn hash_of_token(&self, id: &str) -> Option<String> {
+    /// The secret for object storage of a token that is valid now.
+    pub(super) async fn signing_secret(&self, id: &str) -> Option<String> {
         let directory = self.accounts.current().await;
         let token = directory.token(id, self.runtime.clock.unix_ms())?;
-        token.record.workload.is_none().then(|| token.record.hash.clone())
+        let derived = || self.signer.signing_secret(id, &token.record.hash);
+        token.record.workload.is_none().then(|| token.record.signing_secret.clone().unwrap_or_else(derived))
     }
 
     /// The caller with a token that is valid now.

@@ -26,6 +26,7 @@ pub mod seal;
 mod secret;
 mod secret_file;
 mod settings;
+mod swarm_keys;
 #[cfg(test)]
 mod tests;
 mod throttle;
@@ -33,6 +34,7 @@ mod token;
 mod workload;
 
 pub use access::{Access, Credentials, IssuedToken, LINK_LIFETIME};
+pub use accounts::merge;
 pub use accounts::{
     AccountError, AccountStore, Accounts, Audience, Grant, GroupRules, Identity, NewToken, Organisation,
     PASSWORD_CHARS_MIN, PUBLIC_PATTERNS_MAX, Permission, Reader, Role, RowChange, RowError, Rows, TOKENS_MAX,
@@ -52,5 +54,6 @@ pub use policy::{ANONYMOUS, AUTHENTICATED, Action, Policy, PolicyError, RULES_MA
 pub use scope::{Actions, Resource, SCOPES_MAX, Scope, ScopeError};
 pub use secret_file::{NotText, SecretSource, decode_text, read_secret_file};
 pub use settings::{Settings, TOKEN_LIFETIME_MIN};
+pub use swarm_keys::token_key_row;
 pub use token::{KEY_BYTES, TOKEN_BYTES_MAX};
 pub use workload::{IssuerKeys, IssuerSettings, WorkloadIssuer};

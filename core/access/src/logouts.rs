@@ -1,5 +1,5 @@
 //! Sessions that were ended before their expiry. They are kept in the row `logout/USER`, so that a logout survives a restart
-//! and counts on all nodes of a cluster.
+//! and counts on all members of a cluster or swarm.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -67,6 +67,18 @@ impl Logouts {
         }
         Err(RowError::Contended)
     }
+}
+
+/// The row with the logouts of several that were written concurrently.
+pub(crate) fn union<'a>(rows: impl Iterator<Item = &'a str>) -> String {
+    let mut all = Ended::default();
+    for ended in rows.filter_map(|row| decode::<Ended>("logout", row).ok()) {
+        all.sessions.extend(ended.sessions);
+        all.before_s = all.before_s.max(ended.before_s);
+    }
+    all.sessions.sort();
+    all.sessions.dedup();
+    encode(all)
 }
 
 fn key(session: &Claims) -> String {

@@ -13,13 +13,22 @@ pub(crate) struct PublicRepositories {
     pub(crate) names: HashSet<String>,
     /// At most `PUBLIC_PATTERNS_MAX`, as each request tries them all.
     pub(crate) patterns: Vec<Pattern>,
+    /// The repositories that only administrators reach, whatever else permits it: names, or `NAME/**`.
+    pub(crate) withheld: HashSet<String>,
 }
 
 impl PublicRepositories {
     pub(crate) fn allows(&self, repository: &str, action: Action) -> bool {
         matches!(action, Action::Pull | Action::Catalog)
+            && !self.withholds(repository)
             && (self.names.contains(repository)
                 || self.patterns.iter().any(|one| one.applies_to(repository, RuleKind::PublicAccess)))
+    }
+
+    pub(crate) fn withholds(&self, repository: &str) -> bool {
+        let withholds_all = |(name, _)| self.withheld.contains(&format!("{name}/**"));
+        !self.withheld.is_empty()
+            && (self.withheld.contains(repository) || repository.split_once('/').is_some_and(withholds_all))
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -27,8 +27,16 @@ const HEADER: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9";
 /// Signs and verifies tokens.
 pub(super) struct Signer {
     mac: Hmac<Sha256>,
-    /// Signs tokens while the node is in a cluster. Those that the node signed before stay valid.
-    cluster: RwLock<Option<Hmac<Sha256>>>,
+    /// Tokens that the node signed before it had these stay valid.
+    shared: RwLock<SharedKeys>,
+}
+
+/// The keys that a node shares with the other members of its cluster or swarm.
+#[derive(Default)]
+struct SharedKeys {
+    accepted: Vec<Hmac<Sha256>>,
+    /// Whether the first one signs.
+    signs: bool,
 }
 
 /// The claims of a token. Times are in seconds since 1970.
@@ -81,22 +89,26 @@ pub(super) struct InvalidToken;
 
 impl Signer {
     pub(super) fn new(key: &[u8; KEY_BYTES]) -> Self {
-        Self { mac: keyed(key), cluster: RwLock::default() }
+        Self { mac: keyed(key), shared: RwLock::default() }
     }
 
-    pub(super) fn set_cluster_key(&self, key: Option<&[u8; KEY_BYTES]>) {
-        *self.cluster.write().unwrap_or_else(PoisonError::into_inner) = key.map(keyed);
+    /// Accepts the tokens of these keys, and signs with the first if `signs` is set.
+    pub(super) fn set_shared_keys(&self, keys: &[[u8; KEY_BYTES]], signs: bool) {
+        let accepted = keys.iter().map(keyed).collect();
+        *self.shared.write().unwrap_or_else(PoisonError::into_inner) = SharedKeys { accepted, signs };
     }
 
     /// The keys whose tokens are accepted.
     fn accepted(&self) -> impl Iterator<Item = Hmac<Sha256>> {
-        let cluster = self.cluster.read().unwrap_or_else(PoisonError::into_inner).clone();
-        cluster.into_iter().chain([self.mac.clone()])
+        let shared =
+            |at: usize| self.shared.read().unwrap_or_else(PoisonError::into_inner).accepted.get(at).cloned();
+        (0..).map_while(shared).chain([self.mac.clone()])
     }
 
     /// The key for new tokens.
     fn current(&self) -> Hmac<Sha256> {
-        self.cluster.read().unwrap_or_else(PoisonError::into_inner).as_ref().unwrap_or(&self.mac).clone()
+        let shared = self.shared.read().unwrap_or_else(PoisonError::into_inner);
+        shared.accepted.first().filter(|_| shared.signs).unwrap_or(&self.mac).clone()
     }
 
     /// Signs the claims; `None` if the token would be longer than [`TOKEN_BYTES_MAX`].
@@ -221,7 +233,7 @@ mod tests {
                       gImh0dHA6Ly9leGFtcGxlLmNvbS9pc19yb290Ijp0cnVlfQ";
         let signer = Signer {
             mac: Hmac::new_from_slice(&URL_SAFE_NO_PAD.decode(key).unwrap()).unwrap(),
-            cluster: RwLock::default(),
+            shared: RwLock::default(),
         };
         let signature = URL_SAFE_NO_PAD.encode(signer.signature(signed.as_bytes()));
         assert_eq!(signature, "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk");

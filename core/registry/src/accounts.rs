@@ -10,6 +10,9 @@ use dockless_meta::{AccountChange, Ledger, WebhookCursor};
 /// Rows read at once.
 const ROWS_AT_ONCE: usize = 1_000;
 
+/// The first character of the rows in which a swarm keeps its merge records. They sort after all others.
+const MERGE_STATE: char = '~';
+
 /// Keeps accounts in a ledger.
 pub struct LedgerAccounts(pub Arc<dyn Ledger>);
 
@@ -20,6 +23,10 @@ impl AccountStore for LedgerAccounts {
         view.accounts_revision().map_err(RowError::store)
     }
 
+    fn accounts_revision(&self) -> Result<u64, RowError> {
+        self.0.accounts_revision().map_err(RowError::store)
+    }
+
     fn rows(&self) -> Result<Rows, RowError> {
         let view = self.0.view().map_err(RowError::store)?;
         let revision = view.accounts_revision().map_err(RowError::store)?;
@@ -27,8 +34,9 @@ impl AccountStore for LedgerAccounts {
         loop {
             let after = rows.rows.last_key_value().map(|(key, _)| key.as_str());
             let page = view.accounts("", after, ROWS_AT_ONCE).map_err(RowError::store)?;
-            let last = page.len() < ROWS_AT_ONCE;
-            rows.rows.extend(page);
+            let count = rows.rows.len();
+            rows.rows.extend(page.into_iter().take_while(|(key, _)| !key.starts_with(MERGE_STATE)));
+            let last = rows.rows.len() - count < ROWS_AT_ONCE;
             if last {
                 rows.rows.retain(|key, _| !WebhookCursor::is_key(key) && key != crate::scans::KEY_ROW);
                 return Ok(rows);

@@ -122,6 +122,18 @@ pub struct Membership {
     pub addresses: Vec<String>,
     /// The other members that it knows.
     pub members: Vec<SwarmMember>,
+    /// Whether it has the accounts and settings of the swarm, and not its own.
+    #[serde(default)]
+    pub shares_accounts: bool,
+    /// Whether clients wait until it has the latest changes of these.
+    #[serde(default)]
+    pub catching_up: bool,
+    /// Why it refuses clients, if it does.
+    #[serde(default)]
+    pub accounts_problem: Option<String>,
+    /// The accounts that are disabled because another one had their name first.
+    #[serde(default)]
+    pub name_conflicts: Vec<NameConflict>,
     /// The number of replicas that each repository should have.
     pub copies: usize,
     /// The number of under-replicated repositories.
@@ -152,6 +164,9 @@ pub struct SwarmMember {
     pub name: String,
     /// Whether users log in to it.
     pub accounts: bool,
+    /// Whether it has the accounts and settings of the swarm, and not its own.
+    #[serde(default)]
+    pub shares_accounts: bool,
     /// `storage` or `cache`.
     #[serde(default)]
     pub role: String,
@@ -232,6 +247,63 @@ pub struct Left {
     /// The number of its repositories that were never replicated.
     #[serde(default)]
     pub unshared: usize,
+}
+
+/// An account that is disabled because another one had its name first.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct NameConflict {
+    /// The name.
+    pub name: String,
+    /// `user` or `organisation`.
+    pub kind: String,
+    /// When it was created, in milliseconds since 1970.
+    pub created_ms: u64,
+    /// Its repositories, which only administrators reach; `NAME/**` for all.
+    pub repositories: Vec<String>,
+}
+
+/// A request to remove the accounts that have lost these names, and its confirmation.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Resolve {
+    /// The names.
+    pub names: Vec<String>,
+}
+
+/// A request to merge the accounts of members.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Merge {
+    /// The id of the plan to carry out. Without it, nothing is changed.
+    pub plan: Option<String>,
+}
+
+/// What a merge of accounts does, or has done.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct MergePlan {
+    /// Changes whenever `members` does.
+    pub id: String,
+    /// Whether it was carried out.
+    pub merged: bool,
+    /// The members whose accounts are added, in this order.
+    pub members: Vec<MergedMember>,
+    /// The members that keep separate accounts, each with the reason.
+    pub left_out: Vec<String>,
+}
+
+/// A member whose accounts are added to those of its swarm.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MergedMember {
+    /// Its id.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// What is disabled, dropped, opened or handed over, as sentences.
+    pub conflicts: Vec<String>,
+    /// The accounts, settings and public repositories that the swarm gains.
+    pub additions: Vec<String>,
+    /// Why merging it failed.
+    pub problem: Option<String>,
 }
 
 /// A request to remove a lost member from all member lists.

@@ -1,5 +1,5 @@
-//! Heartbeats between members. They spread which members have left, and reveal machines that were cloned with their
-//! key.
+//! Heartbeats between members. They spread which members have left, compare the shared accounts, and reveal machines
+//! that were cloned with their key.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -10,6 +10,7 @@ use dockless_runtime::Lru;
 use dockless_transport::Member;
 use futures_util::future::join_all;
 
+use crate::accounts::SharedAccounts;
 use crate::client::{PeerError, post};
 use crate::peers::{DEPARTURES_MAX, Peers};
 use crate::wire::{Heartbeat, HeartbeatReply};
@@ -34,6 +35,7 @@ const INSTANCES_MAX: usize = 16;
 /// Sends and answers heartbeats.
 pub(crate) struct Heartbeats {
     peers: Arc<Peers>,
+    accounts: Arc<SharedAccounts>,
     witnessed: Lru<NodeId, Arc<Mutex<Witness>>>,
     /// The last sequence number from each member, by its instance.
     echoes: Lru<u64, u64>,
@@ -73,8 +75,8 @@ impl Witness {
 }
 
 impl Heartbeats {
-    pub(crate) fn new(peers: Arc<Peers>) -> Self {
-        Self { peers, witnessed: Lru::new(REMEMBERED_MAX), echoes: Lru::new(REMEMBERED_MAX) }
+    pub(crate) fn new(peers: Arc<Peers>, accounts: Arc<SharedAccounts>) -> Self {
+        Self { peers, accounts, witnessed: Lru::new(REMEMBERED_MAX), echoes: Lru::new(REMEMBERED_MAX) }
     }
 
     /// Tells the connected members that this node leaves. The others learn it from them.
@@ -99,7 +101,17 @@ impl Heartbeats {
         } else {
             witness.is_clone(heartbeat.instance, heartbeat.echo)
         };
-        HeartbeatReply { sequence: witness.sequence, is_clone, departed, status }
+        let differ = heartbeat.rows.zip(self.accounts.store.checksum()).map(|(theirs, own)| theirs != own);
+        if let Some(differ) = differ {
+            self.accounts.note_comparison(*node, differ);
+        }
+        HeartbeatReply {
+            sequence: witness.sequence,
+            is_clone,
+            departed,
+            status,
+            rows_differ: differ == Some(true),
+        }
     }
 
     fn heartbeat_receivers(&self) -> Vec<Member> {
@@ -113,7 +125,10 @@ impl Heartbeats {
     pub(crate) async fn heartbeat(&self, round: usize) -> bool {
         let request = |echo| {
             let (instance, departed) = (self.peers.discovery.instance(), self.peers.departures.checksum());
-            post("/peer/v1/heartbeat", &Heartbeat { instance, echo, departed })
+            post(
+                "/peer/v1/heartbeat",
+                &Heartbeat { instance, echo, departed, rows: self.accounts.store.checksum() },
+            )
         };
         let members = self.heartbeat_receivers();
         let nodes = members.iter().map(|member| member.node);
@@ -145,6 +160,9 @@ impl Heartbeats {
                 let reply: HeartbeatReply = serde_json::from_slice(&answer.ok()??.1).ok()?;
                 self.echoes.insert(member.instance, reply.sequence);
                 self.peers.statuses.note(member, reply.status);
+                if member.shares_accounts {
+                    self.accounts.note_comparison(member.node, reply.rows_differ);
+                }
                 Some(reply)
             });
         self.peers.client.close_unused();

@@ -15,9 +15,11 @@
 //! | `names` | current tags and manifests, and whether content is absent |
 //! | `locator`, `heartbeats` | which members have a repository or should have it, and which are alive |
 //! | `guest` | a node that is no member: its permits, and the little that it exchanges with other guests |
+//! | `accounts` | the accounts and settings that members share |
 //! | `compat` | members of earlier releases |
 //! | `peers` | this node, its connections and the members that it knows |
 
+mod accounts;
 mod client;
 mod compat;
 mod downloader;
@@ -45,13 +47,14 @@ mod swarm;
 mod uses;
 mod wire;
 
+pub use accounts::NotCaughtUp;
 pub use dockless_transport::{SwarmToken as Token, TokenError, with_port as address};
 pub use error::HandOverError;
 pub use guest::{Guest, Host};
 pub use message::{Request, Response};
 pub use settings::{Private, Role, Settings};
 pub use source::SwarmSource;
-pub use swarm::{Swarm, SwarmError};
+pub use swarm::{MergeError, Swarm, SwarmError};
 
 /// Locks state that is valid after each step, even after a panic.
 fn lock<T>(state: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -37,6 +37,11 @@ impl Swarm {
         };
         running.peers.statuses.note_heard(node);
         running.peers.discovery.touch(node);
+        if let Some(path) = request.path.strip_prefix("accounts/").filter(|_| request.method == Method::POST)
+        {
+            drop(running);
+            return Box::pin(self.answer_accounts(node, path, &request)).await;
+        }
         let mut member = running.peers.discovery.member(node);
         // Without its description, private content would look absent to a member that has just connected.
         if running.peers.sharing.has_accounts()

@@ -8,8 +8,10 @@ use dockless_registry::access::Pattern;
 /// Who may read private repositories.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Private {
-    /// Nobody: they are not copied to other members.
+    /// Members that share their accounts with this node.
     #[default]
+    Shared,
+    /// Nobody: they are not copied to other members.
     Nobody,
     /// Members with access control. Each applies its own rules to its own users.
     Members,
@@ -61,4 +63,8 @@ pub struct Settings {
     /// Members without access control whose changes of tags are accepted by a node with access control: prefixes of
     /// their ids.
     pub writers: Vec<String>,
+    /// Whether the node is an agent, which never shares accounts.
+    pub is_agent: bool,
+    /// Whether the operator has chosen the key that signs tokens.
+    pub has_token_key: bool,
 }

@@ -21,6 +21,8 @@ pub(crate) struct Sharing {
     pub(crate) settings: Arc<Settings>,
     pub(crate) access: Arc<Access>,
     pub(crate) registry: Registry,
+    /// Whether this node has the accounts of its swarm.
+    pub(crate) shares_accounts: bool,
 }
 
 impl Sharing {
@@ -30,21 +32,44 @@ impl Sharing {
     }
 
     /// Whether a member may read a repository of this node. Public repositories are shared with all members, private
-    /// ones only with members that also have access control, and only if the settings permit it.
+    /// ones with those that have the same accounts, or as the settings say.
     pub(crate) fn may_read(&self, member: Option<&Member>, repository: &RepositoryName) -> bool {
         let name = repository.as_str();
         if !self.settings.share.iter().any(|pattern| pattern.matches(name)) {
             return false;
         }
         (self.access.may_pull(&Principal::Anonymous, name) && !self.registry.is_private_upstream(repository))
-            || (self.settings.private == Private::Members && member.is_some_and(|member| member.accounts))
+            || member.filter(|member| member.accounts).is_some_and(|member| {
+                self.settings.private == Private::Members
+                    || (member.shares_accounts && self.is_for_same_accounts(repository))
+            })
+    }
+
+    /// Whether a repository is private, and exchanged with the members that have the same accounts.
+    fn is_for_same_accounts(&self, repository: &RepositoryName) -> bool {
+        self.settings.private == Private::Shared
+            && self.shares_accounts
+            && !self.access.may_pull(&Principal::Anonymous, repository.as_str())
+            && !self.registry.is_private_upstream(repository)
+    }
+
+    /// Whether some members get private repositories.
+    pub(crate) fn shares_private(&self) -> bool {
+        self.settings.private == Private::Members
+            || (self.settings.private == Private::Shared && self.shares_accounts && self.has_accounts())
+    }
+
+    /// Whether a member has no say in a repository, because a user of its own may have the name of the owner.
+    pub(crate) fn excludes(&self, member: &Member, repository: &RepositoryName) -> bool {
+        !member.shares_accounts && !self.is_writer(&member.node) && self.is_for_same_accounts(repository)
     }
 
     /// Whether this node exchanges anything about a repository with other members.
     pub(crate) fn is_shared(&self, repository: &RepositoryName) -> bool {
         self.settings.share.iter().any(|pattern| pattern.matches(repository.as_str()))
             && (self.settings.private == Private::Members
-                || self.access.may_pull(&Principal::Anonymous, repository.as_str()))
+                || self.access.may_pull(&Principal::Anonymous, repository.as_str())
+                || self.is_for_same_accounts(repository))
     }
 
     /// Whether a repository stays on this node only because it needs a login, and not by `swarm.share`.

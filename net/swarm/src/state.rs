@@ -47,6 +47,8 @@ struct Remembered {
     node: String,
     name: String,
     accounts: bool,
+    #[serde(default)]
+    shares_accounts: bool,
     addresses: Vec<SocketAddr>,
     seen_ms: u64,
     #[serde(default)]
@@ -231,6 +233,7 @@ impl State {
                 node: member.node.to_string(),
                 name: member.name.clone(),
                 accounts: member.accounts,
+                shares_accounts: member.shares_accounts,
                 addresses: member.addresses.clone(),
                 seen_ms: member.seen_ms,
                 met_ms: member.met_ms,
@@ -281,6 +284,7 @@ pub(crate) fn parse_members(bytes: &[u8]) -> Vec<Member> {
         (member.met_ms, member.session_ms) = (line.met_ms, line.session_ms);
         (member.idle, member.is_cache) = (line.idle, line.is_cache);
         (member.uses_relay, member.zone) = (line.uses_relay, line.zone);
+        member.shares_accounts = line.shares_accounts;
         Some(member)
     };
     remembered.filter_map(member).collect()

@@ -3,18 +3,21 @@
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_rest::nodes::{
-    Forget, Forgotten, JoinToken, Leave, Left, Membership, Provider, Providers, ReplicaCount, Rotate,
-    SwarmMember, SwarmMembers, SwarmRepositories, SwarmStatus, Transfers,
+    Forget, Forgotten, JoinToken, Leave, Left, Membership, Merge, NameConflict, Provider, Providers,
+    ReplicaCount, Resolve, Rotate, SwarmMember, SwarmMembers, SwarmRepositories, SwarmStatus, Transfers,
 };
 use dockless_transport::{Member, PROTOCOL};
 use http::{Method, StatusCode};
 
 use crate::message::{Request, Response};
 use crate::peers::label;
-use crate::swarm::{Running, Swarm, SwarmError};
+use crate::swarm::{MergeError, Running, Swarm, SwarmError};
 
 /// The maximum number of under-replicated repositories in a status.
 const TOO_FEW_MAX: usize = 100;
+
+/// How long a request waits for a node that reconnects.
+const RECONNECTED_WITHIN: std::time::Duration = std::time::Duration::from_secs(10);
 
 impl Swarm {
     /// Handles a request of the owner of this node.
@@ -22,17 +25,24 @@ impl Swarm {
         if let Err(error) = check_body(&request.path, &request.body) {
             return Response::refusal(StatusCode::BAD_REQUEST, &format!("invalid request body: {error}"));
         }
-        match self.try_administer(&request).await {
+        // A node reconnects when its logins or its secret change.
+        let (clock, until) = (&self.runtime.clock, self.runtime.clock.monotonic() + RECONNECTED_WITHIN);
+        while self.is_reconnecting() && self.running().is_none() && clock.monotonic() < until {
+            clock.sleep(RECONNECTED_WITHIN / 500).await;
+        }
+        match Box::pin(self.try_administer(&request)).await {
             Ok(Some(response)) => response,
             Ok(None) => Response::refusal(StatusCode::NOT_FOUND, "no such endpoint"),
             Err(error) => {
                 let status = match &error {
-                    SwarmError::Token(_) | SwarmError::NoSuchMember(_) | SwarmError::Ambiguous(_) => {
-                        StatusCode::BAD_REQUEST
-                    }
+                    SwarmError::Token(_)
+                    | SwarmError::NoSuchMember(_)
+                    | SwarmError::Ambiguous(_)
+                    | SwarmError::Merge(MergeError::NoConflict(_)) => StatusCode::BAD_REQUEST,
                     SwarmError::Joined
                     | SwarmError::Connected(_)
                     | SwarmError::Alone
+                    | SwarmError::Merge(_)
                     | SwarmError::NotHandedOver(_) => StatusCode::CONFLICT,
                     _ => StatusCode::INTERNAL_SERVER_ERROR,
                 };
@@ -66,6 +76,15 @@ impl Swarm {
             "rotate" if writing => {
                 let Rotate { without } = serde_json::from_slice(&request.body).unwrap_or_default();
                 Response::json(&JoinToken { token: self.rotate(&without).await?.to_string() })
+            }
+            "merge" if writing => {
+                let Merge { plan } = serde_json::from_slice(&request.body).unwrap_or_default();
+                Response::json(&self.merge_accounts(plan.as_deref()).await?)
+            }
+            "resolve" if writing => {
+                let Ok(Resolve { names }) = serde_json::from_slice(&request.body) else { return Ok(None) };
+                self.resolve_conflicts(names.clone()).await?;
+                Response::json(&Resolve { names })
             }
             "members" if reading => Response::json(&SwarmMembers {
                 members: self.running().map(|running| running.known_members()),
@@ -123,6 +142,10 @@ impl Swarm {
             zone: settings.zone.clone(),
             addresses: peers.discovery.addresses().iter().map(ToString::to_string).collect(),
             members: running.known_members(),
+            shares_accounts: self.shares_accounts(),
+            catching_up: !self.is_caught_up(),
+            accounts_problem: self.accounts_problem().map(|problem| problem.to_string()),
+            name_conflicts: self.accounts.store.conflicts().into_iter().map(name_conflict).collect(),
             copies: settings.copies,
             too_few_copies,
             unshared: peers.sharing.unshared_here()?.len(),
@@ -142,9 +165,16 @@ fn check_body(path: &str, body: &[u8]) -> serde_json::Result<()> {
         "join" => serde_json::from_slice::<JoinToken>(body).map(drop),
         "leave" => serde_json::from_slice::<Leave>(body).map(drop),
         "forget" => serde_json::from_slice::<Forget>(body).map(drop),
+        "merge" => serde_json::from_slice::<Merge>(body).map(drop),
+        "resolve" => serde_json::from_slice::<Resolve>(body).map(drop),
         "rotate" => serde_json::from_slice::<Rotate>(body).map(drop),
         _ => Ok(()),
     }
+}
+
+fn name_conflict(conflict: dockless_registry::access::merge::NameConflict) -> NameConflict {
+    let (kind, created_ms) = (conflict.kind.to_owned(), conflict.created_ms);
+    NameConflict { name: conflict.name, kind, created_ms, repositories: conflict.repositories }
 }
 
 fn role(is_cache: bool) -> String {
@@ -156,6 +186,7 @@ fn member(member: &Member) -> SwarmMember {
         id: member.node.to_string(),
         name: member.name.clone(),
         accounts: member.accounts,
+        shares_accounts: member.shares_accounts,
         role: role(member.is_cache),
         zone: member.zone.clone(),
         protocol: (member.protocol > 0).then_some(member.protocol),

@@ -1,15 +1,17 @@
 //! The swarm membership of a node, and the tasks that run while it is a member.
 
+mod accounts;
 mod guests;
+mod merge;
 mod names;
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
-use dockless_meta::{Member as Identity, NodeId};
+use dockless_meta::{LedgerError, Member as Identity, NodeId};
 use dockless_registry::{Access, InternalRegistry, Source};
 use dockless_runtime::metric::Counter;
 use dockless_runtime::{Backoff, MetricRegistry, Runtime, ShutdownTrigger, shutdown, timeout};
@@ -18,6 +20,9 @@ use dockless_transport::{
 };
 use tokio::sync::mpsc;
 
+use self::accounts::Announced;
+pub use self::merge::MergeError;
+use crate::accounts::{SharedAccounts, Store};
 use crate::client::{MemberClient, Sent};
 use crate::downloader::Downloader;
 use crate::error::HandOverError;
@@ -33,7 +38,7 @@ use crate::settings::{Role, Settings};
 use crate::sharing::Sharing;
 use crate::state::State;
 use crate::wire::{Gossip, Rotation};
-use crate::{Token, TokenError, compat};
+use crate::{Token, TokenError, compat, lock};
 
 /// How long nodes with a replaced secret can still get the new one.
 const FORMER_KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -90,6 +95,12 @@ pub enum SwarmError {
     /// Other members do not have everything that this node has.
     #[error("{0}: wait, or leave anyway with --force")]
     NotHandedOver(#[from] HandOverError),
+    /// The shared accounts cannot be read or changed.
+    #[error(transparent)]
+    Accounts(#[from] LedgerError),
+    /// Accounts cannot be merged.
+    #[error(transparent)]
+    Merge(#[from] MergeError),
 }
 
 /// The swarm membership of a node. It exists in every node, but does nothing until the node joins a swarm.
@@ -97,6 +108,11 @@ pub struct Swarm {
     pub(crate) runtime: Runtime,
     pub(crate) settings: Arc<Settings>,
     access: Arc<Access>,
+    pub(crate) accounts: Arc<SharedAccounts>,
+    /// `None` outside a swarm.
+    announced: Mutex<Option<Announced>>,
+    /// Whether the node has shared accounts under another secret, which may be one of the same swarm.
+    is_unconfirmed: AtomicBool,
     state: State,
     received: Received,
     sent: Sent,
@@ -190,6 +206,13 @@ impl Swarm {
         );
         Arc::new(Self {
             state: State::new(runtime.clone(), directory),
+            accounts: SharedAccounts::new(Store::new(
+                runtime.clone(),
+                access.clone(),
+                !settings.has_token_key,
+            )),
+            announced: Mutex::default(),
+            is_unconfirmed: AtomicBool::new(false),
             runtime,
             settings: Arc::new(settings),
             access,
@@ -226,6 +249,7 @@ impl Swarm {
         }
         self.runtime.spawn("new secret of the swarm", self.clone().look_for_successor());
         self.runtime.spawn("heartbeats", self.clone().send_heartbeats());
+        self.start_accounts();
         let _changing = self.changing.lock().await;
         let token = match token {
             // The configuration may still have a secret that was replaced since.
@@ -276,7 +300,10 @@ impl Swarm {
             // Joining the same swarm again changes nothing.
             return if running.token.secret == token.secret { Ok(()) } else { Err(SwarmError::Joined) };
         }
-        self.run(token.clone(), entry).await?;
+        if let Err(error) = self.run(token.clone(), entry).await {
+            self.leave_accounts().await?;
+            return Err(error);
+        }
         self.state.keep_token(&token).await?;
         Ok(())
     }
@@ -295,7 +322,13 @@ impl Swarm {
             Some(running.replication.hand_over().await?)
         };
         running.hand_over_uses().await;
+        if self.shares_accounts()
+            && let Some(exchange) = self.exchange()
+        {
+            exchange.hand_over().await;
+        }
         running.heartbeats.announce_departure().await;
+        self.leave_accounts().await?;
         self.state.forget().await?;
         self.is_member.store(false, Ordering::SeqCst);
         self.stop();
@@ -362,7 +395,12 @@ impl Swarm {
         let key = if let Some(guest) = &guest { guest.key.clone() } else { self.state.key().await? };
         let (position, is_cache) = (position_of_node(&key.id()), self.settings.role == Role::Cache);
         let is_pure_cache = self.state.is_pure_cache(is_cache).await?;
+        let remembered = self.state.members().await;
+        let was_member = !remembered.is_empty() || registry.snapshot()?.member()?.is_some();
+        self.enter_accounts(&token, &entry, was_member).await?;
+        let announced = self.to_announce();
         let sharing = Sharing {
+            shares_accounts: announced.shares_accounts,
             settings: self.settings.clone(),
             access: self.access.clone(),
             registry: registry.for_clients(),
@@ -374,17 +412,18 @@ impl Swarm {
             listen: self.settings.listen.clone(),
             advertise: self.settings.advertise.clone(),
             bootstrap: token.addresses.iter().chain(&self.settings.bootstrap).cloned().collect(),
-            remembered: self.state.members().await,
+            remembered,
             mdns: self.settings.mdns,
             name: self.settings.name.clone(),
-            accounts: sharing.has_accounts(),
+            accounts: announced.has_logins,
+            shares_accounts: announced.shares_accounts,
             is_cache,
             zone: self.settings.zone.clone(),
             upstreams: registry.upstream_names(),
             lookups: self.lookups.clone(),
         };
         let (discovery, mut incoming) = self.take_place(settings).await?;
-        registry.set_member(Some(Identity { node: key.id(), accounts: sharing.has_accounts() })).await?;
+        registry.set_member(Some(Identity { node: key.id(), accounts: announced.has_logins })).await?;
         let (stop, stopping) = shutdown();
         let peers = Arc::new(Peers {
             runtime: self.runtime.clone(),
@@ -432,6 +471,8 @@ impl Swarm {
         }
         self.is_member.store(true, Ordering::SeqCst);
         *self.running.write().unwrap_or_else(PoisonError::into_inner) = Some((running, stop));
+        *lock(&self.announced) = Some(announced);
+        self.accounts.wake.notify_one();
         Ok(())
     }
 
@@ -457,7 +498,7 @@ impl Swarm {
         peers.spawn("directory", locator.clone().keep_directory());
         peers.spawn("missed changes", names.clone().keep_names_current());
         peers.spawn("provider records", compat::provider_records::announce(peers.clone()));
-        let heartbeats = Heartbeats::new(peers.clone());
+        let heartbeats = Heartbeats::new(peers.clone(), self.accounts.clone());
         Running { token, peers, heartbeats, locator, names, replication, pieces, downloader }
     }
 
@@ -520,8 +561,12 @@ impl Swarm {
         let addresses = running.peers.discovery.addresses().iter().map(ToString::to_string).collect();
         let token = Token::new(Secret(secret), addresses).to_string();
         drop(running);
+        let shuts_out = !excluded.is_empty();
         let gossip = Gossip { age_ms: 0, without: excluded, told: Vec::new() };
         self.follow(Rotation { token, members: Vec::new(), gossip: Some(gossip) }).await?;
+        if shuts_out {
+            self.replace_token_keys().await?;
+        }
         self.token()
     }
 
@@ -577,14 +622,18 @@ impl Swarm {
             let Some(running) = self.running() else { continue };
             let successor = running.peers.until_stopped(Box::pin(running.peers.discovery.successor())).await;
             if let Some(token) = successor.flatten() {
-                tracing::info!(
-                    "the secret of the swarm was rotated while this node was offline; switching to the new one"
-                );
                 drop(running);
-                if let Err(error) = self.follow(Rotation { token, members: Vec::new(), gossip: None }).await {
-                    tracing::warn!(%error, "switching to the new secret of the swarm failed; check `dockless swarm status`, and join with the current token");
-                }
+                self.follow_successor(token).await;
             }
+        }
+    }
+
+    async fn follow_successor(&self, token: String) {
+        tracing::info!(
+            "the secret of the swarm was rotated while this node was offline; switching to the new one"
+        );
+        if let Err(error) = self.follow(Rotation { token, members: Vec::new(), gossip: None }).await {
+            tracing::warn!(%error, "switching to the new secret of the swarm failed; check `dockless swarm status`, and join with the current token");
         }
     }
 }
@@ -611,6 +660,7 @@ async fn remember(running: Arc<Running>, state: State) {
                     one.idle,
                     one.is_cache,
                     one.zone,
+                    one.shares_accounts,
                     one.seen_ms / 3_600_000,
                 )
             })

@@ -233,6 +233,9 @@ pub(crate) struct Heartbeat {
     pub(crate) echo: u64,
     /// The checksum of the departures that the sender knows.
     pub(crate) departed: u64,
+    /// The checksum of the shared accounts and settings, if the sender has them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) rows: Option<u64>,
 }
 
 /// The response to a [`Heartbeat`].
@@ -245,6 +248,9 @@ pub(crate) struct HeartbeatReply {
     pub(crate) departed: BTreeMap<String, u64>,
     #[serde(default, rename = "standing")]
     pub(crate) status: NodeStatus,
+    /// Whether both nodes share the accounts and settings, and their checksums differ.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) rows_differ: bool,
 }
 
 /// The body of `POST /peer/v1/copies` in protocol 1: asks for a copy of this repository from the sender.

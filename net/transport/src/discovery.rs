@@ -145,6 +145,7 @@ impl Discovery {
         runtime.entropy.fill(&mut random);
         let instance = u64::from_le_bytes(random);
         let agent = agent(&settings.name, settings.accounts, &settings.zone, settings.is_cache, instance);
+        let agent = if settings.shares_accounts { agent + " shares=accounts" } else { agent };
         let agent = with_upstreams(agent, &settings.upstreams);
         let behaviour = actor::behaviour(&settings, agent, relay, http).map_err(|error| other(&error))?;
         let streams = behaviour.streams();

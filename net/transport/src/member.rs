@@ -50,6 +50,8 @@ pub struct Member {
     pub name: String,
     /// Whether users log in to it, as it says.
     pub accounts: bool,
+    /// Whether it has the accounts and settings of the swarm, as it says.
+    pub shares_accounts: bool,
     /// Whether it keeps no replicas, as it says.
     pub is_cache: bool,
     /// Its zone, as it says; empty without one.
@@ -96,6 +98,7 @@ impl Member {
             uses_relay: false,
             is_described: false,
             accounts: false,
+            shares_accounts: false,
             zone: String::new(),
             upstreams: Vec::new(),
             addresses: Vec::new(),
@@ -165,12 +168,14 @@ impl Member {
     pub(crate) fn describe(&mut self, agent: &str) {
         self.upstreams.clear();
         self.zone.clear();
+        self.shares_accounts = false;
         (self.protocol, self.instance, self.is_cache, self.is_described) = (1, 0, false, true);
         for word in agent.split(' ') {
             match word.split_once('=') {
                 Some(("name", name)) => self.name = plain(name),
                 Some(("zone", zone)) => self.zone = plain(zone),
                 Some(("accounts", accounts)) => self.accounts = accounts == "yes",
+                Some(("shares", shares)) => self.shares_accounts = shares == "accounts",
                 Some(("role", role)) => self.is_cache = role == "cache",
                 Some(("upstream", name)) => self.upstreams.push(name.to_owned()),
                 Some(("protocol", version)) => self.protocol = version.parse().unwrap_or(1),

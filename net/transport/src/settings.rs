@@ -32,6 +32,8 @@ pub struct Settings {
     pub name: String,
     /// Whether users log in to this node.
     pub accounts: bool,
+    /// Whether this node has the accounts and settings of the swarm.
+    pub shares_accounts: bool,
     /// Whether this node keeps no replicas. Other members then leave it out of their Kademlia tables.
     pub is_cache: bool,
     /// The zone of this node, or nothing.

@@ -142,6 +142,7 @@ async fn honest(
         former: Vec::new(),
         name: format!("node-{number}"),
         accounts: false,
+        shares_accounts: false,
         is_cache: false,
         zone: String::new(),
         upstreams: Vec::new(),

@@ -27,6 +27,7 @@ fn settings(number: u8, secret: u8, bootstrap: &[SocketAddr]) -> Settings {
         mdns: false,
         name: format!("node-{number}"),
         accounts: false,
+        shares_accounts: false,
         is_cache: false,
         zone: String::new(),
         upstreams: Vec::new(),

@@ -96,7 +96,7 @@ fn user_row(accounts: &Accounts, name: String, user: User) -> UserRow {
 
 fn token_row(id: String, token: Token) -> TokenRow {
     let user = token.user();
-    let Token { owner, name, robot, hash: _, grants, created_ms, expires_ms, parent, workload } = token;
+    let Token { owner, name, robot, grants, created_ms, expires_ms, parent, workload, .. } = token;
     TokenRow { id, user, owner, name, robot, grants, created_ms, expires_ms, parent, workload }
 }
 

@@ -189,8 +189,9 @@ impl Handler {
         let idle = self.settings.idle_timeout;
         let mut body = RequestBody::new(body, &parts.headers, activity.clone(), clock, idle, &self.metrics);
         let initiator = self.initiator(&parts, connection, &origin);
-        let mut response = match &connection.objects {
-            Some(api) if !connection.refuse_plain => {
+        let mut response = match (self.await_accounts(&parts, connection).await, &connection.objects) {
+            (Err(error), _) => error.into_response(),
+            (_, Some(api)) if !connection.refuse_plain => {
                 // Object storage decides itself, because signed requests of other origins are legitimate.
                 if initiator != Initiator::Direct {
                     parts.extensions.insert(initiator);

@@ -68,6 +68,12 @@ pub trait SwarmApi: Send + Sync {
     /// Whether a bearer token is the one with which the agents of this node log in.
     fn is_agent(&self, token: &str) -> bool;
 
+    /// Whether the node has the latest accounts and settings of its swarm, as far as it can know.
+    fn is_caught_up(&self) -> bool;
+
+    /// Waits until it has them. The error says why clients cannot be answered.
+    async fn catch_up(&self) -> Result<(), dockless_registry::Error>;
+
     /// Answers a member's request below `/peer/v1/`.
     async fn answer(&self, member: &NodeId, request: SwarmRequest) -> SwarmAnswer;
 

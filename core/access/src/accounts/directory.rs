@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use super::record::{Grant, Organisation, Permission, Public, Role, Token, User, decode};
-use super::store::{RowError, Rows};
+use super::record::{Grant, Organisation, Permission, Public, Role, Token, User, Withheld, decode};
+use super::store::{AccountStore, RowError, Rows};
 use crate::namespace::{Namespace, RuleKind};
 use crate::pattern::Pattern;
 use crate::policy::{AUTHENTICATED, Policy, Rule};
@@ -12,8 +12,9 @@ use crate::public::PublicRepositories;
 
 pub(super) const USER: &str = "user/";
 pub(super) const ORGANISATION: &str = "organisation/";
-pub(super) const TOKEN: &str = "token/";
+pub(crate) const TOKEN: &str = "token/";
 pub(super) const PUBLIC: &str = "public/";
+pub(super) const WITHHELD: &str = "withheld/";
 
 /// The longest chain of tokens that were made with each other. Each request checks the whole chain.
 pub(super) const LINEAGE_MAX: usize = 8;
@@ -43,6 +44,13 @@ pub(crate) struct ReadToken {
 }
 
 impl Directory {
+    /// Reads the accounts of a store. Blocks.
+    pub(super) fn load(store: &dyn AccountStore) -> Result<Self, RowError> {
+        // In this order, a concurrent change causes another read.
+        let revision = store.accounts_revision()?;
+        Self::read(Rows { revision, ..store.rows()? })
+    }
+
     /// Reads all rows.
     pub(super) fn read(rows: Rows) -> Result<Self, RowError> {
         let mut directory = Self::default();
@@ -64,6 +72,8 @@ impl Directory {
                 } else {
                     public.names.insert(pattern.to_owned());
                 }
+            } else if key.starts_with(WITHHELD) {
+                public.withheld.extend(decode::<Withheld>(key, value)?.repositories);
             }
         }
         directory.public = Arc::new(public);

@@ -6,6 +6,7 @@
 //! | `organisation/NAME` | [`Organisation`] |
 //! | `token/ID` | [`Token`] |
 //! | `public/PATTERN` | [`Public`]: repositories that everybody may pull |
+//! | `withheld/NAME` | [`Withheld`] |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -176,6 +177,9 @@ pub struct Token {
     /// The workloads that log in as this robot. Nobody has its secret then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workload: Option<Workload>,
+    /// The secret for object storage, if it cannot be derived, because the members of a swarm have different keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signing_secret: Option<String>,
 }
 
 /// Workloads, by the OpenID Connect tokens that their platform gives them.
@@ -198,6 +202,13 @@ impl Token {
 /// Repositories that everybody may list and pull. The key says which.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Public {}
+
+/// The repositories of accounts that have lost a name in a swarm. Only administrators reach them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Withheld {
+    /// Their names, or `NAME/**`.
+    pub(crate) repositories: BTreeSet<String>,
+}
 
 #[derive(Serialize, Deserialize)]
 struct Versioned<T> {
@@ -253,6 +264,7 @@ mod tests {
             expires_ms: Some(6),
             parent: None,
             workload: None,
+            signing_secret: None,
         };
         fn check<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(record: T, expected: &str) {
             assert_eq!(encode(&record), expected);

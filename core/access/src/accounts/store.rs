@@ -70,6 +70,15 @@ pub trait AccountStore: Send + Sync {
     /// Why it cannot be read.
     fn revision(&self) -> Result<u64, RowError>;
 
+    /// Like [`AccountStore::revision`], but it need not change with rows that are no users, organisations, tokens or
+    /// public repositories.
+    ///
+    /// # Errors
+    /// Why it cannot be read.
+    fn accounts_revision(&self) -> Result<u64, RowError> {
+        self.revision()
+    }
+
     /// All rows. Blocks.
     ///
     /// # Errors

@@ -228,7 +228,7 @@ impl Locator {
 
     fn needs_registration(&self, repository: &RepositoryName, now: Duration) -> bool {
         let mut privileged = Member::new(self.peers.discovery.id());
-        privileged.accounts = true;
+        (privileged.accounts, privileged.shares_accounts) = (true, true);
         if !self.peers.sharing.may_read(Some(&privileged), repository) {
             lock(&self.claims.registered).remove(repository);
             return false;

@@ -89,7 +89,7 @@ impl Locator {
         for node in &new {
             let mut member = self.peers.member(node);
             // Whether it may read the repository is checked once it has described itself.
-            member.accounts = true;
+            (member.accounts, member.shares_accounts) = (true, true);
             members.insert(*node, member);
         }
         let Ok(Placement { ranking, parts, .. }) = self.placement(repository, &members) else { return };

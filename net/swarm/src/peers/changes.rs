@@ -47,6 +47,16 @@ impl Peers {
         query: ChangesQuery<'_>,
         limit: Duration,
     ) -> Result<MemberChanges, PeerError> {
+        if self.sharing.excludes(member, repository) {
+            // One that has not described itself yet may have the same accounts.
+            let described =
+                if member.protocol > 0 { None } else { Some(self.discovery.reach(&member.node).await) };
+            match described {
+                Some(None) => return Err(PeerError::NotConnected),
+                Some(Some(member)) if member.shares_accounts => {}
+                _ => return Ok(MemberChanges::default()),
+            }
+        }
         let mut path = format!("/peer/v1/changes?repository={repository}");
         for name in query.names.unwrap_or_default() {
             path.push_str(&format!("&name={name}"));

@@ -14,7 +14,6 @@ use super::shared::SharedBlob;
 use super::{EXCHANGED_BYTES_MIN, Pieces};
 use crate::client::request;
 use crate::ledger;
-use crate::settings::Private;
 use crate::wire::FetchRequest;
 
 /// How long to wait for the answer of the member that should fetch a blob. It answers once the blob has begun.
@@ -71,7 +70,7 @@ impl Pieces {
     /// Whether a blob that this node has or receives may be given to the readers of a repository. Where private blobs are
     /// shared, a manifest that names one is not enough.
     fn belongs_to(&self, repository: &RepositoryName, digest: &Digest) -> bool {
-        self.peers.sharing.settings.private != Private::Members
+        !self.peers.sharing.shares_private()
             || self.peers.registry.arriving_blob(repository, digest).is_some()
             || self
                 .peers

@@ -79,6 +79,7 @@ impl Replication {
         let in_progress = || Response::Json(StatusCode::ACCEPTED, b"{}".to_vec());
         if !self.peers.sharing.is_shared(&repository)
             || !self.peers.sharing.trusts_names_of(&self.peers.member(&key.sender))
+            || self.peers.sharing.excludes(&self.peers.member(&key.sender), &repository)
             || self.peers.registry.settings().read_only
             || self.peers.is_cache()
             || self.state.is_giving_up(&repository, parts)

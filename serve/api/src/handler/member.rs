@@ -4,6 +4,7 @@
 //! answered by the [`SwarmApi`](dockless_common::swarm::SwarmApi).
 
 use dockless_common::call::Call;
+use dockless_common::connection::{Connection, Peer};
 use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_common::reply;
@@ -13,11 +14,35 @@ use dockless_oci::ErrorCode;
 use dockless_oci::endpoint::Endpoint;
 use dockless_registry::access::{Access, Caller};
 use dockless_v2 as v2;
+use http::request::Parts;
 use http::{Method, StatusCode};
 
 use super::{Answer, Handler, Incoming};
 
 impl Handler {
+    /// Makes a client wait while the node may lack changes of its swarm's accounts, such as a revocation.
+    pub(super) async fn await_accounts(
+        &self,
+        parts: &Parts,
+        connection: &Connection,
+    ) -> Result<(), ApiError> {
+        let Some(swarm) = self.swarm.as_ref().filter(|swarm| !swarm.api.is_caught_up()) else {
+            return Ok(());
+        };
+        let path = parts.uri.path();
+        let is_of_node = connection.objects.is_none()
+            && (["/healthz", "/metrics"].contains(&path)
+                || (connection.admin && path.starts_with("/admin/v1/swarm")));
+        if is_of_node || matches!(connection.peer, Peer::Member(_)) {
+            return Ok(());
+        }
+        match swarm.api.catch_up().await {
+            // The operator must be able to repair the node.
+            Err(error) if !connection.admin => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
     /// Answers a request of another member.
     pub(super) async fn answer_member(
         &self,

@@ -1,0 +1,165 @@
+//! Adds the accounts and settings of a node that had its own to those of its swarm.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::account::{Account, Identity, Kind, State};
+use super::fields::{self, LOGIN_FIELDS};
+use super::record::Stamp;
+use super::table::Table;
+use super::{LOGOUT, SETTINGS, TOKEN_KEY_ROWS};
+use crate::accounts::directory::PUBLIC;
+use crate::accounts::namespace_of;
+use crate::accounts::store::RowError;
+use crate::namespace::RuleKind;
+use crate::pattern::Pattern;
+
+/// What a node has before it shares accounts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnState {
+    /// Its rows that a swarm shares.
+    pub rows: BTreeMap<String, String>,
+    /// Its repositories, each with whether everybody may pull it.
+    pub repositories: BTreeMap<String, bool>,
+}
+
+/// What the operator should know before a node's accounts are added, as sentences.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Findings {
+    /// What is disabled, dropped, opened or handed over.
+    pub conflicts: Vec<String>,
+    /// What the swarm gains.
+    pub additions: Vec<String>,
+}
+
+impl Table {
+    /// Adds the state of a node, as if it had been written concurrently with all that the table has. The table keeps its
+    /// names and settings. The writer of `now` must be new.
+    ///
+    /// # Errors
+    /// An account is unreadable. Nothing is changed then.
+    pub fn adopt(&mut self, own: &OwnState, now: Stamp) -> Result<Findings, RowError> {
+        let newest_ms = self.differing(&[], "").map(|(_, record)| record.newest_ms()).max().unwrap_or(0);
+        let now = Stamp { time_ms: now.time_ms.max(newest_ms.saturating_add(1)), ..now };
+        let was_member =
+            own.rows.keys().any(|key| key.starts_with(TOKEN_KEY_ROWS) && self.record(key).is_some());
+        let (mut added, mut findings, mut others) = (Self::default(), Findings::default(), Vec::new());
+        let mut accounts = Vec::new();
+        for (key, text) in &own.rows {
+            match Kind::of_row(key) {
+                Some((kind, name)) => accounts.push((name, Account::read(kind, key, text)?)),
+                None if self.takes_row(key, text, &mut findings) => {
+                    others.push((key.clone(), Some(text.clone())))
+                }
+                None => {}
+            }
+        }
+        accounts.sort_by_key(|(_, account)| account.kind != Kind::User);
+        let mut lost = BTreeMap::new();
+        for (name, mut account) in accounts {
+            let kind = account.kind.as_str();
+            let same = self.same_identity(name, &account, was_member);
+            let was_administrator =
+                same.as_ref().is_some_and(|same| self.fields_of(name, same).contains_key("administrator"));
+            let holder = self.holder(name);
+            let gets_name = same.as_ref().map_or(holder.is_none(), |same| Some(same) == holder.as_ref());
+            if gets_name && account.fields.contains_key("administrator") && !was_administrator {
+                findings.additions.push(format!("the administrator {name}"));
+            } else if gets_name && same.is_none() {
+                findings.additions.push(format!("the {kind} {name}"));
+            }
+            match (same, holder) {
+                (Some(same), _) => {
+                    if !gets_name {
+                        findings
+                            .conflicts
+                            .push(format!("the {kind} {name} was removed or disabled, and stays so"));
+                    }
+                    account.fields.retain(|field, _| !LOGIN_FIELDS.contains(&field.as_str()));
+                    added.create_account(name, same.id, account, now);
+                }
+                (None, holder) => {
+                    lost.extend(holder.map(|holder| (name, (kind, holder.kind.as_str()))));
+                    added.write_account(name, account, now);
+                }
+            }
+        }
+        added.write(&others, now)?;
+        own.repositories.keys().for_each(|repository| added.claim(repository, now));
+        for (name, (kind, other)) in &lost {
+            let withheld = match own.repositories.keys().filter(|one| namespace_of(one) == *name).count() {
+                0 => String::new(),
+                count => format!(
+                    "; {count} repositories below {name}/ are withheld until `dockless swarm resolve {name}`"
+                ),
+            };
+            findings.conflicts.push(format!(
+                "the {kind} {name} is disabled with its tokens and memberships, because another {other} has the name{withheld}"
+            ));
+        }
+        findings.conflicts.extend(self.exposures(own, &added, &lost.into_keys().collect()));
+        for (key, record) in added.differing(&[], "") {
+            self.merge(key, record);
+        }
+        Ok(findings)
+    }
+
+    /// The identity in the table of which an account is a copy, as after a restore or on a former member.
+    fn same_identity(&self, name: &str, account: &Account, was_member: bool) -> Option<Identity> {
+        self.identities(name).into_iter().find(|known| {
+            let logs_in_alike = || {
+                let fields = self.fields_of(name, known);
+                ["password", "link"].iter().all(|field| fields.get(*field) == account.fields.get(*field))
+            };
+            (known.kind, known.created_ms) == (account.kind, account.created_ms)
+                && (was_member || known.state >= State::Removed || logs_in_alike())
+        })
+    }
+
+    /// Whether a row that is no account is added.
+    fn takes_row(&self, key: &str, text: &str, findings: &mut Findings) -> bool {
+        let is_known = self.record(key).is_some();
+        if let Some(name) = key.strip_prefix(SETTINGS) {
+            let value = |text: &str| fields::setting(&text.into());
+            if !is_known {
+                findings.additions.push(format!("the setting {name}"));
+            } else if self.row(key).is_none_or(|known| value(&known) != value(text)) {
+                findings
+                    .conflicts
+                    .push(format!("the setting {name} is dropped, because the swarm has changed it"));
+            }
+            return !is_known;
+        }
+        if let Some(pattern) = key.strip_prefix(PUBLIC).filter(|_| !is_known) {
+            findings.additions.push(format!("public access to {pattern}"));
+        }
+        // The members of another swarm may know its key for tokens.
+        key.starts_with(LOGOUT) || !(is_known || key.starts_with(TOKEN_KEY_ROWS))
+    }
+
+    /// The private repositories of a node that accounts of the table get, or that it makes public.
+    fn exposures(&self, own: &OwnState, added: &Self, withheld: &BTreeSet<&str>) -> Vec<String> {
+        let public = self.keys(PUBLIC).filter(|key| self.row(key).is_some());
+        let public: Vec<Pattern> =
+            public.filter_map(|key| Pattern::parse(&key[PUBLIC.len()..]).ok()).collect();
+        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+        for (repository, _) in own.repositories.iter().filter(|(_, is_public)| !**is_public) {
+            let name = namespace_of(repository);
+            if withheld.contains(name) {
+                continue;
+            }
+            if let Some(holder) = self.holder(name).filter(|_| added.holder(name).is_none()) {
+                *counts
+                    .entry(format!("below {name}/ go to the {} {name}", holder.kind.as_str()))
+                    .or_default() += 1;
+            }
+            if let Some(pattern) =
+                public.iter().find(|one| one.applies_to(repository, RuleKind::PublicAccess))
+            {
+                *counts.entry(format!("become public by the pattern {pattern}")).or_default() += 1;
+            }
+        }
+        counts.into_iter().map(|(what, count)| format!("{count} private repositories {what}")).collect()
+    }
+}

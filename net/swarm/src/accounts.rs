@@ -1,0 +1,57 @@
+//! Accounts, settings, keys and jobs that all members share (ADR 15).
+//!
+//! `store` keeps the rows with their merge records in the ledger, `exchange` spreads and repairs them, and `freshness`
+//! says whether requests must wait for that. `ledger` passes the writes of the rest of the node through all three.
+
+mod exchange;
+mod freshness;
+mod ledger;
+mod store;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use dockless_meta::NodeId;
+use tokio::sync::Notify;
+
+pub(crate) use self::exchange::{Exchange, ExchangeError};
+pub(crate) use self::freshness::Freshness;
+pub use self::freshness::NotCaughtUp;
+pub(crate) use self::store::Store;
+use crate::lock;
+
+/// The number of members with other rows that wait for a comparison. More would mostly have the same differences.
+const DIFFERING_MAX: usize = 3;
+
+/// The shared state of a node. It outlasts reconnects.
+pub(crate) struct SharedAccounts {
+    pub(crate) store: Arc<Store>,
+    pub(crate) freshness: Freshness,
+    /// Wakes the task that keeps the rows current.
+    pub(crate) wake: Notify,
+    differing: Mutex<BTreeSet<NodeId>>,
+}
+
+impl SharedAccounts {
+    pub(crate) fn new(store: Store) -> Arc<Self> {
+        let freshness = Freshness::new(store.runtime.clock.clone());
+        Arc::new(Self { store: Arc::new(store), freshness, wake: Notify::new(), differing: Mutex::default() })
+    }
+
+    /// Takes the result of a comparison of checksums with a member.
+    pub(crate) fn note_comparison(&self, node: NodeId, differs: bool) {
+        if !differs {
+            return self.freshness.note_contact();
+        }
+        let mut differing = lock(&self.differing);
+        if differing.len() < DIFFERING_MAX {
+            differing.insert(node);
+        }
+        self.wake.notify_one();
+    }
+
+    /// The members whose checksums have differed since the last call.
+    pub(crate) fn take_differing(&self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut *lock(&self.differing))
+    }
+}

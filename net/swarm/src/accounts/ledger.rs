@@ -1,0 +1,116 @@
+//! The ledger as the rest of a node uses it. While the node shares its accounts, changes of shared rows get their merge
+//! records, and are acknowledged like pushes.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use dockless_meta::record::check_limits;
+use dockless_meta::{AccountChange, Applied, Command, Event, Ledger, LedgerError, Rejection, View};
+use dockless_oci::RepositoryName;
+use dockless_registry::access::merge;
+use tokio::sync::watch;
+
+use super::store::{row, unavailable};
+use crate::Swarm;
+
+struct SharedLedger {
+    own: Arc<dyn Ledger>,
+    swarm: Arc<Swarm>,
+}
+
+impl Swarm {
+    /// The ledger that all other parts of the node must use in place of `own`. Called once, before the node joins a swarm.
+    pub fn ledger(self: &Arc<Self>, own: Arc<dyn Ledger>) -> Arc<dyn Ledger> {
+        self.accounts.store.connect(own.clone());
+        Arc::new(SharedLedger { own, swarm: self.clone() })
+    }
+}
+
+impl SharedLedger {
+    async fn change_rows(&self, changes: Vec<AccountChange>) -> Result<Applied, LedgerError> {
+        let store = &self.swarm.accounts.store;
+        let command = Command::ChangeAccounts { changes: changes.clone() };
+        if let Err(rejection) = check_limits(&command) {
+            return Ok(Applied { index: 0, outcome: Err(rejection) });
+        }
+        if let Some(applied) = store.unless_sharing(self.own.submit(command)).await {
+            return applied;
+        }
+        let (shared, own): (Vec<_>, Vec<_>) =
+            changes.iter().cloned().partition(|one| merge::is_shared(&one.key));
+        let mut rows = shared.into_iter().map(|one| (one.key, one.after)).collect();
+        store.add_signing_secrets(&mut rows);
+        let changed = store.change(move |table, now, view| {
+            for AccountChange { key, before, .. } in changes {
+                if row(view, &key)? != before {
+                    return Ok((Err(Rejection::AccountChanged { key }), Vec::new()));
+                }
+            }
+            table.write(&rows, now).map_err(unavailable)?;
+            Ok((Ok(Vec::new()), own))
+        });
+        let changed = changed.await?;
+        if !changed.keys.is_empty() {
+            self.swarm.acknowledge_rows(&changed.keys).await?;
+        }
+        Ok(Applied { index: changed.index, outcome: changed.value })
+    }
+
+    /// Records who has the namespace of a repository before the first push to it.
+    async fn claim(&self, repository: &RepositoryName) -> Result<(), LedgerError> {
+        let (store, repository) = (&self.swarm.accounts.store, repository.to_string());
+        if store.read(|table| table.needs_claim(&repository)).await != Some(false) {
+            let keys = store.edit(move |table, now| table.claim(&repository, now)).await?;
+            if let Some(exchange) = self.swarm.exchange() {
+                exchange.peers.clone().spawn("notice of a repository", async move {
+                    exchange.announce(&keys).await;
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Ledger for SharedLedger {
+    async fn submit_at(&self, command: Command, time_ms: Option<u64>) -> Result<Applied, LedgerError> {
+        match command {
+            Command::ChangeAccounts { changes } if changes.iter().any(|one| merge::is_shared(&one.key)) => {
+                self.change_rows(changes).await
+            }
+            Command::PutManifest(put) if self.swarm.shares_accounts() => {
+                self.claim(&put.repository).await?;
+                self.own.submit_at(Command::PutManifest(put), time_ms).await
+            }
+            other => self.own.submit_at(other, time_ms).await,
+        }
+    }
+
+    fn check(&self) -> Result<(), LedgerError> {
+        self.own.check()
+    }
+
+    fn view(&self) -> Result<View, LedgerError> {
+        self.own.view()
+    }
+
+    fn accounts_revision(&self) -> Result<u64, LedgerError> {
+        self.swarm.accounts.store.revision().map_or_else(|| self.own.accounts_revision(), Ok)
+    }
+
+    fn applied(&self) -> watch::Receiver<u64> {
+        self.own.applied()
+    }
+
+    async fn events(&self, after: u64, limit: usize) -> Result<Vec<(u64, Event)>, LedgerError> {
+        self.own.events(after, limit).await
+    }
+
+    fn is_replicated(&self) -> bool {
+        self.own.is_replicated()
+    }
+
+    async fn stop(&self) -> Result<(), LedgerError> {
+        self.own.stop().await
+    }
+}

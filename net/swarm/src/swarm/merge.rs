@@ -1,0 +1,260 @@
+//! `dockless swarm merge` and `resolve`: members with separate accounts begin to share them.
+
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_oci::Digest;
+use dockless_registry::access::merge::{self, OwnState, TOKEN_KEY_ROWS, Table};
+use dockless_rest::nodes::{MergePlan, MergedMember};
+use futures_util::StreamExt as _;
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+
+use super::accounts::fingerprint;
+use super::{Swarm, SwarmError};
+use crate::accounts::Exchange;
+use crate::client::PeerError;
+use crate::message::{Request, Response};
+use crate::peers::label;
+use crate::settings::Private;
+
+/// The time limits for a member to describe its accounts, and to merge them.
+const DESCRIBED_WITHIN: Duration = Duration::from_secs(10);
+const MERGED_WITHIN: Duration = Duration::from_secs(60);
+
+/// The number of members that are asked at the same time.
+const ASKED_AT_ONCE: usize = 16;
+
+/// Why accounts were not merged.
+#[derive(Debug, thiserror::Error)]
+pub enum MergeError {
+    /// The node is an agent.
+    #[error("agents have no accounts of their own, so a swarm of agents shares none")]
+    Agent,
+    /// The conflicts cannot be known.
+    #[error(
+        "no member with the shared accounts answers ({0}): connect one, or `dockless swarm forget` those that are lost"
+    )]
+    Unreachable(String),
+    /// The accounts of a node cannot be read.
+    #[error("the accounts of {0} cannot be merged: {1}")]
+    Unreadable(String, #[source] dockless_registry::access::RowError),
+    /// The confirmed plan is not the present one.
+    #[error(
+        "members, accounts or conflicts have changed since they were shown, so nothing was merged: run the command again"
+    )]
+    Outdated,
+    /// The name has no conflict.
+    #[error("no account has lost the name `{0}`: `dockless swarm status` lists the conflicts")]
+    NoConflict(String),
+}
+
+/// The response to `POST /peer/v1/accounts/own`.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Standpoint {
+    /// The member shares the accounts already.
+    Shares,
+    /// Only its own operator can merge its accounts.
+    Refuses,
+    /// Any member can merge this.
+    Offers(OwnState),
+}
+
+/// What the members have answered.
+#[derive(Default)]
+struct Survey {
+    sharers: Vec<NodeId>,
+    offers: Vec<(NodeId, OwnState)>,
+    left_out: Vec<String>,
+}
+
+impl Swarm {
+    /// Plans the merge of the accounts of this node and of the members that permit it. Carries it out if `confirmed` is
+    /// the id of that plan.
+    pub(crate) async fn merge_accounts(&self, confirmed: Option<&str>) -> Result<MergePlan, SwarmError> {
+        if self.settings.is_agent {
+            return Err(MergeError::Agent.into());
+        }
+        let (store, exchange) = (&self.accounts.store, self.exchange().ok_or(SwarmError::Alone)?);
+        let Survey { sharers, mut offers, left_out } = survey(&exchange).await;
+        let own_id = exchange.peers.discovery.id();
+        let shared = match store.read(Table::clone).await {
+            Some(table) => table,
+            None => {
+                offers.insert(0, (own_id, described(store.own_state()?)));
+                shared_table(&exchange, &sharers).await?
+            }
+        };
+        let (mut plan, mut merged) = (MergePlan { left_out, ..MergePlan::default() }, shared.clone());
+        for (node, own) in &offers {
+            let name =
+                if *node == own_id { "this node".to_owned() } else { label(&exchange.peers.member(node)) };
+            let findings = merged.adopt(own, store.now(store.new_writer()));
+            let findings = findings.map_err(|error| MergeError::Unreadable(name.clone(), error))?;
+            let (conflicts, additions) = (findings.conflicts, findings.additions);
+            plan.members.push(MergedMember {
+                id: node.to_string(),
+                name,
+                conflicts,
+                additions,
+                problem: None,
+            });
+        }
+        plan.id = checksum(&plan.members);
+        match confirmed {
+            None => return Ok(plan),
+            Some(id) if id != plan.id => return Err(MergeError::Outdated.into()),
+            Some(_) => drop(exchange),
+        }
+        let mut shared = Some(shared);
+        for ((node, own), member) in offers.iter().zip(&mut plan.members) {
+            let expected = checksum(&own.rows);
+            if let Some(table) = shared.take().filter(|_| *node == own_id) {
+                self.begin_sharing(table, expected).await?;
+                self.announce_anew().await?;
+            } else {
+                let exchange = self.exchange().ok_or(SwarmError::Alone)?;
+                exchange.peers.discovery.reach(node).await;
+                let done =
+                    exchange.ask::<bool>(node, "/peer/v1/accounts/merge", &expected, MERGED_WITHIN).await;
+                member.problem = done.err().map(|error| error.to_string());
+            }
+        }
+        Ok(MergePlan { merged: true, ..plan })
+    }
+
+    async fn begin_sharing(&self, table: Table, expected: String) -> Result<(), SwarmError> {
+        let _changing = self.changing.lock().await;
+        let swarm = fingerprint(&self.running().ok_or(SwarmError::Alone)?.token);
+        let is_expected = move |own: &OwnState| checksum(&described(own.clone()).rows) == expected;
+        self.accounts.freshness.doubt();
+        self.accounts.store.begin(table, swarm, is_expected).await?;
+        self.is_unconfirmed.store(false, std::sync::atomic::Ordering::SeqCst);
+        tracing::info!("this node now shares its accounts and settings with its swarm");
+        Ok(())
+    }
+
+    /// Removes the accounts that have lost these names, and gives their repositories to those that have them.
+    pub(crate) async fn resolve_conflicts(&self, names: Vec<String>) -> Result<(), SwarmError> {
+        self.running().ok_or(SwarmError::Alone)?;
+        let conflicts = self.accounts.store.conflicts();
+        if let Some(name) = names.iter().find(|name| conflicts.iter().all(|one| one.name != **name)) {
+            return Err(MergeError::NoConflict(name.clone()).into());
+        }
+        let resolve =
+            move |table: &mut Table, now| names.iter().for_each(|name| table.resolve_conflict(name, now));
+        let keys = self.accounts.store.edit(resolve).await?;
+        Ok(self.acknowledge_rows(&keys).await?)
+    }
+
+    /// Answers a member's request below `/peer/v1/accounts/`.
+    pub(crate) async fn answer_accounts(&self, node: &NodeId, path: &str, request: &Request) -> Response {
+        let Some(exchange) = self.exchange().filter(|_| !self.settings.is_agent) else {
+            return Response::unknown();
+        };
+        let answered = match path {
+            "notice" => return exchange.on_notice(node, &request.body).await,
+            "page" => return exchange.on_page_request(&request.body).await,
+            "own" => self.standpoint().map(|standpoint| Response::json(&standpoint)),
+            "merge" => self.merge_for(&exchange, node, &request.body).await,
+            _ => return Response::unknown(),
+        };
+        answered.unwrap_or_else(|error| {
+            tracing::warn!(%error, "merging the accounts for another member failed; run `dockless swarm merge` here");
+            Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string())
+        })
+    }
+
+    /// Whoever has the token must not gain what this node keeps from members.
+    fn standpoint(&self) -> Result<Standpoint, SwarmError> {
+        let store = &self.accounts.store;
+        let has_nothing_private = !self.access.required() && !store.has_own_state()?;
+        Ok(if store.is_sharing() {
+            Standpoint::Shares
+        } else if self.settings.private == Private::Members || has_nothing_private {
+            Standpoint::Offers(described(store.own_state()?))
+        } else {
+            Standpoint::Refuses
+        })
+    }
+
+    async fn merge_for(
+        &self,
+        exchange: &Exchange,
+        node: &NodeId,
+        body: &[u8],
+    ) -> Result<Response, SwarmError> {
+        let (Standpoint::Offers(_), Ok(expected)) = (self.standpoint()?, serde_json::from_slice(body)) else {
+            return Ok(Response::refusal(StatusCode::FORBIDDEN, "only its own operator merges this node"));
+        };
+        let unreachable = |error: PeerError| MergeError::Unreachable(error.to_string());
+        self.begin_sharing(exchange.table_of(node).await.map_err(unreachable)?, expected).await?;
+        // The next member must find these accounts there, so this node does not reconnect before.
+        let _changing = self.changing.lock().await;
+        exchange.hand_to(node).await.map_err(unreachable)?;
+        Ok(Response::json(&true))
+    }
+}
+
+async fn survey(exchange: &Exchange) -> Survey {
+    let mut asking = Vec::new();
+    for member in exchange.peers.discovery.members() {
+        asking.push(async move {
+            let answer = exchange.ask(&member.node, "/peer/v1/accounts/own", &(), DESCRIBED_WITHIN).await;
+            (member, answer)
+        });
+    }
+    let (mut answers, mut survey) =
+        (futures_util::stream::iter(asking).buffered(ASKED_AT_ONCE), Survey::default());
+    while let Some((member, answer)) = answers.next().await {
+        let why = match answer {
+            Ok(Standpoint::Offers(own)) => {
+                survey.offers.push((member.node, own));
+                continue;
+            }
+            Ok(Standpoint::Shares) => {
+                survey.sharers.insert(0, member.node);
+                continue;
+            }
+            Err(_) if member.shares_accounts => {
+                survey.sharers.push(member.node);
+                continue;
+            }
+            Ok(Standpoint::Refuses) => {
+                "it keeps its private data from members: run `dockless swarm merge` there".into()
+            }
+            Err(PeerError::Status(StatusCode::NOT_FOUND)) => "it runs an earlier release: upgrade it".into(),
+            Err(error) => format!("{error}: run `dockless swarm merge` again when it answers"),
+        };
+        survey.left_out.push(format!("{}: {why}", label(&member)));
+    }
+    survey
+}
+
+/// The records that the swarm shares already.
+async fn shared_table(exchange: &Exchange, sharers: &[NodeId]) -> Result<Table, MergeError> {
+    let mut outcome = Ok(Table::default());
+    for node in sharers.iter().take(ASKED_AT_ONCE) {
+        outcome = exchange.table_of(node).await.map_err(|error| MergeError::Unreachable(error.to_string()));
+        if outcome.is_ok() {
+            break;
+        }
+    }
+    outcome
+}
+
+/// The part of a node's state that a plan depends on. Of its keys, only the names are.
+fn described(mut own: OwnState) -> OwnState {
+    own.rows.retain(|key, text| {
+        if key.starts_with(TOKEN_KEY_ROWS) {
+            text.clear();
+        }
+        merge::is_own_state(key) || key == merge::LOGINS_ROW || key.starts_with(TOKEN_KEY_ROWS)
+    });
+    own
+}
+
+fn checksum(value: &impl Serialize) -> String {
+    Digest::sha256(&serde_json::to_vec(value).unwrap_or_default()).hex()[..32].to_owned()
+}
