@@ -4,6 +4,7 @@
 //! platforms and signatures, and no status claims more replicas than the disks hold. A [`Mode`] supplies the nodes and
 //! the operator actions. A failing test prints its seed and its steps.
 
+mod accounts;
 mod cluster;
 mod image;
 mod single;

@@ -1,6 +1,7 @@
 //! Swarms of the real binary: nodes that find each other and work as one registry.
 
 mod absence;
+mod accounts;
 mod beside;
 mod convergence;
 mod malicious_member;
@@ -141,7 +142,7 @@ impl Member {
 
     /// Waits until the node has saved this many members, which it does shortly after they connect.
     #[expect(clippy::disallowed_methods, reason = "a file of a real process")]
-    async fn remembers(&self, others: usize) {
+    pub(crate) async fn remembers(&self, others: usize) {
         let file = self.process.data().join("swarm/members");
         self.wait_for("the others are remembered", |_| {
             std::fs::read_to_string(&file).is_ok_and(|text| text.lines().count() == others)

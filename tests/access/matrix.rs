@@ -103,7 +103,7 @@ async fn ask(site: &Site, route: &Route, credential: &Credential, serial: u32) -
         template =
             placeholders.split(' ').fold(template, |text, placeholder| text.replace(placeholder, value));
     }
-    let mut request = Request::parse(&template);
+    let (mut request, site) = (Request::parse(&template), site.next());
     if route.protocol == "ndn" {
         return (sends_segment(site, &request.target).await, 0);
     }
@@ -175,6 +175,43 @@ impl Matrix {
 async fn each_credential_allows_exactly_what_was_granted() {
     let Matrix(site, credentials) = Matrix::new().await;
     sweep(&site, &credentials, 1, |credential| credential.origin.level()).await;
+}
+
+/// The whole matrix, then each kind of revocation, with each request at another member than the one before.
+async fn sweep_members(group: &str) {
+    let site = Site::start_group(group).await;
+    let credentials = site.credentials("1d").await;
+    sweep(&site, &credentials, 1, |credential| credential.origin.level()).await;
+    let (mut revoked, sessions) = (Vec::<Origin>::new(), |one: &&Credential| one.form == Form::Session);
+    for credential in credentials.iter().filter(sessions).filter(|one| one.origin == Administrator) {
+        site.form(&credential.secret, "/logout", "").await.expect(303);
+    }
+    for (command, origins) in [
+        ("user password alice", &[Password][..]),
+        ("user unlink olga", &[OpenId][..]),
+        ("user set alice --disabled true", OF_ALICE),
+        ("user rm root", &[Administrator][..]),
+    ] {
+        site.run(command);
+        revoked.extend(origins);
+        let level = |one: &Credential| {
+            let is_logged_out = one.origin == Administrator && one.form == Form::Session;
+            if is_logged_out || revoked.contains(&one.origin) { Level::Nothing } else { one.origin.level() }
+        };
+        sweep(&site, &credentials, 16, level).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "long: the whole matrix on three nodes"]
+async fn every_member_of_a_swarm_allows_the_same() {
+    sweep_members("swarm").await;
+}
+
+#[tokio::test]
+#[ignore = "long: the whole matrix on three nodes"]
+async fn every_member_of_a_cluster_allows_the_same() {
+    sweep_members("cluster").await;
 }
 
 async fn sweep_under(policy: Policy) {

@@ -1,6 +1,7 @@
 //! A node that speaks all protocols, with users, content and a small OpenID provider.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use base64::Engine as _;
@@ -33,6 +34,10 @@ pub(super) struct Site {
     /// The rule that refuses all images, if any.
     pub(super) policy: Option<Policy>,
     options: Options,
+    /// The other members of its swarm or cluster.
+    others: Vec<Site>,
+    /// The number of requests so far.
+    turn: AtomicUsize,
 }
 
 impl Site {
@@ -42,7 +47,55 @@ impl Site {
 
     pub(super) async fn start_with(binary: &Path, more_settings: &str) -> Self {
         let received = Arc::default();
-        let (issuer, s3_port, ndn_port) = (provider(Arc::clone(&received)).await, free_port(), free_port());
+        let issuer = provider(Arc::clone(&received)).await;
+        let site = Self::empty(binary, &issuer, received, more_settings, None);
+        site.fill().await;
+        if binary == self::binary() { site.with_volume() } else { site }
+    }
+
+    /// Three members of a `swarm` or `cluster`, which get the requests in turn.
+    pub(super) async fn start_group(group: &str) -> Self {
+        let received: Arc<Mutex<String>> = Arc::default();
+        let issuer = provider(received.clone()).await;
+        let member = || {
+            let settings = format!("swarm.mdns = false\n{group}.listen = ['127.0.0.1:{}']", free_port());
+            // The members of a cluster need one key for object storage.
+            let key = (group == "cluster").then(|| ("DOCKLESS_ACCESS_TOKEN_KEY".to_owned(), "ab".repeat(32)));
+            Self::empty(&binary(), &issuer, received.clone(), &settings, key)
+        };
+        let (first, others) = (member(), vec![member(), member()]);
+        let token = first.run(&format!("{group} create"))["token"].as_str().unwrap().to_owned();
+        for other in &others {
+            other.run(&format!("{group} join {token}"));
+        }
+        for member in others.iter().chain([&first]) {
+            let is_complete = async || {
+                let status = member.run(&format!("{group} status"));
+                let connected =
+                    status["members"].as_array().unwrap().iter().filter(|one| one["connected"] == true);
+                connected.filter(|one| one["own"] != true && one["role"] != "joining").count() == 2
+            };
+            super::until("the members meet", is_complete).await;
+        }
+        let site = Self { others, ..first.with_volume() };
+        site.fill().await;
+        site
+    }
+
+    /// The member for the next request.
+    pub(super) fn next(&self) -> &Self {
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed) % (self.others.len() + 1);
+        self.others.get(turn).unwrap_or(self)
+    }
+
+    fn empty(
+        binary: &Path,
+        issuer: &str,
+        received: Arc<Mutex<String>>,
+        more_settings: &str,
+        variable: Option<(String, String)>,
+    ) -> Self {
+        let (s3_port, ndn_port) = (free_port(), free_port());
         let settings = format!(
             "access = {{ accounts = true, htpasswd = 'users', administrators = ['setup'] }}
              audit.file = 'audit.log'
@@ -64,7 +117,8 @@ impl Site {
             write_file_durable(&RealDisk, &directory.path().join(name), text.as_bytes(), true).unwrap();
         }
         let arguments = vec!["--config".to_owned(), "node.toml".to_owned()];
-        let environment = vec![("DOCKLESS_VOLUMES_DOCKYARD".to_owned(), "/nonexistent".to_owned())];
+        let mut environment = vec![("DOCKLESS_VOLUMES_DOCKYARD".to_owned(), "/nonexistent".to_owned())];
+        environment.extend(variable);
         let options = Options { arguments, environment, port: Some(free_port()) };
         // An older release knows no volumes.
         let is_current = binary == self::binary();
@@ -72,9 +126,8 @@ impl Site {
         let node = Process::start_binary(binary, directory, &Options { environment, ..options.clone() });
         let objects = Client::new(([127, 0, 0, 1], s3_port).into());
         let image = ImageBuilder::new(1).layers(1, 100).build();
-        let site = Self { node, objects, ndn_port, image, received, policy: None, options };
-        site.fill().await;
-        if is_current { site.with_volume() } else { site }
+        let (others, turn) = Default::default();
+        Self { node, objects, ndn_port, image, received, policy: None, options, others, turn }
     }
 
     fn with_volume(self) -> Self {
@@ -117,12 +170,14 @@ impl Site {
     }
 
     pub(super) fn client(&self, user: &str, password: &str) -> Client {
-        self.node.client().with_basic(user, password)
+        self.next().node.client().with_basic(user, password)
     }
 
     /// Runs a command on the node's machine.
     pub(super) fn run(&self, command: &str) -> Value {
-        on(&self.node.data(), &command.split(' ').chain(["--json"]).collect::<Vec<_>>()).expect(0).json()
+        on(&self.next().node.data(), &command.split(' ').chain(["--json"]).collect::<Vec<_>>())
+            .expect(0)
+            .json()
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
@@ -138,7 +193,14 @@ impl Site {
     }
 
     pub(super) async fn form(&self, session: &str, target: &str, form: &str) -> Response {
-        self.node.client().post(target).header("cookie", session).body(form.replace('+', "%2B")).send().await
+        self.next()
+            .node
+            .client()
+            .post(target)
+            .header("cookie", session)
+            .body(form.replace('+', "%2B"))
+            .send()
+            .await
     }
 
     pub(super) async fn session(&self, user: &str, password: &str) -> String {
@@ -151,12 +213,11 @@ impl Site {
     }
 
     pub(super) async fn openid_from(&self, link: &str, name: &str) -> Response {
-        let client = self.node.client();
-        let begun = client.get(link).send().await.expect(303);
+        let begun = self.next().node.client().get(link).send().await.expect(303);
         let [state, nonce] =
             ["state=", "nonce="].map(|key| between(begun.header("location").unwrap(), key, "&"));
         let callback = format!("/login/openid/callback?state={state}&code={nonce}-{name}");
-        client.get(&callback).header("cookie", cookie(&begun)).send().await
+        self.next().node.client().get(&callback).header("cookie", cookie(&begun)).send().await
     }
 }
 

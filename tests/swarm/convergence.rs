@@ -6,7 +6,7 @@ use serde_json::json;
 use super::*;
 
 /// A directory with the data and the key that a member has now.
-fn copy_of(member: &Member) -> Arc<TempDir> {
+pub(super) fn copy_of(member: &Member) -> Arc<TempDir> {
     let directory = tempfile::tempdir().unwrap();
     let backup = directory.path().join("backup");
     member.run(&["backup", backup.to_str().unwrap()]).expect(0);

@@ -13,6 +13,8 @@ mod adoption;
 mod fields;
 mod record;
 mod table;
+#[cfg(test)]
+mod tests;
 
 pub use account::NameConflict;
 pub use adoption::{Findings, OwnState};
