@@ -14,6 +14,8 @@ use dockless_runtime::disk::{RealDisk, write_file_durable};
 use dockless_testkit::process::{Options, free_port};
 use dockless_testkit::{Client, Image, ImageBuilder, Process};
 
+use crate::cli::on;
+
 /// The user `you` with the password `password`, in the format of `htpasswd`.
 const USERS: &[u8] = b"you:$2y$05$RrLK8L0CbxICgaGDVH/y8eKnM1/SD8.OlRyHv/jXn0ECr.j.kAzl.\n";
 
@@ -228,19 +230,14 @@ async fn mirrored_images_need_permission_for_their_full_name() {
 }
 
 #[tokio::test]
-#[ignore = "long: waits a minute for the check of the free space"]
-async fn copies_are_evicted_before_the_reserve_is_reached() {
+async fn a_mirror_that_is_short_of_space_passes_layers_through() {
     let registry = Process::start(&Options::default());
     let image = ImageBuilder::new(1).build();
     registry.client().push_image("library/app", Some("1"), &image).await;
-    let (directory, clock) = (tempfile::tempdir().unwrap(), RealClock::new());
+    let directory = tempfile::tempdir().unwrap();
     let reserve = dockless_runtime::Disk::free_bytes(&RealDisk, directory.path()).unwrap() * 3 / 4;
     let text = format!("storage.reserve = '{}MiB'", reserve >> 20);
     let node = mirror_of(&registry, &["--config", &config(directory.path(), &text)]);
     pull(&node.client(), "library/app", "", &image).await;
-    let until = clock.monotonic() + Duration::from_secs(150);
-    while !node.stderr().contains("evicted cached images of mirrored registries") {
-        assert!(clock.monotonic() < until, "{}", node.stderr());
-        clock.sleep(Duration::from_secs(1)).await;
-    }
+    assert_eq!(on(&node.data(), &["du", "--json"]).expect(0).json()["total"]["blobs"], 0);
 }

@@ -16,3 +16,4 @@ mod long_upload;
 mod machine;
 mod mutations;
 mod scenario;
+mod small_disk;

@@ -354,6 +354,10 @@ impl Disk for SimDisk {
         }
         Ok(state.capacity.saturating_sub(state.tree.used()))
     }
+
+    fn used_bytes(&self, path: &Path) -> io::Result<u64> {
+        Ok(self.stat(path)?.size.next_multiple_of(file::PAGE as u64))
+    }
 }
 
 #[cfg(test)]
