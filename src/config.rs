@@ -170,10 +170,12 @@ impl Settings {
         if self.limits.connections_max == Some(0) {
             return contradiction("`limits.connections_max` is 0, so nobody could connect".to_owned());
         }
-        if let Some(rule) = self.gc.retention.iter().find(|rule| !rule.keeps_something()) {
+        if let Some(rule) =
+            self.gc.retention.iter().find(|rule| !rule.keeps_something() && rule.untagged_after.is_none())
+        {
             return contradiction(format!(
                 "the rule of `gc.retention` for `{}` keeps nothing, so it would delete every tag there; set `keep_newest`, \
-                 `keep_pushed_within`, `keep_pulled_within` or `keep_tags`",
+                 `keep_pushed_within`, `keep_pulled_within`, `keep_tags` or `untagged_after`",
                 rule.repositories.as_str()
             ));
         }

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use dockless_oci::Algorithm;
-use dockless_runtime::Disk as _;
+use dockless_runtime::clock::real::RealClock;
 use dockless_runtime::disk::{RealDisk, write_file_durable};
+use dockless_runtime::{Clock as _, Disk as _};
 use dockless_testkit::image::{index, random_bytes};
 use dockless_testkit::process::Options;
 use dockless_testkit::{Image, ImageBuilder, Process};
@@ -115,4 +116,30 @@ async fn du_accounts_for_every_file_of_the_data_directory() {
     assert!(mib("images") == 1 && mib("other") >= 2, "{disk}");
     assert_eq!(disk["bytes"], kinds.iter().map(|one| one["bytes"].as_u64().unwrap()).sum::<u64>());
     assert!(on(&node.data(), &["du"]).expect(0).stdout.contains("pushed images and replicas"));
+}
+
+#[tokio::test]
+async fn a_rule_sets_how_long_untagged_manifests_stay() {
+    let directory = tempfile::tempdir().unwrap();
+    let rules = directory.path().join("dockless.toml");
+    let rule = |name, time| format!("[[gc.retention]]\nrepositories = '{name}'\nuntagged_after = '{time}'\n");
+    write_file_durable(&RealDisk, &rules, (rule("cache", "2h") + &rule("kept", "never")).as_bytes(), false)
+        .unwrap();
+    let environment = vec![("DOCKLESS_CONFIG".to_owned(), rules.display().to_string())];
+    let node = Process::start(&Options { environment, ..Options::default() });
+    for (repository, hours) in [("cache", vec![2]), ("kept", vec![]), ("other", vec![720])] {
+        for seed in [1, 2] {
+            node.client().push_image(repository, Some("latest"), &ImageBuilder::new(seed).build()).await;
+        }
+        let plan = node
+            .client()
+            .get(&format!("/api/v1/gc/plan?repository={repository}"))
+            .send()
+            .await
+            .expect(200)
+            .json();
+        let times = plan["manifests"].as_array().unwrap().iter().filter_map(|one| one["goes_at_ms"].as_u64());
+        let hours_until = |at_ms: u64| (at_ms - RealClock::new().unix_ms()).div_ceil(3_600_000);
+        assert_eq!(times.map(hours_until).collect::<Vec<_>>(), hours, "{plan}");
+    }
 }

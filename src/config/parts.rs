@@ -1,10 +1,11 @@
 //! Converts the configuration into the settings of each crate.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use dockless_engines::{EngineSettings, Share};
 use dockless_oci::hex;
-use dockless_registry::access::{GroupRules, KEY_BYTES};
+use dockless_registry::access::{GroupRules, KEY_BYTES, Pattern};
 use dockless_registry::gc::retention::{Keep, Retention};
 use dockless_registry::{Action, ScanScope};
 use dockless_runtime::disk::Disk;
@@ -177,7 +178,11 @@ fn retention_of(rule: &super::settings::Retention) -> Retention {
         newest: rule.keep_newest,
         pushed_within: rule.keep_pushed_within.map(|period| period.0),
         pulled_within: rule.keep_pulled_within.map(|period| period.0),
-        tags: rule.keep_tags.clone(),
+        tags: match rule.keeps_something() {
+            true => rule.keep_tags.clone(),
+            false => Pattern::parse_tags("*").into_iter().collect(),
+        },
+        untagged_for: rule.untagged_after.map(|time| time.0.unwrap_or(Duration::MAX)),
     };
     Retention { repositories: rule.repositories.clone(), keep }
 }

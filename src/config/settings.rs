@@ -386,10 +386,13 @@ pub(crate) struct Retention {
     #[schemars(with = "Vec<String>")]
     #[serde(default, deserialize_with = "tag_patterns")]
     pub(crate) keep_tags: Vec<Pattern>,
+    /// Replaces `gc.untagged_after` in these repositories. A rule with only this key keeps all tags.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) untagged_after: Option<PeriodOrNever>,
 }
 
 impl Retention {
-    /// Whether it keeps anything at all.
+    /// Whether it has a condition for keeping tags.
     pub(crate) fn keeps_something(&self) -> bool {
         self.keep_newest > 0
             || self.keep_pushed_within.is_some()

@@ -220,7 +220,7 @@ impl GarbageCollector {
         let mut inquiry = Inquiry::default();
         let tags = pruner.apply_retention(until, &mut inquiry).await?;
         let _alone = self.running.lock().await;
-        let mut run = Run { inquiry, ..Run::new(self, wait, until).await? };
+        let mut run = Run { inquiry, ..Run::new(self, &pruner.mirror, wait, until).await? };
         run.done.tags = tags;
         let grace_ms = if wait == Wait::Full { millis(self.local.settings.gc_grace) } else { 0 };
         let due: Vec<_> = {
@@ -259,15 +259,14 @@ impl GarbageCollector {
         let pruner = self.pruner(mirror);
         let tags = pruner.evaluate_rule(repository, HashSet::new(), &mut Inquiry::default()).await?;
         let (repository, after) = (repository.clone(), after.cloned());
-        let work =
-            move || plan::plan(&pruner.local, &pruner.uses.log, &repository, tags, after.as_ref(), limit);
+        let work = move || plan::plan(&pruner, &repository, tags, after.as_ref(), limit);
         self.local.runtime.blocking("plan", work).await?
     }
 
-    pub(crate) async fn space(self: &Arc<Self>) -> Result<Space, Error> {
+    pub(crate) async fn space(self: &Arc<Self>, mirror: Arc<Mirror>) -> Result<Space, Error> {
         self.uses.synchronize().await?;
         let (view, this) = (self.local.view()?, self.clone());
-        let work = move || Forecast::new(&view, &this.local.settings, &this.uses.log).space();
+        let work = move || Forecast::new(&view, &this.local.settings, &mirror, &this.uses.log).space();
         let (mut space, loose) = self.local.runtime.blocking("forecast", work).await??;
         for OrphanBlob { digest, since_ms, .. } in loose {
             if let Ok(Some(blob)) = self.local.blobs.open(&digest).await {
@@ -277,7 +276,11 @@ impl GarbageCollector {
         Ok(space)
     }
 
-    pub(crate) async fn recent_space(self: &Arc<Self>, wait: Duration) -> Result<Option<Space>, Error> {
+    pub(crate) async fn recent_space(
+        self: &Arc<Self>,
+        mirror: Arc<Mirror>,
+        wait: Duration,
+    ) -> Result<Option<Space>, Error> {
         let clock = self.local.runtime.clock.clone();
         let known = self.known_space.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some((at, space)) = &known
@@ -289,7 +292,7 @@ impl GarbageCollector {
         let calculating = self.local.detached("forecast", async move {
             // One at a time: the others wait for the next request.
             let Ok(_alone) = this.forecasting.try_lock() else { return Ok(None) };
-            let space = this.space().await?;
+            let space = this.space(mirror).await?;
             let known = Some((this.local.runtime.clock.monotonic(), space.clone()));
             *this.known_space.lock().unwrap_or_else(PoisonError::into_inner) = known;
             Ok(Some(space))
@@ -379,6 +382,7 @@ impl GarbageCollector {
 struct Run<'a> {
     gc: &'a GarbageCollector,
     local: &'a LocalStorage,
+    mirror: &'a Mirror,
     wait: Wait,
     until: Option<Duration>,
     now_ms: u64,
@@ -391,7 +395,12 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    async fn new(gc: &'a GarbageCollector, wait: Wait, until: Option<Duration>) -> Result<Self, Error> {
+    async fn new(
+        gc: &'a GarbageCollector,
+        mirror: &'a Mirror,
+        wait: Wait,
+        until: Option<Duration>,
+    ) -> Result<Self, Error> {
         gc.uses.synchronize().await?;
         let local = &*gc.local;
         let now_ms = local.runtime.clock.unix_ms();
@@ -404,7 +413,7 @@ impl<'a> Run<'a> {
             }
         }
         let (inquiry, signed, done) = (Inquiry::default(), BTreeMap::new(), Collected::default());
-        Ok(Self { gc, local, wait, until, now_ms, uploads, inquiry, signed, done })
+        Ok(Self { gc, local, mirror, wait, until, now_ms, uploads, inquiry, signed, done })
     }
 
     fn is_over(&self) -> bool {
@@ -469,7 +478,7 @@ impl<'a> Run<'a> {
     fn is_due(&self, unused: &Unused, pulled_ms: u64) -> bool {
         let settings = &self.local.settings;
         let pause_ms = millis(push_pause(settings));
-        let Some(due_ms) = due_ms(settings, unused, pulled_ms) else { return false };
+        let Some(due_ms) = due_ms(settings, self.mirror, unused, pulled_ms) else { return false };
         let graceful = unused.kind == ReferenceKind::Blob || unused.cause == UnusedCause::Released;
         let wanted_ms = self.gc.wanted.last(&unused.repository, &unused.digest);
         let pushed_ms = if unused.cause == UnusedCause::Pushed { unused.since_ms } else { 0 };
@@ -585,11 +594,11 @@ fn has_signature_tag(view: &View, repository: &RepositoryName, image: &Digest) -
 }
 
 /// When unused content is removed, in milliseconds since 1970; `None` if never.
-pub(crate) fn due_ms(settings: &Settings, unused: &Unused, pulled_ms: u64) -> Option<u64> {
+pub(crate) fn due_ms(settings: &Settings, mirror: &Mirror, unused: &Unused, pulled_ms: u64) -> Option<u64> {
     let wait = match (unused.kind, unused.cause) {
         (ReferenceKind::Blob, _) | (_, UnusedCause::Released) => settings.gc_grace,
         (ReferenceKind::Manifest, UnusedCause::Pushed | UnusedCause::TagMoved) => {
-            settings.gc_untagged_after?
+            settings.untagged_after(&unused.repository, mirror.is_mirrored(&unused.repository))?
         }
     };
     Some(unused.since_ms.max(pulled_ms) + millis(wait))

@@ -73,13 +73,13 @@ impl Registry {
 
     /// The disk space that will become free, and when.
     pub fn space(&self) -> BoxFuture<'_, Result<Space, Error>> {
-        Box::pin(async move { self.gc.space().await })
+        Box::pin(async move { self.gc.space(self.mirror.clone()).await })
     }
 
     /// As [`Registry::space`], at most a minute old. Waits for a new calculation no longer than `wait`, and then returns an
     /// older one, or `None`: after a large import it can take seconds.
     pub fn recent_space(&self, wait: Duration) -> BoxFuture<'_, Result<Option<Space>, Error>> {
-        Box::pin(async move { self.gc.recent_space(wait).await })
+        Box::pin(async move { self.gc.recent_space(self.mirror.clone(), wait).await })
     }
 
     /// Evicts images of mirrored registries until they have at most `bytes_max` bytes; returns the freed bytes.

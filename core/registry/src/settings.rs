@@ -98,6 +98,12 @@ impl Settings {
         scans.map(|scan| scan.name.as_str())
     }
 
+    /// How long a repository keeps a manifest without a tag; `None` means for ever.
+    pub(crate) fn untagged_after(&self, repository: &RepositoryName, is_mirrored: bool) -> Option<Duration> {
+        let of_rule = self.retention_of(repository, is_mirrored).and_then(|rule| rule.keep.untagged_for);
+        of_rule.or(self.gc_untagged_after).filter(|time| *time != Duration::MAX)
+    }
+
     /// Whether the repository can have immutable tags.
     pub(crate) fn has_immutable(&self, repository: &RepositoryName) -> bool {
         self.immutable_tags.iter().any(|rule| rule.repositories.matches(repository.as_str()))
@@ -166,6 +172,8 @@ pub struct Keep {
     pub pulled_within: Option<Duration>,
     /// Keep tags that match one of these patterns ([`Pattern::parse_tags`]).
     pub tags: Vec<Pattern>,
+    /// How long manifests without a tag are kept, instead of `gc.untagged_after`; [`Duration::MAX`] means for ever.
+    pub untagged_for: Option<Duration>,
 }
 
 /// What happens to an image that does not meet a rule.

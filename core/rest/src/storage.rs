@@ -84,6 +84,8 @@ pub struct RetentionRule {
     pub keep_pulled_within_ms: Option<u64>,
     /// Tags that are always kept.
     pub keep_tags: Vec<Pattern>,
+    /// How long manifests without a tag are kept, if the rule says so. The largest number means for ever.
+    pub untagged_after_ms: Option<u64>,
 }
 
 /// What will happen to a manifest.

@@ -70,7 +70,12 @@ impl From<&dockless_registry::Settings> for Policy {
             let keep = &rule.keep;
             let mut tags: Vec<_> = keep.tags.iter().map(Pattern::as_str).collect();
             tags.sort_unstable();
-            json!([rule.repositories, keep.newest, keep.pushed_within, keep.pulled_within, tags])
+            let rule = json!([rule.repositories, keep.newest, keep.pushed_within, keep.pulled_within, tags]);
+            // Without it, a rule is described as by earlier releases.
+            match keep.untagged_for {
+                Some(time) => json!([rule, time]),
+                None => rule,
+            }
         });
         let quotas = settings.quotas.iter().map(|quota| json!([quota.repositories, quota.bytes, quota.each]));
         Self {

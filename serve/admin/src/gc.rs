@@ -83,6 +83,7 @@ pub(super) async fn plan(registry: &Registry, query: &Query) -> Result<Response<
         keep_pushed_within_ms: keep.pushed_within.map(whole_ms),
         keep_pulled_within_ms: keep.pulled_within.map(whole_ms),
         keep_tags: keep.tags.clone(),
+        untagged_after_ms: keep.untagged_for.map(whole_ms),
     });
     json(&Plan { rule, manifests: manifests.collect() })
 }

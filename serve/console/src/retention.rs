@@ -129,6 +129,11 @@ fn rule(rule: Option<&Retention>) -> Markup {
         p {
             "The rule for " code { (repositories.as_str()) } " keeps these tags: "
             @if kept.is_empty() { "none" } @else { (kept.join("; ")) } "."
+            @match keep.untagged_for {
+                None => {}
+                Some(Duration::MAX) => " It keeps all manifests without a tag.",
+                Some(time) => { " It keeps manifests without a tag for " (count(time.as_secs().div_ceil(3600), "hour")) "." }
+            }
         }
     }
 }

@@ -9,6 +9,7 @@ use dockless_oci::{Digest, RepositoryName};
 use super::due_ms;
 use super::use_log::UseLog;
 use crate::error::Error;
+use crate::mirror::Mirror;
 use crate::page::scan;
 use crate::settings::Settings;
 
@@ -58,14 +59,15 @@ type Place = (RepositoryName, Digest);
 pub(crate) struct Forecast<'a> {
     view: &'a View,
     settings: &'a Settings,
+    mirror: &'a Mirror,
     uses: &'a UseLog,
     /// The results for manifests; `None` for those that stay.
     manifests: HashMap<Place, Option<End>>,
 }
 
 impl<'a> Forecast<'a> {
-    pub(crate) fn new(view: &'a View, settings: &'a Settings, uses: &'a UseLog) -> Self {
-        Self { view, settings, uses, manifests: HashMap::new() }
+    pub(crate) fn new(view: &'a View, settings: &'a Settings, mirror: &'a Mirror, uses: &'a UseLog) -> Self {
+        Self { view, settings, mirror, uses, manifests: HashMap::new() }
     }
 
     /// What will be removed from the disk, and the blobs that no repository has, whose sizes are not in the ledger.
@@ -189,6 +191,7 @@ impl<'a> Forecast<'a> {
     }
 
     fn end_of(&self, unused: &Unused, pulled_ms: u64) -> Option<End> {
-        due_ms(self.settings, unused, pulled_ms).map(|at_ms| End { since_ms: unused.since_ms, at_ms })
+        due_ms(self.settings, self.mirror, unused, pulled_ms)
+            .map(|at_ms| End { since_ms: unused.since_ms, at_ms })
     }
 }

@@ -8,10 +8,8 @@ use dockless_oci::{Digest, RepositoryName, Tag};
 
 use super::forecast::Forecast;
 use super::millis;
-use super::retention::EvaluatedTag;
-use super::use_log::UseLog;
+use super::retention::{EvaluatedTag, Pruner};
 use crate::error::Error;
-use crate::local::LocalStorage;
 use crate::settings::Settings;
 
 /// The maximum number of listed tags of a manifest.
@@ -32,18 +30,24 @@ pub struct Planned {
 
 /// The outlook for up to `limit` manifests of a repository after `after`.
 pub(super) fn plan(
-    local: &LocalStorage,
-    uses: &UseLog,
+    pruner: &Pruner,
     repository: &RepositoryName,
     evaluated: Vec<EvaluatedTag>,
     after: Option<&Digest>,
     limit: usize,
 ) -> Result<Vec<Planned>, Error> {
+    let Pruner { local, uses, mirror } = pruner;
     let (view, settings, now_ms) = (&local.view()?, &local.settings, local.runtime.clock.unix_ms());
     let kept: HashMap<Tag, Option<&str>> =
         evaluated.into_iter().map(|evaluated| (evaluated.tag, evaluated.kept)).collect();
-    let mut planner =
-        Planner { view, settings, repository, kept, forecast: Forecast::new(view, settings, uses), now_ms };
+    let mut planner = Planner {
+        view,
+        settings,
+        repository,
+        kept,
+        forecast: Forecast::new(view, settings, mirror, &uses.log),
+        now_ms,
+    };
     let manifests = view.manifests(repository, after, limit)?;
     manifests.into_iter().map(|digest| planner.plan(digest)).collect()
 }

@@ -34,7 +34,7 @@ impl GarbageCollector {
             self.require_all_tags(mirror, repository).await?;
         }
         let _alone = self.running.lock().await;
-        let mut run = Run::new(self, Wait::None, None).await?;
+        let mut run = Run::new(self, mirror, Wait::None, None).await?;
         if !unused_for.is_zero() && !run.inquiry.gather(&self.uses, repository).await {
             return Err(Error::Unavailable(run.inquiry.problem.unwrap_or_default()));
         }

@@ -70,7 +70,11 @@ struct Table {
 
 impl UseLog {
     pub(crate) fn new(settings: &Settings) -> Self {
-        let periods = settings.retention.iter().filter_map(|rule| rule.keep.pulled_within);
+        let periods = settings
+            .retention
+            .iter()
+            .flat_map(|rule| [rule.keep.pulled_within, rule.keep.untagged_for])
+            .flatten();
         let shortest = periods.chain(settings.gc_untagged_after).fold(settings.gc_grace, Duration::min);
         Self {
             path: settings.data_directory.as_ref().map(|data| data.join(FILE)),

@@ -54,8 +54,11 @@ impl Registry {
                     let used_ms =
                         unused.since_ms.max(self.gc.uses.log.last_recorded(view, repository, &root)?);
                     let is_deleted = unused.cause == UnusedCause::Released && used_ms == unused.since_ms;
-                    let until_ms =
-                        if is_deleted { Some(used_ms) } else { due_ms(self.settings(), &unused, used_ms) };
+                    let until_ms = if is_deleted {
+                        Some(used_ms)
+                    } else {
+                        due_ms(self.settings(), &self.mirror, &unused, used_ms)
+                    };
                     return Ok(until_ms.map(|until_ms| Lifetime { root, used_ms, until_ms }));
                 }
             }
