@@ -347,3 +347,26 @@ async fn an_upload_outlives_the_delayed_stop_of_its_member() {
     machines[0].client().put(&end).body(blob.bytes).send().await.expect(201);
     assert!(stopping.wait().success());
 }
+
+#[tokio::test]
+async fn a_refusal_names_the_members_whose_disks_are_full() {
+    let mut machines = three(|_| {}).await;
+    for machine in &mut machines[1..] {
+        machine.stop();
+        machine.set("STORAGE_RESERVE", "1000000GiB");
+        machine.start();
+    }
+    settle(&machines).await;
+    let (image, client) = (image(2), machines[0].client());
+    let upload = format!("/v2/app/blobs/uploads/?digest={}", image.config.digest);
+    let own = machines[1].client().post(&upload).body(image.config.bytes.clone()).send().await.expect(413);
+    for blob in image.blobs() {
+        client.push_blob("app", blob).await;
+    }
+    let quorum = client.put_manifest("app", "2", &image.manifest).await.expect(403);
+    for (refusal, machine) in [(&own, &machines[1]), (&quorum, &machines[1]), (&quorum, &machines[2])] {
+        let text = String::from_utf8_lossy(&refusal.body);
+        assert!(text.contains("on the cluster member") && text.contains(&machine.own("name")), "{text}");
+    }
+    machines[1].pull("1", &self::image(1)).await;
+}
