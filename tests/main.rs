@@ -17,6 +17,8 @@ mod encryption;
 #[cfg(test)]
 mod formats;
 #[cfg(test)]
+mod guests;
+#[cfg(test)]
 mod kill;
 #[cfg(test)]
 mod lazy;

@@ -24,6 +24,7 @@ mod docker;
 mod encryption;
 mod engines;
 mod extra;
+mod guests;
 mod image;
 mod inside;
 mod kubernetes;

@@ -18,7 +18,7 @@ const GETTING_STARTED: &str = "docs/getting-started.md";
 
 /// The text of a page, by its path in the repository.
 #[track_caller]
-fn read_page(path: &str) -> String {
+pub(crate) fn read_page(path: &str) -> String {
     fs::read_to_string(format!("{}/../{path}", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
 
