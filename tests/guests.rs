@@ -99,6 +99,8 @@ async fn a_team_works_on_after_losing_a_server_and_removing_a_user() {
         .await;
     }
     let token = guest_token(&a);
+    assert_eq!(token.matches(',').count(), 2, "the token lacks the other members");
+    let token = token.split(',').next().unwrap().to_owned();
     let (of_alice, of_bob) = (guest(&token), guest(&token));
     reaches(&of_alice, 3, 1).await;
     reaches(&of_bob, 3, 1).await;
@@ -116,7 +118,7 @@ async fn a_team_works_on_after_losing_a_server_and_removing_a_user() {
     .await;
 
     // The only server in the token is lost.
-    a.process.kill();
+    drop(a.process.kill());
     let of_alice = restart(of_alice, &token);
     reaches(&of_alice, 2, 1).await;
     pull(&as_bob, "bob/app", "1", &private).await;
@@ -199,7 +201,7 @@ async fn an_offline_guest_serves_each_user_what_they_have_pulled() {
     server.run(&["user", "rm", "bob"]).expect(0);
     assert_eq!(login_status(&client, "bob", &bob).await, 401);
 
-    server.process.kill();
+    drop(server.process.kill());
     let laptop = restart(laptop, &token);
     let client = laptop.process.client();
     client.get("/v2/").send().await.expect(401);

@@ -25,6 +25,9 @@ const FILE: &str = "guest.json";
 /// The number of other members that a guest is told of.
 const MEMBERS_MAX: usize = 15;
 
+/// The number of other members whose addresses are in a token.
+const OTHERS_IN_TOKEN_MAX: usize = 2;
+
 /// The number of other guests that a guest is told of. It finds more through these.
 const GUESTS_MAX: usize = 16;
 
@@ -90,10 +93,11 @@ impl Guests {
 
     /// The token for guests; `None` if the node is no member.
     pub(super) fn token(&self) -> Option<GuestToken> {
-        let addresses = match self.cluster.token() {
-            Ok(token) => token.addresses,
-            Err(_) => self.swarm.as_ref()?.token().ok()?.addresses,
-        };
+        let mut members = self.members().into_iter();
+        let mut addresses = members.next()?.addresses;
+        // A stored token then also starts new guests after this member is lost.
+        addresses
+            .extend(members.filter_map(|other| other.addresses.into_iter().next()).take(OTHERS_IN_TOKEN_MAX));
         Some(self.issuer()?.token(addresses))
     }
 

@@ -92,8 +92,10 @@ fn section_a_registry_for_a_team() {
     for line in lines {
         let (name, command) = line.split_once("$ ").unwrap();
         let (command, comment) = command.split_once('#').unwrap_or((command, ""));
-        let word = |word| printed.get(word).filter(|_| word.ends_with('…')).map_or(word, String::as_str);
-        let words: Vec<&str> = command.split_whitespace().map(word).collect();
+        let tokens = printed.iter().filter(|(placeholder, _)| placeholder.ends_with('…'));
+        let command = tokens
+            .fold(command.to_owned(), |command, (placeholder, token)| command.replace(placeholder, token));
+        let words: Vec<&str> = command.split_whitespace().collect();
         let (machine, arguments) = (machines.get_mut(name).unwrap(), words[1..].join(" "));
         match words[..] {
             ["dockless", .., "&"] => machine.serve(arguments.trim_end_matches(" &")),

@@ -107,7 +107,7 @@ pub struct Membership {
     pub id: String,
     /// Its name.
     pub name: String,
-    /// `storage` or `cache`.
+    /// `storage` or `cache`; `guest` if the swarm is that of the guests.
     #[serde(default)]
     pub role: String,
     /// Whether the directories of the swarm list everything that it has.

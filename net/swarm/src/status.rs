@@ -136,7 +136,7 @@ impl Swarm {
             protocol: PROTOCOL,
             id: peers.discovery.id().to_string(),
             name: settings.name.clone(),
-            role: role(peers.is_cache()),
+            role: if peers.guest.is_some() { "guest".to_owned() } else { role(peers.is_cache()) },
             established: own.is_registered,
             crowded: own.is_crowded,
             zone: settings.zone.clone(),

@@ -46,7 +46,7 @@ impl Swarm {
         (own.name, own.addresses) = (self.settings.name.clone(), peers.discovery.addresses());
         let mut others = peers.discovery.members();
         others.retain(|other| !other.is_cache && other.accounts == has_accounts);
-        others.retain(|other| other.shares_accounts || !(has_accounts && self.shares_accounts()));
+        others.retain(|other| !has_accounts || (other.shares_accounts && self.shares_accounts()));
         peers.sort_by_nearness(&mut others);
         let known = |member: Member| KnownMember {
             id: member.node.to_string(),
