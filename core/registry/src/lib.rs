@@ -95,8 +95,8 @@ pub use settings::{
 };
 pub use signature_tag::signature_subject;
 pub use source::{
-    ArrivingFile, BlobStream, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind,
-    SourceStatus, SourceTraits, StreamedBlob, Upstream, UpstreamName,
+    ArrivingFile, BlobSender, BlobStream, Principal, RequestContext, Source, SourceBlob, SourceError,
+    SourceKind, SourceStatus, SourceTraits, StreamedBlob, Upstream, UpstreamName,
 };
 pub use upload::SMALL_BYTES_MAX;
 pub use usage::{DiskContent, DiskUsage};

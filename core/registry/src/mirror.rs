@@ -3,7 +3,7 @@
 //! A lookup asks one source after the other: [`selection`] orders them, [`decision`] decides when the next one is asked,
 //! and [`request`] sends the requests. [`lookup`] lets concurrent requests for the same content share a lookup.
 //! [`verify`] and [`transfer`] check what comes back; [`health`] and [`absence`] remember failures and missing content.
-//! If a download breaks off, [`failover`] resumes it from the next source.
+//! If a download breaks off or is slow, [`race`] continues it at a source that [`failover`] chooses.
 
 mod absence;
 mod adopt;
@@ -16,6 +16,8 @@ mod in_place;
 mod lists;
 mod lookup;
 mod pass_through;
+mod pace;
+mod race;
 mod read_ahead;
 mod referrers;
 pub(crate) mod report;
@@ -139,6 +141,11 @@ impl Mirror {
     /// Whether the repository mirrors an upstream registry.
     pub(crate) fn is_mirrored(&self, repository: &RepositoryName) -> bool {
         self.upstream_of(repository).is_some()
+    }
+
+    /// Whether the repository mirrors an upstream registry whose last request has not failed.
+    pub(crate) fn has_working_upstream(&self, repository: &RepositoryName) -> bool {
+        self.upstream_of(repository).is_some_and(|tracked| tracked.health().failures() == 0)
     }
 
     /// The repository of an upstream registry that a client may mean: by its host, or the default for names without

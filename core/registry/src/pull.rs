@@ -141,6 +141,12 @@ impl Registry {
         self.mirror.is_mirrored(repository)
     }
 
+    /// Whether an upstream registry can probably send the content of the repository, so that waiting for others is
+    /// needless.
+    pub fn has_working_upstream(&self, repository: &RepositoryName) -> bool {
+        self.mirror.has_working_upstream(repository)
+    }
+
     /// The size of a blob. Blobs whose files were found missing or damaged count as unknown, so that clients push them
     /// again; so do blobs while the sources that may have them do not answer.
     pub fn blob_size<'a>(

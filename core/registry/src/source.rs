@@ -76,6 +76,14 @@ pub struct SourceTraits {
 /// Unverified bytes of a blob, in order.
 pub type BlobStream = BoxStream<'static, Result<Bytes, SourceError>>;
 
+/// One machine of a source, and the bytes that it sends.
+pub struct BlobSender {
+    /// Its name, as in [`StreamedBlob::from`].
+    pub name: Arc<str>,
+    /// Dropping it gives the transfer up.
+    pub bytes: BlobStream,
+}
+
 /// A blob of a source.
 pub enum SourceBlob {
     /// It is read in place, for one client. The source verifies it while it is read, see [`Blob::read`].
@@ -105,6 +113,14 @@ pub trait ArrivingFile: Send + Sync {
     /// A client waits for the blob. Until then it arrives in the background, after those that clients wait for.
     fn awaited(&self) {}
 
+    /// The bytes of the blob that other nodes have received meanwhile, on average. They will pass them on.
+    fn received_by_neighbours(&self) -> u64 {
+        0
+    }
+
+    /// A faster sender takes over, so the file will not become complete.
+    fn overtaken(&self) {}
+
     /// The complete file; `None` if its pieces do not prove its digest.
     fn whole(&self) -> Option<VerifiedFile>;
 
@@ -120,8 +136,8 @@ pub struct StreamedBlob {
     pub from: Arc<str>,
     /// The bytes in order. Dropping it gives the transfer up.
     pub bytes: BlobStream,
-    /// The number of bytes that have arrived so far, if they arrive out of order. While it grows, the transfer is not
-    /// given up.
+    /// The number of all bytes that have arrived so far, if some arrive out of order. While it grows, the transfer is
+    /// not given up.
     pub arrived: Option<Arc<AtomicU64>>,
     /// Reads other parts of the blob before their turn, if the node can send them: for clients that ask for a range. An
     /// error means that they must wait.
@@ -227,6 +243,25 @@ pub trait Source: Send + Sync {
         _rest: Range<u64>,
     ) -> Result<Option<BlobStream>, SourceError> {
         Ok(None)
+    }
+
+    /// Like [`Source::resume_blob`], for a download that is slow: a sender whose name is not among `tried`. A source of
+    /// one machine has its label as its name.
+    ///
+    /// # Errors
+    /// [`SourceError`]: it gave no answer.
+    async fn other_sender(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+        rest: Range<u64>,
+        tried: &[Arc<str>],
+    ) -> Result<Option<BlobSender>, SourceError> {
+        let name: Arc<str> = self.traits().label.as_str().into();
+        if tried.contains(&name) {
+            return Ok(None);
+        }
+        Ok(self.resume_blob(context, digest, rest).await?.map(|bytes| BlobSender { name, bytes }))
     }
 
     /// The referrers of a digest, if the content of this source is served without being stored.

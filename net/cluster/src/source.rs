@@ -1,20 +1,22 @@
 //! The other nodes of the cluster as a source of blobs that this one still has to copy.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind,
-    SourceStatus, SourceTraits, StreamedBlob,
+    BlobSender, Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob, SourceError,
+    SourceKind, SourceStatus, SourceTraits, StreamedBlob,
 };
 use dockless_runtime::timeout;
 use dockless_transport::PeerStream;
 use futures_util::StreamExt as _;
-use futures_util::stream;
+use futures_util::stream::{self, FuturesUnordered};
 use tokio::io::AsyncReadExt as _;
 
 use crate::cluster::Cluster;
@@ -26,6 +28,9 @@ use crate::peers::exchange;
 /// How long a node may take to say whether it has a blob.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
+/// How long a node is asked alone, before the next one is asked too (hedged request).
+const ALONE_FOR: Duration = Duration::from_millis(500);
+
 /// How long it may send nothing. Another one then goes on.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
@@ -36,6 +41,8 @@ const PIECE_BYTES: usize = 256 << 10;
 pub struct ClusterSource {
     cluster: Arc<Cluster>,
     traits: SourceTraits,
+    /// The id of the node that began to send a blob last. It is asked first.
+    preferred: AtomicU64,
 }
 
 impl ClusterSource {
@@ -48,7 +55,34 @@ impl ClusterSource {
             absence_holds: Duration::ZERO,
             private: false,
         };
-        Arc::new(Self { cluster, traits })
+        Arc::new(Self { cluster, traits, preferred: AtomicU64::new(0) })
+    }
+
+    /// A node whose name is not among `tried` and that sends a blob from `offset` on, with the size of the blob.
+    async fn begin(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+        offset: u64,
+        tried: &[Arc<str>],
+    ) -> Result<Option<(BlobSender, u64)>, SourceError> {
+        let Some(member) = self.cluster.member() else { return Ok(None) };
+        let linked = member.replica.view().blob(&context.repository, digest);
+        if linked.map_err(|error| SourceError::Unavailable(error.to_string()))?.is_none() {
+            return Ok(None);
+        }
+        let download = Download { member, digest: digest.clone(), offset, failed: Vec::new() };
+        let mut nodes = download.others();
+        nodes.retain(|(_, node)| !tried.contains(&name_of(node)));
+        let preferred = self.preferred.load(Ordering::Relaxed);
+        nodes.sort_by_key(|(id, _)| *id != preferred);
+        let Some((stream, size, (id, node))) = download.find(nodes).await? else { return Ok(None) };
+        self.preferred.store(id, Ordering::Relaxed);
+        let bytes = stream::try_unfold((download, Some(stream)), move |(mut download, stream)| async move {
+            let next = download.next(stream, size).await?;
+            Ok(next.map(|(bytes, stream)| (bytes, (download, Some(stream)))))
+        });
+        Ok(Some((BlobSender { name: name_of(&node), bytes: bytes.boxed() }, size)))
     }
 }
 
@@ -72,28 +106,29 @@ impl Source for ClusterSource {
         context: &RequestContext,
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
-        let Some(member) = self.cluster.member() else { return Ok(None) };
-        let linked = member.replica.view().blob(&context.repository, digest);
-        if linked.map_err(|error| SourceError::Unavailable(error.to_string()))?.is_none() {
+        let Some((BlobSender { name, bytes }, size)) = self.begin(context, digest, 0, &[]).await? else {
             return Ok(None);
-        }
-        let mut download = Download { member, digest: digest.clone(), offset: 0, failed: Vec::new() };
-        let Some((stream, size, from)) = download.find().await? else { return Ok(None) };
-        let from = from.name.into();
-        let bytes = stream::try_unfold((download, Some(stream)), move |(mut download, stream)| async move {
-            let next = download.next(stream, size).await?;
-            Ok(next.map(|(bytes, stream)| (bytes, (download, Some(stream)))))
-        });
-        let verdict = Box::new(|_| {});
+        };
         Ok(Some(SourceBlob::Streamed(StreamedBlob {
             size,
-            from,
-            bytes: bytes.boxed(),
+            from: name,
+            bytes,
             arrived: None,
             ahead: None,
             file: None,
-            verdict,
+            verdict: Box::new(|_| {}),
         })))
+    }
+
+    async fn other_sender(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+        rest: Range<u64>,
+        tried: &[Arc<str>],
+    ) -> Result<Option<BlobSender>, SourceError> {
+        let found = self.begin(context, digest, rest.start, tried).await?;
+        Ok(found.filter(|(_, size)| *size == rest.end).map(|(sender, _)| sender))
     }
 
     async fn layer_part(
@@ -124,6 +159,14 @@ impl Source for ClusterSource {
     }
 }
 
+/// A connection on which a node sends a blob, the size of the blob, and the node with its id.
+type Sending = (PeerStream, u64, (u64, Node));
+
+/// Host names need not be unique.
+fn name_of(node: &Node) -> Arc<str> {
+    format!("{} {}", node.name, node.key.get(..8).unwrap_or(&node.key)).into()
+}
+
 /// A blob on its way from the other nodes: when one fails, the next goes on where it stopped.
 struct Download {
     member: Arc<Member>,
@@ -134,17 +177,26 @@ struct Download {
 }
 
 impl Download {
-    /// The first node that has the blob, with its size.
-    async fn find(&mut self) -> Result<Option<(PeerStream, u64, Node)>, SourceError> {
-        let mut problem = None;
-        for (id, node) in self.member.members().nodes {
-            if id == self.member.id || self.failed.contains(&node.key) {
-                continue;
+    /// The other nodes that have not failed, with their ids.
+    fn others(&self) -> Vec<(u64, Node)> {
+        let nodes = self.member.members().nodes.into_iter();
+        nodes.filter(|(id, node)| *id != self.member.id && !self.failed.contains(&node.key)).collect()
+    }
+
+    /// The first of `nodes` that has the blob.
+    async fn find(&self, nodes: Vec<(u64, Node)>) -> Result<Option<Sending>, SourceError> {
+        let (mut waiting, mut asking, mut problem) = (nodes.into_iter(), FuturesUnordered::new(), None);
+        loop {
+            if let Some((id, node)) = waiting.next() {
+                asking.push(async move { (self.ask(&node).await, id, node) });
             }
-            match self.ask(&node).await {
-                Ok(Some((stream, size))) => return Ok(Some((stream, size, node))),
-                Ok(None) => {}
-                Err(error) => problem = Some(format!("{}: {error}", node.name)),
+            match timeout(&*self.member.runtime.clock, ALONE_FOR, asking.next()).await {
+                Ok(Some((Ok(Some((stream, size))), id, node))) => {
+                    return Ok(Some((stream, size, (id, node))));
+                }
+                Ok(Some((Err(error), _, node))) => problem = Some(format!("{}: {error}", node.name)),
+                Ok(Some((Ok(None), ..))) | Err(_) => {}
+                Ok(None) => break,
             }
         }
         // One that does not answer may have it.
@@ -199,9 +251,9 @@ impl Download {
     }
 
     /// Another node than the one that just failed. Which one that was is not known, so each is given a second chance first.
-    async fn find_next(&mut self, size: u64) -> Result<Option<(PeerStream, u64, Node)>, SourceError> {
-        while let Some((stream, found, node)) = self.find().await? {
-            self.failed.push(node.key.clone());
+    async fn find_next(&mut self, size: u64) -> Result<Option<Sending>, SourceError> {
+        while let Some((stream, found, node)) = self.find(self.others()).await? {
+            self.failed.push(node.1.key.clone());
             if found == size {
                 return Ok(Some((stream, found, node)));
             }

@@ -2,14 +2,17 @@
 
 mod receive;
 mod request;
+mod review;
 mod send;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use fastrand::Rng;
 
+use self::review::Wait;
 pub use self::send::{Choice, Urgency};
 use crate::piece_set::PieceSet;
 
@@ -66,6 +69,10 @@ pub struct Exchange<P> {
     relays: BTreeSet<P>,
     /// The pieces of other blobs that this node has sent and that are not confirmed.
     unconfirmed_elsewhere: usize,
+    /// Since when this node waits for neighbours about pieces.
+    waits: BTreeMap<(Wait, P, usize), Duration>,
+    /// How often a neighbour has got a piece since it joined.
+    gained: u64,
     random: Rng,
 }
 
@@ -83,6 +90,8 @@ struct Neighbour {
     declined: usize,
     /// The pieces that are on their way to it. A status that it sent before they began still lacks them.
     on_way: BTreeSet<usize>,
+    /// See [`Exchange::avoid`].
+    lags: bool,
 }
 
 impl Neighbour {
@@ -110,6 +119,8 @@ impl<P: Copy + Ord> Exchange<P> {
             is_awaited: true,
             relays: BTreeSet::new(),
             unconfirmed_elsewhere: 0,
+            waits: BTreeMap::new(),
+            gained: 0,
             random: Rng::with_seed(seed),
         }
     }
@@ -131,6 +142,13 @@ impl<P: Copy + Ord> Exchange<P> {
     pub fn pieces_of_receivers(&self) -> usize {
         let receivers = self.neighbours.values().filter(|neighbour| !neighbour.is_source);
         receivers.map(|neighbour| self.have.length() - neighbour.status.lacks.count()).sum()
+    }
+
+    /// The bytes that the other receivers have got from others since they joined, on average.
+    #[must_use]
+    pub fn received_by_neighbours(&self, piece_bytes: u64) -> u64 {
+        let receivers = self.neighbours.values().filter(|neighbour| !neighbour.is_source).count();
+        self.gained.saturating_mul(piece_bytes) / receivers.max(1) as u64
     }
 
     /// Whether a neighbour has a piece that this node lacks.
@@ -200,15 +218,17 @@ impl<P: Copy + Ord> Exchange<P> {
         let news: Vec<usize> = (0..self.have.length()).filter(is_news).collect();
         match self.neighbours.get_mut(&from) {
             Some(neighbour) => {
-                neighbour.status = status;
+                let lacked = std::mem::replace(&mut neighbour.status, status).lacks.count();
                 neighbour.on_way.iter().for_each(|piece| _ = neighbour.status.lacks.remove(*piece));
+                self.gained += lacked.saturating_sub(neighbour.status.lacks.count()) as u64;
             }
             None => {
                 let is_source =
                     status.lacks.is_empty() && status.inbound == 0 && !self.relays.contains(&from);
                 let (sent, unconfirmed, declined) = (0, 0, 0);
                 let (asks, on_way) = (None, BTreeSet::new());
-                let neighbour = Neighbour { status, asks, is_source, sent, unconfirmed, declined, on_way };
+                let neighbour =
+                    Neighbour { status, asks, is_source, sent, unconfirmed, declined, on_way, lags: false };
                 self.neighbours.insert(from, neighbour);
                 self.due.insert(from, Due { status: true, asks: true });
             }

@@ -7,6 +7,7 @@
 mod control;
 mod exchange;
 pub mod fuzz;
+mod laggards;
 mod message;
 mod piece_set;
 #[cfg(test)]
@@ -15,6 +16,7 @@ mod slots;
 
 pub use control::Control;
 pub use exchange::{Choice, Due, Exchange, INBOUND_MAX, Status, Urgency};
+pub use laggards::Laggards;
 pub use message::{BLOCK_BYTES_MAX, HEADER_BYTES, Message, MessageError, message_length};
 pub use piece_set::PieceSet;
 pub use slots::{SLOTS_MAX, Slots};

@@ -9,6 +9,9 @@ const SLOTS_FIRST: usize = 2;
 /// The maximum number of transfers.
 pub const SLOTS_MAX: usize = 8;
 
+/// The maximum number of further transfers to receivers that lag.
+const STUCK_MAX: usize = 4 * SLOTS_MAX;
+
 /// Part of the highest rate, in percent, below which the uplink has room for another transfer.
 const FILLED_PERCENT: u64 = 70;
 
@@ -17,6 +20,8 @@ const FILLED_PERCENT: u64 = 70;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Slots {
     active: usize,
+    /// Those of them whose receivers lag. They hardly use the uplink.
+    stuck: usize,
     /// The highest total rate so far, in bytes per second.
     highest: u64,
 }
@@ -26,7 +31,13 @@ impl Slots {
     #[must_use]
     pub fn has_room(&self, rate: u64) -> bool {
         let usual = if self.highest == 0 { SLOTS_FIRST } else { SLOTS_USUAL };
-        self.active < usual || self.active < SLOTS_MAX && rate < self.highest / 100 * FILLED_PERCENT
+        let active = self.active.saturating_sub(self.stuck);
+        active < usual || active < SLOTS_MAX && rate < self.highest / 100 * FILLED_PERCENT
+    }
+
+    /// Records the number of transfers to receivers that lag.
+    pub fn set_stuck(&mut self, transfers: usize) {
+        self.stuck = transfers.min(STUCK_MAX);
     }
 
     /// Records that a transfer began.

@@ -1,7 +1,8 @@
 //! Fetches content from other members: a [`manifest`], a [`blob`], or [`ranges`] of a layer.
 //!
 //! For a blob, [`holder`] chooses the member, and the download changes to another one if that fails or misses its
-//! [`timeouts`]. When no member is left, the registry continues at its next source.
+//! [`timeouts`]. When no member is left, the registry continues at its next source. It also tries other members
+//! and sources against one that is slow.
 
 mod blob;
 mod holder;
@@ -20,7 +21,7 @@ use self::ranges::PartHolders;
 use crate::client::PeerError;
 use crate::locator::{Locator, Search};
 use crate::names::NameResolver;
-use crate::peers::{Peers, label};
+use crate::peers::{GONE_AFTER, Peers, SILENT_AFTER, label};
 use crate::pieces::Pieces;
 
 /// The downloads of this node from other members.
@@ -42,6 +43,22 @@ impl Downloader {
     ) -> Arc<Self> {
         let (suspects, part_holders) = Default::default();
         Arc::new(Self { peers, locator, names, pieces, suspects, part_holders })
+    }
+
+    /// Whether an upstream registry has the content as well, so that unresponsive members are not waited for.
+    fn is_hurried(&self, repository: &RepositoryName) -> bool {
+        self.peers.registry.has_working_upstream(repository)
+    }
+
+    /// Waits for a request about content of a repository, unless the member turns out to be silent.
+    async fn ask<T>(
+        &self,
+        member: &Member,
+        repository: &RepositoryName,
+        request: impl Future<Output = Result<T, PeerError>>,
+    ) -> Result<T, PeerError> {
+        let patience = if self.is_hurried(repository) { SILENT_AFTER } else { GONE_AFTER };
+        self.peers.unless_silent(&member.node, patience, Box::pin(request)).await
     }
 
     /// Begins a search for content. During a push, any member may have received its layers.

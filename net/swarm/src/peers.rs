@@ -4,6 +4,7 @@ mod changes;
 mod clocks;
 mod departures;
 mod lists;
+mod liveness;
 mod ownership;
 mod status;
 
@@ -20,6 +21,7 @@ use dockless_transport::{Discovery, Member, NodeKey};
 pub(crate) use self::changes::{ChangesQuery, MemberChanges};
 pub(crate) use self::clocks::{Clocks, check_clock};
 pub(crate) use self::departures::{DEPARTURES_MAX, Departures};
+pub(crate) use self::liveness::{GONE_AFTER, Liveness, SILENT_AFTER};
 pub(crate) use self::status::{JOINED_WITHIN, NodeStatuses};
 use crate::client::MemberClient;
 use crate::guest::Guest;
@@ -29,8 +31,8 @@ use crate::sharing::Sharing;
 /// Bytes that were received from other members, by the member's name.
 pub(crate) type Received = Family<[(&'static str, String); 1], Counter>;
 
-/// What all parts of a member share. The state that changes is private to [`Departures`], [`Clocks`] and
-/// [`NodeStatuses`].
+/// What all parts of a member share. The state that changes is private to [`Departures`], [`Clocks`],
+/// [`NodeStatuses`] and [`Liveness`].
 pub(crate) struct Peers {
     pub(crate) runtime: Runtime,
     pub(crate) key: NodeKey,
@@ -50,6 +52,7 @@ pub(crate) struct Peers {
     pub(crate) departures: Departures,
     pub(crate) clocks: Clocks,
     pub(crate) statuses: NodeStatuses,
+    pub(crate) liveness: Liveness,
     pub(crate) received: Received,
 }
 

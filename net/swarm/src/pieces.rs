@@ -2,7 +2,7 @@
 //!
 //! [`shared`] has the state of one blob, and [`session`] is the exchange with another member about it, which [`connect`]
 //! begins on a [`link`]. [`file`] keeps the pieces that were received, and [`download`] returns them in order. [`first`] brings
-//! the first copy from an upstream registry. The decisions are those of [`dockless_pieces`].
+//! the first copy from an upstream registry, and [`review`] finds members that hold pieces up. The decisions are those of [`dockless_pieces`].
 
 mod accepted;
 mod connect;
@@ -12,6 +12,7 @@ mod first;
 mod guests;
 mod interrupted;
 mod link;
+mod review;
 mod session;
 mod shared;
 mod upload_limit;
@@ -25,10 +26,11 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_pieces::Slots;
+use dockless_pieces::{Laggards, Slots};
 use dockless_rest::nodes::Transfer;
 use dockless_runtime::Lru;
 use dockless_transport::PeerStream;
+use tokio::sync::Notify;
 
 use self::connect::{INTRODUCED_WITHIN, Links};
 pub(crate) use self::download::PieceDownload;
@@ -60,6 +62,9 @@ pub(crate) struct Pieces {
     upload_limit: Option<Arc<UploadLimit>>,
     directory: PathBuf,
     blobs: Mutex<HashMap<Digest, Weak<SharedBlob>>>,
+    /// Wakes the review when an exchange begins.
+    inserted: Notify,
+    laggards: Mutex<Laggards<NodeId>>,
     /// Held while a file for pieces is opened, so that two downloads of a blob get the same one.
     opening: tokio::sync::Mutex<()>,
     links: Links,
@@ -92,6 +97,8 @@ impl Pieces {
             locator,
             directory,
             blobs: Mutex::default(),
+            inserted: Notify::new(),
+            laggards: Mutex::default(),
             opening: tokio::sync::Mutex::default(),
             links: Links::new(),
             uploads: Mutex::default(),
@@ -162,6 +169,7 @@ impl Pieces {
             Some(other) => other,
             None => {
                 blobs.insert(blob.digest.clone(), Arc::downgrade(&blob));
+                self.inserted.notify_one();
                 blob
             }
         }
@@ -183,6 +191,7 @@ impl Pieces {
             let Some((_, first)) = ranked.min_by_key(|(rank, _)| *rank) else { return };
             if first.send_next() {
                 uploads.slots.began();
+                uploads.slots.set_stuck(blobs.iter().map(|blob| blob.stuck_uploads()).sum());
             }
         }
     }

@@ -36,6 +36,7 @@ impl Swarm {
             return Response::refusal(StatusCode::SERVICE_UNAVAILABLE, "this node is in no swarm now");
         };
         running.peers.statuses.note_heard(node);
+        running.peers.heard(node);
         running.peers.discovery.touch(node);
         if let Some(path) = request.path.strip_prefix("accounts/").filter(|_| request.method == Method::POST)
         {

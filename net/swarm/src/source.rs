@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    BlobStream, Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob, SourceError,
-    SourceKind, SourceStatus, SourceTraits,
+    BlobSender, BlobStream, Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob,
+    SourceError, SourceKind, SourceStatus, SourceTraits,
 };
 
 use crate::swarm::{Running, Swarm};
@@ -81,8 +81,18 @@ impl Source for SwarmSource {
         digest: &Digest,
         rest: Range<u64>,
     ) -> Result<Option<BlobStream>, SourceError> {
+        Ok(self.other_sender(context, digest, rest, &[]).await?.map(|sender| sender.bytes))
+    }
+
+    async fn other_sender(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+        rest: Range<u64>,
+        tried: &[Arc<str>],
+    ) -> Result<Option<BlobSender>, SourceError> {
         let Some(running) = self.about_blobs(&context.repository) else { return Ok(None) };
-        running.downloader.resume_blob(&context.repository, digest, rest).await
+        running.downloader.resume_blob(&context.repository, digest, rest, tried).await
     }
 
     async fn layer_part(

@@ -30,7 +30,7 @@ use crate::guest::Guest;
 use crate::heartbeats::{HEARTBEAT_EVERY, Heartbeats};
 use crate::locator::Locator;
 use crate::names::NameResolver;
-use crate::peers::{Clocks, Departures, NodeStatuses, Peers, Received};
+use crate::peers::{Clocks, Departures, Liveness, NodeStatuses, Peers, Received};
 use crate::pieces::Pieces;
 use crate::replication::{ReplicaState, Replication, ReplicationParts};
 use crate::rotation::spread_rotation;
@@ -446,6 +446,7 @@ impl Swarm {
             departures: Departures::new(self.state.load("departed").await),
             clocks: Clocks::default(),
             statuses: NodeStatuses::default(),
+            liveness: Liveness::default(),
             received: self.received.clone(),
         });
         let running = Arc::new(self.start_parts(token, peers, is_pure_cache).await);
@@ -494,6 +495,7 @@ impl Swarm {
         let pieces = Pieces::new(peers.clone(), locator.clone(), self.state.pieces());
         self.runtime.budget.register(Arc::<Pieces>::downgrade(&pieces));
         let downloader = Downloader::new(peers.clone(), locator.clone(), names.clone(), pieces.clone());
+        peers.spawn("review of exchanges", pieces.clone().keep_reviewing());
         peers.spawn("claims", locator.clone().keep_claims());
         peers.spawn("directory", locator.clone().keep_directory());
         peers.spawn("missed changes", names.clone().keep_names_current());

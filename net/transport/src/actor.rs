@@ -28,6 +28,7 @@ use libp2p::{Multiaddr, PeerId, StreamProtocol, Swarm, dcutr, identify, mdns, pi
 use tokio::sync::{mpsc, oneshot};
 
 use self::links::Reaching;
+use crate::addresses::OwnAddresses;
 use crate::dial_back;
 use crate::http_streams::HttpStreams;
 use crate::identity::{node_of, peer_of, position_of_node};
@@ -156,8 +157,8 @@ pub(crate) fn behaviour(
     let identify = identify::Config::new("/dockless/1".to_owned(), public)
         .with_agent_version(agent)
         .with_cache_size(0)
-        // Other members immediately learn the relay of this node.
-        .with_push_listen_addr_updates(true);
+        // The actor chooses among them, because all of them may not fit into a message.
+        .with_hide_listen_addrs(true);
     let ping = ping::Config::new().with_interval(PING_EVERY).with_timeout(PING_MAX);
     let mdns = |enable_ipv6: bool| {
         let listens = settings.listen.iter().any(|address| address.is_ipv6() == enable_ipv6);
@@ -248,6 +249,7 @@ pub(crate) struct Actor {
     reaching: HashMap<PeerId, Reaching>,
     /// The answers of members that were asked to close their connection.
     parting: FuturesUnordered<BoxFuture<'static, (PeerId, bool)>>,
+    addresses: OwnAddresses,
     position: Position,
     ticks: u32,
 }
@@ -286,6 +288,7 @@ impl Actor {
             circuits: Vec::new(),
             reaching: HashMap::new(),
             parting: FuturesUnordered::new(),
+            addresses: OwnAddresses::new(&settings.advertise),
             position: position_of_node(&settings.key.id()),
             runtime,
             settings,
@@ -316,8 +319,8 @@ impl Actor {
         }
         for address in &self.settings.advertise {
             self.shared.listens_on(*address);
-            self.swarm.add_external_address(multiaddr(*address));
         }
+        self.announce_addresses();
         Ok(self)
     }
 
@@ -383,7 +386,8 @@ impl Actor {
                 }
             }
             SwarmEvent::Behaviour(BehaviourEvent::Relay(event)) => self.on_relay_event(&event),
-            SwarmEvent::ListenerClosed { listener_id, reason, .. } => {
+            SwarmEvent::ListenerClosed { listener_id, reason, addresses } => {
+                addresses.iter().for_each(|address| self.addresses.remove(address));
                 if let Some(relay) = self.relays.remove(&listener_id) {
                     tracing::info!(member = ?node_of(&relay), ?reason, "the connection to a relay was lost");
                     // A relay that refuses this node is not asked again immediately.
@@ -407,8 +411,8 @@ impl Actor {
                     && !self.settings.advertise.contains(&socket)
                 {
                     self.shared.addresses().retain(|own| *own != socket);
-                    self.swarm.remove_external_address(&address);
                 }
+                self.addresses.remove(&address);
             }
             SwarmEvent::Behaviour(BehaviourEvent::Identify(identify::Event::Received {
                 peer_id,
@@ -490,14 +494,25 @@ impl Actor {
     }
 
     fn listens_on(&mut self, address: Multiaddr) {
-        // libp2p announces the addresses of working relays by itself.
-        if address.iter().any(|part| part == Protocol::P2pCircuit) {
-            return;
-        }
         if let Some(socket) = socket_address(&address) {
             self.shared.listens_on(socket);
         }
-        self.swarm.add_external_address(address);
+        self.addresses.add(address);
+        if self.addresses.are_few() {
+            self.announce_addresses();
+        }
+    }
+
+    /// Tells the connected members if the choice of this node's addresses has changed.
+    fn announce_addresses(&mut self) {
+        let Some((before, chosen)) = self.addresses.choose() else { return };
+        for address in before.iter().filter(|address| !chosen.contains(address)) {
+            self.swarm.remove_external_address(address);
+        }
+        *self.shared.announced() = chosen.iter().filter_map(socket_address).collect();
+        chosen.into_iter().for_each(|address| self.swarm.add_external_address(address));
+        let peers: Vec<PeerId> = self.swarm.connected_peers().copied().collect();
+        self.swarm.behaviour_mut().identify.push(peers);
     }
 
     fn connected(&mut self, peer: &PeerId, id: ConnectionId, endpoint: &ConnectedPoint) {
@@ -554,6 +569,11 @@ impl Actor {
     }
 
     fn identified(&mut self, peer: &PeerId, info: identify::Info) {
+        if let Some(ip) = socket_address(&info.observed_addr).map(|address| address.ip())
+            && self.addresses.confirm(ip)
+        {
+            self.announce_addresses();
+        }
         let mut addresses: Vec<Multiaddr> = info.listen_addrs;
         if !self.is_local(peer) {
             // The loopback address of another machine would lead to this one.
@@ -651,6 +671,7 @@ impl Actor {
     async fn tick(&mut self) {
         let now = self.runtime.clock.monotonic();
         self.ticks += 1;
+        self.announce_addresses();
         if self.ticks.is_multiple_of(TICKS_PER_SWEEP) {
             #[expect(
                 clippy::disallowed_methods,

@@ -134,6 +134,7 @@ impl Discovery {
         let shared = Arc::new(Shared {
             members: Mutex::new(members),
             addresses: Mutex::default(),
+            announced: Mutex::default(),
             own_key_at: Mutex::default(),
             names_others: AtomicBool::new(!settings.bootstrap.is_empty()),
             changed: watch::Sender::new(0),
@@ -211,7 +212,7 @@ impl Discovery {
     /// others.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        let mut addresses = self.shared.addresses().clone();
+        let mut addresses = self.shared.announced().clone();
         if addresses.iter().any(|address| !address.ip().is_loopback()) {
             addresses.retain(|address| !address.ip().is_loopback());
         }

@@ -7,6 +7,7 @@
 //! must verify.
 
 mod actor;
+mod addresses;
 mod certificate;
 mod channel;
 mod dial;

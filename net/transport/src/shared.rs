@@ -27,6 +27,8 @@ pub(crate) struct Shared {
     pub(crate) members: Mutex<BTreeMap<NodeId, Member>>,
     /// The known addresses of this node.
     pub(crate) addresses: Mutex<Vec<SocketAddr>>,
+    /// Those of them that it tells others.
+    pub(crate) announced: Mutex<Vec<SocketAddr>>,
     /// Other addresses at which the key of this node answered, and whether each is still to be checked for a clone.
     pub(crate) own_key_at: Mutex<BTreeMap<SocketAddr, bool>>,
     /// Whether the bootstrap names may lead to another node than this one.
@@ -114,6 +116,10 @@ impl Shared {
 
     pub(crate) fn addresses(&self) -> MutexGuard<'_, Vec<SocketAddr>> {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn announced(&self) -> MutexGuard<'_, Vec<SocketAddr>> {
+        self.announced.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn own_key_at(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, bool>> {

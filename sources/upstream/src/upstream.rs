@@ -10,8 +10,8 @@ use bytes::Bytes;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::{
-    BlobStream, Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob, SourceError,
-    SourceKind, SourceStatus, SourceTraits, StreamedBlob, UpstreamName,
+    BlobSender, BlobStream, Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob,
+    SourceError, SourceKind, SourceStatus, SourceTraits, StreamedBlob, UpstreamName,
 };
 use dockless_runtime::Runtime;
 use dockless_runtime::metric::Family;
@@ -384,6 +384,16 @@ impl dockless_registry::Upstream for UpstreamRegistry {
     }
 }
 
+impl UpstreamRegistry {
+    /// The name of the machine that sends a response: a server of an agent's cluster, or else the registry.
+    fn sender_of(&self, response: &Response) -> Arc<str> {
+        match self.client.cluster {
+            Some(_) => response.url().origin().ascii_serialization().into(),
+            None => self.traits.label.as_str().into(),
+        }
+    }
+}
+
 #[async_trait]
 impl Source for UpstreamRegistry {
     fn traits(&self) -> &SourceTraits {
@@ -423,7 +433,7 @@ impl Source for UpstreamRegistry {
             return Ok(None);
         };
         if let Some(size) = answer.content_length() {
-            let from = self.traits.label.as_str().into();
+            let from = self.sender_of(&answer);
             let bytes = Download::begin(self.client.clone(), repository, digest.clone(), 0..size, answer);
             let verdict = Box::new(|_| {});
             return Ok(Some(SourceBlob::Streamed(StreamedBlob {
@@ -454,6 +464,25 @@ impl Source for UpstreamRegistry {
         let response = blob::request(&self.client, &repository, digest, rest.start).await?;
         Ok(response
             .map(|response| Download::begin(self.client.clone(), repository, digest.clone(), rest, response)))
+    }
+
+    async fn other_sender(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+        rest: Range<u64>,
+        tried: &[Arc<str>],
+    ) -> Result<Option<BlobSender>, SourceError> {
+        let has_other = match &self.client.cluster {
+            Some((servers, _)) => servers.prefer_other_than(tried),
+            None => tried.iter().all(|name| **name != *self.traits.label),
+        };
+        let Some(repository) = self.there(&context.repository).filter(|_| has_other) else { return Ok(None) };
+        let response = blob::request(&self.client, &repository, digest, rest.start).await?;
+        Ok(response.map(|response| BlobSender {
+            name: self.sender_of(&response),
+            bytes: Download::begin(self.client.clone(), repository, digest.clone(), rest, response),
+        }))
     }
 
     async fn layer_part(

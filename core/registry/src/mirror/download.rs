@@ -19,6 +19,7 @@ use tokio::sync::watch;
 
 use super::lock;
 use super::lookup::TransferError;
+use super::pace::Pace;
 use crate::source::ArrivingFile;
 
 /// The number of bytes at the end of a blob that are held back until its digest is verified.
@@ -53,6 +54,7 @@ type Key = (RepositoryName, Digest);
 pub(crate) struct Downloads {
     under_way: Mutex<HashMap<Key, Weak<Download>>>,
     suspects: Mutex<HashMap<Digest, Duration>>,
+    pub(super) pace: Mutex<Pace>,
 }
 
 /// An in-flight download.

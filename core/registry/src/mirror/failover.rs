@@ -1,23 +1,25 @@
-//! Continues a blob download at the next source, from the byte that it has reached.
+//! Chooses the source at which a blob download continues, after its source has failed or while it is slow.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use dockless_oci::Digest;
 use dockless_runtime::Clock;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::lookup::LookupKey;
 use super::selection::Selection;
 use super::tracked_source::TrackedSource;
-use crate::source::{BlobStream, RequestContext, SourceError, SourceKind};
+use crate::source::{BlobStream, RequestContext, SourceKind};
 
 /// How long after the last bytes the members are asked again: a short network fault should not break a download.
 const MEMBERS_RETRIED_WITHIN: Duration = Duration::from_secs(20);
 
 /// The pause between these attempts.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+
+/// The number of senders of one source that are tried against a slow one.
+const SENDERS_TRIED: usize = 2;
 
 /// A download that outlasts its source.
 pub(super) struct Failover {
@@ -28,55 +30,21 @@ pub(super) struct Failover {
     pub(super) size: u64,
 }
 
-/// How far a download has come.
-struct Progress {
-    /// The position of the source that sends `bytes`.
-    source: usize,
-    bytes: BlobStream,
-    offset: u64,
-    received_at: Duration,
-}
-
 impl Failover {
-    /// All bytes of the blob: `bytes` from the source at this position, and after an error the rest from another one.
-    pub(super) fn begin(self, source: usize, bytes: BlobStream) -> BlobStream {
-        let progress = Progress { source, bytes, offset: 0, received_at: self.clock.monotonic() };
-        let bytes = stream::try_unfold((self, progress), |(failover, mut progress)| async move {
-            let next = failover.next(&mut progress).await?;
-            Ok(next.map(|bytes| (bytes, (failover, progress))))
-        });
-        bytes.boxed()
-    }
-
-    async fn next(&self, progress: &mut Progress) -> Result<Option<Bytes>, SourceError> {
-        loop {
-            let error = match progress.bytes.try_next().await {
-                Ok(bytes) => {
-                    progress.offset += bytes.as_ref().map_or(0, |bytes| bytes.len() as u64);
-                    progress.received_at = self.clock.monotonic();
-                    return Ok(bytes);
-                }
-                Err(error) => error,
-            };
-            let Progress { source: failed, offset, received_at, .. } = *progress;
-            let Some((source, bytes)) = self.next_source(failed, offset, received_at).await else {
-                return Err(error);
-            };
-            tracing::info!(
-                repository = %self.context.repository,
-                digest = %self.digest,
-                offset,
-                source = %self.sources[failed].traits.label,
-                next = %self.sources[source].traits.label,
-                %error,
-                "a blob download broke off; resuming it from the next source"
-            );
-            (progress.source, progress.bytes) = (source, bytes);
-        }
+    /// The sources whose senders are tried against a slow one of the source `current`, in order.
+    pub(super) fn candidates(&self, current: usize, is_exchange: bool) -> VecDeque<usize> {
+        let key = LookupKey::blob(&self.context, &self.digest);
+        let selection = Selection::of(&self.sources, &key, self.clock.monotonic());
+        let sources = selection.candidates.iter().map(|candidate| candidate.source);
+        let mut sources: Vec<usize> =
+            sources.filter(|source| !self.sources[*source].traits.private).collect();
+        // An exchange has asked the members already. Otherwise the order of the lookup spares the upstream.
+        sources.sort_by_key(|source| is_exchange && *source == current);
+        sources.into_iter().flat_map(|source| [source; SENDERS_TRIED]).collect()
     }
 
     /// The source that sends the blob from `offset` on, after the source `failed` has stopped.
-    async fn next_source(
+    pub(super) async fn next_source(
         &self,
         failed: usize,
         offset: u64,

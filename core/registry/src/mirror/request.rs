@@ -13,6 +13,7 @@ use super::failover::Failover;
 use super::in_place::InPlace;
 use super::lookup::{LookupKey, Response, TransferError};
 use super::pass_through::SourceStream;
+use super::race::Race;
 use super::tracked_source::TrackedSource;
 use super::transfer::{
     IN_PLACE_WITHIN, MEMBERS_WITHIN, PROGRESS_WITHIN, Transfer, UPSTREAM_WITHIN, bytes_of, is_disk_full,
@@ -22,7 +23,9 @@ use crate::cache::ITEM_BYTES_MAX;
 use crate::content::{BlobBody, BlobContent, Manifest};
 use crate::error::Error;
 use crate::local::LocalStorage;
-use crate::source::{BlobStream, RequestContext, SourceBlob, SourceError, SourceKind, StreamedBlob};
+use crate::source::{
+    BlobSender, BlobStream, RequestContext, SourceBlob, SourceError, SourceKind, StreamedBlob,
+};
 
 /// Manifests up to this size are hashed and parsed without another thread: that takes less than 0.1 ms.
 const INLINE_BYTES_MAX: usize = 64 << 10;
@@ -103,8 +106,8 @@ impl SourceRequest {
         }
     }
 
-    /// Begins to receive a blob from another node. It can be read meanwhile if its size is known from a manifest, it is
-    /// not small, and no wrong bytes were received for its digest recently.
+    /// Begins to receive a blob from another node. It can be read meanwhile if it is not small, and no wrong bytes were
+    /// received for its digest recently.
     fn arrive(self, blob: StreamedBlob, digest: Digest) -> Result<Arriving, TransferError> {
         let StreamedBlob { size, from, bytes, arrived, ahead, file, verdict } = blob;
         let (local, repository, source) = (self.local.clone(), self.context.repository.clone(), self.source);
@@ -126,11 +129,12 @@ impl SourceRequest {
             digest: digest.clone(),
             size,
         };
-        let bytes = failover.begin(source, bytes);
+        let sender = BlobSender { name: from.clone(), bytes };
+        let (bytes, file) = Race::begin(failover, downloads.clone(), source, sender, arrived.clone(), file);
         let is_small = size <= (ITEM_BYTES_MAX as u64).max(HELD_BACK_BYTES);
         let mut transfer =
             Transfer { arrived, file, ..self.transfer(digest.clone(), true, Some(size), bytes) };
-        if stated.is_none() || is_small || downloads.is_suspect(&digest, clock.monotonic()) {
+        if is_small || downloads.is_suspect(&digest, clock.monotonic()) {
             if let Some(file) = &transfer.file {
                 file.awaited();
             }
@@ -278,7 +282,7 @@ impl SourceRequest {
         let (local, tracked) = (self.local, self.tracked);
         let progress_within = match tracked.traits.kind {
             _ if tracked.source.upstream().is_some() => UPSTREAM_WITHIN,
-            SourceKind::Member => MEMBERS_WITHIN,
+            SourceKind::Member | SourceKind::Cluster => MEMBERS_WITHIN,
             _ => PROGRESS_WITHIN,
         };
         let link = link && tracked.traits.kind != SourceKind::Cluster;

@@ -147,6 +147,11 @@ impl TrackedSource {
         self.recovered(Health::worked);
     }
 
+    /// Records that a download left a sender of it for a faster one.
+    pub(super) fn was_overtaken(&self) {
+        self.count("overtaken");
+    }
+
     /// Records that it does not have this.
     pub(super) fn lacks(&self, key: &LookupKey, now: Duration, took: Duration) {
         self.answered(took, "no");

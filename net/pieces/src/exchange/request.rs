@@ -67,6 +67,7 @@ impl<P: Copy + Ord> Exchange<P> {
         let is_source = |other: P| self.neighbours.get(&other).is_some_and(|other| other.is_source);
         let is_better = match self.asked[piece] {
             None => true,
+            Some(current) if self.lags(current) != self.lags(holder) => self.lags(current),
             Some(current) if is_source(current) => {
                 !is_source(holder) || self.random.usize(0..sources(self).max(1)) == 0
             }
@@ -115,7 +116,7 @@ impl<P: Copy + Ord> Exchange<P> {
 
     /// Asks a neighbour that has sent everything for half of what others are asked for.
     pub(super) fn keep_busy(&mut self, idle: P) {
-        let Some(neighbour) = self.neighbours.get(&idle) else { return };
+        let Some(neighbour) = self.neighbours.get(&idle).filter(|neighbour| !neighbour.lags) else { return };
         let missing: Vec<usize> = (0..self.have.length()).filter(|piece| self.is_missing(*piece)).collect();
         if missing.iter().any(|piece| self.asked[*piece].is_none_or(|asked| asked == idle)) {
             return;

@@ -32,6 +32,8 @@ pub(super) const DECLINED_MAX: usize = 2;
 /// The rank of a piece for a receiver. Fields are compared in order, and the lowest rank is sent first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    /// A source would give the piece to a receiver that does not pass it on.
+    is_dead_end: bool,
     /// The pieces in flight from this node to the receiver.
     unconfirmed: usize,
     /// Zero on a source, which sends each piece once before it repeats any, also to busy neighbours.
@@ -150,6 +152,7 @@ impl<P: Copy + Ord> Exchange<P> {
                     continue;
                 }
                 let rank = Rank {
+                    is_dead_end: self.is_source && neighbour.lags,
                     unconfirmed: neighbour.unconfirmed,
                     load_if_relaying: if self.is_source { Load::default() } else { load },
                     is_unrequested: !is_asked,
@@ -174,7 +177,7 @@ impl<P: Copy + Ord> Exchange<P> {
         let (rank, to, piece) = best?;
         let status = &self.neighbours.get(&to)?.status;
         let urgency = Urgency {
-            is_dispensable: rank.is_unrequested || self.is_source && rank.times_sent > 0,
+            is_dispensable: rank.is_unrequested || rank.is_dead_end || self.is_source && rank.times_sent > 0,
             is_background: status.next >= self.have.length(),
             missing: status.lacks.count(),
         };

@@ -2,6 +2,7 @@
 //! one continues at the same offset.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use dockless_http::{DownloadError, ResumedBody};
 use dockless_meta::NodeId;
 use dockless_oci::{Algorithm, Digest, RepositoryName};
-use dockless_registry::{ArrivingFile, BlobStream, SourceBlob, SourceError, StreamedBlob};
+use dockless_registry::{ArrivingFile, BlobSender, BlobStream, SourceBlob, SourceError, StreamedBlob};
 use dockless_transport::Member;
 use futures_util::{StreamExt as _, stream};
 use http::{Method, StatusCode};
@@ -36,6 +37,8 @@ struct Download {
     offset: u64,
     /// The exchange of the blob. `None` if `sender` sends the blob or its remaining bytes.
     pieces: Option<Arc<PieceDownload>>,
+    /// The counter of the exchange, which goes on counting the bytes of `sender`.
+    arrived: Option<Arc<AtomicU64>>,
     sender: Member,
     body: Option<ResumedBody<Incoming>>,
     /// Members that failed during this download, until all of them have.
@@ -71,14 +74,15 @@ impl Downloader {
         }
         timeouts.progressed(self.peers.runtime.clock.monotonic());
         let download = Download {
+            arrived: pieces.as_ref().map(|pieces| pieces.arrived()),
             pieces,
             is_single_source,
             ..Download::new(self, repository, digest, sender, size, timeouts)
         };
         Ok(Some(SourceBlob::Streamed(StreamedBlob {
             size,
-            from: label(&download.sender).into(),
-            arrived: download.pieces.as_ref().map(|pieces| pieces.arrived()),
+            from: label(&self.peers.member(&download.sender.node)).into(),
+            arrived: download.arrived.clone(),
             ahead: download.pieces.as_ref().map(|pieces| pieces.ahead()),
             file: download.pieces.clone().map(|pieces| pieces as Arc<dyn ArrivingFile>),
             verdict: download.on_verified(),
@@ -86,24 +90,29 @@ impl Downloader {
         })))
     }
 
-    /// Finds a member that sends the `rest` of a blob.
+    /// Finds a member that sends the `rest` of a blob, and whose label is not among `tried`.
     pub(crate) async fn resume_blob(
         self: &Arc<Self>,
         repository: &RepositoryName,
         digest: &Digest,
         rest: Range<u64>,
-    ) -> Result<Option<BlobStream>, SourceError> {
+        tried: &[Arc<str>],
+    ) -> Result<Option<BlobSender>, SourceError> {
         if self.has_suspects(digest) {
             return Ok(None);
         }
+        let is_tried = |member: &Member| tried.contains(&label(member).into());
+        let failed = self.peers.discovery.select(|member| is_tried(member).then_some(member.node));
         let timeouts = DownloadTimeouts::new(self.peers.runtime.clock.monotonic());
-        let found = self.find_holder(repository, digest, &[], &timeouts).await?;
+        let found = self.find_holder(repository, digest, &failed, &timeouts).await?;
         let Some((sender, size)) = found.filter(|(_, size)| *size == rest.end) else { return Ok(None) };
+        let name = label(&self.peers.member(&sender.node)).into();
         let download = Download {
             offset: rest.start,
+            failed,
             ..Download::new(self, repository, digest, sender, size, timeouts)
         };
-        Ok(Some(download.into_stream()))
+        Ok(Some(BlobSender { name, bytes: download.into_stream() }))
     }
 }
 
@@ -123,6 +132,7 @@ impl Download {
             size,
             offset: 0,
             pieces: None,
+            arrived: None,
             sender,
             body: None,
             failed: Vec::new(),
@@ -195,7 +205,8 @@ impl Download {
                 let mut request =
                     request(Method::GET, &blob_path(&self.repository, &self.digest), Bytes::new());
                 request.headers_mut().extend(dockless_http::range_from(self.offset));
-                let response = peers.client.send(&self.sender.node, request, limit).await?;
+                let sending = peers.client.send(&self.sender.node, request, limit);
+                let response = self.downloader.ask(&self.sender, &self.repository, sending).await?;
                 let expected = if self.offset > 0 { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
                 if response.status() != expected {
                     return Err(PeerError::Status(response.status()));
@@ -206,6 +217,9 @@ impl Download {
         };
         let bytes = body.next(&*peers.runtime.clock, limit).await?.ok_or(DownloadError::Incomplete)?;
         peers.received(&self.sender, bytes.len() as u64);
+        if let Some(arrived) = &self.arrived {
+            arrived.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        }
         Ok(bytes)
     }
 

@@ -17,12 +17,16 @@ use http::{Method, StatusCode, header};
 use super::timeouts::{ANSWER_MAX, DownloadTimeouts};
 use super::{Downloader, unavailable};
 use crate::client::{PeerError, request};
-use crate::locator::ASKED_ALONE_FOR;
+use crate::locator::{ASKED_ALONE_FOR, Answers};
+use crate::peers::GONE_AFTER;
 use crate::pieces::EXCHANGED_BYTES_MIN;
 use crate::{compat, ledger, lock};
 
 /// How long only the member that offers a repository is asked for its blobs. It may be busy with many offers.
 const SENDER_ALONE_FOR: Duration = Duration::from_secs(2);
+
+/// The time limit for a member to say whether it has a blob that an upstream registry has as well.
+const HURRIED_ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// The maximum number of remembered suspicions.
 const SUSPECTS_MAX: usize = 10_000;
@@ -80,7 +84,7 @@ impl Downloader {
     }
 
     /// Finds a member that has a blob, and returns it with the stated size. Prefers members that are suspected less,
-    /// then those in the zone of this node, and ignores those in `without`.
+    /// then those that deliver, then those in the zone of this node, and ignores those in `without`.
     pub(super) async fn find_holder(
         &self,
         repository: &RepositoryName,
@@ -90,21 +94,19 @@ impl Downloader {
     ) -> Result<Option<(Member, u64)>, SourceError> {
         if let Some(guest) = &self.peers.guest {
             let is_wanted =
-                |node: &NodeId| !without.contains(node) && self.suspects.weight(digest, node) == 0;
+                |node: &NodeId| !without.contains(node) && self.suspects.weight(digest, node) == 0 && !self.pieces.is_avoided(node);
             return Ok(guest.find_holder(&self.peers, repository, digest, is_wanted).await);
         }
-        let mut search = self
-            .search_members(repository, ledger::stated(&self.peers.registry, repository, digest).is_some());
-        let (mut absent, mut failed) = (false, None);
-        while let Some(mut members) = search.next().await {
+        let is_expected = ledger::stated(&self.peers.registry, repository, digest).is_some();
+        let ask = |mut members: Vec<Member>| {
             members.retain(|member| !without.contains(&member.node));
-            match self.find_among(repository, digest, members, timeouts).await {
-                Ok(None) => absent = true,
-                Err(error) => failed = Some(error),
-                found => return found,
-            }
+            self.find_among(repository, digest, members, timeouts)
+        };
+        let Answers { found, absent, failed } = self.search_members(repository, is_expected).run(ask).await;
+        match failed {
+            Some(error) if found.is_none() && !absent && !self.locator.was_answered(repository) => Err(error),
+            _ => Ok(found),
         }
-        failed.filter(|_| !absent && !self.locator.was_answered(repository)).map_or(Ok(None), Err)
     }
 
     async fn find_among(
@@ -113,14 +115,24 @@ impl Downloader {
         digest: &Digest,
         mut members: Vec<Member>,
         timeouts: &DownloadTimeouts,
-    ) -> Result<Option<(Member, u64)>, SourceError> {
-        let weight =
-            |member: &Member| (self.suspects.weight(digest, &member.node), !self.peers.is_near(member));
+    ) -> Answers<(Member, u64)> {
+        let nodes = members.iter().map(|member| member.node);
+        let avoided: Vec<NodeId> = nodes.filter(|node| self.pieces.is_avoided(node)).collect();
+        let mut limit = timeouts.limit();
+        if self.is_hurried(repository) {
+            members.retain(|member| !avoided.contains(&member.node));
+            limit = HURRIED_ANSWER_MAX;
+        }
+        let weight = |member: &Member| {
+            let suspicion = self.suspects.weight(digest, &member.node);
+            (suspicion, avoided.contains(&member.node), !self.peers.is_near(member))
+        };
         members.sort_by_key(weight);
         let clock = &self.peers.runtime.clock;
         let ask = async |member: &Member| {
             let begun = clock.monotonic();
-            let size = self.size_on(member, repository, digest, timeouts.limit()).await.map_err(|error| {
+            let asking = self.size_on(member, repository, digest, limit);
+            let size = self.ask(member, repository, asking).await.map_err(|error| {
                 timeouts.failed(member.node, clock.monotonic().saturating_sub(begun));
                 unavailable(member, &error)
             })?;
@@ -129,43 +141,39 @@ impl Downloader {
         // Smaller blobs are not exchanged, and come from the member that answers first.
         let is_exchanged = ledger::stated(&self.peers.registry, repository, digest)
             .is_some_and(|(_, size)| size >= EXCHANGED_BYTES_MIN);
-        let (mut absent, mut failed) = (members.is_empty(), None);
+        let mut answers = Answers { absent: members.is_empty(), ..Answers::none() };
         let senders = self.locator.replicas().senders(repository);
         for equals in members.chunk_by(|one, other| weight(one) == weight(other)) {
             // A member that offers the repository almost always has the blob, which spares the others a request.
-            if let Some(sender) = equals.iter().find(|member| senders.contains(&member.node))
+            if let Some(sender) =
+                equals.iter().find(|one| senders.contains(&one.node) && !avoided.contains(&one.node))
                 && let Ok(Ok(Some(found))) =
                     timeout(&*self.peers.runtime.clock, SENDER_ALONE_FOR, ask(sender)).await
             {
-                return Ok(Some(found));
+                return Answers { found: Some(found), ..answers };
             }
             let likeliest = self.locator.likeliest(repository, equals).filter(|_| is_exchanged);
             let mut asking: FuturesUnordered<_> = likeliest.into_iter().map(ask).collect();
             // Its request goes on beside the others: during a rollout, its answer waits behind pieces.
-            match timeout(&*self.peers.runtime.clock, ASKED_ALONE_FOR, asking.next()).await {
-                Ok(Some(Ok(None))) => absent = true,
-                Ok(Some(Err(error))) => failed = Some(error),
-                Ok(Some(Ok(found))) => return Ok(found),
-                Ok(None) | Err(_) => {}
+            if let Ok(Some(answer)) =
+                timeout(&*self.peers.runtime.clock, ASKED_ALONE_FOR, asking.next()).await
+                && answers.add(answer)
+            {
+                return answers;
             }
             asking.extend(
                 equals.iter().filter(|one| likeliest.is_none_or(|asked| asked.node != one.node)).map(ask),
             );
             while let Some(answer) = asking.next().await {
-                match answer {
-                    Ok(None) => absent = true,
-                    Err(error) => failed = Some(error),
-                    Ok(found) => return Ok(found),
+                if answers.add(answer) {
+                    return answers;
                 }
             }
         }
-        if failed.is_some() {
+        if answers.failed.is_some() {
             self.names.lookup_failed(digest);
         }
-        match failed {
-            Some(error) if !absent => Err(error),
-            _ => Ok(None),
-        }
+        answers
     }
 
     /// The size of a blob on a member; `None` if it does not have it.
@@ -204,8 +212,10 @@ impl Downloader {
     /// Whether another attempt may follow one that failed. A mirror does not wait for busy members, because its
     /// upstream registry has the blob as well.
     pub(super) fn may_retry(&self, repository: &RepositoryName, timeouts: &mut DownloadTimeouts) -> bool {
-        let is_connected =
-            |node: &NodeId| self.peers.discovery.member(node).is_some_and(|member| member.connected);
+        let is_connected = |node: &NodeId| {
+            self.peers.discovery.member(node).is_some_and(|member| member.connected)
+                && self.peers.silence(node) < GONE_AFTER
+        };
         let waits = !self.peers.registry.is_mirrored(repository);
         timeouts.retries(self.peers.runtime.clock.monotonic(), |node| waits && is_connected(node))
     }

@@ -12,7 +12,7 @@ use http::header;
 
 use super::{Downloader, unavailable};
 use crate::ledger;
-use crate::locator::ASKED_ALONE_FOR;
+use crate::locator::{ASKED_ALONE_FOR, Answers};
 use crate::peers::label;
 
 /// The time limit for a manifest. An engine may have to create it first.
@@ -39,8 +39,10 @@ impl Downloader {
             ledger::must_exist(&self.peers.registry, repository, digest).unwrap_or(true)
         }) || !self.peers.mirrors_of(repository).is_empty();
         let path = format!("/v2/{repository}/manifests/{reference}");
+        let is_hurried = self.is_hurried(repository);
         let ask = async |member: &Member| {
-            let answer = self.peers.client.get(&member.node, &path, MANIFEST_MAX).await;
+            let asking = self.peers.client.get(&member.node, &path, MANIFEST_MAX);
+            let answer = self.ask(member, repository, asking).await;
             let Some((head, bytes)) = answer.map_err(|error| unavailable(member, &error))? else {
                 return Ok(None);
             };
@@ -56,27 +58,31 @@ impl Downloader {
             self.locator.has_content(member.node, repository);
             Ok(Some(Manifest { digest: actual, media_type, bytes }))
         };
-        let (mut absent, mut failed) = (false, None);
-        let mut search = self.search_members(repository, is_expected);
-        while let Some(mut members) = search.next().await {
+        let ask = &ask;
+        let ask_all = |mut members: Vec<Member>| async move {
+            let mut answers = Answers::none();
             // Content with a digest can be verified. For a tag, the member must be trusted.
             members.retain(|member| digest.is_some() || self.peers.may_resolve(member, repository));
+            members.retain(|member| !is_hurried || !self.pieces.is_avoided(&member.node));
             // Of a tag, members may have different images.
             if digest.is_some()
                 && let Some(likeliest) = self.locator.likeliest(repository, &members)
                 && let Ok(Ok(Some(manifest))) =
                     timeout(&*self.peers.runtime.clock, ASKED_ALONE_FOR, ask(likeliest)).await
             {
-                return Ok(Some(manifest));
+                answers.found = Some(manifest);
+                return answers;
             }
             let mut asking: FuturesUnordered<_> = members.iter().map(ask).collect();
-            while let Some(answer) = asking.next().await {
-                match answer {
-                    Ok(None) => absent = true,
-                    Err(error) => failed = Some(error),
-                    answer => return answer,
-                }
-            }
+            while let Some(answer) = asking.next().await
+                && !answers.add(answer)
+            {}
+            answers
+        };
+        let Answers { found, mut absent, failed } =
+            self.search_members(repository, is_expected).run(ask_all).await;
+        if found.is_some() {
+            return Ok(found);
         }
         // Whether members that failed are a reason for doubt is decided with the answers of the directory.
         absent |= self.locator.was_answered(repository);

@@ -8,9 +8,12 @@ use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
 use dockless_overlay::table::closest;
 use dockless_overlay::{ANSWERS_REUSED_FOR, ASKED_MAX, Claim, Findings, Position, Purpose};
+use dockless_registry::SourceError;
 use dockless_runtime::Lru;
 use dockless_transport::Member;
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 
 use super::Locator;
 use super::lookup::LookupRequest;
@@ -25,6 +28,12 @@ const REMEMBERED_MAX: usize = 2_000;
 
 /// How long only the likeliest member is asked, before all others are.
 pub(crate) const ASKED_ALONE_FOR: Duration = Duration::from_millis(200);
+
+/// How long the members of one stage of a search are asked before those of the next.
+const STAGE_ALONE_FOR: Duration = Duration::from_secs(2);
+
+/// The same if one of them is unresponsive, or an upstream registry waits for the result.
+const DOUBTFUL_ALONE_FOR: Duration = Duration::from_millis(300);
 
 /// The result of the last lookup of each repository, and when it began.
 pub(super) struct Located(Lru<RepositoryName, (Duration, Arc<Findings>)>);
@@ -56,9 +65,70 @@ pub(crate) struct Search<'a> {
     asked: BTreeSet<NodeId>,
 }
 
+/// What some members have answered.
+pub(crate) struct Answers<T> {
+    pub(crate) found: Option<T>,
+    /// Whether one does not have the content.
+    pub(crate) absent: bool,
+    /// The error of one that gave no answer.
+    pub(crate) failed: Option<SourceError>,
+}
+
+impl<T> Answers<T> {
+    pub(crate) fn none() -> Self {
+        Self { found: None, absent: false, failed: None }
+    }
+
+    /// Adds the answer of a member. Returns whether the content is found.
+    pub(crate) fn add(&mut self, answer: Result<Option<T>, SourceError>) -> bool {
+        match answer {
+            Ok(None) => self.absent = true,
+            Ok(found) => self.found = found,
+            Err(error) => self.failed = Some(error),
+        }
+        self.found.is_some()
+    }
+}
+
 impl Search<'_> {
+    /// Lets `ask` ask more and more members until one has the content. Those that are late do not hold up the next.
+    pub(crate) async fn run<T, F>(mut self, ask: impl Fn(Vec<Member>) -> F) -> Answers<T>
+    where
+        F: Future<Output = Answers<T>>,
+    {
+        let peers = &*self.locator.peers;
+        let is_hurried = peers.registry.has_working_upstream(self.repository);
+        let (mut all, mut asking) = (Answers::none(), FuturesUnordered::new());
+        let (mut has_more, mut widens_at) = (true, Duration::ZERO);
+        while all.found.is_none() && (has_more || !asking.is_empty()) {
+            let now = peers.runtime.clock.monotonic();
+            let wait = if asking.is_empty() { Duration::ZERO } else { widens_at.saturating_sub(now) };
+            let next = async {
+                if !wait.is_zero() {
+                    peers.runtime.clock.sleep(wait).await;
+                }
+                self.next().await
+            };
+            tokio::select! {
+                members = Box::pin(next), if has_more => {
+                    has_more = members.is_some();
+                    let Some(members) = members else { continue };
+                    let is_doubtful = is_hurried || members.iter().any(|one| peers.is_unresponsive(&one.node));
+                    let alone_for = if is_doubtful { DOUBTFUL_ALONE_FOR } else { STAGE_ALONE_FOR };
+                    widens_at = peers.runtime.clock.monotonic() + alone_for;
+                    asking.push(ask(members));
+                }
+                Some(answers) = asking.next() => {
+                    let Answers { found, absent, failed } = answers;
+                    all = Answers { found, absent: absent || all.absent, failed: failed.or(all.failed) };
+                }
+            }
+        }
+        all
+    }
+
     /// The next members to ask; `None` if there are no more.
-    pub(crate) async fn next(&mut self) -> Option<Vec<Member>> {
+    async fn next(&mut self) -> Option<Vec<Member>> {
         let Self { locator, repository, is_expected, .. } = *self;
         // A member that has only pulled has nothing of which the replica holders do not know.
         let least = (!is_expected).then_some(Claim::Engine);

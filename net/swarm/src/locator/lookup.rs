@@ -18,7 +18,7 @@ use super::Locator;
 use super::directory::checksum;
 use super::positions::Positions;
 use crate::client::PeerError;
-use crate::peers::{ChangesQuery, MemberChanges};
+use crate::peers::{ChangesQuery, GONE_AFTER, MemberChanges};
 use crate::wire::{Entry, Hint, position};
 use crate::{compat, ledger};
 
@@ -30,6 +30,10 @@ const CONNECTED_USUALLY: Duration = Duration::from_millis(1_500);
 
 /// How long a lookup waits for a member that it needs, such as a writer. Lists of signatures wait as long.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(3);
+
+/// The same for a read, if the member has left so many requests in a row unanswered.
+const WITHHELD_ANSWER_MAX: Duration = Duration::from_secs(1);
+const MISSES_MAX: u32 = 2;
 
 /// The time limit for a lookup: several steps across the world, each with new connections.
 const LOOKUP_MAX: Duration = Duration::from_secs(10);
@@ -254,7 +258,13 @@ impl Locator {
             since: subject.merged.and_then(|merged| merged.find(&member, subject.repository)),
             parameters: &format!("{parameters}{}", claim.unwrap_or_default()),
         };
-        match self.peers.changes_of(&member, subject.repository, query, ANSWER_MAX).await {
+        let is_reading = matches!(subject.purpose, Purpose::Read | Purpose::Locate);
+        let withholds = is_reading && self.peers.misses(&node) >= MISSES_MAX;
+        let limit = if withholds { WITHHELD_ANSWER_MAX } else { ANSWER_MAX };
+        let asking = Box::pin(self.peers.changes_of(&member, subject.repository, query, limit));
+        let answer =
+            if is_reading { self.peers.unless_silent(&node, GONE_AFTER, asking).await } else { asking.await };
+        match answer {
             Ok(answer) => Event::Answered(Box::new((member, answer))),
             Err(error) => Event::Failed(node, error),
         }

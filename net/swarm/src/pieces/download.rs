@@ -11,7 +11,7 @@ use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::ArrivingFile;
 use dockless_runtime::{Priority, timeout};
-use dockless_store::{BlobRead, READ_BYTES_MAX, StoreError, VerifiedFile};
+use dockless_store::{BlobRead, READ_BYTES_MAX, StoreError, VerifiedFile, piece_bytes};
 use dockless_transport::Member;
 use tokio::sync::watch;
 
@@ -19,6 +19,7 @@ use super::Pieces;
 use super::file::PieceFile;
 use super::shared::SharedBlob;
 use crate::compat::pieces::WITHOUT_LINK_BYTES_MIN;
+use crate::peers::SILENT_AFTER;
 
 /// The number of members to connect to. More would not make an exchange faster.
 const NEIGHBOURS: usize = 16;
@@ -215,6 +216,24 @@ impl PieceDownload {
         self.blob.connections() == 0 && !self.blob.is_opening()
     }
 
+    /// The members on which the missing pieces depend.
+    fn suppliers(&self) -> Vec<NodeId> {
+        let suppliers = self.blob.review(|exchange| exchange.suppliers());
+        if suppliers.is_empty() {
+            self.nodes.last().copied().into_iter().collect()
+        } else {
+            suppliers.into_iter().collect()
+        }
+    }
+
+    /// Whether only silent members have the missing pieces, while an upstream registry could send them.
+    fn is_deserted(&self) -> bool {
+        let (peers, suppliers) = (&self.pieces.peers, self.suppliers());
+        suppliers.iter().for_each(|node| peers.probe(node));
+        peers.registry.has_working_upstream(&self.blob.repository)
+            && suppliers.iter().all(|node| peers.silence(node) >= SILENT_AFTER)
+    }
+
     /// Whether the holder refuses to exchange a small blob. Others may have pieces, but it arrives before they could say so.
     fn needs_http(&self) -> bool {
         self.is_refused.load(Ordering::Relaxed) && self.blob.size < WITHOUT_LINK_BYTES_MIN
@@ -248,6 +267,9 @@ impl PieceDownload {
             {
                 busy_at = waited;
             }
+            if self.is_deserted() {
+                return false;
+            }
             if self.is_steady(before, waited) {
                 continue;
             }
@@ -279,6 +301,17 @@ impl ArrivingFile for PieceDownload {
 
     fn awaited(&self) {
         self.blob.awaited();
+    }
+
+    fn received_by_neighbours(&self) -> u64 {
+        self.blob.review(|exchange| {
+            exchange.received_by_neighbours(piece_bytes(self.blob.size).min(self.blob.size))
+        })
+    }
+
+    fn overtaken(&self) {
+        self.suppliers().into_iter().for_each(|node| self.pieces.note_overdue(node, Duration::ZERO));
+        self.discard();
     }
 
     fn whole(&self) -> Option<VerifiedFile> {

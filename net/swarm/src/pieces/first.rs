@@ -5,19 +5,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::{Error, RequestContext};
+use dockless_runtime::timeout;
 use dockless_transport::Member;
 use http::Method;
 
 use super::shared::SharedBlob;
 use super::{EXCHANGED_BYTES_MIN, Pieces};
-use crate::client::request;
+use crate::client::{PeerError, request};
 use crate::ledger;
+use crate::locator::ASKED_ALONE_FOR;
+use crate::peers::SILENT_AFTER;
 use crate::wire::FetchRequest;
 
 /// How long to wait for the answer of the member that should fetch a blob. It answers once the blob has begun.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+/// The number of members closest to a digest among which one is chosen. If all are silent, each node fetches it itself.
+const FETCHERS_MAX: usize = 8;
 
 /// How long the upstream registry may take to begin to send a blob.
 const BEGUN_WITHIN: Duration = Duration::from_secs(10);
@@ -46,20 +53,44 @@ impl Pieces {
         if !is_far || self.is_fetched_here(digest) {
             return None;
         }
-        let near = self.peers.connected().into_iter().filter(|member| self.peers.is_near(member));
-        let near = near.map(|member| member.node).chain([self.peers.discovery.id()]);
-        let closest = *self.peers.discovery.closest_of(digest.as_str().as_bytes(), near, 1).first()?;
-        let member =
-            self.peers.discovery.member(&closest).filter(|_| closest != self.peers.discovery.id())?;
         let (manifest, size) = ledger::stated(&self.peers.registry, repository, digest)?;
         if size < EXCHANGED_BYTES_MIN {
             return None;
         }
         let asked = FetchRequest { repository: repository.clone(), manifest, digest: digest.clone() };
         let body = Bytes::from(serde_json::to_vec(&asked).ok()?);
-        let answer =
-            self.peers.client.ask(&closest, request(Method::POST, "/peer/v1/fetch", body), ANSWER_MAX).await;
-        answer.ok()?.map(|_| (member, size))
+        let own = self.peers.discovery.id();
+        let near = self.peers.connected().into_iter().filter(|member| self.peers.is_near(member));
+        let near = near.map(|member| member.node).chain([own]);
+        // All members pass over the same silent ones, and so agree on the next.
+        let closest = self.peers.discovery.closest_of(digest.as_str().as_bytes(), near, FETCHERS_MAX);
+        let closest: Vec<NodeId> = closest.into_iter().take_while(|node| *node != own).collect();
+        for (place, node) in closest.iter().enumerate() {
+            if self.is_avoided(node) {
+                continue;
+            }
+            let request = request(Method::POST, "/peer/v1/fetch", body.clone());
+            let asking = self.peers.client.ask(node, request, ANSWER_MAX);
+            let mut asking = Box::pin(self.peers.unless_silent(node, SILENT_AFTER, asking));
+            let answer = match timeout(&*self.peers.runtime.clock, ASKED_ALONE_FOR, &mut asking).await {
+                Ok(answer) => answer,
+                Err(_) => {
+                    // Machines often vanish together.
+                    closest[place..].iter().for_each(|node| self.peers.probe(node));
+                    asking.await
+                }
+            };
+            match answer {
+                Ok(answer) => return answer.and_then(|_| Some((self.peers.discovery.member(node)?, size))),
+                Err(_) if self.peers.silence(node) >= SILENT_AFTER => {}
+                Err(PeerError::Timeout(_)) => {
+                    self.note_overdue(*node, Duration::ZERO);
+                    return None;
+                }
+                Err(_) => return None,
+            }
+        }
+        None
     }
 
     fn has_blob(&self, digest: &Digest) -> bool {

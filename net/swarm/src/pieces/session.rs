@@ -1,6 +1,6 @@
 //! The exchange of a blob with one other member.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use super::Pieces;
 use super::link::{Ends, Input, Output};
 use super::shared::{Abilities, Command, SharedBlob};
+use crate::lock;
 
 /// How long a member may pause in the middle of a piece.
 const STALL_MAX: Duration = Duration::from_secs(5);
@@ -43,6 +44,8 @@ struct Connection {
     node: NodeId,
     commands: mpsc::Sender<Command>,
     current: Mutex<Current>,
+    /// When each piece began that is not confirmed yet.
+    sent_at: Mutex<BTreeMap<usize, Duration>>,
 }
 
 /// The piece that is being written.
@@ -84,6 +87,7 @@ impl SharedBlob {
             node,
             commands: commands.clone(),
             current: Mutex::default(),
+            sent_at: Mutex::default(),
         };
         let end = tokio::select! {
             end = connection.receive(read) => end,
@@ -108,7 +112,7 @@ impl Connection {
     async fn receive(&self, mut read: Input) -> Result<(), End> {
         let pieces = self.blob.pieces();
         let mut arriving: Option<(usize, BytesMut)> = None;
-        let (mut wanted, mut unwanted) = (0, 0);
+        let (mut wanted, mut unwanted, mut begun_at) = (0, 0, Duration::ZERO);
         loop {
             let message = read_message(&mut read, pieces);
             let limit = match &arriving {
@@ -119,6 +123,7 @@ impl Connection {
             };
             let message =
                 if limit == Duration::MAX { message.await? } else { self.within(limit, message).await? };
+            self.pieces.peers.heard(&self.node);
             match message {
                 Message::Status(status) => {
                     let finished = status.lacks.is_empty() && status.inbound == 0 && self.blob.is_complete();
@@ -136,6 +141,7 @@ impl Connection {
                         self.blob.failed(unfinished);
                     }
                     if self.blob.begun(self.node, piece) {
+                        begun_at = self.now();
                         arriving = Some((piece, BytesMut::with_capacity(self.blob.length_of(piece))));
                     } else {
                         self.tell(Message::Cancel(piece));
@@ -161,11 +167,12 @@ impl Connection {
                         let bytes = std::mem::take(bytes).freeze();
                         arriving = None;
                         self.tell(Message::Done(piece));
+                        let now = self.now();
+                        self.pieces.laggards().received(now, self.node, length as u64, now - begun_at);
                         if !self.blob.arrived(piece, bytes).await? {
                             return Err(End::Lied);
                         }
                         wanted += length;
-                        let now = self.pieces.peers.runtime.clock.monotonic();
                         self.pieces.relayed.insert(self.blob.digest.clone(), now);
                         self.pieces.peers.received_from(&self.node, length as u64);
                         self.blob.count_received(self.node, length);
@@ -179,6 +186,7 @@ impl Connection {
                 }
                 Message::Cancel(piece) => {
                     self.blob.declined(self.node);
+                    lock(&self.sent_at).remove(&piece);
                     let mut current = self.current();
                     if current.piece == Some(piece) {
                         current.cancelled = true;
@@ -188,7 +196,14 @@ impl Connection {
                         self.confirmed(piece);
                     }
                 }
-                Message::Done(piece) => self.confirmed(piece),
+                Message::Done(piece) => {
+                    let sent_at = lock(&self.sent_at).remove(&piece);
+                    if let Some(sent_at) = sent_at {
+                        let bytes = self.blob.length_of(piece) as u64;
+                        self.pieces.laggards().transferred(bytes, self.now() - sent_at);
+                    }
+                    self.confirmed(piece);
+                }
                 Message::Asks(pieces) => {
                     // Without a status before, they are ignored: then all pieces may be sent.
                     self.blob.on_request(self.node, pieces);
@@ -200,6 +215,10 @@ impl Connection {
 
     async fn within<T>(&self, limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         timeout(&*self.pieces.peers.runtime.clock, limit, work).await.map_err(|_| ErrorKind::TimedOut)?
+    }
+
+    fn now(&self) -> Duration {
+        self.pieces.peers.runtime.clock.monotonic()
     }
 
     fn tell(&self, message: Message) {
@@ -264,6 +283,7 @@ impl Connection {
         waiting: &mut Waiting,
     ) -> io::Result<()> {
         waiting.add(&Message::Begin(piece));
+        lock(&self.sent_at).insert(piece, self.now());
         let (mut offset, length) = (0, self.blob.length_of(piece));
         let start = piece as u64 * piece_bytes(self.blob.size);
         let mut read = Bytes::new();

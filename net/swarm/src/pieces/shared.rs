@@ -205,6 +205,24 @@ impl SharedBlob {
         self.state().exchange.pieces_of_receivers()
     }
 
+    /// Reads or changes the exchange, and tells the neighbours what follows for them.
+    pub(super) fn review<T>(&self, review: impl FnOnce(&mut Exchange<NodeId>) -> T) -> T {
+        let mut state = self.state();
+        let result = review(&mut state.exchange);
+        state.announce_news();
+        result
+    }
+
+    /// The upload slots of pieces for neighbours that lag.
+    pub(super) fn stuck_uploads(&self) -> usize {
+        let state = self.state();
+        let sessions = state
+            .sessions
+            .iter()
+            .filter(|(node, session)| session.unwritten > 0 && state.exchange.lags(**node));
+        sessions.map(|(_, session)| session.unwritten).sum()
+    }
+
     /// See [`Exchange::is_offered`].
     pub(super) fn is_offered(&self) -> bool {
         self.state().exchange.is_offered()

@@ -151,7 +151,7 @@ fn a_pull_waits_for_its_next_byte_while_others_arrive() {
     };
     assert_eq!(pull(100_000), Ok(expected));
     let stuck = pull(0);
-    assert!(matches!(&stuck, Err(Error::Unavailable(why)) if why.contains("stalled")), "{stuck:?}");
+    assert!(stuck.as_ref().is_err_and(|error| error.to_string().contains("stalled")), "{stuck:?}");
 }
 
 #[test]

@@ -1,0 +1,185 @@
+//! Finds the neighbours that hold up pieces, and gets these pieces from others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::Exchange;
+
+/// A piece with more holders than this is spreading, so a neighbour that does not send it is probably just busy.
+const RARE_HOLDERS_MAX: usize = 2;
+
+/// What this node expects of a neighbour about a piece.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Wait {
+    /// That it begins to send it.
+    Begin,
+    /// That it sends the rest.
+    Rest,
+    /// That it confirms it.
+    Confirmation,
+    /// That it passes it on, so that a source need not send it again.
+    Forwarding,
+}
+
+impl<P: Copy + Ord> Exchange<P> {
+    /// Notes what this node waits for at `now`, and returns the neighbours for which it has waited for `patience`. The
+    /// caller does this several times a second.
+    pub fn overdue(&mut self, now: Duration, patience: Duration) -> BTreeSet<P> {
+        let since = |wait| (wait, self.waits.get(&wait).copied().unwrap_or(now));
+        self.waits = self.current_waits().into_iter().map(since).collect::<BTreeMap<_, _>>();
+        let overdue = self.waits.iter().filter(|(_, since)| now.saturating_sub(**since) >= patience);
+        overdue.map(|((_, neighbour, _), _)| *neighbour).collect()
+    }
+
+    fn current_waits(&self) -> Vec<(Wait, P, usize)> {
+        let mut waits: Vec<_> =
+            self.arriving.iter().map(|(piece, from)| (Wait::Rest, *from, *piece)).collect();
+        for (to, neighbour) in &self.neighbours {
+            waits.extend(neighbour.on_way.iter().map(|piece| (Wait::Confirmation, *to, *piece)));
+        }
+        for piece in 0..self.have.length() {
+            if let Some(asked) = self.asked[piece].filter(|_| self.is_awaited && self.is_missing(piece))
+                && self.timely_holders(piece).any(|other| other != asked)
+                && self.forwarders(piece).count() <= RARE_HOLDERS_MAX
+            {
+                waits.push((Wait::Begin, asked, piece));
+            }
+            if self.is_source
+                && self.sent[piece] > 0
+                && self.is_requested(piece)
+                && self.forwarders(piece).count() <= self.sent[piece] as usize
+            {
+                let holders =
+                    self.forwarders(piece).filter(|one| !self.neighbours[one].on_way.contains(&piece));
+                waits.extend(holders.map(|holder| (Wait::Forwarding, holder, piece)));
+            }
+        }
+        waits
+    }
+
+    /// The neighbours that are asked for pieces, or are sending some.
+    #[must_use]
+    pub fn suppliers(&self) -> BTreeSet<P> {
+        let missing = (0..self.have.length()).filter(|piece| self.is_missing(*piece));
+        missing.filter_map(|piece| self.asked[piece]).chain(self.arriving.values().copied()).collect()
+    }
+
+    /// The neighbours that have yet to confirm pieces.
+    pub fn receivers(&self) -> impl Iterator<Item = P> {
+        self.neighbours.iter().filter(|(_, neighbour)| !neighbour.on_way.is_empty()).map(|(to, _)| *to)
+    }
+
+    /// Whether a neighbour lags: see [`Exchange::avoid`].
+    #[must_use]
+    pub fn lags(&self, neighbour: P) -> bool {
+        self.neighbours.get(&neighbour).is_some_and(|neighbour| neighbour.lags)
+    }
+
+    /// Records which neighbours lag. They are asked only for pieces that no other has, and a source serves them last.
+    pub fn avoid(&mut self, lags: impl Fn(P) -> bool) {
+        let mut recovered = Vec::new();
+        for (node, neighbour) in &mut self.neighbours {
+            if std::mem::replace(&mut neighbour.lags, lags(*node)) && !neighbour.lags {
+                recovered.push(*node);
+            }
+        }
+        let mut backlogs = self.backlogs();
+        for piece in 0..self.have.length() {
+            // What only such neighbours have got is not in the swarm yet.
+            if self.sent[piece] > 0 && self.forwarders(piece).next().is_none() {
+                self.sent[piece] = 0;
+            }
+            if self.have.contains(piece) {
+                continue;
+            }
+            let mut others: Vec<P> = self.timely_holders(piece).collect();
+            // The transfer goes on, and the piece that is complete first counts.
+            if !others.is_empty() && self.arriving.get(&piece).is_some_and(|from| self.lags(*from)) {
+                self.failed(piece);
+            }
+            if let Some(asked) = self.asked[piece].filter(|_| self.is_missing(piece)) {
+                others.retain(|other| self.lags(asked) || recovered.contains(other));
+                others.into_iter().for_each(|other| self.consider(piece, other, &mut backlogs));
+            }
+        }
+    }
+
+    fn timely_holders(&self, piece: usize) -> impl Iterator<Item = P> {
+        self.neighbours.iter().filter(move |(_, one)| !one.lags && one.holds(piece)).map(|(node, _)| *node)
+    }
+
+    /// The neighbours that have received a piece, and can be expected to pass it on.
+    fn forwarders(&self, piece: usize) -> impl Iterator<Item = P> {
+        self.timely_holders(piece).filter(|holder| !self.neighbours[holder].is_source)
+    }
+
+    fn is_requested(&self, piece: usize) -> bool {
+        let mut lacking = self.neighbours.values().filter(|one| !one.lags && !one.holds(piece));
+        lacking.any(|one| one.asks.as_ref().is_some_and(|asks| asks.contains(piece)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{PieceSet, Status};
+
+    const PATIENCE: Duration = Duration::from_secs(2);
+
+    fn lacking(pieces: &[usize]) -> Status {
+        let mut lacks = PieceSet::empty(4);
+        pieces.iter().for_each(|piece| _ = lacks.insert(*piece));
+        Status { lacks, inbound: 0, next: 0 }
+    }
+
+    fn overdue(exchange: &mut Exchange<char>) -> String {
+        assert!(exchange.overdue(Duration::ZERO, PATIENCE).is_empty());
+        exchange.overdue(PATIENCE, PATIENCE).into_iter().collect()
+    }
+
+    /// A receiver, the source `s`, and the neighbour `a`, which has piece 0.
+    fn receiver() -> Exchange<char> {
+        let mut exchange = Exchange::new(PieceSet::empty(4), 1);
+        exchange.on_status('s', lacking(&[]));
+        exchange.on_status('a', lacking(&[1, 2, 3]));
+        exchange
+    }
+
+    #[test]
+    fn a_piece_that_is_withheld_or_trickles_comes_from_another_neighbour() {
+        for has_begun in [false, true] {
+            let mut exchange = receiver();
+            assert!(!has_begun || exchange.begun('a', 0));
+            assert!(!exchange.asks('s').contains(0));
+            assert_eq!(overdue(&mut exchange), "a", "the source is the only holder of the others");
+            exchange.avoid(|node| node == 'a');
+            assert!(exchange.asks('s').contains(0) && exchange.status().lacks.contains(0));
+            exchange.on_status('a', lacking(&[2, 3]));
+            assert!(exchange.asks('a').is_empty());
+            exchange.avoid(|_| false);
+            assert_eq!(exchange.asks('a').count(), 2, "it has recovered");
+        }
+    }
+
+    #[test]
+    fn the_only_holder_of_a_piece_goes_on_although_it_lags() {
+        let mut exchange = receiver();
+        assert!(exchange.begun('s', 1));
+        exchange.avoid(|node| node == 's');
+        assert!(!exchange.status().lacks.contains(1) && exchange.asks('s').contains(2));
+    }
+
+    #[test]
+    fn a_source_sends_again_what_its_receiver_does_not_pass_on() {
+        let mut source = Exchange::new(PieceSet::full(4), 1);
+        source.on_status('a', lacking(&[0]));
+        assert_eq!(source.choose(), Some(('a', 0)));
+        source.confirmed('a', 0);
+        source.on_status('a', lacking(&[1, 2, 3]));
+        source.on_status('b', lacking(&[0, 1, 2, 3]));
+        source.on_request('b', PieceSet::full(4));
+        assert_eq!(overdue(&mut source), "a");
+        source.avoid(|node| node == 'a');
+        assert_eq!(source.choose(), Some(('b', 0)));
+    }
+}

@@ -1,0 +1,131 @@
+//! Decides which nodes hold up the exchanges of this one. It holds for all blobs, so a layer profits from the one before.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// The number of transfers whose durations are kept, and the number from which they say something.
+const SAMPLES_MAX: usize = 32;
+const SAMPLES_MIN: usize = 4;
+
+/// Shorter pieces count as this many bytes, because their time is mostly latency.
+const PIECE_BYTES_MIN: u64 = 256 << 10;
+
+/// A piece is overdue after this multiple of the time that three quarters of the pieces keep.
+const OVERDUE_FACTOR: u32 = 4;
+
+/// But not before this time, which covers the retransmission of lost packets.
+const OVERDUE_MIN: Duration = Duration::from_millis(1_500);
+
+/// How long a node lags, unless it sends a piece in time. Then it gets another chance.
+const LAGS_FOR: Duration = Duration::from_secs(30);
+
+/// The nodes that are much slower than the others. Times are those of the caller's monotonic clock.
+///
+/// The measure is what pieces usually take at this node, so a slow link of its own makes nobody lag.
+#[derive(Debug)]
+pub struct Laggards<P> {
+    /// The latest transfers, as nanoseconds for [`PIECE_BYTES_MIN`].
+    samples: VecDeque<u128>,
+    nodes: BTreeMap<P, Record>,
+}
+
+/// The last event of a node, and its time.
+#[derive(Clone, Copy, Debug)]
+enum Record {
+    Delivered(Duration),
+    Lagged(Duration),
+}
+
+impl<P> Default for Laggards<P> {
+    fn default() -> Self {
+        Self { samples: VecDeque::new(), nodes: BTreeMap::new() }
+    }
+}
+
+impl<P: Copy + Ord> Laggards<P> {
+    /// The time after which a piece of this size is overdue; `None` until some pieces were transferred.
+    #[must_use]
+    pub fn patience(&self, piece_bytes: u64) -> Option<Duration> {
+        let mut samples: Vec<u128> = self.samples.iter().copied().collect();
+        samples.sort_unstable();
+        let usual = samples.get(samples.len() * 3 / 4).filter(|_| samples.len() >= SAMPLES_MIN)?;
+        let usual = usual * u128::from(piece_bytes.max(PIECE_BYTES_MIN)) / u128::from(PIECE_BYTES_MIN);
+        Some((Duration::from_nanos(u64::try_from(usual).ok()?) * OVERDUE_FACTOR).max(OVERDUE_MIN))
+    }
+
+    /// A piece was transferred, in either direction.
+    pub fn transferred(&mut self, bytes: u64, took: Duration) {
+        self.samples.truncate(SAMPLES_MAX - 1);
+        let bytes = u128::from(bytes.max(PIECE_BYTES_MIN));
+        self.samples.push_front(took.as_nanos() * u128::from(PIECE_BYTES_MIN) / bytes);
+    }
+
+    /// A node has sent a piece. It no longer lags if that was well in time.
+    pub fn received(&mut self, now: Duration, from: P, bytes: u64, took: Duration) {
+        if took * OVERDUE_FACTOR <= self.patience(bytes).unwrap_or(OVERDUE_MIN) {
+            self.nodes.insert(from, Record::Delivered(now));
+        }
+        self.transferred(bytes, took);
+    }
+
+    /// A piece has waited for a node for `waited`. It lags, unless it has sent others meanwhile. Returns whether that is news.
+    pub fn overdue(&mut self, now: Duration, node: P, waited: Duration) -> bool {
+        let is_news = !self.lags(now, node);
+        let is_busy = matches!(self.nodes.get(&node), Some(Record::Delivered(at)) if now < *at + waited);
+        if is_news && !is_busy {
+            self.nodes.insert(node, Record::Lagged(now));
+        }
+        is_news && !is_busy
+    }
+
+    /// Whether other nodes are preferred to this one.
+    #[must_use]
+    pub fn lags(&self, now: Duration, node: P) -> bool {
+        matches!(self.nodes.get(&node), Some(Record::Lagged(at)) if now < *at + LAGS_FOR)
+    }
+
+    /// Forgets the events that no longer count.
+    pub fn sweep(&mut self, now: Duration) {
+        self.nodes.retain(|_, (Record::Delivered(at) | Record::Lagged(at))| now < *at + LAGS_FOR);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn after_pieces_of(took: Duration) -> Laggards<char> {
+        let mut laggards = Laggards::default();
+        (0..8).for_each(|_| laggards.transferred(PIECE_BYTES_MIN, took));
+        laggards
+    }
+
+    #[test]
+    fn the_patience_grows_with_the_time_that_pieces_usually_take() {
+        assert_eq!(Laggards::<char>::default().patience(PIECE_BYTES_MIN), None);
+        let mut fast = after_pieces_of(SECOND / 100);
+        fast.transferred(PIECE_BYTES_MIN, 60 * SECOND);
+        assert_eq!(fast.patience(PIECE_BYTES_MIN), Some(OVERDUE_MIN));
+        let slow = after_pieces_of(2 * SECOND);
+        assert_eq!(
+            [1, 2 * PIECE_BYTES_MIN].map(|bytes| slow.patience(bytes)),
+            [8, 16].map(|n| Some(n * SECOND))
+        );
+    }
+
+    #[test]
+    fn a_node_lags_until_it_delivers_in_time_or_gets_another_chance() {
+        let mut laggards = after_pieces_of(SECOND / 100);
+        assert!(laggards.overdue(SECOND, 'a', SECOND) && laggards.overdue(SECOND, 'b', SECOND));
+        laggards.received(9 * SECOND, 'a', PIECE_BYTES_MIN, 8 * SECOND);
+        assert!(laggards.lags(9 * SECOND, 'a') && !laggards.lags(SECOND + LAGS_FOR, 'a'));
+        laggards.received(9 * SECOND, 'b', PIECE_BYTES_MIN, SECOND / 50);
+        assert!(!laggards.lags(9 * SECOND, 'b'));
+        assert!(
+            !laggards.overdue(10 * SECOND, 'b', 2 * SECOND),
+            "it is busy with other pieces for this node"
+        );
+    }
+}
