@@ -2,6 +2,7 @@
 
 mod absence;
 mod accounts;
+mod bad_peers;
 mod beside;
 mod convergence;
 mod malicious_member;

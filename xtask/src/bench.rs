@@ -10,6 +10,7 @@ mod connections;
 mod console;
 mod driver;
 mod engines;
+mod faults;
 mod holders;
 mod hosts;
 mod images;
@@ -68,13 +69,15 @@ pub(crate) struct Plan {
     pub(crate) large_mib: u64,
     /// The rate of the links in the rollouts of images, in Mbit/s. Lower it where the processors would be the limit.
     pub(crate) mbit: u32,
+    /// The hosts that pull in the rollouts of images over shaped links.
+    pub(crate) hosts: usize,
     /// Whether to build first. Otherwise the programs in `target/release` are measured as they are.
     pub(crate) builds: bool,
     /// Only rows whose name contains this.
     pub(crate) only: String,
 }
 
-/// `cargo xtask bench [rounds=3] [seconds=2] [large_mib=1024] [mbit=50] [build=yes] [only=WORD] [output=DIR]`.
+/// `cargo xtask bench [rounds=3] [seconds=2] [large_mib=1024] [mbit=50] [hosts=16] [build=yes] [only=WORD] [output=DIR]`.
 ///
 /// The output goes to `docs/benchmarks`, or with `only` to `target/bench`: the manual has the figures of one whole run.
 pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
@@ -115,6 +118,7 @@ fn parse(root: &Path, words: &[&str]) -> Result<Plan, String> {
         seconds: 2,
         large_mib: 1024,
         mbit: 50,
+        hosts: 16,
         builds: true,
         only: String::new(),
     };
@@ -126,13 +130,14 @@ fn parse(root: &Path, words: &[&str]) -> Result<Plan, String> {
             "seconds" => plan.seconds = number()?.clamp(1, 60),
             "large_mib" => plan.large_mib = number()?.clamp(1, 8192),
             "mbit" => plan.mbit = number()?.clamp(1, 10_000) as u32,
+            "hosts" => plan.hosts = number()?.clamp(4, 200) as usize,
             "build" if matches!(value, "yes" | "no") => plan.builds = value == "yes",
             "build" => return Err(format!("build={value} is neither yes nor no")),
             "only" => value.clone_into(&mut plan.only),
             "output" => plan.output = root.join(value),
             _ => {
                 return Err(format!(
-                    "unknown word {key:?}; there are rounds, seconds, large_mib, mbit, build, only, output"
+                    "unknown word {key:?}; there are rounds, seconds, large_mib, mbit, hosts, build, only, output"
                 ));
             }
         }

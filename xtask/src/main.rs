@@ -33,7 +33,7 @@ const USAGE: &str = "usage: cargo xtask <command>
                     kubernetes: the Helm chart on a real Kubernetes; needs root;
                     installs: the image and the package as they ship, and cargo install; needs root
   bench [KEY=VALUE]...  this registry against its peers, interleaved; writes docs/benchmarks/; most of an hour with rounds=1;
-                    needs root. rounds=3 seconds=2 large_mib=1024 mbit=50 build=yes only=WORD output=DIR
+                    needs root. rounds=3 seconds=2 large_mib=1024 mbit=50 hosts=16 build=yes only=WORD output=DIR
   image             the node as a container image, target/image/dockless.tar, for docker load, podman load and skopeo,
                     and its static binary beside it; no engine is needed to make them. --profile=dev is built in less time; --json
   package           the node as a Debian package with its service, manual and completions, target/package/;

@@ -1,6 +1,7 @@
 //! Rows of rollouts: many hosts pull an image of many layers right after its push, while the swarm replicates it.
 
 use std::fs::File;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
@@ -8,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
+use super::faults::Fault;
 use super::hosts::{GOODPUT, Hosts, Node};
 use super::seed::{digest_of, random_file};
 use super::table::{Row, Rule, Table};
@@ -25,8 +27,7 @@ const LARGE: [f64; 4] = [30.0, 0.001, 0.2, 60.0];
 /// Docker's number of concurrent downloads.
 const DOWNLOADS: usize = 3;
 
-/// Hosts that pull over shaped links, and over unshaped or distant ones.
-const MANY: usize = 16;
+/// Hosts that pull over unshaped or distant links.
 const FEW: usize = 4;
 
 /// How long the nodes get to know each other before the push.
@@ -41,7 +42,7 @@ const GIB: f64 = (1_u64 << 30) as f64;
 const REPOSITORY: &str = "http://127.0.0.1:5000/v2/bench/app";
 
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
-    let mbit = plan.mbit;
+    let (mbit, many) = (plan.mbit, plan.hosts);
     let mixes = [
         ("typical", TYPICAL.to_vec(), mbit),
         // At the full rate, the processors would be the limit. Layers also wait long for their turn here.
@@ -49,14 +50,53 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
         ("large", LARGE.to_vec(), mbit),
     ];
     for (mix, sizes, mbit) in mixes {
-        let name = format!("images: {mix} layers to {MANY} hosts at {mbit} Mbit/s");
-        let hosts = || Hosts::make(MANY + 1, mbit);
+        let name = format!("images: {mix} layers to {many} hosts at {mbit} Mbit/s");
+        let hosts = || Hosts::make(many + 1, mbit);
         over_links(root, plan, table, (&name, 1.25, mbit), &sizes, &hosts)?;
     }
     let name = format!("images: 100 ms and 1 % loss, typical layers to {FEW} hosts at {mbit} Mbit/s");
     let hosts = || Hosts::distant(FEW + 1, mbit, &plan.scratch);
     over_links(root, plan, table, (&name, 1.5, mbit), &TYPICAL, &hosts)?;
-    unshaped(root, plan, table)
+    unshaped(root, plan, table)?;
+    disturbed(root, plan, table)
+}
+
+/// The rows of rollouts in which a quarter of the hosts fail, beside an undisturbed one. Only the other hosts count.
+fn disturbed(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
+    let name = format!("images: bad peers among {} hosts at {} Mbit/s", plan.hosts, plan.mbit);
+    if !name.contains(&plan.only) {
+        return Ok(());
+    }
+    let image = Image::make(&plan.scratch.join("images"), &TYPICAL)?;
+    let run = |fault| Rollout::run(root, plan, &Hosts::make(plan.hosts + 1, plan.mbit)?, &image, fault);
+    let standstill = |name: &str| {
+        Row::new(&format!("{name}, longest standstill of a download"), "s", Some(("<= 5 s", Rule::Most(5.0))))
+    };
+    let mut calm_time = Row::new(&format!("{name}, none, the slowest"), "s", None);
+    let mut calm_standstill = standstill(&format!("{name}, none"));
+    let mut rows = Fault::ALL.map(|fault| {
+        let name = format!("{name}, a quarter {}", fault.name());
+        let bar = Some(("<= 1.3 x", Rule::Most(1.3)));
+        (Row::new(&format!("{name}, the slowest"), "x undisturbed", bar), standstill(&name))
+    });
+    let mut failed = 0;
+    for _ in 0..plan.rounds {
+        let calm = run(None)?;
+        calm_time.add("dockless", calm.seconds);
+        calm_standstill.add("dockless", calm.standstill.as_secs_f64());
+        failed += calm.failed;
+        for (fault, (time, standstill)) in Fault::ALL.into_iter().zip(&mut rows) {
+            let rollout = run(Some((fault, Duration::from_secs_f64(calm.seconds / 4.0))))?;
+            time.add("dockless", rollout.seconds / calm.seconds);
+            standstill.add("dockless", rollout.standstill.as_secs_f64());
+            failed += rollout.failed;
+        }
+    }
+    let bar = Some(("= 0".to_owned(), Rule::Exactly(0.0)));
+    let failed = Row::of(&format!("{name}, failed in all rounds"), "pulls", bar, failed as f64);
+    let rows = rows.into_iter().flat_map(|(time, standstill)| [time, standstill]);
+    [calm_time, calm_standstill].into_iter().chain(rows).chain([failed]).for_each(|row| table.push(row));
+    Ok(())
 }
 
 /// The rows of one image on one network. Times are multiples of one plain transfer at `mbit`; the target is `most`.
@@ -80,7 +120,7 @@ fn over_links(
     let mut copies = Row::new(&format!("{name}, sent by the first"), "copies", bar);
     let mut failed = 0;
     for _ in 0..plan.rounds {
-        let rollout = Rollout::run(root, plan, &hosts()?, &image)?;
+        let rollout = Rollout::run(root, plan, &hosts()?, &image, None)?;
         time.add("dockless", rollout.seconds / transfer);
         copies.add("dockless", rollout.sent_bytes / image.bytes());
         failed += rollout.failed;
@@ -101,7 +141,7 @@ fn unshaped(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
     let bar = Some(("<= 1.5 x floor", Rule::MostTimes(1.5, "floor")));
     let mut cpu = Row::new(&name, "CPU s of all nodes/GiB delivered", bar);
     for _ in 0..plan.rounds {
-        let rollout = Rollout::run(root, plan, &Hosts::unshaped(FEW + 1)?, &image)?;
+        let rollout = Rollout::run(root, plan, &Hosts::unshaped(FEW + 1)?, &image, None)?;
         if rollout.failed > 0 {
             return Err(format!("{name}: {} pulls failed", rollout.failed));
         }
@@ -139,6 +179,32 @@ struct Layer {
     file: PathBuf,
     digest: String,
     size: u64,
+}
+
+impl Layer {
+    /// Downloads it on a host, and compares all bytes. Returns the longest time in which none arrived.
+    fn download(&self, host: usize) -> Result<Duration, String> {
+        let url = format!("{REPOSITORY}/blobs/{}", self.digest);
+        let failed = |error: std::io::Error| format!("host {host}, {url}: {error}");
+        let mut curl = Hosts::within(host, "curl");
+        curl.args(["-sSfN", "-m", LAYER_SECONDS_MAX, &url]).stdout(Stdio::piped());
+        let mut curl = Node(curl.spawn().map_err(failed)?);
+        let mut body = curl.0.stdout.take().ok_or("no output of curl")?;
+        let mut file = File::open(&self.file).map_err(failed)?;
+        let (mut got, mut expected) = (vec![0; 64 << 10], vec![0; 64 << 10]);
+        let (mut left, mut last, mut longest) = (self.size, Instant::now(), Duration::ZERO);
+        while left > 0 {
+            let length = body.read(&mut got).map_err(failed)?;
+            longest = longest.max(std::mem::replace(&mut last, Instant::now()).elapsed());
+            file.read_exact(&mut expected[..length]).map_err(failed)?;
+            if length == 0 || got[..length] != expected[..length] {
+                return Err(format!("host {host}, {url}: the last {left} bytes are missing or wrong"));
+            }
+            left -= length as u64;
+        }
+        let status = curl.0.wait().map_err(failed)?;
+        if status.success() { Ok(longest) } else { Err(format!("host {host}, {url}: {status}")) }
+    }
 }
 
 /// An image of random layers. Its files are removed when it is dropped.
@@ -199,21 +265,16 @@ impl Image {
         driver::run(curl.arg(format!("{REPOSITORY}/manifests/v1")))
     }
 
-    /// Pulls it on a host as docker does, and compares all bytes.
-    fn pull(&self, host: usize) -> Result<(), String> {
+    /// Pulls it on a host as docker does, and returns the longest standstill of a download.
+    fn pull(&self, host: usize) -> Result<Duration, String> {
         let mut curl = Hosts::within(host, "curl");
         driver::run(curl.args(["-sSfo", "/dev/null", &format!("{REPOSITORY}/manifests/v1")]))?;
         let waiting = Mutex::new(self.blobs());
         let next = || waiting.lock().ok()?.next();
-        all_at_once(0..DOWNLOADS, |_| {
-            std::iter::from_fn(next).try_for_each(|Layer { file, digest, .. }| {
-                let script =
-                    format!("curl -sSf -m {LAYER_SECONDS_MAX} {REPOSITORY}/blobs/{digest} | cmp - \"$0\"");
-                driver::run(Hosts::within(host, "sh").args(["-c", &script]).arg(file))
-            })
-        })
-        .into_iter()
-        .collect()
+        let longer = |longest: Duration, layer: &Layer| Ok(longest.max(layer.download(host)?));
+        let longest =
+            all_at_once(0..DOWNLOADS, |_| std::iter::from_fn(next).try_fold(Duration::ZERO, longer));
+        longest.into_iter().try_fold(Duration::ZERO, |longest, one| Ok(longest.max(one?)))
     }
 }
 
@@ -231,12 +292,21 @@ struct Rollout {
     cpu_seconds: f64,
     /// By the host that got the push, with all headers and retransmissions.
     sent_bytes: f64,
+    /// The longest time in which a download got no bytes.
+    standstill: Duration,
     /// Pulls. The logs of the nodes are then kept.
     failed: usize,
 }
 
 impl Rollout {
-    fn run(root: &Path, plan: &Plan, hosts: &Hosts, image: &Image) -> Result<Self, String> {
+    /// `fault` strikes the last quarter of the hosts after a time.
+    fn run(
+        root: &Path,
+        plan: &Plan,
+        hosts: &Hosts,
+        image: &Image,
+        fault: Option<(Fault, Duration)>,
+    ) -> Result<Self, String> {
         let data = plan.scratch.join("rollout");
         std::fs::create_dir_all(&data).map_err(|error| error.to_string())?;
         let log = |host: usize| data.join(format!("{host}.log"));
@@ -252,8 +322,27 @@ impl Rollout {
         let sent_before = Hosts::traffic(0)?.1;
         image.push()?;
         let (begun, cpu_before) = (Instant::now(), cpu()?);
-        let pulls = all_at_once(1..hosts.count(), |host| image.pull(host));
-        let (seconds, cpu_seconds) = (begun.elapsed().as_secs_f64(), cpu()? - cpu_before);
+        let healthy = hosts.count() - fault.map_or(0, |_| (hosts.count() - 1) / 4);
+        let (pulls, seconds, cpu_after) = std::thread::scope(|scope| {
+            let striking = scope.spawn(|| {
+                let Some((fault, after)) = fault else { return Ok(()) };
+                std::thread::sleep(after);
+                (healthy..hosts.count()).try_for_each(|host| fault.strike(host, &nodes[host]))
+            });
+            for host in healthy..hosts.count() {
+                scope.spawn(move || image.pull(host));
+            }
+            let pulls = all_at_once(1..healthy, |host| image.pull(host));
+            let (seconds, cpu_after) = (begun.elapsed().as_secs_f64(), cpu());
+            let struck = striking.join().map_err(|_| "a thread panicked".to_owned());
+            // That ends the pulls of these hosts.
+            for node in &nodes[healthy..] {
+                driver::run(Command::new("sh").args(["-c", &format!("kill -KILL {}", node.0.id())]))?;
+            }
+            struck?.map(|()| (pulls, seconds, cpu_after))
+        })?;
+        let cpu_seconds = cpu_after? - cpu_before;
+        let standstill = pulls.iter().flatten().copied().max().unwrap_or_default();
         let sent_bytes = Hosts::traffic(0)?.1 - sent_before;
         let first_pid = nodes[0].0.id();
         drop(nodes);
@@ -268,15 +357,15 @@ impl Rollout {
             }
         }
         std::fs::remove_dir_all(&data).map_err(|error| error.to_string())?;
-        Ok(Self { seconds, cpu_seconds, sent_bytes, failed: failures.len() })
+        Ok(Self { seconds, cpu_seconds, sent_bytes, standstill, failed: failures.len() })
     }
 }
 
 /// Runs `work` for each number in a thread of its own.
 fn all_at_once(
     numbers: std::ops::Range<usize>,
-    work: impl Fn(usize) -> Result<(), String> + Sync,
-) -> Vec<Result<(), String>> {
+    work: impl Fn(usize) -> Result<Duration, String> + Sync,
+) -> Vec<Result<Duration, String>> {
     std::thread::scope(|scope| {
         let work = &work;
         let threads: Vec<_> = numbers.map(|number| scope.spawn(move || work(number))).collect();

@@ -13,4 +13,5 @@ mod races;
 mod refusals;
 mod retags;
 mod secrets;
+mod senders;
 mod transfers;

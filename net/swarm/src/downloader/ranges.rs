@@ -2,6 +2,7 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,7 +19,7 @@ use http_body_util::BodyExt as _;
 use super::Downloader;
 use crate::client::{PeerError, post};
 use crate::message::Response;
-use crate::peers::label;
+use crate::peers::{GONE_AFTER, label};
 
 /// How long a member may take for the headers of its response, and between two parts of the body.
 const STALL_MAX: Duration = Duration::from_secs(5);
@@ -26,6 +27,8 @@ const STALL_MAX: Duration = Duration::from_secs(5);
 const BUILD_MAX: Duration = Duration::from_secs(300);
 /// How long a member is asked alone, before the next one is asked too (hedged request).
 const ALONE_FOR: Duration = Duration::from_millis(500);
+/// The same once its response has begun.
+const SENT_ALONE_FOR: Duration = Duration::from_secs(3);
 /// How long the members that may have a repository are remembered. A start reads hundreds of spans in this time.
 const HOLDERS_FOR: Duration = Duration::from_secs(2);
 /// Members that a background download tries before the one that is known to have the layer. When many nodes start one
@@ -55,20 +58,36 @@ impl Downloader {
     ) -> Result<Option<Bytes>, SourceError> {
         let (clock, members) = (&*self.peers.runtime.clock, self.members_for_part(request).await);
         let is_index = matches!(request.part, LayerPart::Index { .. });
+        let receiving = &AtomicUsize::new(0);
         let (mut waiting, mut asking, mut failure) = (members.iter(), FuturesUnordered::new(), None);
-        // Only until a response begins: a second transfer would slow down the first.
+        let mut hedged_at = clock.monotonic();
+        let mut asks_next = true;
         loop {
-            asking.extend(waiting.next().map(|member| async move {
-                let limit = if is_index { BUILD_MAX } else { STALL_MAX };
-                (
-                    member,
-                    self.peers.client.send(&member.node, post("/peer/v1/layer-part", request), limit).await,
-                )
-            }));
+            if asks_next && let Some(member) = waiting.next() {
+                hedged_at = clock.monotonic();
+                asking.push(async move {
+                    let limit = if is_index { BUILD_MAX } else { STALL_MAX };
+                    let sending =
+                        self.peers.client.send(&member.node, post("/peer/v1/layer-part", request), limit);
+                    let response =
+                        self.peers.unless_silent(&member.node, GONE_AFTER, Box::pin(sending)).await;
+                    receiving.fetch_add(1, Ordering::Relaxed);
+                    let received = receive(clock, response).await;
+                    receiving.fetch_sub(1, Ordering::Relaxed);
+                    (member, received)
+                });
+            }
             let alone_for = if is_index { STALL_MAX } else { ALONE_FOR };
-            let Ok(next) = timeout(clock, alone_for, asking.next()).await else { continue };
-            let Some((member, response)) = next else { return failure.map_or(Ok(None), Err) };
-            let why = match receive(clock, response).await {
+            let next = timeout(clock, alone_for, asking.next()).await;
+            // A second transfer slows down the first, so it begins only if that one may be trickling.
+            asks_next = match receiving.load(Ordering::Relaxed) {
+                0 => true,
+                1 => clock.monotonic() >= hedged_at + SENT_ALONE_FOR,
+                _ => false,
+            };
+            let Ok(next) = next else { continue };
+            let Some((member, received)) = next else { return failure.map_or(Ok(None), Err) };
+            let why = match received {
                 Ok(None) => continue,
                 Ok(Some(bytes)) if is_right(&bytes) => {
                     if !matches!(request.part, LayerPart::Range { is_urgent: false, .. }) {
@@ -118,6 +137,7 @@ impl Downloader {
         {
             members[first..=position].rotate_right(1);
         }
+        members.sort_by_cached_key(|member| self.pieces.is_avoided(&member.node));
         members
     }
 }
