@@ -92,6 +92,8 @@ struct Neighbour {
     on_way: BTreeSet<usize>,
     /// See [`Exchange::avoid`].
     lags: bool,
+    /// The piece for which its client has waited long.
+    starved_of: Option<usize>,
 }
 
 impl Neighbour {
@@ -227,8 +229,17 @@ impl<P: Copy + Ord> Exchange<P> {
                     status.lacks.is_empty() && status.inbound == 0 && !self.relays.contains(&from);
                 let (sent, unconfirmed, declined) = (0, 0, 0);
                 let (asks, on_way) = (None, BTreeSet::new());
-                let neighbour =
-                    Neighbour { status, asks, is_source, sent, unconfirmed, declined, on_way, lags: false };
+                let neighbour = Neighbour {
+                    status,
+                    asks,
+                    is_source,
+                    sent,
+                    unconfirmed,
+                    declined,
+                    on_way,
+                    lags: false,
+                    starved_of: None,
+                };
                 self.neighbours.insert(from, neighbour);
                 self.due.insert(from, Due { status: true, asks: true });
             }

@@ -8,6 +8,9 @@ use super::Exchange;
 /// A piece with more holders than this is spreading, so a neighbour that does not send it is probably just busy.
 const RARE_HOLDERS_MAX: usize = 2;
 
+/// A client that has waited this long for a piece gets it before the pieces that would complete other blobs sooner.
+const STARVED_AFTER: Duration = Duration::from_millis(1_500);
+
 /// What this node expects of a neighbour about a piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Wait {
@@ -19,6 +22,8 @@ pub(super) enum Wait {
     Confirmation,
     /// That it passes it on, so that a source need not send it again.
     Forwarding,
+    /// That its client gets the piece for which it waits.
+    Client,
 }
 
 impl<P: Copy + Ord> Exchange<P> {
@@ -27,14 +32,25 @@ impl<P: Copy + Ord> Exchange<P> {
     pub fn overdue(&mut self, now: Duration, patience: Duration) -> BTreeSet<P> {
         let since = |wait| (wait, self.waits.get(&wait).copied().unwrap_or(now));
         self.waits = self.current_waits().into_iter().map(since).collect::<BTreeMap<_, _>>();
+        for (node, neighbour) in &mut self.neighbours {
+            let since = self.waits.get(&(Wait::Client, *node, neighbour.status.next));
+            neighbour.starved_of =
+                since.filter(|since| now >= **since + STARVED_AFTER).map(|_| neighbour.status.next);
+        }
         let overdue = self.waits.iter().filter(|(_, since)| now.saturating_sub(**since) >= patience);
-        overdue.map(|((_, neighbour, _), _)| *neighbour).collect()
+        overdue
+            .filter(|((wait, ..), _)| *wait != Wait::Client)
+            .map(|((_, neighbour, _), _)| *neighbour)
+            .collect()
     }
 
     fn current_waits(&self) -> Vec<(Wait, P, usize)> {
         let mut waits: Vec<_> =
             self.arriving.iter().map(|(piece, from)| (Wait::Rest, *from, *piece)).collect();
         for (to, neighbour) in &self.neighbours {
+            if !neighbour.holds(neighbour.status.next) {
+                waits.push((Wait::Client, *to, neighbour.status.next));
+            }
             waits.extend(neighbour.on_way.iter().map(|piece| (Wait::Confirmation, *to, *piece)));
         }
         for piece in 0..self.have.length() {
@@ -167,6 +183,19 @@ mod tests {
         assert!(exchange.begun('s', 1));
         exchange.avoid(|node| node == 's');
         assert!(!exchange.status().lacks.contains(1) && exchange.asks('s').contains(2));
+    }
+
+    #[test]
+    fn a_client_that_has_waited_long_comes_before_a_blob_that_is_almost_complete() {
+        let [mut large, mut small] = [&[0, 1, 2, 3][..], &[0]].map(|lacks| {
+            let mut source = Exchange::new(PieceSet::full(4), 1);
+            source.on_status('a', lacking(lacks));
+            source
+        });
+        let almost_complete = small.propose().unwrap().urgency;
+        assert!(large.propose().unwrap().urgency > almost_complete);
+        assert_eq!(overdue(&mut large), "");
+        assert!(large.propose().is_some_and(|choice| choice.piece == 0 && choice.urgency < almost_complete));
     }
 
     #[test]

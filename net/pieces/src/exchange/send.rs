@@ -34,6 +34,8 @@ pub(super) const DECLINED_MAX: usize = 2;
 struct Rank {
     /// A source would give the piece to a receiver that does not pass it on.
     is_dead_end: bool,
+    /// No client has waited long for the piece, or others can send it.
+    can_wait: bool,
     /// The pieces in flight from this node to the receiver.
     unconfirmed: usize,
     /// Zero on a source, which sends each piece once before it repeats any, also to busy neighbours.
@@ -74,6 +76,8 @@ pub struct Choice<P> {
 /// The rank of a piece among those of other blobs. Fields are compared in order, and the lowest is sent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Urgency {
+    /// No client has waited long for the piece, or others can send it.
+    can_wait: bool,
     /// Others can send it as well: a source has sent it before, or the receiver asked another node.
     is_dispensable: bool,
     /// No client of the receiver waits for the blob.
@@ -151,7 +155,9 @@ impl<P: Copy + Ord> Exchange<P> {
                 if !is_asked && !may_send_unasked {
                     continue;
                 }
+                let is_needed = is_asked && !neighbour.lags && (!self.is_source || self.sent[piece] == 0);
                 let rank = Rank {
+                    can_wait: !is_needed || neighbour.starved_of != Some(piece),
                     is_dead_end: self.is_source && neighbour.lags,
                     unconfirmed: neighbour.unconfirmed,
                     load_if_relaying: if self.is_source { Load::default() } else { load },
@@ -177,6 +183,7 @@ impl<P: Copy + Ord> Exchange<P> {
         let (rank, to, piece) = best?;
         let status = &self.neighbours.get(&to)?.status;
         let urgency = Urgency {
+            can_wait: rank.can_wait,
             is_dispensable: rank.is_unrequested || rank.is_dead_end || self.is_source && rank.times_sent > 0,
             is_background: status.next >= self.have.length(),
             missing: status.lacks.count(),
