@@ -96,7 +96,7 @@ pub use settings::{
 pub use signature_tag::signature_subject;
 pub use source::{
     ArrivingFile, BlobSender, BlobStream, Principal, RequestContext, Source, SourceBlob, SourceError,
-    SourceKind, SourceStatus, SourceTraits, StreamedBlob, Upstream, UpstreamName,
+    SourceKind, SourceStatus, SourceTraits, StreamedBlob, Upstream, UpstreamName, fits_unconfirmed,
 };
 pub use upload::SMALL_BYTES_MAX;
 pub use usage::{DiskContent, DiskUsage};

@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
+use dockless_runtime::{Priority, Runtime};
 use dockless_store::{Blob, BlobRead, VerifiedFile};
 use futures_util::stream::BoxStream;
 
@@ -147,6 +148,15 @@ pub struct StreamedBlob {
     pub file: Option<Arc<dyn ArrivingFile>>,
     /// Called at the end with whether the bytes had the right digest.
     pub verdict: Box<dyn FnOnce(bool) + Send>,
+}
+
+/// Whether to store a blob whose `size` is only the word of another member. It may take half of the space that is
+/// free for caches, so that a wrong size neither fills the disk nor evicts anything.
+pub async fn fits_unconfirmed(runtime: &Runtime, size: u64) -> bool {
+    let budget = runtime.budget.clone();
+    let available =
+        runtime.blocking("measure the free space", move || budget.available(Priority::Cache)).await;
+    available.is_ok_and(|available| size <= available / 2)
 }
 
 impl fmt::Debug for SourceBlob {

@@ -141,7 +141,8 @@ impl Guest {
 /// The target of a request as another guest may see it; `None` if guests do not send such a request.
 pub(crate) fn target_for_guest(target: &Uri) -> Option<Uri> {
     let path = target.path().strip_prefix("/peer/v1/")?;
-    (path == PERMIT_PATH || path.starts_with("blobs/")).then(|| target.path().parse().ok())?
+    (path == PERMIT_PATH || path == "probe" || path.starts_with("blobs/"))
+        .then(|| target.path().parse().ok())?
 }
 
 impl Peers {

@@ -157,10 +157,9 @@ impl Servers {
 
     /// Sends the next requests to a server whose origin is not among `slow`. Returns `false` if there is none.
     pub(crate) fn prefer_other_than(&self, slow: &[Arc<str>]) -> bool {
-        let (first, count) = (self.preferred.load(Ordering::Relaxed), self.origins.len());
-        let mut positions = (first..first + count).map(|position| position % count);
-        let other = positions.find(|position| slow.iter().all(|name| **name != *self.origins[*position]));
-        other.inspect(|position| self.preferred.store(*position, Ordering::Relaxed)).is_some()
+        let mut origins = self.origins();
+        let other = origins.iter().position(|origin| slow.iter().all(|name| **name != **origin));
+        other.inspect(|position| origins.rotate_left(*position)).is_some()
     }
 
     /// Passes on a request whose URI is a path and query. A body in memory is sent again if a server fails, a stream

@@ -30,6 +30,9 @@ const WINNING_FACTOR: u64 = 2;
 /// better, the next ones follow in a minute.
 const EXPECTATION_HOLDS: Duration = Duration::from_secs(20);
 
+/// How long the trials of one download keep others from theirs. Its client may have stopped reading.
+const TRIALS_MAX: Duration = Duration::from_secs(10);
+
 /// The pause of a download after its trials.
 const RETRIED_AFTER: Duration = Duration::from_secs(5);
 
@@ -57,8 +60,8 @@ pub(super) struct Pace {
     received: VecDeque<(Duration, u64)>,
     /// The rate that the link was last seen to be capable of, and when.
     capacity: Option<(Duration, u64)>,
-    /// Trials run one at a time, so that they do not measure each other.
-    has_trial: bool,
+    /// Trials run one at a time, so that they do not measure each other. The next may begin then.
+    trial_until: Duration,
     losers: VecDeque<(Duration, Arc<str>)>,
 }
 
@@ -139,7 +142,7 @@ impl Pace {
             |(at, loser): &(Duration, Arc<str>)| *loser == download.sender && now < *at + LOSS_HOLDS;
         let is_due = now >= download.judged_from;
         let own = || rate(download.bytes - before, now.saturating_sub(since));
-        let trial = if self.has_trial {
+        let trial = if now < self.trial_until {
             return None;
         } else if is_due && all <= self.expected(now) / SLOW_PART {
             Trial { baseline: all, is_measured: true }
@@ -150,13 +153,13 @@ impl Pace {
         } else {
             return None;
         };
-        self.has_trial = true;
+        self.trial_until = now + TRIALS_MAX;
         Some(trial)
     }
 
     /// Ends the trials of a download.
     pub(super) fn end(&mut self, now: Duration, download: &mut Progress, trial: Trial, outcome: Outcome) {
-        self.has_trial = false;
+        self.trial_until = now;
         download.was_tried = true;
         if trial.is_measured {
             download.judged_from = now + RETRIED_AFTER;

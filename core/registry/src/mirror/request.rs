@@ -25,6 +25,7 @@ use crate::error::Error;
 use crate::local::LocalStorage;
 use crate::source::{
     BlobSender, BlobStream, RequestContext, SourceBlob, SourceError, SourceKind, StreamedBlob,
+    fits_unconfirmed,
 };
 
 /// Manifests up to this size are hashed and parsed without another thread: that takes less than 0.1 ms.
@@ -93,12 +94,18 @@ impl SourceRequest {
                 let link = !self.tracked.traits.private;
                 promise_content(self.transfer(digest.clone(), link, size, bytes).run().boxed(), digest)
             }
-            Ok(Some(SourceBlob::Streamed(blob))) => self.streamed(blob, digest),
+            Ok(Some(SourceBlob::Streamed(blob))) => self.streamed(blob, digest).await,
         }
     }
 
     /// Receives a blob from another node. Clients can read it meanwhile, or after it was verified.
-    fn streamed(self, blob: StreamedBlob, digest: Digest) -> Response<Found> {
+    async fn streamed(self, blob: StreamedBlob, digest: Digest) -> Response<Found> {
+        if self.tracked.traits.kind == SourceKind::Member
+            && matches!(self.local.stated_size(&self.context.repository, &digest), Ok(None))
+            && !fits_unconfirmed(&self.local.runtime, blob.size).await
+        {
+            return Response::Broken(Error::DiskFull);
+        }
         match self.arrive(blob, digest.clone()) {
             Ok(Arriving::Readable(download)) => Response::Good(Found::Arriving(download)),
             Ok(Arriving::Unread(stored)) => promise_content(stored, digest),
@@ -235,6 +242,7 @@ impl SourceRequest {
     pub(super) async fn stream(self, digest: Digest, offset: u64) -> Response<SourceStream> {
         let (source, context) = (&self.tracked.source, &self.context);
         let stated = self.local.stated_size(&context.repository, &digest).unwrap_or(None);
+        let mut name: Arc<str> = self.tracked.traits.label.as_str().into();
         let (size, mut bytes, has_file, verdict) = match source.blob(context, &digest).await {
             Ok(None) => return Response::No,
             Err(error) => return Response::Failed(error),
@@ -242,7 +250,8 @@ impl SourceRequest {
                 (Some(blob.size), bytes_of(blob, digest.clone()), false, None)
             }
             Ok(Some(SourceBlob::Foreign { size, bytes })) => (size.or(stated), bytes, false, None),
-            Ok(Some(SourceBlob::Streamed(StreamedBlob { size, bytes, file, verdict, .. }))) => {
+            Ok(Some(SourceBlob::Streamed(StreamedBlob { size, from, bytes, file, verdict, .. }))) => {
+                name = from;
                 (Some(size), bytes, file.is_some(), Some(verdict))
             }
         };
@@ -259,7 +268,8 @@ impl SourceRequest {
         }
         let clock = self.local.runtime.clock.clone();
         let failover = Failover { clock, sources: self.sources, context: self.context, digest, size };
-        let bytes = failover.begin(self.source, bytes);
+        let sender = BlobSender { name, bytes };
+        let (bytes, _) = Race::begin(failover, self.downloads, self.source, sender, None, None);
         Response::Good(SourceStream { size, offset: 0, bytes, verdict })
     }
 

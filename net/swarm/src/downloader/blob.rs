@@ -10,7 +10,9 @@ use bytes::Bytes;
 use dockless_http::{DownloadError, ResumedBody};
 use dockless_meta::NodeId;
 use dockless_oci::{Algorithm, Digest, RepositoryName};
-use dockless_registry::{ArrivingFile, BlobSender, BlobStream, SourceBlob, SourceError, StreamedBlob};
+use dockless_registry::{
+    ArrivingFile, BlobSender, BlobStream, SourceBlob, SourceError, StreamedBlob, fits_unconfirmed,
+};
 use dockless_transport::Member;
 use futures_util::{StreamExt as _, stream};
 use http::{Method, StatusCode};
@@ -20,9 +22,9 @@ use super::holder::blob_path;
 use super::timeouts::DownloadTimeouts;
 use super::{Downloader, unavailable};
 use crate::client::{PeerError, request};
-use crate::lock;
 use crate::peers::label;
 use crate::pieces::{EXCHANGED_BYTES_MIN, PieceDownload};
+use crate::{ledger, lock};
 
 /// The pause before all members are asked again, if none sends the rest.
 const RETRIED_AFTER: Duration = Duration::from_millis(500);
@@ -64,7 +66,13 @@ impl Downloader {
         let Some((sender, size)) = fetched.or(held) else { return Ok(None) };
         let is_single_source = self.has_suspects(digest);
         let mut pieces = None;
-        if size >= EXCHANGED_BYTES_MIN && !is_single_source && digest.algorithm() == Algorithm::Sha256 {
+        if size >= EXCHANGED_BYTES_MIN
+            && !is_single_source
+            && digest.algorithm() == Algorithm::Sha256
+            && (ledger::stated(&self.peers.registry, repository, digest)
+                .is_some_and(|(_, stated)| stated == size)
+                || fits_unconfirmed(&self.peers.runtime, size).await)
+        {
             match PieceDownload::begin(&self.pieces, repository, digest, size, &sender).await {
                 Ok(begun) => pieces = Some(Arc::new(begun)),
                 Err(error) => {

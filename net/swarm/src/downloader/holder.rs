@@ -93,8 +93,11 @@ impl Downloader {
         timeouts: &DownloadTimeouts,
     ) -> Result<Option<(Member, u64)>, SourceError> {
         if let Some(guest) = &self.peers.guest {
-            let is_wanted =
-                |node: &NodeId| !without.contains(node) && self.suspects.weight(digest, node) == 0 && !self.pieces.is_avoided(node);
+            let is_wanted = |node: &NodeId| {
+                !without.contains(node)
+                    && self.suspects.weight(digest, node) == 0
+                    && !self.pieces.is_avoided(node)
+            };
             return Ok(guest.find_holder(&self.peers, repository, digest, is_wanted).await);
         }
         let is_expected = ledger::stated(&self.peers.registry, repository, digest).is_some();
