@@ -107,7 +107,7 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
 
     engines::warn_of_problems(runtime, registry);
     disk::watch(runtime, settings, registry);
-    workers::start(runtime, settings, registry, cluster.clone(), data);
+    workers::start(runtime, settings, registry, data);
     if let Some(set) = &stateful_set {
         runtime.spawn("members of the StatefulSet", set.clone().keep_members(cluster.clone()));
     }
@@ -343,7 +343,8 @@ async fn open_registry(
     cluster.register(metrics);
     registry.share_uses_with(&[swarm.clone(), cluster.clone()]);
     cluster::share_logins(settings, &cluster, access.clone());
-    workers::start_webhooks(runtime, settings, &cluster)?;
+    registry.jobs().connect(&[swarm.clone(), cluster.clone()]);
+    workers::start_webhooks(runtime, settings, &registry, &cluster)?;
     if !engines.is_empty() {
         let (registry, clock) = (registry.for_clients(), runtime.clock.clone());
         let comparison = comparison::Comparison { registry, ledger, blobs, clock, engines };

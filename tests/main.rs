@@ -31,6 +31,8 @@ mod ndn;
 #[cfg(test)]
 mod objects;
 #[cfg(test)]
+mod once;
+#[cfg(test)]
 mod overview;
 #[cfg(test)]
 mod pieces;

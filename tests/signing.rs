@@ -19,7 +19,7 @@ use crate::cli::{CommandResult, on};
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../core/trust/fixtures");
 const COSIGN_PAYLOAD: &str = "application/vnd.dev.cosign.simplesigning.v1+json";
 
-fn key(name: &str) -> String {
+pub(crate) fn key(name: &str) -> String {
     format!("{FIXTURES}/keys/{name}")
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use dockless_legacy::formats::files::{FileHasher, Item, Meta, Method as Encryption, verify};
+use dockless_legacy::formats::files::{FileHasher, Item, Meta, Method as Encryption, fingerprint, verify};
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::{Disk, DiskFile, OpenMode, write_all_at};
 use futures_util::StreamExt as _;
@@ -220,9 +220,15 @@ impl<'a> Session<'a> {
         self.client.whole(body, ANSWER_BYTES_MAX).await
     }
 
+    /// Asks for the pinned key, because members may have had different ones before they shared them.
+    fn key_query(&self) -> String {
+        self.known.key(self.address).map(|key| format!("?key={}", fingerprint(key))).unwrap_or_default()
+    }
+
     /// The key of the namespace, which must not change; `None` if the namespace has no files yet.
     async fn learn_key(&mut self) -> Result<Option<String>, Failure> {
-        let key = match self.send(Method::GET, &self.address.key_path(), None).await {
+        let path = format!("{}{}", self.address.key_path(), self.key_query());
+        let key = match self.send(Method::GET, &path, None).await {
             Ok(body) => self.client.whole(body, ANSWER_BYTES_MAX).await?,
             Err(failure) if failure.exit == Exit::NotFound => return Ok(None),
             Err(failure) => return Err(failure),
@@ -239,7 +245,8 @@ impl<'a> Session<'a> {
     /// The list of files, if it is genuine and not older than before.
     async fn list(&mut self) -> Result<Meta, Failure> {
         let Some(key) = self.learn_key().await? else { return Ok(Meta::default()) };
-        let (list, signature) = (self.get("meta").await?, self.get("metasign").await?);
+        let signature = format!("metasign{}", self.key_query());
+        let (list, signature) = (self.get("meta").await?, self.get(&signature).await?);
         let meta = verify(&list, &signature, &key, self.known.updated(self.address));
         let meta = meta.map_err(|error| Failure::failed(error.to_string()))?;
         self.known.set_updated(self.address, &meta.updated);

@@ -105,6 +105,8 @@ impl Server {
                 continue_trace: Some(dockless_telemetry::continue_trace),
             },
         };
+        let key_files = dockless_legacy::KeyFiles::new(Some(directory.keys()));
+        runtime.spawn("share key files", key_files.keep_shared(registry.for_clients(), runtime.clone()));
         let daemon = mounts::start_daemon(runtime, data).await?;
         mounts::serve_images(runtime, registry, access.clone(), daemon.clone(), data).await?;
         let volumes = volume_service::start(context, services.volumes.clone(), registry, &daemon).await?;

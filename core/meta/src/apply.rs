@@ -16,6 +16,7 @@ pub(crate) mod upgrade;
 
 use crate::command::{Command, Entry, Rejection};
 use crate::event::{Applied, Event};
+use crate::origin;
 use crate::rows::{self, key, meta};
 use crate::tables::{Table, TableError, TableWrite};
 
@@ -33,6 +34,7 @@ pub fn apply(
     time_ms: u64,
     command: &Command,
 ) -> Result<Result<Vec<Event>, Rejection>, TableError> {
+    let earlier_push = origin::earlier_push(tables, command)?;
     let outcome = match command {
         Command::PutManifest(put) => manifest::put(tables, put, time_ms),
         Command::SetTag { repository, tag, digest, immutable } => {
@@ -71,7 +73,12 @@ pub fn apply(
     if let Ok(events) = &outcome
         && !events.is_empty()
     {
-        tables.put(Table::Events, &key::of_index(index), &rows::event::encode(events, Some(time_ms)))?;
+        let origins = origin::of_events(tables, command, events, earlier_push)?;
+        tables.put(
+            Table::Events,
+            &key::of_index(index),
+            &rows::event::encode(events, Some(time_ms), &origins),
+        )?;
     }
     Ok(outcome)
 }

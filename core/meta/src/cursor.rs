@@ -35,6 +35,12 @@ impl WebhookCursor {
         Ok(Command::ChangeAccounts { changes: vec![change] })
     }
 
+    /// The command that deletes the cursor; `None` if there is none.
+    pub fn delete(&self, view: &View) -> Result<Option<Command>, LedgerError> {
+        let change = |before| AccountChange { key: self.0.clone(), before: Some(before), after: None };
+        Ok(self.row(view)?.map(|before| Command::ChangeAccounts { changes: vec![change(before)] }))
+    }
+
     fn row(&self, view: &View) -> Result<Option<String>, LedgerError> {
         let first = view.accounts(&self.0, None, 1)?.pop();
         Ok(first.filter(|(key, _)| *key == self.0).map(|(_, value)| value))

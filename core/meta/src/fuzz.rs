@@ -42,8 +42,8 @@ pub fn record(bytes: &[u8]) {
 
 /// Events that are read are written as they came.
 pub fn events(bytes: &[u8]) {
-    if let Ok((events, time_ms)) = rows::event::decode(bytes) {
-        assert_eq!(rows::event::encode(&events, time_ms), bytes);
+    if let Ok(row) = rows::event::decode(bytes) {
+        assert_eq!(rows::event::encode(&row.events, row.time_ms, &row.origins), bytes);
     }
 }
 

@@ -15,10 +15,12 @@ use crate::apply::{change, object, unused};
 use crate::change::{Member, NameChange};
 use crate::error::LedgerError;
 use crate::event::{EVENTS_PAGE_MAX, Event, PastCommand, PastCommands};
+use crate::origin::{self, CommandChanges};
 use crate::record::RecordError;
 use crate::record::field::FieldReader;
 use crate::record::v1::read_facts;
 use crate::rows::change::ChangeRow;
+use crate::rows::event::EventsRow;
 use crate::rows::{self, ManifestRow, key, meta};
 use crate::tables::{RANGE_ROWS_MAX, Row, Table, TableError, TableRead};
 
@@ -517,10 +519,29 @@ impl View {
         let from = key::of_index(after.saturating_add(1));
         rows::each(&*self.tables, Table::Events, &from, None, &mut |row| {
             let index = key::index(&row.key)?;
-            events.extend(rows::event::decode(&row.value)?.0.into_iter().map(|event| (index, event)));
+            events.extend(rows::event::decode(&row.value)?.events.into_iter().map(|event| (index, event)));
             Ok(if events.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
         Ok(events)
+    }
+
+    /// The pushes and deletions by the next `limit` commands after `after` that have events.
+    ///
+    /// # Errors
+    /// As [`View::events`].
+    pub fn changes_after(&self, after: u64, limit: usize) -> Result<Vec<CommandChanges>, LedgerError> {
+        let first = rows::meta_integer(&*self.tables, meta::EVENTS_FROM)?.unwrap_or(1);
+        if after.saturating_add(1) < first {
+            return Err(LedgerError::Trimmed { first });
+        }
+        let (from, limit) = (key::of_index(after.saturating_add(1)), limit.clamp(1, EVENTS_PAGE_MAX));
+        let mut commands = Vec::new();
+        for row in self.tables.range(Table::Events, &from, None, limit)? {
+            let EventsRow { events, time_ms, origins } = rows::event::decode(&row.value)?;
+            let changes = origin::changes(events, origins);
+            commands.push(CommandChanges { index: key::index(&row.key)?, time_ms, changes });
+        }
+        Ok(commands)
     }
 
     /// The tags and manifests of a repository that were put, set or removed after command `after`. `None` if that cannot
@@ -575,7 +596,7 @@ impl View {
             let rows =
                 self.tables.range(Table::Events, &key::of_index(from), Some(&key::of_index(until)), limit)?;
             for row in rows.iter().rev() {
-                let (events, time_ms) = rows::event::decode(&row.value)?;
+                let EventsRow { events, time_ms, .. } = rows::event::decode(&row.value)?;
                 commands.push(PastCommand { index: key::index(&row.key)?, time_ms, events });
             }
         }

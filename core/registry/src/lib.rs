@@ -23,6 +23,7 @@ mod error;
 mod gate;
 pub mod gc;
 mod internal;
+pub mod jobs;
 mod layers;
 mod layout;
 mod local;
@@ -47,6 +48,7 @@ mod replica;
 pub mod scans;
 mod scrub;
 mod settings;
+mod shared_rows;
 mod signature_tag;
 mod signatures;
 mod source;
@@ -93,6 +95,7 @@ pub use settings::{
     DecryptionRule, ImmutableTags, PolicyMode, PolicyRule, Quota, ScanException, ScanPolicy, ScanScope,
     Settings,
 };
+pub use shared_rows::{Session, SharedKeys};
 pub use signature_tag::signature_subject;
 pub use source::{
     ArrivingFile, BlobSender, BlobStream, Principal, RequestContext, Source, SourceBlob, SourceError,

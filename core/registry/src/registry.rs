@@ -14,6 +14,7 @@ use crate::error::Error;
 use crate::gate::RecentPushes;
 use crate::gc::eviction::Evictor;
 use crate::gc::{self, GarbageCollector};
+use crate::jobs::Jobs;
 use crate::layers::Layers;
 use crate::local::LocalStorage;
 use crate::mirror::Mirror;
@@ -88,6 +89,7 @@ pub struct Registry {
     pub(crate) pulled_from_sources: Arc<Lru<(RepositoryName, Digest), ()>>,
     pub(crate) policy: Arc<PolicyCaches>,
     pub(crate) recent_pushes: Arc<RecentPushes>,
+    pub(crate) jobs: Arc<Jobs>,
 }
 
 impl std::fmt::Debug for Registry {
@@ -146,6 +148,7 @@ impl Registry {
             pulled_from_sources: Arc::new(Lru::new(PULLED_MAX)),
             policy: Arc::default(),
             recent_pushes: Arc::default(),
+            jobs: Arc::default(),
         }
     }
 
@@ -164,6 +167,11 @@ impl Registry {
     /// A view of the whole ledger, without access checks.
     pub fn snapshot(&self) -> Result<View, Error> {
         self.local.view()
+    }
+
+    /// The work that one member does for all.
+    pub fn jobs(&self) -> &Arc<Jobs> {
+        &self.jobs
     }
 
     /// The settings in force.

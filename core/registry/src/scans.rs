@@ -1,13 +1,18 @@
 //! The results of scans. They are referrers of their images, so they are replicated, backed up and collected like others.
-//! A result counts only with the seal of this node or its cluster ([ADR 14](../../../docs/adr/0014-scans-and-workloads.md)).
+//! A result counts only with the seal of this registry ([ADR 14](../../../docs/adr/0014-scans-and-workloads.md)).
 
+mod offer;
 mod record;
 mod summary;
 mod vulnerability;
 
+pub use offer::{OfferedScan, SCAN_JOB, offered_scans};
 pub use record::{ImageScans, NewResult, REQUEST_TYPE, RESULT_TYPE, ScanResult, ScanState};
 pub use summary::{ScanRow, ScanSummary};
 pub use vulnerability::{Counts, Severity, Vulnerability};
 
-/// The row of the accounts table with the key of the seals. Older releases ignore it.
+/// The row with the key of the seals of this ledger. Members of a cluster that run the previous release read only this.
 pub(crate) const KEY_ROW: &str = "scan/key";
+
+/// The purpose of the shared keys of the seals.
+const KEY_PURPOSE: &str = "scan";

@@ -5,6 +5,7 @@ mod rsa;
 use std::io::{self, Write};
 
 use digest::DynDigest;
+use pgp::armor::BlockType;
 use pgp::composed::{
     ArmorOptions, Deserializable as _, DetachedSignature, KeyDetails, KeyType, SignedPublicKey,
     SignedPublicSubKey, SignedSecretKey,
@@ -96,7 +97,16 @@ impl SigningKey {
 
     /// The public key as text.
     pub fn public(&self) -> Result<String, SignatureError> {
-        self.0.to_public_key().to_armored_string(ArmorOptions::default()).map_err(unreadable("the key"))
+        Self::keyring(std::slice::from_ref(self))
+    }
+
+    /// The public keys as one armoured block, since rkt reads only the first.
+    pub fn keyring(keys: &[Self]) -> Result<String, SignatureError> {
+        let (keys, mut text): (Vec<_>, _) =
+            (keys.iter().map(|key| key.0.to_public_key()).collect(), Vec::new());
+        pgp::armor::write(&keys, BlockType::PublicKey, &mut text, None, true)
+            .map_err(unreadable("the key"))?;
+        String::from_utf8(text).map_err(unreadable("the key"))
     }
 
     /// Begins a signature that is made at `now`, in seconds since 1970.

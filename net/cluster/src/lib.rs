@@ -11,6 +11,7 @@ mod entry;
 mod founding;
 pub mod fuzz;
 mod identity;
+mod jobs;
 mod keyring;
 mod ledger;
 mod log;

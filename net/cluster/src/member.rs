@@ -160,6 +160,8 @@ pub(crate) struct Member {
     pub(crate) election_floor: Arc<ElectionFloor>,
     /// Whether the other members were asked since the start.
     pub(crate) has_surveyed: AtomicBool,
+    /// The members that answered the last survey and accept changes.
+    pub(crate) answered: Mutex<Vec<u64>>,
     /// Whether they know another running node by this one's key.
     pub(crate) is_duplicate: AtomicBool,
     /// Whether the leader sent a record of a later release.
@@ -246,6 +248,7 @@ impl Member {
             agreed: Mutex::default(),
             sees_leader: AtomicBool::new(false),
             has_surveyed: AtomicBool::new(false),
+            answered: Mutex::default(),
             is_duplicate: AtomicBool::new(false),
             is_outdated: AtomicBool::new(false),
             seeds: Mutex::new(seeds),

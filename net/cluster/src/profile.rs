@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use dockless_meta::record;
 use dockless_registry::access::Pattern;
+use dockless_registry::jobs::Offers;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -31,11 +32,14 @@ pub(crate) struct Profile {
     pub(crate) release: String,
     pub(crate) versions: Versions,
     pub(crate) policy: Policy,
+    /// `None` from earlier releases, and while the member starts.
+    #[serde(default)]
+    pub(crate) jobs: Option<Offers>,
 }
 
 impl Profile {
     pub(crate) fn new(policy: Policy) -> Self {
-        Self { release: env!("CARGO_PKG_VERSION").to_owned(), versions: Versions::OWN, policy }
+        Self { release: env!("CARGO_PKG_VERSION").to_owned(), versions: Versions::OWN, policy, jobs: None }
     }
 }
 

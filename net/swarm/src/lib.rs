@@ -9,7 +9,7 @@
 //!
 //! | modules | purpose |
 //! |---|---|
-//! | `swarm`, `source`, `requests`, `status`, `uses` | joining and leaving; the interfaces for the registry, members and the owner |
+//! | `swarm`, `source`, `requests`, `status`, `uses`, `jobs` | joining and leaving; the interfaces for the registry, members and the owner |
 //! | `downloader`, `pieces` | content from other members |
 //! | `replication` | replicas on other members and on this node |
 //! | `names` | current tags and manifests, and whether content is absent |
@@ -27,6 +27,7 @@ mod error;
 pub mod fuzz;
 mod guest;
 mod heartbeats;
+mod jobs;
 mod ledger;
 mod locator;
 mod message;

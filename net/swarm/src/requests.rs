@@ -154,6 +154,9 @@ impl Running {
                 self.locator.inherit_claims(member, claims);
                 Ok(Response::json(&true))
             }
+            "jobs" | "job" if request.method == Method::POST => {
+                Ok(self.jobs.answer(member, readable, request).await)
+            }
             "leave" if request.method == Method::POST => {
                 self.peers.note_departure(*node);
                 Ok(Response::json(&true))

@@ -28,6 +28,7 @@ use crate::downloader::Downloader;
 use crate::error::HandOverError;
 use crate::guest::Guest;
 use crate::heartbeats::{HEARTBEAT_EVERY, Heartbeats};
+use crate::jobs::JobOffers;
 use crate::locator::Locator;
 use crate::names::NameResolver;
 use crate::peers::{Clocks, Departures, Liveness, NodeStatuses, Peers, Received};
@@ -146,6 +147,7 @@ pub(crate) struct Running {
     token: Token,
     pub(crate) peers: Arc<Peers>,
     pub(crate) heartbeats: Heartbeats,
+    pub(crate) jobs: Arc<JobOffers>,
     pub(crate) locator: Arc<Locator>,
     pub(crate) names: Arc<NameResolver>,
     pub(crate) replication: Arc<Replication>,
@@ -501,7 +503,8 @@ impl Swarm {
         peers.spawn("missed changes", names.clone().keep_names_current());
         peers.spawn("provider records", compat::provider_records::announce(peers.clone()));
         let heartbeats = Heartbeats::new(peers.clone(), self.accounts.clone());
-        Running { token, peers, heartbeats, locator, names, replication, pieces, downloader }
+        let jobs = JobOffers::start(peers.clone());
+        Running { token, peers, heartbeats, jobs, locator, names, replication, pieces, downloader }
     }
 
     /// Sends heartbeats while the node is in a swarm, and replaces its key if it is a clone.

@@ -54,7 +54,7 @@ pub async fn details(
     let own = call.registry.image_scans(repository, &shown.digest).unwrap_or_default();
     Ok(Details {
         about: Box::pin(about(gate, &context, &manifest, image.as_ref(), &references)).await,
-        scans: Box::pin(call.registry.scan_summary(&context, &shown.digest)).await?,
+        scans: Box::pin(call.registry.current_scan_summary(&context, &shown.digest)).await?,
         pulls: call.registry.pull_count(repository, Some(&shown.digest)),
         audience: call.access.audience(&call.caller, repository).await,
         repository: repository.clone(),

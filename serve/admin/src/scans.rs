@@ -20,7 +20,7 @@ pub async fn scans(
 ) -> Result<Scans, ApiError> {
     let context = call.context(repository);
     let digest = call.gate().for_report().look_up(&context, reference).await?.0.digest;
-    let summary = call.registry.scan_summary(&context, &digest).await?;
+    let summary = call.registry.current_scan_summary(&context, &digest).await?;
     let given = |name: &str| call.query.get(name).map(str::trim).filter(|value| !value.is_empty());
     let (name, image) = (given("scan"), given("image"));
     let is_chosen = |row: &&ScanRow| {
@@ -104,7 +104,7 @@ pub async fn request(
     reference: &Reference,
 ) -> Result<RequestedScans, ApiError> {
     let refused = |message: String| Err(ApiError::bad(ErrorCode::Unsupported, message));
-    if call.registry.settings().scans_of(repository).next().is_none() {
+    if !call.registry.has_scans(repository) {
         return refused(format!("no `scan` in the configuration of this node covers {repository}"));
     }
     let context = call.context(repository);

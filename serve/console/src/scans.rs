@@ -29,7 +29,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
     let (rows, settings) = (&shown.summary.scans, call.registry.settings());
     let may_request = call.caller.may(&name.repository, Action::Push)
         && !settings.read_only
-        && settings.scans_of(&name.repository).next().is_some();
+        && call.registry.has_scans(&name.repository);
     let content = html! {
         div class="row apart" {
             h1 { "Scans of " a href=(name.path()) { (name.repository) (image::rest(name)) } }

@@ -15,8 +15,7 @@ use http::{Method, Response};
 use super::{Address, Legacy};
 use crate::formats::appc::FileName;
 
-pub(super) use keys::Keys;
-pub(super) use push::Uploads;
+pub(super) use keys::{Signatures, now};
 
 type Answer = Result<Response<ResponseBody>, ApiError>;
 
@@ -92,10 +91,10 @@ pub async fn answer(legacy: &Legacy, call: &mut Call<'_>, address: &Address, res
         }
         Resource::Simple(path) if reading => fetch::by_name(legacy, call, address, &path).await,
         Resource::Begin(repository, file) if is(Method::POST) => {
-            push::begin(legacy, call, address, &repository, &file)
+            push::begin(call, address, &repository, &file).await
         }
         Resource::Part(repository, part, file) if is(part.method()) => {
-            push::receive(legacy, call, address, &repository, &file, part).await
+            push::receive(call, address, &repository, &file, part).await
         }
         Resource::Keyring(_) => Err(ApiError::wrong_method("GET, HEAD, PUT")),
         Resource::Begin(..) | Resource::Part(_, push::Part::Complete, _) => {

@@ -18,8 +18,6 @@ use serde_json::json;
 
 use super::{Legacy, malformed};
 
-pub(super) use keys::NamespaceKeys;
-
 type Answer = Result<Response<ResponseBody>, ApiError>;
 
 /// The two kinds of files, which have the same calls.
@@ -126,7 +124,7 @@ async fn try_answer(legacy: &Legacy, call: &mut Call<'_>, kind: Kind, resource: 
         }
         (Resource::Repository(name), &Method::POST) => write::create(call, &name),
         (Resource::Meta(name), _) if reading => read::part(call, kind, &name, 0).await,
-        (Resource::Signature(name), _) if reading => read::part(call, kind, &name, 1).await,
+        (Resource::Signature(name), _) if reading => read::signature(legacy, call, kind, &name).await,
         (Resource::Manifest(name, file), _) if reading => read::item(call, kind, &name, &file).await,
         (Resource::File(name, file), _) if reading => read::file(legacy, call, kind, &name, &file).await,
         (Resource::File(name, file), &Method::PUT) => write::put(legacy, call, kind, &name, &file).await,

@@ -5,6 +5,7 @@ mod files;
 pub mod formats;
 mod image;
 mod input;
+mod keys;
 pub mod search;
 mod store;
 mod torrent;
@@ -21,11 +22,11 @@ use dockless_registry::Error;
 use http::{Response, header};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::formats::docker_v1::Pushes;
 use crate::formats::torrent::Tracker;
 
 pub use appc::{answer as answer_appc, resource as appc_resource};
 pub use files::{answer as answer_files, resource as files_resource};
+pub use keys::KeyFiles;
 pub use torrent::{
     Request as TorrentRequest, Subject as TorrentSubject, answer as answer_torrent, caller as torrent_caller,
     make_torrent, request as torrent_request, subject as torrent_subject,
@@ -37,34 +38,25 @@ const READERS_MAX: usize = 2;
 
 /// What the older protocols remember between requests.
 pub struct Legacy {
-    /// Pushes over Docker Registry V1 that have begun.
-    pushes: Mutex<Pushes>,
     chains: v1::Chains,
-    keys: appc::Keys,
-    uploads: appc::Uploads,
-    namespaces: files::NamespaceKeys,
+    keys: KeyFiles,
+    signatures: appc::Signatures,
     tracker: Mutex<Tracker>,
     pieces: torrent::Pieces,
     readers: Semaphore,
 }
 
 impl Legacy {
-    /// Keeps keys in `directory`.
+    /// `directory` has the key files of this node.
     pub fn new(directory: Option<PathBuf>) -> Self {
         Self {
-            pushes: Mutex::default(),
             chains: v1::Chains::default(),
-            keys: appc::Keys::new(directory.clone()),
-            uploads: appc::Uploads::default(),
-            namespaces: files::NamespaceKeys::new(directory),
+            keys: KeyFiles::new(directory),
+            signatures: appc::Signatures::default(),
             tracker: Mutex::default(),
             pieces: torrent::Pieces::default(),
             readers: Semaphore::new(READERS_MAX),
         }
-    }
-
-    fn pushes(&self) -> MutexGuard<'_, Pushes> {
-        self.pushes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn tracker(&self) -> MutexGuard<'_, Tracker> {

@@ -4,6 +4,7 @@ mod chains;
 mod images;
 mod push;
 mod repositories;
+mod session;
 mod token;
 
 use dockless_common::body::response::ResponseBody;
@@ -110,8 +111,8 @@ pub(super) async fn answer(legacy: &Legacy, call: &mut Call<'_>, path: &str) -> 
         Resource::Image(id, "ancestry") if reading => images::ancestry(legacy, call, id).await,
         Resource::Image(id, "layer") if reading => images::layer(legacy, call, id).await,
         Resource::Image(id, "json") if is(Method::PUT) => push::describe(legacy, call, id).await,
-        Resource::Image(id, "layer") if is(Method::PUT) => push::layer(legacy, call, id).await,
-        Resource::Image(id, "checksum") if is(Method::PUT) => push::checksum(legacy, call, id),
+        Resource::Image(id, "layer") if is(Method::PUT) => push::layer(call, id).await,
+        Resource::Image(id, "checksum") if is(Method::PUT) => push::checksum(call, id).await,
         Resource::Image(_, "json" | "layer") => Err(ApiError::wrong_method("GET, HEAD, PUT")),
         Resource::Image(_, "checksum") => Err(ApiError::wrong_method("PUT")),
         Resource::Image(_, "ancestry") => Err(ApiError::wrong_method("GET, HEAD")),

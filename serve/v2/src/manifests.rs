@@ -142,7 +142,7 @@ pub(super) async fn put(call: &mut Call<'_>, repository: &RepositoryName, refere
     let done: PutDone = call.registry.put_manifest_at(&context, request, pushed_ms).await?;
     // After `docker build --push`, buildx has the engine read the manifest to learn its digest.
     if call.header(header::USER_AGENT).is_some_and(|agent| agent.starts_with("docker/")) {
-        call.gate().allow_read_back(&context, &done.digest, &call.client());
+        call.gate().allow_read_back(&context, &done.digest, &call.client()).await;
     }
     let mut response = reply::empty(StatusCode::CREATED);
     let headers = response.headers_mut();

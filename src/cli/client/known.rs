@@ -85,6 +85,10 @@ impl Known {
         entry.key.get_or_insert_with(|| key.to_owned()) == key
     }
 
+    pub(super) fn key(&self, address: &Address) -> Option<&str> {
+        self.repositories.get(&address.to_string())?.key.as_deref()
+    }
+
     pub(super) fn updated(&self, address: &Address) -> Option<&str> {
         self.repositories.get(&address.to_string())?.updated.as_deref()
     }

@@ -1,22 +1,30 @@
 //! Runs programs over images, and stores what they say as referrers of the images.
 //!
 //! The ledger's events tell what was pushed or requested. Between them, a sweep visits all manifests, for images that
-//! lack a result or whose result is old.
+//! lack a result or whose result is old. One member runs each scan for all; in a swarm, the members that have the image
+//! ask it to.
 
 mod layout;
+mod plan;
 mod program;
+mod queue;
 mod report;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::LedgerError;
 use dockless_meta::event::Event;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName};
 use dockless_registry::access::Pattern;
-use dockless_registry::scans::{ImageScans, NewResult, REQUEST_TYPE, RESULT_TYPE, ScanState};
+use dockless_registry::jobs::{JobHandler, Offer, Topology};
+use dockless_registry::scans::{ImageScans, NewResult, OfferedScan, REQUEST_TYPE, RESULT_TYPE, ScanState};
 use dockless_registry::{Error, InternalRegistry, Manifest, RequestContext};
 use dockless_runtime::{Lru, Runtime};
+
+use crate::plan::{Duty, Plan};
+use crate::queue::{Asked, Queue};
 
 /// How often new pushes are looked for. It costs microseconds.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -64,17 +72,21 @@ pub struct Scanner {
     directory: PathBuf,
     /// The results that this scanner stored, until their events arrive. Another one with its seal is an old one that somebody pushed again.
     stored: Lru<Digest, ()>,
+    queue: Arc<Queue>,
+    _offers: Vec<Offer>,
 }
 
 /// Why an image is looked at.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Cause {
+enum Cause<'a> {
     /// It may lack a result, or have an old one.
     Routine,
     /// One of its blobs arrived, whose absence may have caused an error.
     Completed,
     /// Its results are in doubt.
     Replayed,
+    /// Another member has it, and chose this one for the scan of this name.
+    Asked(&'a str),
 }
 
 /// How far a sweep has come.
@@ -90,38 +102,59 @@ impl Scanner {
     /// `directory` is for the files of the image that is being scanned.
     #[must_use]
     pub fn new(runtime: Runtime, registry: InternalRegistry, scans: Vec<Scan>, directory: PathBuf) -> Self {
-        Self { runtime, registry, scans, directory, stored: Lru::default() }
+        let offer = |scan: &Scan| {
+            let Scan { name, repositories, every, .. } = scan.clone();
+            OfferedScan { name, repositories, every }.offer(registry.jobs())
+        };
+        let (_offers, queue) = (scans.iter().map(offer).collect(), Arc::new(Queue::default()));
+        let handler: Arc<dyn JobHandler> = queue.clone();
+        registry.jobs().handle(queue::KIND, Arc::downgrade(&handler));
+        Self { runtime, registry, scans, directory, stored: Lru::default(), queue, _offers }
     }
 
-    /// Scans while this node `is_active`, which in a cluster is one node at a time. Ends with the registry.
-    pub async fn run(self, is_active: impl Fn() -> bool, is_in_cluster: impl Fn() -> bool) {
-        let shortest = self.scans.iter().filter_map(|scan| scan.every).min();
-        let pause = shortest.map_or(SWEEP_EVERY_MAX, |every| (every / 10).min(SWEEP_EVERY_MAX));
+    fn plan(&self) -> Plan {
+        Plan::new(self.registry.jobs())
+    }
+
+    /// Runs the scans that fall to this node, and asks other members for the rest. Ends with the registry.
+    pub async fn run(self) {
         let clock = &self.runtime.clock;
         let (mut seen, mut sweep, mut sweep_at) = (None, Sweep::default(), Duration::ZERO);
+        let (mut scanners, mut has_shared_key) = (Vec::new(), false);
         loop {
-            if !is_active() {
+            let plan = self.plan();
+            has_shared_key = has_shared_key || self.registry.share_scan_key().await.is_ok();
+            if !plan.is_active() {
                 // The first sweep finds what happened meanwhile.
-                (seen, sweep, sweep_at) = (None, Sweep::default(), Duration::ZERO);
+                seen = None;
                 clock.sleep(LOOK_EVERY).await;
                 continue;
             }
+            let pause =
+                plan.shortest_interval().map_or(SWEEP_EVERY_MAX, |every| (every / 10).min(SWEEP_EVERY_MAX));
             let round = async {
-                let is_complete = self.follow(&mut seen).await?;
-                if !is_complete {
+                let is_complete = self.follow(&plan, &mut seen).await?;
+                // The work of a lost member is found by a sweep.
+                let before = std::mem::replace(&mut scanners, plan.scanners());
+                if !is_complete || before != scanners {
                     (sweep, sweep_at) = (Sweep::default(), Duration::ZERO);
                 }
-                if sweep_at <= clock.monotonic() && !self.sweep(&mut sweep).await? {
-                    (sweep, sweep_at) = (Sweep::default(), clock.monotonic() + pause);
+                let mut is_busy = self.work_off_queue().await;
+                if sweep_at <= clock.monotonic() && self.queue.has_room() {
+                    if self.sweep(&plan, &mut sweep).await? {
+                        is_busy = true;
+                    } else {
+                        (sweep, sweep_at) = (Sweep::default(), clock.monotonic() + pause);
+                    }
                 }
-                Ok(())
+                Ok(is_busy)
             };
-            let result: Result<(), Error> = Box::pin(round).await;
+            let result: Result<bool, Error> = Box::pin(round).await;
             match result {
-                Ok(()) if sweep_at <= clock.monotonic() => clock.sleep(Duration::from_millis(1)).await,
-                Ok(()) => clock.sleep(LOOK_EVERY).await,
+                Ok(true) => clock.sleep(Duration::from_millis(1)).await,
+                Ok(false) => clock.sleep(LOOK_EVERY).await,
                 // A cluster may find a majority again.
-                Err(Error::Unavailable(_)) if !is_in_cluster() => return,
+                Err(Error::Unavailable(_)) if self.plan().topology() != Topology::Cluster => return,
                 Err(error) => {
                     tracing::warn!(%error, "images cannot be scanned");
                     clock.sleep(LOOK_EVERY).await;
@@ -130,8 +163,19 @@ impl Scanner {
         }
     }
 
+    /// Looks again at the images that wait for another member, and at one that a member asked for; returns whether
+    /// there was such a one.
+    async fn work_off_queue(&self) -> bool {
+        for (repository, digest) in self.queue.take_due(self.runtime.clock.monotonic()) {
+            self.visit(&repository, &digest, Cause::Routine).await;
+        }
+        let Some((repository, Asked { digest, scan })) = self.queue.take_asked() else { return false };
+        self.visit(&repository, &digest, Cause::Asked(&scan)).await;
+        true
+    }
+
     /// Handles the events after the command `seen`; returns false if some were missed.
-    async fn follow(&self, seen: &mut Option<u64>) -> Result<bool, Error> {
+    async fn follow(&self, plan: &Plan, seen: &mut Option<u64>) -> Result<bool, Error> {
         let view = self.registry.snapshot()?;
         let events = match seen.filter(|seen| *seen <= view.index()).map(|seen| view.events(seen, EVENTS_MAX))
         {
@@ -146,21 +190,21 @@ impl Scanner {
         for (_, event) in events {
             match event {
                 Event::ManifestPut { repository, digest, subject, created, .. }
-                    if self.covers(&repository) =>
+                    if plan.covers(&repository) =>
                 {
                     self.visit(&repository, &digest, Cause::Routine).await;
                     let is_own = self.stored.get(&digest).is_some();
                     self.stored.remove(&digest);
                     if let Some(subject) = subject.filter(|_| created && !is_own) {
-                        self.on_referrer(&repository, &subject, &digest).await?;
+                        self.on_referrer(plan, &repository, &subject, &digest).await?;
                     }
                 }
                 Event::ManifestDeleted { repository, subject: Some(subject), .. }
-                    if self.holds(&repository, &subject)? =>
+                    if plan.covers(&repository) && self.holds(&repository, &subject)? =>
                 {
                     self.visit(&repository, &subject, Cause::Routine).await;
                 }
-                Event::BlobLinked { repository, digest, .. } if self.covers(&repository) => {
+                Event::BlobLinked { repository, digest, .. } if plan.covers(&repository) => {
                     let users = self.registry.snapshot()?.referencing(&repository, &digest, USERS_MAX)?;
                     for user in users {
                         self.visit(&repository, &user, Cause::Completed).await;
@@ -175,28 +219,53 @@ impl Scanner {
     /// Handles a new referrer that may be a request or a result.
     async fn on_referrer(
         &self,
+        plan: &Plan,
         repository: &RepositoryName,
         image: &Digest,
         referrer: &Digest,
     ) -> Result<(), Error> {
         let facts = self.registry.snapshot()?.facts(repository, referrer)?.unwrap_or_default();
-        let is_sealed = |scans: ImageScans| {
-            scans.results.iter().any(|(digest, _)| digest == referrer) || scans.tagged.contains(referrer)
-        };
         match facts.artifact_type.as_deref() {
-            Some(REQUEST_TYPE) => {
-                self.visit(repository, image, Cause::Routine).await;
+            Some(REQUEST_TYPE) => drop(self.visit(repository, image, Cause::Routine).await),
+            Some(RESULT_TYPE) if !self.is_replayed(plan, repository, image, referrer)? => {}
+            // The scan may fall to a member that has not seen the push.
+            Some(RESULT_TYPE) if self.registry.shares_scans() => {
+                if let Err(error) = self.registry.rescan(&RequestContext::by_owner(repository), image).await {
+                    tracing::warn!(%repository, %image, %error, "cannot request a scan after an old result was pushed");
+                }
             }
-            Some(RESULT_TYPE) if self.registry.image_scans(repository, image).is_ok_and(is_sealed) => {
-                self.visit(repository, image, Cause::Replayed).await;
-            }
+            Some(RESULT_TYPE) => drop(self.visit(repository, image, Cause::Replayed).await),
             _ => {}
         }
         Ok(())
     }
 
+    /// Whether a new referrer, which this scanner did not store, is a sealed result that a client pushed again.
+    fn is_replayed(
+        &self,
+        plan: &Plan,
+        repository: &RepositoryName,
+        image: &Digest,
+        referrer: &Digest,
+    ) -> Result<bool, Error> {
+        let Ok(scans) = self.registry.image_scans(repository, image) else { return Ok(false) };
+        let result = scans.results.iter().find(|(digest, _)| digest == referrer);
+        if result.is_none() && !scans.tagged.contains(referrer) {
+            return Ok(false);
+        }
+        if self.registry.shares_scans() {
+            // A copy from another member has no change of this node, which is the only kind without a signature.
+            let change =
+                self.registry.snapshot()?.change(repository, &Reference::Digest(referrer.clone()))?;
+            return Ok(change.is_some_and(|change| change.signature.is_none()));
+        }
+        let is_own =
+            |name: &str| plan.duties(repository).iter().any(|duty| duty.scan.name == name && duty.is_own);
+        Ok(result.is_none_or(|(_, result)| is_own(&result.name)))
+    }
+
     /// Continues a sweep until a program has run; returns whether manifests are left.
-    async fn sweep(&self, sweep: &mut Sweep) -> Result<bool, Error> {
+    async fn sweep(&self, plan: &Plan, sweep: &mut Sweep) -> Result<bool, Error> {
         for _ in 0..SWEPT_AT_ONCE {
             let view = self.registry.snapshot()?;
             let (repository, after) = match sweep.at.take() {
@@ -207,7 +276,7 @@ impl Scanner {
                 },
             };
             let next =
-                view.manifests(&repository, after.as_ref(), 1)?.pop().filter(|_| self.covers(&repository));
+                view.manifests(&repository, after.as_ref(), 1)?.pop().filter(|_| plan.covers(&repository));
             let Some(digest) = next else {
                 sweep.done = Some(repository);
                 continue;
@@ -221,31 +290,19 @@ impl Scanner {
                 has_run |= self.visit(&repository, image, Cause::Routine).await;
             }
             sweep.at = Some((repository, digest));
-            if has_run {
+            if has_run || !self.queue.has_room() {
                 break;
             }
         }
         Ok(true)
     }
 
-    fn scans_of<'a>(&'a self, repository: &'a RepositoryName) -> impl Iterator<Item = &'a Scan> {
-        // Of several with the same name, the first applies.
-        let mut names = std::collections::HashSet::new();
-        self.scans
-            .iter()
-            .filter(move |scan| scan.repositories.matches(repository.as_str()) && names.insert(&scan.name))
-    }
-
-    fn covers(&self, repository: &RepositoryName) -> bool {
-        self.scans_of(repository).next().is_some()
-    }
-
     fn holds(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
-        Ok(self.covers(repository) && self.registry.snapshot()?.manifest_head(repository, digest)?.is_some())
+        Ok(self.registry.snapshot()?.manifest_head(repository, digest)?.is_some())
     }
 
     /// Runs the scans of a manifest that are due; returns whether it tried one. The next sweep repeats what fails.
-    async fn visit(&self, repository: &RepositoryName, digest: &Digest, cause: Cause) -> bool {
+    async fn visit(&self, repository: &RepositoryName, digest: &Digest, cause: Cause<'_>) -> bool {
         match Box::pin(self.update(repository, digest, cause)).await {
             Ok(has_run) => has_run,
             // It was deleted meanwhile.
@@ -261,25 +318,53 @@ impl Scanner {
         &self,
         repository: &RepositoryName,
         digest: &Digest,
-        cause: Cause,
+        cause: Cause<'_>,
     ) -> Result<bool, Error> {
-        let before = self.registry.image_scans(repository, digest)?;
-        let due: Vec<_> =
-            self.scans_of(repository).filter(|scan| self.is_due(scan, &before, cause)).collect();
+        let plan = self.plan();
+        let duties = plan.duties(repository);
+        let due = |known: &ImageScans| -> Vec<&Duty> {
+            let concerns = |duty: &&Duty| match cause {
+                Cause::Asked(name) => duty.scan.name == name,
+                _ => duty.is_own || duty.member.is_some(),
+            };
+            duties.iter().filter(concerns).filter(|duty| self.is_due(&duty.scan, known, cause)).collect()
+        };
+        let (mut before, is_asked) =
+            (self.registry.image_scans(repository, digest)?, matches!(cause, Cause::Asked(_)));
         // Looking up a manifest that was evicted would fetch it again.
-        if due.is_empty() || (before.requests.is_empty() && !self.holds(repository, digest)?) {
+        let is_wanted = is_asked || !before.requests.is_empty() || self.holds(repository, digest)?;
+        if !is_wanted || (!is_asked && due(&before).is_empty()) {
             return Ok(false);
         }
         let context = RequestContext::by_owner(repository);
         let manifest = self.registry.look_up(&context, &Reference::Digest(digest.clone())).await?;
         let is_runnable = self.registry.is_runnable(&context, &manifest).await;
         if is_runnable {
-            let scanned = self.scan(&context, manifest, &due).await;
+            self.registry.gather_scans(repository, digest).await;
+            before = self.registry.image_scans(repository, digest)?;
+            let mut own = Vec::new();
+            for duty in due(&before) {
+                match duty.member.as_ref().filter(|_| !is_asked) {
+                    Some(member) => self.ask(member, repository, digest, &duty.scan.name).await,
+                    // Of several with the same name, the first applies.
+                    None => own.extend(self.scans.iter().find(|scan| {
+                        scan.name == duty.scan.name && scan.repositories.matches(repository.as_str())
+                    })),
+                }
+            }
+            if own.is_empty() {
+                return Ok(false);
+            }
+            let scanned = self.scan(&context, manifest, &own, &before.requests).await;
             layout::clear(&self.runtime, &self.directory).await?;
             scanned?;
         }
         let after = self.registry.image_scans(repository, digest)?;
-        for old in superseded(&after).chain(&before.requests) {
+        let is_done = |request: &&Digest| {
+            !is_runnable || duties.iter().all(|duty| after.has_answered(&duty.scan.name, request))
+        };
+        let done: Vec<&Digest> = superseded(&after).chain(before.requests.iter().filter(is_done)).collect();
+        for old in done {
             match self.registry.delete_manifest(repository, old).await {
                 Ok(()) | Err(Error::ManifestUnknown | Error::TagImmutable) => {}
                 Err(error) => return Err(error),
@@ -288,11 +373,20 @@ impl Scanner {
         Ok(is_runnable)
     }
 
-    fn is_due(&self, scan: &Scan, known: &ImageScans, cause: Cause) -> bool {
+    /// Asks another member of the swarm for a scan, and again later until there is a result.
+    async fn ask(&self, member: &str, repository: &RepositoryName, digest: &Digest, scan: &str) {
+        let request = Asked { digest: digest.clone(), scan: scan.to_owned() }.request(repository);
+        if let Err(error) = self.registry.jobs().request(member, request).await {
+            tracing::debug!(%repository, %digest, member, %error, "cannot ask a member for a scan; retrying");
+        }
+        self.queue.wait_for(repository, digest, self.runtime.clock.monotonic());
+    }
+
+    fn is_due(&self, scan: &OfferedScan, known: &ImageScans, cause: Cause<'_>) -> bool {
         let Some(latest) = known.latest(&scan.name) else { return true };
         let age = Duration::from_millis(self.runtime.clock.unix_ms().saturating_sub(latest.at_ms));
         cause == Cause::Replayed
-            || !known.requests.is_empty()
+            || known.is_requested(&scan.name)
             || scan.every.is_some_and(|every| age >= every)
             || (latest.outcome == ScanState::Error && age >= RETRY_AFTER)
             || (cause == Cause::Completed
@@ -300,7 +394,13 @@ impl Scanner {
     }
 
     /// Runs programs over an image, and stores their results.
-    async fn scan(&self, context: &RequestContext, manifest: Manifest, scans: &[&Scan]) -> Result<(), Error> {
+    async fn scan(
+        &self,
+        context: &RequestContext,
+        manifest: Manifest,
+        scans: &[&Scan],
+        requests: &[Digest],
+    ) -> Result<(), Error> {
         let (repository, size) = (&context.repository, manifest.bytes.len() as u64);
         let image = Descriptor::new(manifest.media_type.clone(), manifest.digest.clone(), size);
         for scan in scans {
@@ -328,7 +428,7 @@ impl Scanner {
             if !self.registry.snapshot()?.repository_exists(repository)? {
                 return Err(Error::ManifestUnknown);
             }
-            let stored = self.registry.store_scan(repository, &image, &scan.name, result).await;
+            let stored = self.registry.store_scan(repository, &image, &scan.name, result, requests).await;
             // Also after an error: a swarm keeps a result of which too few members have confirmed a copy.
             let results = self.registry.image_scans(repository, digest)?.results;
             if let Some((newest, _)) = results.into_iter().find(|(_, result)| result.name == scan.name) {

@@ -2,11 +2,15 @@
 
 use std::time::Duration;
 
-use dockless_oci::Reference;
+use dockless_oci::{Digest, Reference};
+use dockless_registry::jobs::{Rank, Worker, Workers};
 use dockless_registry::{Error, ImagePattern, Matches, Registry, Selection};
 use dockless_runtime::Runtime;
 
-/// Fetches the images now, and again after each `pause`. Never ends.
+/// How often a member checks whether a rule has fallen to it.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// Fetches the images now, and again after each `pause`, unless another member with the same rule does. Never ends.
 pub async fn run(
     registry: Registry,
     runtime: Runtime,
@@ -14,10 +18,33 @@ pub async fn run(
     selection: Selection,
     pause: Duration,
 ) {
+    let job = job_name(&images, &selection, pause);
+    let _offer = registry.jobs().offer(job.clone(), ().into());
     loop {
-        fetch(&registry, &images, &selection).await;
-        runtime.clock.sleep(pause).await;
+        if is_chosen(&registry.jobs().workers(), &job) {
+            fetch(&registry, &images, &selection).await;
+            runtime.clock.sleep(pause).await;
+        } else {
+            runtime.clock.sleep(CHECK_EVERY).await;
+        }
     }
+}
+
+/// The same on all members that have this rule.
+fn job_name(images: &[ImagePattern], selection: &Selection, pause: Duration) -> String {
+    let images: Vec<_> =
+        images.iter().map(|image| format!("{}:{}", image.repositories, image.tags)).collect();
+    let (images, platforms) = (images.join(" "), selection.platforms.join(" "));
+    let rule = format!("{images}\n{platforms}\n{}\n{}", selection.referrers, pause.as_secs());
+    format!("sync/{}", Digest::sha256(rule.as_bytes()).hex())
+}
+
+fn is_chosen(workers: &Workers, job: &str) -> bool {
+    let has_rule = |one: &Worker| one.shares_state && one.rank != Rank::Cache && !one.details(job).is_empty();
+    // Otherwise the rule is about the cache of this node alone.
+    let is_shared = workers.own.shares_state && workers.all().any(has_rule);
+    let is_first = || workers.ranked(job, has_rule).first().is_some_and(|first| workers.is_own(first));
+    workers.is_settled && (!is_shared || is_first())
 }
 
 /// Fetches the images once. Errors are logged, and the images are tried again next time.

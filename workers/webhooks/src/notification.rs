@@ -1,11 +1,12 @@
 //! The notifications of the changes in a ledger.
 
-use dockless_meta::{Event, ImageChange, LedgerError, View, image_changes};
+use dockless_meta::{CommandChanges, ImageChange, LedgerError, Origin, View};
 use dockless_oci::{Digest, RepositoryName, Tag};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 /// What happened to a manifest or tag.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Action {
     Push,
@@ -13,8 +14,10 @@ pub(crate) enum Action {
 }
 
 /// A change that a webhook may want to know.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Change {
+    /// See [`event_id`].
+    pub(crate) id: String,
     pub(crate) action: Action,
     pub(crate) repository: RepositoryName,
     pub(crate) tag: Option<Tag>,
@@ -24,18 +27,35 @@ pub(crate) struct Change {
     manifest: Option<(String, u64)>,
 }
 
-/// The changes by one command.
-pub(crate) fn changes(events: Vec<Event>, view: &View) -> Result<Vec<Change>, LedgerError> {
-    let change = |ImageChange { deleted, repository, tag, digest }| {
+impl Change {
+    pub(crate) fn new(
+        command: &CommandChanges,
+        change: &ImageChange,
+        origin: Origin,
+        view: &View,
+    ) -> Result<Self, LedgerError> {
+        let ImageChange { deleted, repository, tag, digest } = change.clone();
         let manifest = match &digest {
             Some(digest) => view.manifest_head(&repository, digest)?,
             None => None,
         };
         let action = if deleted { Action::Delete } else { Action::Push };
         let manifest = manifest.map(|head| (head.media_type, head.size));
-        Ok(Change { action, repository, tag, digest, manifest })
+        Ok(Self { id: event_id(command, change, origin), action, repository, tag, digest, manifest })
+    }
+}
+
+/// The id of an event, in the form of a UUID. Every member derives the same one. The time keeps it unique after a
+/// restore, when the numbers of commands are used again.
+pub(crate) fn event_id(command: &CommandChanges, change: &ImageChange, origin: Origin) -> String {
+    let when = match origin {
+        Origin::Ledger => json!([command.index, command.time_ms]),
+        // Without the node: members that apply a retention rule at the same moment make the same change.
+        Origin::Own(stamp) | Origin::Merged(stamp) => json!(stamp.time_ms),
     };
-    image_changes(events).into_iter().map(change).collect()
+    let ImageChange { deleted, repository, tag, digest } = change;
+    let hash = Digest::sha256(json!([when, deleted, repository, tag, digest]).to_string().as_bytes());
+    [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| &hash.hex()[part]).join("-")
 }
 
 /// The body of a request: `application/vnd.docker.distribution.events.v1+json`.
@@ -84,10 +104,9 @@ struct Target {
 }
 
 impl Envelope {
-    /// The notification of a change. `id` is the same each time it is tried. `address` is that of the registry, as clients
-    /// know it.
-    pub(crate) fn new(change: &Change, id: String, now_ms: u64, address: Option<&str>) -> Self {
-        let Change { action, repository, tag, digest, manifest } = change;
+    /// The notification of a change. `address` is that of the registry, as clients know it.
+    pub(crate) fn new(change: &Change, now_ms: u64, address: Option<&str>) -> Self {
+        let Change { id, action, repository, tag, digest, manifest } = change;
         let now = i64::try_from(now_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
         let reference = digest.as_ref().map(Digest::as_str);
         let url = address.zip(reference).map(|(address, reference)| {
@@ -107,7 +126,17 @@ impl Envelope {
         let source = Source { addr: host.unwrap_or_default().trim_end_matches('/').to_owned() };
         let (request, actor) = (Request {}, Request {});
         let timestamp = now.unwrap_or(jiff::Timestamp::UNIX_EPOCH).to_string();
-        Self { events: [Notification { id, timestamp, action: *action, target, request, actor, source }] }
+        Self {
+            events: [Notification {
+                id: id.clone(),
+                timestamp,
+                action: *action,
+                target,
+                request,
+                actor,
+                source,
+            }],
+        }
     }
 }
 
@@ -118,13 +147,14 @@ mod tests {
     #[test]
     fn a_push_is_written_as_distribution_does() {
         let change = Change {
+            id: "5-0".to_owned(),
             action: Action::Push,
             repository: RepositoryName::parse("you/app").unwrap(),
             tag: Some(Tag::parse("v1").unwrap()),
             digest: Some(Digest::sha256(b"x")),
             manifest: Some(("application/vnd.oci.image.manifest.v1+json".to_owned(), 7)),
         };
-        let envelope = Envelope::new(&change, "5-0".to_owned(), 0, Some("https://registry.lan/"));
+        let envelope = Envelope::new(&change, 0, Some("https://registry.lan/"));
         let digest = Digest::sha256(b"x");
         let expected = serde_json::json!({ "events": [{
             "id": "5-0", "timestamp": "1970-01-01T00:00:00Z", "action": "push",

@@ -1,6 +1,8 @@
 //! The encoding of events in their table, from which readers get the events after a given command.
 
+use crate::change::{NodeId, Stamp};
 use crate::event::Event;
+use crate::origin::Origin;
 use crate::record::RecordError;
 use crate::record::field::{FieldReader, FieldWriter};
 
@@ -12,8 +14,23 @@ const BLOB_LINKED: u8 = 5;
 const BLOB_UNLINKED: u8 = 6;
 const BLOB_ORPHANED: u8 = 7;
 
-/// The events of one command, and the time of its entry. Rows of older releases have no time.
-pub(crate) fn encode(events: &[Event], time_ms: Option<u64>) -> Vec<u8> {
+const NO_ORIGIN: u8 = 0;
+const OWN: u8 = 1;
+const MERGED: u8 = 2;
+
+/// A decoded row.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct EventsRow {
+    pub(crate) events: Vec<Event>,
+    /// The time of the command's entry. Rows of older releases have none.
+    pub(crate) time_ms: Option<u64>,
+    /// One for each event, or none at all.
+    pub(crate) origins: Vec<Option<Origin>>,
+}
+
+/// The events of one command. Only members of a swarm store origins, so a member of a cluster can go back to an earlier
+/// release.
+pub(crate) fn encode(events: &[Event], time_ms: Option<u64>, origins: &[Option<Origin>]) -> Vec<u8> {
     let mut writer = FieldWriter::default();
     writer.count(events.len());
     for event in events {
@@ -21,17 +38,45 @@ pub(crate) fn encode(events: &[Event], time_ms: Option<u64>) -> Vec<u8> {
     }
     if let Some(time_ms) = time_ms {
         writer.integer(time_ms);
+        for origin in origins {
+            write_origin(&mut writer, *origin);
+        }
     }
     writer.finish()
 }
 
 /// Decodes the output of [`encode`].
-pub(crate) fn decode(bytes: &[u8]) -> Result<(Vec<Event>, Option<u64>), RecordError> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<EventsRow, RecordError> {
     let mut reader = FieldReader::new(bytes);
     let events = reader.list(read)?;
     let time_ms = if reader.is_empty() { None } else { Some(reader.integer()?) };
+    let count = if reader.is_empty() { 0 } else { events.len() };
+    let origins = (0..count).map(|_| read_origin(&mut reader)).collect::<Result<_, _>>()?;
     reader.end()?;
-    Ok((events, time_ms))
+    Ok(EventsRow { events, time_ms, origins })
+}
+
+fn write_origin(writer: &mut FieldWriter, origin: Option<Origin>) {
+    let (kind, stamp) = match origin {
+        None | Some(Origin::Ledger) => return writer.byte(NO_ORIGIN),
+        Some(Origin::Own(stamp)) => (OWN, stamp),
+        Some(Origin::Merged(stamp)) => (MERGED, stamp),
+    };
+    writer.byte(kind);
+    writer.integer(stamp.time_ms);
+    writer.raw(&stamp.node.0);
+}
+
+fn read_origin(reader: &mut FieldReader<'_>) -> Result<Option<Origin>, RecordError> {
+    let origin = match reader.byte()? {
+        NO_ORIGIN => return Ok(None),
+        OWN => Origin::Own,
+        MERGED => Origin::Merged,
+        _ => return Err(RecordError::Invalid("origin")),
+    };
+    let time_ms = reader.integer()?;
+    let node = reader.raw(size_of::<NodeId>())?.try_into().map_err(|_| RecordError::Invalid("node"))?;
+    Ok(Some(origin(Stamp { time_ms, node: NodeId(node) })))
 }
 
 fn write(writer: &mut FieldWriter, event: &Event) {
@@ -147,11 +192,16 @@ mod tests {
             Event::BlobUnlinked { repository: name(), digest: some() },
             Event::BlobOrphaned { digest: some() },
         ];
-        let written = encode(&events, None);
-        assert_eq!(decode(&written), Ok((events.to_vec(), None)));
+        let written = encode(&events, None, &[]);
         for length in 0..written.len() {
             assert!(decode(&written[..length]).is_err(), "{length} bytes");
         }
-        assert_eq!(decode(&encode(&events, Some(1 << 40))), Ok((events.to_vec(), Some(1 << 40))));
+        let stamp = Stamp { time_ms: 7, node: NodeId([3; 32]) };
+        let mut origins = vec![Some(Origin::Own(stamp)), Some(Origin::Merged(stamp))];
+        origins.resize(events.len(), None);
+        for (time_ms, origins) in [(None, Vec::new()), (Some(1 << 40), Vec::new()), (Some(1), origins)] {
+            let written = encode(&events, time_ms, &origins);
+            assert_eq!(decode(&written), Ok(EventsRow { events: events.to_vec(), time_ms, origins }));
+        }
     }
 }

@@ -10,6 +10,8 @@ use dockless_runtime::Lru;
 use super::{Gate, Part};
 use crate::access::Action;
 use crate::pulls::ClientInfo;
+use crate::registry::Registry;
+use crate::shared_rows::Session;
 use crate::source::{Principal, RequestContext};
 
 /// How long an engine may read the manifest that it pushed. buildx asks it for the digest right after the push.
@@ -17,6 +19,9 @@ const READ_BACK_WITHIN: Duration = Duration::from_secs(60);
 
 /// The pushes that are remembered, some 300 bytes each.
 const PUSHES_MAX: usize = 10_000;
+
+/// The one part of the session of a push.
+const PUSHED: &str = "pushed";
 
 /// The parts of a refused image that a caller with push permission reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +64,18 @@ impl Push {
             address: client.address,
         })
     }
+
+    /// Tells the other members of the push, because a load balancer may send the next request to any.
+    fn session<'a>(&self, registry: &'a Registry) -> Session<'a> {
+        let Self { repository, digest, principal, address, agent } = self;
+        let client = format!("{principal:?} {address:?} {agent}");
+        Session::new(
+            registry,
+            "read-back",
+            &[repository.as_str(), digest.as_str(), &client],
+            READ_BACK_WITHIN,
+        )
+    }
 }
 
 /// The latest pushes of engines to repositories with a rule, and when their read-back ends.
@@ -73,12 +90,17 @@ impl Default for RecentPushes {
 impl Gate<'_> {
     /// Lets an engine read the manifest that it has just pushed, but no blob. Its request looks like a pull, so it is
     /// recognised by its user, address and program.
-    pub fn allow_read_back(self, context: &RequestContext, digest: &Digest, client: &ClientInfo) {
+    pub async fn allow_read_back(self, context: &RequestContext, digest: &Digest, client: &ClientInfo) {
         if self.registry.policy_rule(&context.repository).is_some()
             && let Some(push) = Push::new(context, digest, client)
         {
             let until = self.registry.local.runtime.clock.monotonic() + READ_BACK_WITHIN;
-            self.registry.recent_pushes.0.insert(push, until);
+            self.registry.recent_pushes.0.insert(push.clone(), until);
+            if self.registry.jobs.workers().own.shares_state
+                && let Err(error) = push.session(self.registry).set(PUSHED, &true).await
+            {
+                tracing::debug!(%digest, %error, "cannot share a push; only this member lets the engine read it back");
+            }
         }
     }
 
@@ -88,9 +110,10 @@ impl Gate<'_> {
         digest: &Digest,
         client: &ClientInfo,
     ) -> bool {
-        let until =
-            Push::new(context, digest, client).and_then(|push| self.registry.recent_pushes.0.get(&push));
-        until.is_some_and(|until| self.registry.local.runtime.clock.monotonic() < until)
+        let Some(push) = Push::new(context, digest, client) else { return false };
+        let until = self.registry.recent_pushes.0.get(&push);
+        let is_shared = || push.session(self.registry).get(PUSHED) == Ok(Some(true));
+        (until.is_some_and(|until| self.registry.local.runtime.clock.monotonic() < until) || is_shared())
             && self.caller.is_entitled(&context.repository, Action::Push)
     }
 }

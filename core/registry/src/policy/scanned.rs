@@ -57,12 +57,14 @@ impl Registry {
         digest: &Digest,
     ) -> Result<Option<String>, Error> {
         let repository = &context.repository;
-        if self.settings().scans_of(repository).next().is_none() {
+        let rows = self.current_scan_summary(context, digest).await?.scans;
+        // The member with the scanner may be away since this node started.
+        let may_have_scans = self.has_scans(repository) || !self.jobs.workers().knows_all_offers();
+        if rows.is_empty() || !may_have_scans {
             let manifest = self.read_manifest(context, digest).await?;
             let is_refused = !policy.serve_unscanned && self.is_runnable(context, &manifest).await;
             return Ok(is_refused.then(|| "no `scan` of this node covers its repository".to_owned()));
         }
-        let rows = self.scan_summary(context, digest).await?.scans;
         for ScanRow { name, digest: image, platform, result, error, held, .. } in &rows {
             let on = platform.as_ref().map(|platform| format!(" for {platform}")).unwrap_or_default();
             let reason = match (result, error) {

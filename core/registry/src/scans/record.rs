@@ -11,18 +11,19 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::KEY_ROW;
 use super::vulnerability::{Counts, Vulnerability};
+use super::{KEY_PURPOSE, KEY_ROW};
 use crate::access::{Caller, seal};
 use crate::error::Error;
 use crate::push::PutRequest;
 use crate::registry::Registry;
+use crate::shared_rows::{SharedKeys, keys_in};
 use crate::source::RequestContext;
 
 /// The artifact type of results.
 pub const RESULT_TYPE: &str = "application/vnd.dockless.scan.v1";
 
-/// The artifact type of a request to scan an image again. As a referrer, it reaches the leader and survives a restart.
+/// The artifact type of a request to scan an image again. As a referrer, it reaches the scanners and survives a restart.
 pub const REQUEST_TYPE: &str = "application/vnd.dockless.scan.request.v1";
 
 /// Annotations for other programs. The node reads only the record.
@@ -32,6 +33,12 @@ const OUTCOME: &str = "vnd.dockless.scan.outcome";
 /// The annotations with the [`ScanResult`] as JSON, and with its seal.
 const RECORD: &str = "vnd.dockless.scan.record";
 const SEAL: &str = "vnd.dockless.scan.seal";
+
+/// The annotation with the requests that a result answers, separated by commas.
+const ANSWERS: &str = "vnd.dockless.scan.answers";
+
+/// The requests that one result answers. Concurrent requests at different members make a few.
+const ANSWERS_MAX: usize = 100;
 
 const KEY_BYTES: usize = 32;
 
@@ -101,7 +108,7 @@ pub struct NewResult {
     pub vulnerabilities: Option<Vec<Vulnerability>>,
 }
 
-/// The node's own results for one image, and the requests for new ones.
+/// The registry's own results for one image, and the requests for new ones.
 #[derive(Debug, Default)]
 pub struct ImageScans {
     /// With the digests of their manifests, newest first.
@@ -110,9 +117,23 @@ pub struct ImageScans {
     pub tagged: Vec<Digest>,
     /// The manifests of requests.
     pub requests: Vec<Digest>,
+    /// Names of scans with the requests that they have answered. Each scan may run on another member.
+    answered: Vec<(String, Digest)>,
 }
 
 impl ImageScans {
+    /// Whether a scan has run since a request.
+    #[must_use]
+    pub fn has_answered(&self, name: &str, request: &Digest) -> bool {
+        self.answered.iter().any(|(scan, answered)| scan == name && answered == request)
+    }
+
+    /// Whether a new run of a scan was requested.
+    #[must_use]
+    pub fn is_requested(&self, name: &str) -> bool {
+        self.requests.iter().take(ANSWERS_MAX).any(|request| !self.has_answered(name, request))
+    }
+
     /// The newest result of a scan.
     #[must_use]
     pub fn latest(&self, name: &str) -> Option<&ScanResult> {
@@ -131,21 +152,27 @@ fn key(view: &View) -> Result<Option<String>, Error> {
     Ok(view.accounts(KEY_ROW, None, 1)?.pop().filter(|(name, _)| name == KEY_ROW).map(|(_, key)| key))
 }
 
+/// The keys whose seals count. The first one makes new seals.
+pub(super) fn keys(view: &View) -> Result<Vec<String>, Error> {
+    Ok(key(view)?.into_iter().chain(keys_in(view, KEY_PURPOSE)?).collect())
+}
+
 /// The result in a referrer of `image`, if it has the seal.
 fn sealed(
-    key: &str,
+    keys: &[String],
     repository: &RepositoryName,
     image: &Digest,
     referrer: &Descriptor,
 ) -> Option<ScanResult> {
     let annotations = referrer.annotations.as_ref()?;
     let record = annotations.get(RECORD)?;
-    let is_own = seal::is_valid(key, &[repository.as_str(), image.as_str(), record], annotations.get(SEAL)?);
+    let (parts, seal) = ([repository.as_str(), image.as_str(), record], annotations.get(SEAL)?);
+    let is_own = keys.iter().any(|key| seal::is_valid(key, &parts, seal));
     is_own.then(|| serde_json::from_str(record).ok())?
 }
 
 impl Registry {
-    /// The results that this node or its cluster wrote for an image.
+    /// The results that a member of this registry wrote for an image.
     ///
     /// [`Error::Denied`] if the image has so many referrers that some were not read.
     pub fn image_scans(&self, repository: &RepositoryName, image: &Digest) -> Result<ImageScans, Error> {
@@ -159,20 +186,23 @@ impl Registry {
             return Ok(scans);
         }
         let view = self.local.view()?;
-        let key = key(&view)?;
+        let keys = keys(&view)?;
         for referrer in page.descriptors {
             let is_tagged = !view.tags_of(repository, &referrer.digest, 1)?.is_empty();
             if referrer.artifact_type.as_deref() == Some(REQUEST_TYPE) {
                 scans.requests.extend((!is_tagged).then_some(referrer.digest));
-            } else if let Some(result) =
-                key.as_ref().and_then(|key| sealed(key, repository, image, &referrer))
-            {
+            } else if let Some(result) = sealed(&keys, repository, image, &referrer) {
                 // A copy of the annotations alone would not keep the blobs.
                 let references = view.facts(repository, &referrer.digest)?.unwrap_or_default().references;
                 let is_kept = |blob: &Digest| references.iter().any(|reference| reference.digest == *blob);
                 if is_tagged {
                     scans.tagged.push(referrer.digest);
                 } else if result.log.iter().chain(&result.table).chain([&result.output]).all(is_kept) {
+                    let answers =
+                        referrer.annotations.as_ref().and_then(|annotations| annotations.get(ANSWERS));
+                    let answers = answers.into_iter().flat_map(|list| list.split(',')).take(ANSWERS_MAX);
+                    let answers = answers.filter_map(|request| Digest::parse(request).ok());
+                    scans.answered.extend(answers.map(|request| (result.name.clone(), request)));
                     scans.results.push((referrer.digest, result));
                 }
             }
@@ -199,13 +229,15 @@ impl Registry {
         })
     }
 
-    /// Adds the result of the scan `name` to an image; returns the digest of its manifest.
+    /// Adds the result of the scan `name` to an image; returns the digest of its manifest. `requests` are those from
+    /// before the run.
     pub fn store_scan<'a>(
         &'a self,
         repository: &'a RepositoryName,
         image: &'a Descriptor,
         name: &'a str,
         new: NewResult,
+        requests: &'a [Digest],
     ) -> BoxFuture<'a, Result<Digest, Error>> {
         Box::pin(async move {
             let key = self.scan_key().await?;
@@ -242,8 +274,12 @@ impl Registry {
                 ScanResult { name, outcome, at_ms, problem, vulnerabilities: counts, output, log, table };
             let record = json!(result).to_string();
             let seal = seal::create(&key, &[repository.as_str(), image.digest.as_str(), &record]);
-            let annotations =
+            let mut annotations =
                 json!({ NAME: result.name, OUTCOME: outcome.as_str(), RECORD: record, SEAL: seal });
+            if !requests.is_empty() {
+                let answers: Vec<_> = requests.iter().take(ANSWERS_MAX).map(Digest::as_str).collect();
+                annotations[ANSWERS] = answers.join(",").into();
+            }
             self.attach(repository, image, RESULT_TYPE, layers, annotations).await
         })
     }
@@ -254,7 +290,9 @@ impl Registry {
         repository: &RepositoryName,
         image: &Descriptor,
     ) -> Result<(), Error> {
-        if self.image_scans(repository, &image.digest)?.requests.is_empty() {
+        let scans = self.image_scans(repository, &image.digest)?;
+        let is_begun = |request: &Digest| scans.answered.iter().any(|(_, answered)| answered == request);
+        if scans.requests.iter().all(is_begun) {
             // In a swarm, a manifest that was deleted before could be taken for the old one.
             let unique =
                 BTreeMap::from([("vnd.dockless.scan.request", hex_id(&*self.local.runtime.entropy, 8))]);
@@ -305,15 +343,27 @@ impl Registry {
         Ok(self.put_manifest(&RequestContext::by_owner(repository), request).await?.digest)
     }
 
-    /// The key of the seals. The first result creates it, so that an unused node stays empty and can join a cluster.
+    /// Shares the key of this ledger's seals, if it has one, so that its results count on the other members of a swarm.
+    pub fn share_scan_key(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let key = key(&self.local.view()?)?;
+            match key {
+                Some(key) => SharedKeys::of(self).add(KEY_PURPOSE, &key).await,
+                None => Ok(()),
+            }
+        })
+    }
+
+    /// The key for new seals. The first result creates it, so that an unused node stays empty and can join a cluster.
     async fn scan_key(&self) -> Result<String, Error> {
-        if key(&self.local.view()?)?.is_none() {
+        if keys(&self.local.view()?)?.is_empty() {
             let after = Some(hex_id(&*self.local.runtime.entropy, KEY_BYTES));
             let changes = vec![AccountChange { key: KEY_ROW.to_owned(), before: None, after }];
             // Refused only if another node was first.
             let _ = self.local.submit(Command::ChangeAccounts { changes }).await?;
         }
-        key(&self.local.view()?)?.ok_or_else(|| {
+        self.share_scan_key().await?;
+        keys(&self.local.view()?)?.into_iter().next().ok_or_else(|| {
             Error::Unavailable("storing the key that seals scan results failed: try again".to_owned())
         })
     }

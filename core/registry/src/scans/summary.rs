@@ -1,13 +1,14 @@
 //! What the scans say about an image, or about all platforms of an index.
 
-use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 
 use dockless_oci::{Descriptor, Digest, Index, Reference, media_type};
 use dockless_runtime::BoxFuture;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::record::{ImageScans, ScanResult, ScanState};
+use super::offer::names_of_scans;
+use super::record::{ImageScans, ScanResult, ScanState, keys};
 use super::vulnerability::Counts;
 use crate::content::Manifest;
 use crate::error::Error;
@@ -70,9 +71,10 @@ impl Registry {
     ) -> BoxFuture<'a, Result<ScanSummary, Error>> {
         Box::pin(async move {
             let repository = &context.repository;
-            let configured: BTreeSet<_> = self.settings().scans_of(repository).map(str::to_owned).collect();
+            let workers = self.jobs.workers();
+            let configured = names_of_scans(self, &workers, repository);
             let mut summary = ScanSummary::default();
-            if configured.is_empty() && self.local.view()?.accounts(super::KEY_ROW, None, 1)?.is_empty() {
+            if configured.is_empty() && keys(&self.local.view()?)?.is_empty() {
                 return Ok(summary);
             }
             for Runnable { digest, platform, descriptor } in self.runnables(context, digest).await? {
@@ -80,9 +82,12 @@ impl Registry {
                     Err(Error::Denied(_)) => ImageScans::default(),
                     scans => scans?,
                 };
-                // A member of a cluster may lack the settings of its leader.
-                let found = || scans.results.iter().map(|(_, result)| result.name.clone()).collect();
-                for name in if configured.is_empty() { found() } else { configured.clone() } {
+                let mut names = configured.clone();
+                // The member with the scanner may be away, or run an earlier release.
+                if names.is_empty() || !workers.knows_all_offers() {
+                    names.extend(scans.results.iter().map(|(_, result)| result.name.clone()));
+                }
+                for name in names {
                     let (latest, result) = (scans.latest(&name), scans.completed(&name).cloned());
                     let state = latest.map_or(ScanState::Unscanned, |latest| latest.outcome);
                     summary.state =
@@ -100,7 +105,7 @@ impl Registry {
                         state,
                         held: descriptor.is_some()
                             && self.local.view()?.manifest_head(repository, &digest)?.is_some(),
-                        requested: !scans.requests.is_empty(),
+                        requested: scans.is_requested(&name),
                         result,
                         error: latest.filter(|_| state == ScanState::Error).cloned(),
                         name,
@@ -108,6 +113,22 @@ impl Registry {
                 }
             }
             Ok(summary)
+        })
+    }
+
+    /// Like [`Registry::scan_summary`], after the results that other members of a swarm have were fetched.
+    pub fn current_scan_summary<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<ScanSummary, Error>> {
+        Box::pin(async move {
+            if self.shares_scans() {
+                for image in self.runnables(context, digest).await? {
+                    self.gather_scans(&context.repository, &image.digest).await;
+                }
+            }
+            self.scan_summary(context, digest).await
         })
     }
 

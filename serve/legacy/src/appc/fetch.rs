@@ -10,6 +10,7 @@ use dockless_registry::access::Action;
 use http::{Response, StatusCode, header};
 
 use super::archive::{Archive, Output, Stopped};
+use super::keys::ImageKey;
 use super::{Answer, keys};
 use crate::formats::appc::{AciName, FileName, architecture_of_appc, architecture_of_oci, manifest};
 use crate::{Address, Legacy, image};
@@ -69,15 +70,14 @@ pub(super) async fn answer(
     if call.entity_tags(header::IF_NONE_MATCH).any(|known| known == identity.as_str()) {
         return Ok(with_tag(reply::empty(StatusCode::NOT_MODIFIED), &tag));
     }
-    if file.is_signature
-        && let Some(signature) = legacy.keys.signature(&identity)
-    {
+    let key = if file.is_signature { Some(ImageKey::new(legacy, call, &identity).await?) } else { None };
+    if let Some(signature) = key.as_ref().and_then(|key| key.signature(legacy)) {
         return Ok(with_tag(reply::content(StatusCode::OK, SIGNATURE, signature), &tag));
     }
     let permit = legacy.permit().await?;
     let archive = Archive::new(call.registry, &call.caller, call.runtime, &found, &manifest).await?;
-    if file.is_signature {
-        let signature = keys::sign(legacy, call, archive, &identity).await?;
+    if let Some(key) = key {
+        let signature = keys::sign(legacy, call, archive, key).await?;
         return Ok(with_tag(reply::content(StatusCode::OK, SIGNATURE, signature), &tag));
     }
     drop(permit);

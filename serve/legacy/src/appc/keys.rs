@@ -1,8 +1,5 @@
 //! The key with which this registry signs images, and the keys that it trusts for pushes.
 
-use std::io;
-use std::path::PathBuf;
-
 use bytes::Bytes;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
@@ -10,24 +7,17 @@ use dockless_common::reply;
 use dockless_oci::{Descriptor, Digest, ImageManifest, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::access::Action;
 use dockless_registry::{ClientInfo, Error, PutRequest, RequestContext};
-use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
 use dockless_runtime::{Lru, Runtime};
 use dockless_trust::openpgp::{Keyring, SigningKey};
 use http::StatusCode;
 use serde_json::json;
-use tokio::sync::OnceCell;
 
 use super::Answer;
 use super::archive::{Archive, Output, Stopped};
 use super::push::Rejection;
+use crate::keys::Purpose;
 use crate::store::store;
 use crate::{Legacy, malformed};
-
-/// The file of the key.
-const FILE_NAME: &str = "appc.asc";
-
-/// The largest file of the key. An RSA key takes 3 KiB.
-const FILE_BYTES_MAX: usize = 64 << 10;
 
 /// The largest keyring: a hundred keys with some signatures of others.
 const KEYRING_BYTES_MAX: usize = 1 << 20;
@@ -41,59 +31,36 @@ const KEYS: &str = "application/pgp-keys";
 /// The type of the artifact that holds the keys of a namespace.
 const KEYRING: &str = "application/vnd.dockless.openpgp-keyring.v1";
 
-/// The signing key of this registry.
-pub(in super::super) struct Keys {
-    directory: Option<PathBuf>,
-    key: OnceCell<SigningKey>,
-    signatures: Lru<Digest, Bytes>,
-}
+/// The latest signatures, by a hash of image and key.
+pub(in super::super) struct Signatures(Lru<Digest, Bytes>);
 
-impl Keys {
-    /// The key in `directory`, which is created when it is first needed. Without a directory it lasts until the end.
-    pub(in super::super) fn new(directory: Option<PathBuf>) -> Self {
-        Self { directory, key: OnceCell::new(), signatures: Lru::new(SIGNATURES_MAX) }
-    }
-
-    pub(super) fn signature(&self, identity: &Digest) -> Option<Bytes> {
-        self.signatures.get(identity)
-    }
-
-    async fn key(&self, runtime: &Runtime) -> Result<&SigningKey, Error> {
-        let make = || async {
-            let (directory, own) = (self.directory.clone(), runtime.clone());
-            let made = runtime.blocking("signing key", move || open_or_create(&own, directory)).await?;
-            made.map_err(|error| Error::Internal(format!("cannot use the key that signs ACIs: {error}")))
-        };
-        self.key.get_or_try_init(make).await
+impl Default for Signatures {
+    fn default() -> Self {
+        Self(Lru::new(SIGNATURES_MAX))
     }
 }
 
-fn open_or_create(runtime: &Runtime, directory: Option<PathBuf>) -> io::Result<SigningKey> {
-    let disk = &*runtime.disk;
-    let path = directory.as_ref().map(|directory| directory.join(FILE_NAME));
+/// The key with which this node signs one image.
+pub(super) struct ImageKey {
+    secret: String,
+    /// Differs for each image and key.
+    identity: Digest,
+}
 
-    if let Some(path) = &path {
-        match read_file(disk, path, FILE_BYTES_MAX) {
-            Ok(bytes) => {
-                return SigningKey::read(&String::from_utf8_lossy(&bytes)).map_err(io::Error::other);
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
-        }
+impl ImageKey {
+    pub(super) async fn new(legacy: &Legacy, call: &Call<'_>, image: &Digest) -> Result<Self, Error> {
+        let secret = legacy.keys.all_or_new(call, &Purpose::Appc).await?.remove(0);
+        Ok(Self { identity: Digest::sha256(format!("{image} {secret}").as_bytes()), secret })
     }
-    let mut seed = [0; 32];
-    runtime.entropy.fill(&mut seed);
-    let key = SigningKey::generate(seed, "Dockless registry", now(runtime)).map_err(io::Error::other)?;
-    if let (Some(directory), Some(path)) = (&directory, &path) {
-        let text = key.armored().map_err(io::Error::other)?;
-        create_dir_durable(disk, directory)?;
-        write_file_durable(disk, path, text.as_bytes(), true)?;
+
+    /// The signature, if it was made before.
+    pub(super) fn signature(&self, legacy: &Legacy) -> Option<Bytes> {
+        legacy.signatures.0.get(&self.identity)
     }
-    Ok(key)
 }
 
 /// The time in seconds since 1970, as OpenPGP has it.
-pub(super) fn now(runtime: &Runtime) -> u32 {
+pub(crate) fn now(runtime: &Runtime) -> u32 {
     u32::try_from(runtime.clock.unix_ms() / 1000).unwrap_or(u32::MAX)
 }
 
@@ -102,11 +69,12 @@ pub(super) async fn sign(
     legacy: &Legacy,
     call: &Call<'_>,
     archive: Archive,
-    identity: &Digest,
+    key: ImageKey,
 ) -> Result<Bytes, ApiError> {
     let failed = |error: &dyn std::fmt::Display| ApiError::internal(&error.to_string());
-    let signer =
-        legacy.keys.key(call.runtime).await?.begin(now(call.runtime)).map_err(|error| failed(&error))?;
+    let signer = SigningKey::read(&key.secret)
+        .and_then(|key| key.begin(now(call.runtime)))
+        .map_err(|error| failed(&error))?;
     let output = match archive.write(Output::Signature(Box::new(signer))).await {
         Ok(output) => output,
         Err(Stopped::Failed(error)) => return Err(error.into()),
@@ -116,14 +84,16 @@ pub(super) async fn sign(
     let work = move || signer.finish();
     let signature = call.runtime.blocking("sign an image", work).await.map_err(Error::from)?;
     let signature = Bytes::from(signature.map_err(|error| failed(&error))?);
-    legacy.keys.signatures.insert(identity.clone(), signature.clone());
+    legacy.signatures.0.insert(key.identity, signature.clone());
     Ok(signature)
 }
 
-/// `GET /pubkeys`
+/// `GET /pubkeys`: the keys with which any member signs.
 pub(super) async fn public(legacy: &Legacy, call: &Call<'_>) -> Answer {
-    let key = legacy.keys.key(call.runtime).await?;
-    let text = key.public().map_err(|error| ApiError::internal(&error.to_string()))?;
+    let secrets = legacy.keys.all_or_new(call, &Purpose::Appc).await?;
+    let keys: Result<Vec<_>, _> = secrets.iter().map(|secret| SigningKey::read(secret)).collect();
+    let text =
+        keys.and_then(|keys| SigningKey::keyring(&keys)).map_err(|error| Purpose::Appc.unusable(error))?;
     Ok(reply::content(StatusCode::OK, KEYS, text.into()))
 }
 

@@ -1,21 +1,20 @@
 //! Pushes of ACIs, as `acpush` does them: manifest, signature, image, and a last request that tells the result.
 
-use std::collections::HashMap;
 use std::str::FromStr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::reply;
 use dockless_oci::{Descriptor, Digest, Platform, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::access::Action;
-use dockless_registry::{Error, PutRequest};
+use dockless_registry::{Error, PutRequest, Session};
 use dockless_trust::openpgp::{SIGNATURE_BYTES_MAX, SignatureError, Verifier};
 use dockless_v2::check_not_mirrored;
 use http::{Method, StatusCode};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{Answer, fetch, keys};
@@ -25,10 +24,10 @@ use crate::formats::appc::{
 };
 use crate::formats::archive::ArchiveError;
 use crate::store::{NewBlob, store};
-use crate::{Address, Legacy, image, malformed};
+use crate::{Address, image, malformed};
 
-/// Unfinished pushes of a node. Each takes some KiB, and a signature.
-const UPLOADS_MAX: usize = 1_000;
+/// The one part of the session of a push.
+const UPLOAD: &str = "upload";
 
 /// How long a push may pause.
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
@@ -80,33 +79,25 @@ pub(super) enum Rejection {
     ClientFailed,
     #[error("the image was not sent")]
     NoImage,
+    /// The message of the rejection of the image, in an earlier request.
+    #[error("{0}")]
+    Earlier(String),
     /// The registry refused a step of the push.
     #[error("{}", .0.body.errors.first().map_or("", |entry| &entry.message))]
     Request(ApiError),
 }
 
-/// A user, a repository and a file name.
-type Key = (String, RepositoryName, String);
-
-/// The unfinished pushes. A restart forgets them, and clients begin again.
-#[derive(Default)]
-pub(in super::super) struct Uploads(Mutex<HashMap<Key, Upload>>);
-
+/// What has arrived of a push.
+#[derive(Default, Serialize, Deserialize)]
 struct Upload {
-    signature: Option<Bytes>,
-    /// The image, or why it is refused. Clients take a refusal of a part for success.
-    image: Option<Result<AciFacts, Rejection>>,
-    touched: Duration,
+    /// In Base64.
+    signature: Option<String>,
+    /// The image, or the message of its rejection. Clients take a refusal of a part for success.
+    image: Option<Result<AciFacts, String>>,
 }
 
-impl Uploads {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Key, Upload>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-fn key(call: &Call<'_>, repository: &RepositoryName, file: &str) -> Key {
-    (call.caller.subject().to_owned(), repository.clone(), file.to_owned())
+fn session<'a>(call: &Call<'a>, repository: &RepositoryName, file: &str) -> Session<'a> {
+    Session::new(call.registry, "aci-push", &[call.caller.subject(), repository.as_str(), file], PAUSE_MAX)
 }
 
 fn may_push(call: &Call<'_>, repository: &RepositoryName) -> Result<(), ApiError> {
@@ -120,8 +111,7 @@ fn file_name(repository: &RepositoryName, file: &str) -> Result<FileName, ApiErr
 }
 
 /// `POST /appc/<name>/push/<file>`: tells where to send the parts.
-pub(super) fn begin(
-    legacy: &Legacy,
+pub(super) async fn begin(
     call: &Call<'_>,
     address: &Address,
     repository: &RepositoryName,
@@ -129,14 +119,7 @@ pub(super) fn begin(
 ) -> Answer {
     may_push(call, repository)?;
     let version = file_name(repository, file)?.version;
-    let now = call.runtime.clock.monotonic();
-    let mut uploads = legacy.uploads.lock();
-    uploads.retain(|_, upload| upload.touched + PAUSE_MAX > now);
-    let key = key(call, repository, file);
-    if uploads.len() >= UPLOADS_MAX && !uploads.contains_key(&key) {
-        return Err(Error::TooManyUploads.into());
-    }
-    uploads.insert(key, Upload { signature: None, image: None, touched: now });
+    session(call, repository, file).set(UPLOAD, &Upload::default()).await?;
     let url = |part: &str| address.url(&format!("/appc/{repository}/push/{version}/{part}/{file}"));
     let answer = json!({
         "aci_push_version": "0.0.1",
@@ -151,7 +134,6 @@ pub(super) fn begin(
 
 /// Receives a part of a push.
 pub(super) async fn receive(
-    legacy: &Legacy,
     call: &mut Call<'_>,
     address: &Address,
     repository: &RepositoryName,
@@ -159,10 +141,10 @@ pub(super) async fn receive(
     part: Part,
 ) -> Answer {
     may_push(call, repository)?;
-    let key = key(call, repository, file);
-    if !legacy.uploads.lock().contains_key(&key) {
-        return Err(malformed("this push was not started, or the node was restarted: start it again"));
-    }
+    let session = session(call, repository, file);
+    let upload: Option<Upload> = session.get(UPLOAD)?;
+    let upload = upload
+        .ok_or_else(|| malformed("this push was not started, or paused for an hour: start it again"))?;
     let done = || Ok(reply::json(StatusCode::OK, b"{}".to_vec()));
     match part {
         Part::Manifest => {
@@ -171,25 +153,20 @@ pub(super) async fn receive(
             done()
         }
         Part::Signature => {
-            let signature = call.body.collect(SIGNATURE_BYTES_MAX).await?;
-            if let Some(upload) = legacy.uploads.lock().get_mut(&key) {
-                upload.signature = Some(signature);
-            }
+            let signature = STANDARD.encode(call.body.collect(SIGNATURE_BYTES_MAX).await?);
+            session.set(UPLOAD, &Upload { signature: Some(signature), ..upload }).await?;
             done()
         }
         Part::Image => {
-            let signature = legacy.uploads.lock().get(&key).and_then(|upload| upload.signature.clone());
-            let received = receive_image(call, repository, signature).await?;
-            let refusal = received.as_ref().err().map(ToString::to_string);
-            let now = call.runtime.clock.monotonic();
-            if let Some(upload) = legacy.uploads.lock().get_mut(&key) {
-                upload.image = Some(received);
-                upload.touched = now;
-            }
+            let signature = upload.signature.as_ref().and_then(|text| STANDARD.decode(text).ok());
+            let received = receive_image(call, repository, signature).await?.map_err(|why| why.to_string());
+            let refusal = received.as_ref().err().cloned();
+            session.set(UPLOAD, &Upload { image: Some(received), ..upload }).await?;
             refusal.map_or_else(done, |reason| Err(malformed(reason)))
         }
         Part::Complete => {
-            let outcome = complete(legacy, call, address, repository, file, &key).await?;
+            let outcome = complete(call, address, repository, file, upload).await?;
+            session.end().await?;
             let answer = match outcome {
                 Ok(()) => json!({ "success": true }),
                 Err(reason) => json!({ "success": false, "server_reason": reason.to_string() }),
@@ -203,7 +180,7 @@ pub(super) async fn receive(
 async fn receive_image(
     call: &mut Call<'_>,
     repository: &RepositoryName,
-    signature: Option<Bytes>,
+    signature: Option<Vec<u8>>,
 ) -> Result<Result<AciFacts, Rejection>, ApiError> {
     let Some(signature) = signature else {
         return Ok(Err(Rejection::NoSignature));
@@ -254,23 +231,21 @@ struct Report {
 
 /// Stores the image if everything arrived. The inner error is told to the client.
 async fn complete(
-    legacy: &Legacy,
     call: &mut Call<'_>,
     address: &Address,
     repository: &RepositoryName,
     file: &str,
-    key: &Key,
+    upload: Upload,
 ) -> Result<Result<(), Rejection>, ApiError> {
     let body = call.body.collect(REPORT_BYTES_MAX).await?;
     let report: Report =
         serde_json::from_slice(&body).map_err(|_| malformed("the body is not a report with `success`"))?;
-    let upload = legacy.uploads.lock().remove(key);
     if !report.success {
         return Ok(Err(Rejection::ClientFailed));
     }
-    let facts = match upload.and_then(|upload| upload.image) {
+    let facts = match upload.image {
         Some(Ok(facts)) => facts,
-        Some(Err(reason)) => return Ok(Err(reason)),
+        Some(Err(reason)) => return Ok(Err(Rejection::Earlier(reason))),
         None => return Ok(Err(Rejection::NoImage)),
     };
     match add(call, address, repository, file, facts).await {

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::{Descriptor, Digest, ImageManifest, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::{Action, ClientInfo, Error, Gate, PutRequest, RequestContext, TagCondition};
 
-use super::{Kind, malformed};
+use super::{Kind, malformed, unknown};
 use crate::formats::files::{Item, Meta};
 use crate::store::store;
 
@@ -49,6 +50,20 @@ fn reference(kind: Kind) -> Reference {
 /// Reads the list of files. Without any, it is empty.
 pub(super) async fn read(call: &Call<'_>, context: &RequestContext, kind: Kind) -> Result<Files, ApiError> {
     read_through(call, call.gate(), context, kind).await
+}
+
+/// The list and its signature, as they are stored.
+pub(super) async fn signed_list(
+    call: &Call<'_>,
+    repository: &RepositoryName,
+    kind: Kind,
+) -> Result<(Bytes, Bytes), ApiError> {
+    let context = call.context(repository);
+    let files = read(call, &context, kind).await?;
+    let [list, signature, ..] = &files.layers[..] else { return Err(unknown()) };
+    let list = call.gate().blob_bytes(&context, &list.digest, LIST_BYTES_MAX).await?;
+    let signature = call.gate().blob_bytes(&context, &signature.digest, LIST_BYTES_MAX).await?;
+    list.zip(signature).ok_or_else(unknown)
 }
 
 async fn read_through(

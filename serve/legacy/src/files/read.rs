@@ -11,7 +11,7 @@ use dockless_v2 as v2;
 use http::{Response, StatusCode, header};
 use serde_json::{Value, json};
 
-use super::{Answer, Kind, artifact, told, unknown};
+use super::{Answer, Kind, artifact, keys, told, unknown};
 use crate::Legacy;
 use crate::formats::files::{Decryptor, Item, Method, decrypted_size};
 use crate::input::LayerInput;
@@ -45,7 +45,7 @@ pub(super) async fn search(call: &Call<'_>, kind: Kind) -> Answer {
 /// `GET <namespace>/pubkey`
 pub(super) async fn public_key(legacy: &Legacy, call: &Call<'_>, namespace: &str) -> Answer {
     RepositoryName::parse(namespace).map_err(|_| unknown())?;
-    let key = legacy.namespaces.get(call.runtime, namespace, false).await?.ok_or_else(|| {
+    let key = keys::all(legacy, call, namespace).await?.into_iter().next().ok_or_else(|| {
         let message = "the namespace has no key yet: it is made with its first file";
         ApiError::new(StatusCode::NOT_FOUND, dockless_oci::ErrorCode::NameUnknown, message)
     })?;
@@ -73,6 +73,30 @@ pub(super) async fn part(
     let mut response = v2::blob(call, repository, part.digest.as_str()).await?;
     reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-cache");
     Ok(response)
+}
+
+/// `GET metasign`: the signature of the list by the key that `pubkey` returns, whichever member has written the list.
+pub(super) async fn signature(
+    legacy: &Legacy,
+    call: &Call<'_>,
+    kind: Kind,
+    repository: &RepositoryName,
+) -> Answer {
+    call.require(repository, Action::Pull)?;
+    let keys = keys::all(legacy, call, keys::namespace(repository)).await?;
+    if let [wanted, others @ ..] = &keys[..]
+        && !others.is_empty()
+    {
+        let (list, stored) = artifact::signed_list(call, repository, kind).await?;
+        // A list that a pusher wrote over `/v2` gets no signature.
+        if others.iter().any(|key| key.has_signed(&list, &stored)) {
+            let signature = wanted.sign(&list).map_err(|error| ApiError::internal(&error.to_string()))?;
+            let mut response = reply::content(StatusCode::OK, "application/octet-stream", signature.into());
+            reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-cache");
+            return Ok(response);
+        }
+    }
+    part(call, kind, repository, 1).await
 }
 
 async fn find(
@@ -108,14 +132,14 @@ pub(super) async fn file(
         reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-cache");
         return Ok(response);
     }
-    let namespace = repository.as_str().split('/').next().unwrap_or_default();
-    let key = legacy.namespaces.get(call.runtime, namespace, false).await?;
-    let key = key.ok_or_else(|| {
+    let namespace = keys::namespace(repository);
+    let keys = keys::all(legacy, call, namespace).await?;
+    if keys.is_empty() {
         let message =
             format!("this node does not have the key of {namespace}: ask the node that received the file");
-        ApiError::from(Error::Unavailable(message))
-    })?;
-    let decryptor = Decryptor::new(&key).map_err(|error| ApiError::internal(&error.to_string()))?;
+        return Err(Error::Unavailable(message).into());
+    }
+    let decryptor = Decryptor::new(&keys).map_err(|error| ApiError::internal(&error.to_string()))?;
     let input = LayerInput::open(call.gate(), &call.context(repository), &digest).await?;
     let size = decrypted_size(item.size);
     let (sender, body) = stream(size);

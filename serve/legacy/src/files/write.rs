@@ -11,7 +11,7 @@ use http::HeaderName;
 use serde_json::json;
 
 use super::artifact::NewFile;
-use super::{Answer, Kind, artifact, malformed, told, unknown};
+use super::{Answer, Kind, artifact, keys, malformed, told, unknown};
 use crate::Legacy;
 use crate::formats::files::{EXPIRY, Encryptor, FileHasher, Item, Method};
 use crate::store::NewBlob;
@@ -23,10 +23,6 @@ const METHOD: HeaderName = HeaderName::from_static("dockyard-encrypt-method");
 pub(super) fn create(call: &Call<'_>, repository: &RepositoryName) -> Answer {
     call.require(repository, Action::Push)?;
     Ok(told("Create repository success", &json!("a repository exists with its first file")))
-}
-
-fn namespace(repository: &RepositoryName) -> &str {
-    repository.as_str().split('/').next().unwrap_or_default()
 }
 
 /// `PUT <file>`: stores the body, encrypted if the client wants that.
@@ -44,8 +40,7 @@ pub(super) async fn put(
         .unwrap_or_default()
         .parse()
         .map_err(|()| malformed("the header Dockyard-Encrypt-Method is neither `none` nor `rsa`"))?;
-    let key = legacy.namespaces.get(call.runtime, namespace(repository), true).await?;
-    let key = key.ok_or_else(|| ApiError::internal("a namespace has no key"))?;
+    let key = keys::for_change(legacy, call, repository).await?;
     let failed = |error: &dyn std::fmt::Display| ApiError::internal(&error.to_string());
     let mut encryptor = match method {
         Method::None => None,
@@ -109,7 +104,8 @@ pub(super) async fn delete(
     call.require(repository, Action::Delete)?;
     // The list is signed and pushed again.
     call.require(repository, Action::Push)?;
-    let key = legacy.namespaces.get(call.runtime, namespace(repository), false).await?.ok_or_else(unknown)?;
+    let key =
+        keys::all(legacy, call, keys::namespace(repository)).await?.into_iter().next().ok_or_else(unknown)?;
     let sign = |list: &[u8]| key.sign(list).map_err(|error| ApiError::internal(&error.to_string()));
     if !artifact::change(call, repository, kind, name, None, sign).await? {
         return Err(unknown());

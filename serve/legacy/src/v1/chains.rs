@@ -11,8 +11,9 @@ use dockless_runtime::{BoxFuture, Lru};
 use dockless_v2::meant;
 use http::StatusCode;
 
+use super::session::Push;
 use crate::Legacy;
-use crate::formats::docker_v1::{ImageId, LayerImage, Progress, Session, describe, ids};
+use crate::formats::docker_v1::{ImageId, LayerImage, Progress, describe, ids};
 use crate::image::{self, StoredImage, is_absence};
 
 /// V1 knows no platforms: there was only this one.
@@ -138,11 +139,6 @@ pub(super) async fn read(call: &Call<'_>, tagged: &Tagged) -> Result<Vec<LayerIm
     Ok(describe(&found.image))
 }
 
-/// The push that a request belongs to.
-pub(super) fn session(call: &Call<'_>, repository: &RepositoryName) -> Session {
-    Session { repository: repository.clone(), subject: call.caller.subject().to_owned() }
-}
-
 /// An image with those below it, itself first: from the repository, or from the caller's own unfinished push. `None` if
 /// there is none.
 pub(super) async fn find(
@@ -154,10 +150,14 @@ pub(super) async fn find(
     let mut chain = Vec::new();
     let mut next = Some(id);
     if call.caller.may(repository, Action::Push) {
-        let session = session(call, repository);
+        let push = Push::of(call, repository);
         while let Some(id) = next
-            && let Progress::Complete(image) = legacy.pushes().progress(&session, id)
+            && let Progress::Complete(image) = push.progress(id)?
         {
+            // Concurrent requests can make two images each other's parents.
+            if chain.iter().any(|above: &LayerImage| above.id == id) {
+                return Ok(None);
+            }
             next = image.parent;
             chain.push(*image);
         }

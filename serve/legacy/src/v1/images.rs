@@ -10,6 +10,7 @@ use dockless_v2 as v2;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use serde_json::json;
 
+use super::session::Push;
 use super::{Answer, chains, malformed, token};
 use crate::Legacy;
 use crate::formats::docker_v1::{ImageId, LayerImage, Progress};
@@ -60,8 +61,7 @@ async fn find(
     if let Some(chain) = chains::find(legacy, call, &repository, image_id).await? {
         return Ok((repository, chain));
     }
-    let session = chains::session(call, &repository);
-    match legacy.pushes().progress(&session, image_id) {
+    match Push::of(call, &repository).progress(image_id)? {
         Progress::Partial(_) => Err(malformed("Image is being uploaded, retry later")),
         _ => Err(unknown()),
     }

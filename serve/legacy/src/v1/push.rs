@@ -12,9 +12,11 @@ use http::{HeaderName, StatusCode};
 use serde::Deserialize;
 use serde_json::json;
 
+use super::session::Push;
 use super::{Answer, chains, images, json_reply, repositories, token};
 use crate::formats::docker_v1::{
-    DESCRIPTION_BYTES_MAX, Description, ImageId, LayerError, LayerReader, Progress, PushError, compose,
+    DESCRIPTION_BYTES_MAX, Description, ImageId, LayerError, LayerReader, Progress, PushError, PushedImage,
+    compose,
 };
 use crate::store::{NewBlob, store};
 use crate::{Legacy, malformed};
@@ -49,12 +51,11 @@ pub(super) async fn begin(call: &mut Call<'_>, repository: &RepositoryName) -> A
 pub(super) async fn finish(legacy: &Legacy, call: &mut Call<'_>, repository: &RepositoryName) -> Answer {
     may_push(call, repository)?;
     read_list(call).await?;
-    let session = chains::session(call, repository);
-    let tags = legacy.pushes().tags(&session);
-    for (tag, id) in tags {
+    let push = Push::of(call, repository);
+    for (tag, id) in push.tags()? {
         set_tag(legacy, call, repository, tag, id).await?;
     }
-    legacy.pushes().end(&session);
+    push.end().await?;
     token::grant(call, reply::empty(StatusCode::NO_CONTENT), repository, "write")
 }
 
@@ -77,19 +78,17 @@ pub(super) async fn describe(legacy: &Legacy, call: &mut Call<'_>, id: &str) -> 
             existing.push(wanted);
         }
     }
-    let now = call.runtime.clock.monotonic();
-    let session = chains::session(call, &repository);
-    legacy.pushes().begin(&session, id, json, |id| existing.contains(&id), now).map_err(push_error)?;
+    let image = PushedImage::begin(id, json, |id| existing.contains(&id)).map_err(push_error)?;
+    Push::of(call, &repository).store(id, &image).await?;
     Ok(json_reply(StatusCode::OK, &json!(true)))
 }
 
 /// `PUT images/<id>/layer`
-pub(super) async fn layer(legacy: &Legacy, call: &mut Call<'_>, id: &str) -> Answer {
+pub(super) async fn layer(call: &mut Call<'_>, id: &str) -> Answer {
     let id = images::parse(id)?;
     let repository = pushed_repository(call)?;
-    let session = chains::session(call, &repository);
-    let progress = legacy.pushes().progress(&session, id);
-    let json = match progress {
+    let push = Push::of(call, &repository);
+    let json = match push.progress(id)? {
         Progress::Partial(json) => json,
         Progress::Complete(_) => return Err(push_error(PushError::Exists)),
         Progress::Unknown => return Err(push_error(PushError::NotBegun)),
@@ -108,8 +107,9 @@ pub(super) async fn layer(legacy: &Legacy, call: &mut Call<'_>, id: &str) -> Ans
     }
     let facts = hash(call.runtime, reader, waiting).await?.finish().map_err(layer_error)?;
     blob.finish(&facts.layer.digest).await?;
-    let now = call.runtime.clock.monotonic();
-    legacy.pushes().add_layer(&session, id, &json, facts, now).map_err(push_error)?;
+    let mut image = push.image(id)?.ok_or_else(|| push_error(PushError::NotBegun))?;
+    image.add_layer(&json, facts).map_err(push_error)?;
+    push.store(id, &image).await?;
     Ok(json_reply(StatusCode::OK, &json!(true)))
 }
 
@@ -129,7 +129,7 @@ async fn hash(
 }
 
 /// `PUT images/<id>/checksum`
-pub(super) fn checksum(legacy: &Legacy, call: &Call<'_>, id: &str) -> Answer {
+pub(super) async fn checksum(call: &Call<'_>, id: &str) -> Answer {
     let id = images::parse(id)?;
     let repository = pushed_repository(call)?;
     let Some(checksum) = call.header(images::CHECKSUM) else {
@@ -139,8 +139,11 @@ pub(super) fn checksum(legacy: &Legacy, call: &Call<'_>, id: &str) -> Answer {
         };
         return Err(ApiError::new(StatusCode::PRECONDITION_FAILED, ErrorCode::DigestInvalid, why));
     };
-    let now = call.runtime.clock.monotonic();
-    legacy.pushes().verify(&chains::session(call, &repository), id, checksum, now).map_err(push_error)?;
+    let push = Push::of(call, &repository);
+    let mut image = push.image(id)?.ok_or_else(|| push_error(PushError::NotBegun))?;
+    let verified = image.verify(checksum);
+    push.store(id, &image).await?;
+    verified.map_err(push_error)?;
     Ok(json_reply(StatusCode::OK, &json!(true)))
 }
 
@@ -157,10 +160,9 @@ pub(super) async fn tag(
     let id: ImageId = serde_json::from_slice(&body).map_err(|_| {
         malformed("the body is not the id of an image: a JSON string of 64 hexadecimal digits")
     })?;
-    let session = chains::session(call, repository);
-    let progress = legacy.pushes().progress(&session, id);
-    match progress {
-        Progress::Complete(_) => legacy.pushes().tag(&session, tag, id).map_err(push_error)?,
+    let push = Push::of(call, repository);
+    match push.progress(id)? {
+        Progress::Complete(_) => push.tag(&tag, id).await?,
         Progress::Partial(_) => return Err(malformed("Image is being uploaded, retry later")),
         Progress::Unknown => set_tag(legacy, call, repository, tag, id).await?,
     }
@@ -185,7 +187,7 @@ async fn set_tag(
     for image in &chain {
         if let Err(error) = call.registry.blob_size(&context, &image.layer.digest).await {
             tracing::debug!(%repository, id = %image.id, %error, "a layer vanished during a push");
-            legacy.pushes().forget(&chains::session(call, repository), image.id);
+            Push::of(call, repository).forget(image.id).await?;
             return Err(malformed(format!("the layer of {} is no longer here: push again", image.id)));
         }
     }
@@ -219,10 +221,6 @@ fn push_error(error: PushError) -> ApiError {
     let (status, code) = match error {
         PushError::Exists => (StatusCode::CONFLICT, ErrorCode::Unsupported),
         PushError::NotBegun => (StatusCode::NOT_FOUND, ErrorCode::ManifestUnknown),
-        PushError::TooMany => {
-            return ApiError::new(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable, message)
-                .again_later();
-        }
         PushError::Checksum(_) => (StatusCode::BAD_REQUEST, ErrorCode::DigestInvalid),
         PushError::Description(_)
         | PushError::OtherId { .. }

@@ -7,6 +7,7 @@ use dockless_oci::digest::{Algorithm, Hasher};
 use dockless_oci::{Descriptor, Digest};
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use serde::{Deserialize, Serialize};
 
 use crate::formats::archive::{ArchiveError, END_BYTES, Entry, Kind, Unpacker, Visitor, padding, write_head};
 use crate::formats::image::layer_type;
@@ -15,7 +16,7 @@ use crate::formats::image::layer_type;
 pub const MANIFEST_BYTES_MAX: usize = 1 << 20;
 
 /// What an ACI has.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AciFacts {
     /// Its manifest.
     pub manifest: String,

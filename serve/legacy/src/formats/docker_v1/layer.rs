@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use dockless_oci::digest::{Algorithm, Hasher};
 use dockless_oci::{Descriptor, Digest};
 use flate2::write::MultiGzDecoder;
+use serde::{Deserialize, Serialize};
 
 use crate::formats::image::layer_type;
 
@@ -43,7 +44,7 @@ impl Write for HashWriter {
 }
 
 /// What a layer is.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LayerFacts {
     /// The layer as it was sent.
     pub layer: Descriptor,

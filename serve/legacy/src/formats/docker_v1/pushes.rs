@@ -1,9 +1,6 @@
-//! Pushes that have begun: V1 sends an image in many requests, and the tags before the last one.
+//! Images that are being pushed: V1 sends each in three requests.
 
-use std::collections::{BTreeMap, HashMap};
-use std::time::Duration;
-
-use dockless_oci::{RepositoryName, Tag};
+use serde::{Deserialize, Serialize};
 
 use super::layer::LayerFacts;
 use super::{Description, DescriptionError, ImageId, LayerImage};
@@ -11,44 +8,10 @@ use super::{Description, DescriptionError, ImageId, LayerImage};
 /// The largest description. Those of images with long environments have some KiB.
 pub const DESCRIPTION_BYTES_MAX: usize = 256 << 10;
 
-/// Unfinished pushes of a node. Each takes memory until it ends or expires.
-const SESSIONS_MAX: usize = 1_000;
-
-/// Images of one push. An image has at most 127 layers, and `docker push` sends all tags of a repository.
-const IMAGES_MAX: usize = 10_000;
-
-/// The memory for all descriptions of unfinished pushes.
-const DESCRIPTIONS_BYTES_MAX: usize = 64 << 20;
-
-/// How long a push may pause: as long as an upload over `/v2` by default, so that its layers still exist.
-const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
-
-/// Who pushes what.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Session {
-    /// The repository.
-    pub repository: RepositoryName,
-    /// The user.
-    pub subject: String,
-}
-
-/// The unfinished pushes of a node. A restart forgets them; clients then send again what is missing.
-#[derive(Debug, Default)]
-pub struct Pushes {
-    pub(super) sessions: HashMap<Session, Push>,
-    pub(super) bytes: usize,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Push {
-    images: HashMap<ImageId, Pushed>,
-    tags: BTreeMap<Tag, ImageId>,
-    /// The time of the latest request.
-    touched: Duration,
-}
-
-#[derive(Debug)]
-struct Pushed {
+/// What has arrived of an image. Stored: only optional fields may be added.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PushedImage {
+    id: ImageId,
     json: String,
     parent: Option<ImageId>,
     layer: Option<LayerFacts>,
@@ -95,156 +58,66 @@ pub enum PushError {
     /// The image is complete. Docker compares this text.
     #[error("Image already exists")]
     Exists,
-    /// Too much is being pushed.
-    #[error("too many images are being pushed: finish some pushes, or try again later")]
-    TooMany,
 }
 
-impl Pushes {
-    /// How much of an image has arrived in a push.
-    #[must_use]
-    pub fn progress(&self, session: &Session, id: ImageId) -> Progress {
-        match self.sessions.get(session).and_then(|push| push.images.get(&id)) {
-            None => Progress::Unknown,
-            Some(pushed) => match (&pushed.layer, pushed.verified) {
-                (Some(facts), true) => Progress::Complete(Box::new(LayerImage {
-                    id,
-                    parent: pushed.parent,
-                    json: pushed.json.clone(),
-                    layer: facts.layer.clone(),
-                    content: facts.content.clone(),
-                    checksum: Some(facts.checksum.clone()),
-                })),
-                _ => Progress::Partial(pushed.json.clone()),
-            },
-        }
-    }
-
-    /// Begins an image, or begins it again. `exists` tells whether the repository has an image.
-    pub fn begin(
-        &mut self,
-        session: &Session,
-        id: ImageId,
-        json: String,
-        exists: impl Fn(ImageId) -> bool,
-        now: Duration,
-    ) -> Result<(), PushError> {
+impl PushedImage {
+    /// Begins an image, or begins it again. `exists` tells whether the repository or the push has an image.
+    pub fn begin(id: ImageId, json: String, exists: impl Fn(ImageId) -> bool) -> Result<Self, PushError> {
         let description = Description::read(&json)?;
         if description.id != id {
             return Err(PushError::OtherId { expected: id, found: description.id });
         }
-        self.expire(now);
-        let known = |id: ImageId| matches!(self.progress(session, id), Progress::Complete(_)) || exists(id);
-        if known(id) {
+        if exists(id) {
             return Err(PushError::Exists);
         }
-        if let Some(parent) = description.parent.filter(|parent| !known(*parent)) {
+        if let Some(parent) = description.parent.filter(|parent| !exists(*parent)) {
             return Err(PushError::NoParent(parent));
         }
-        let is_new = !self.sessions.contains_key(session);
-        let images = self.sessions.get(session).map_or(0, |push| push.images.len());
-        let is_full = (is_new && self.sessions.len() >= SESSIONS_MAX)
-            || images >= IMAGES_MAX
-            || self.bytes + json.len() > DESCRIPTIONS_BYTES_MAX;
-        if is_full {
-            return Err(PushError::TooMany);
-        }
-        self.bytes += json.len();
-        let pushed = Pushed { json, parent: description.parent, layer: None, verified: false };
-        let push = self.sessions.entry(session.clone()).or_default();
-        push.touched = now;
-        if let Some(before) = push.images.insert(id, pushed) {
-            self.bytes -= before.json.len();
-        }
-        Ok(())
+        Ok(Self { id, json, parent: description.parent, layer: None, verified: false })
     }
 
-    /// Records the layer of an image that was begun. `json` is the description for which it was read.
-    pub fn add_layer(
-        &mut self,
-        session: &Session,
-        id: ImageId,
-        json: &str,
-        facts: LayerFacts,
-        now: Duration,
-    ) -> Result<(), PushError> {
-        let push = self.sessions.get_mut(session).ok_or(PushError::NotBegun)?;
-        push.touched = now;
-        match push.images.get_mut(&id) {
-            Some(pushed) if pushed.verified => Err(PushError::Exists),
-            Some(pushed) if pushed.json == json => {
-                pushed.layer = Some(facts);
-                Ok(())
-            }
-            _ => Err(PushError::NotBegun),
+    /// How much of it has arrived.
+    #[must_use]
+    pub fn progress(self) -> Progress {
+        let Self { id, json, parent, layer, verified } = self;
+        match layer.filter(|_| verified) {
+            Some(LayerFacts { layer, content, checksum }) => Progress::Complete(Box::new(LayerImage {
+                id,
+                parent,
+                json,
+                layer,
+                content,
+                checksum: Some(checksum),
+            })),
+            None => Progress::Partial(json),
         }
     }
 
-    /// Compares the checksum (`sha256:` and digits) of an image. The image is complete if it is right, and must be sent
-    /// again otherwise.
-    pub fn verify(
-        &mut self,
-        session: &Session,
-        id: ImageId,
-        checksum: &str,
-        now: Duration,
-    ) -> Result<(), PushError> {
-        let push = self.sessions.get_mut(session).ok_or(PushError::NotBegun)?;
-        push.touched = now;
-        let pushed = push.images.get_mut(&id).ok_or(PushError::NotBegun)?;
-        if pushed.verified {
+    /// Records the layer. `json` is the description for which it was read.
+    pub fn add_layer(&mut self, json: &str, facts: LayerFacts) -> Result<(), PushError> {
+        if self.verified {
             return Err(PushError::Exists);
         }
-        let facts = pushed.layer.as_ref().ok_or(PushError::NoLayer)?;
+        if self.json != json {
+            return Err(PushError::NotBegun);
+        }
+        self.layer = Some(facts);
+        Ok(())
+    }
+
+    /// Compares the checksum (`sha256:` and digits). The image is complete if it is right, and its layer must be sent
+    /// again otherwise.
+    pub fn verify(&mut self, checksum: &str) -> Result<(), PushError> {
+        if self.verified {
+            return Err(PushError::Exists);
+        }
+        let facts = self.layer.as_ref().ok_or(PushError::NoLayer)?;
         if facts.checksum.as_str() != checksum.to_ascii_lowercase() {
             let arrived = facts.checksum.to_string();
-            pushed.layer = None;
+            self.layer = None;
             return Err(PushError::Checksum(arrived));
         }
-        pushed.verified = true;
+        self.verified = true;
         Ok(())
-    }
-
-    /// Records a tag that is set at the end of the push.
-    pub fn tag(&mut self, session: &Session, tag: Tag, id: ImageId) -> Result<(), PushError> {
-        let push = self.sessions.get_mut(session).ok_or(PushError::NotBegun)?;
-        push.tags.insert(tag, id);
-        Ok(())
-    }
-
-    /// The tags to set now. They stay until [`Pushes::end`], so that the request can be repeated.
-    #[must_use]
-    pub fn tags(&self, session: &Session) -> Vec<(Tag, ImageId)> {
-        let push = self.sessions.get(session);
-        push.map(|push| push.tags.iter().map(|(tag, id)| (tag.clone(), *id)).collect()).unwrap_or_default()
-    }
-
-    /// Forgets an image whose layer has vanished, so that it is sent again.
-    pub fn forget(&mut self, session: &Session, id: ImageId) {
-        let removed = self.sessions.get_mut(session).and_then(|push| push.images.remove(&id));
-        self.bytes -= removed.map_or(0, |pushed| pushed.json.len());
-    }
-
-    /// Ends a push whose images are stored.
-    pub fn end(&mut self, session: &Session) {
-        if let Some(push) = self.sessions.remove(session) {
-            self.bytes -= push.bytes();
-        }
-    }
-
-    fn expire(&mut self, now: Duration) {
-        let mut freed = 0;
-        self.sessions.retain(|_, push| {
-            let stays = push.touched + PAUSE_MAX > now;
-            freed += if stays { 0 } else { push.bytes() };
-            stays
-        });
-        self.bytes -= freed;
-    }
-}
-
-impl Push {
-    fn bytes(&self) -> usize {
-        self.images.values().map(|pushed| pushed.json.len()).sum()
     }
 }

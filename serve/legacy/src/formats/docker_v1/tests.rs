@@ -1,18 +1,15 @@
 //! Images that go from V1 to V2 and back.
 
 use std::io::Write as _;
-use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_oci::{Digest, RepositoryName};
+use dockless_oci::Digest;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use proptest::prelude::*;
 
 use super::*;
 use crate::formats::image::Image;
-
-const NOW: Duration = Duration::from_secs(5);
 
 fn id(digit: char) -> ImageId {
     digit.to_string().repeat(64).parse().unwrap()
@@ -32,26 +29,21 @@ fn read(json: &str, layer: &[u8], piece: usize) -> Result<LayerFacts, LayerError
     reader.finish()
 }
 
-fn session() -> Session {
-    Session { repository: RepositoryName::parse("team/app").unwrap(), subject: "alice".to_owned() }
-}
-
 /// Pushes `id` with `layer`, and returns the complete image.
-fn push(pushes: &mut Pushes, id: ImageId, json: &str, layer: &[u8]) -> LayerImage {
-    pushes.begin(&session(), id, json.to_owned(), |_| false, NOW).unwrap();
-    let facts = read(json, layer, 7).unwrap();
+fn push(id: ImageId, json: &str, layer: &[u8]) -> LayerImage {
+    let mut pushed = PushedImage::begin(id, json.to_owned(), |other| other != id).unwrap();
     let checksum = Digest::sha256(&[json.as_bytes(), b"\n", layer].concat());
-    pushes.add_layer(&session(), id, json, facts, NOW).unwrap();
-    assert!(matches!(pushes.progress(&session(), id), Progress::Partial(_)));
-    pushes.verify(&session(), id, checksum.as_str(), NOW).unwrap();
-    match pushes.progress(&session(), id) {
+    pushed.add_layer(json, read(json, layer, 7).unwrap()).unwrap();
+    let stored: PushedImage = serde_json::from_value(serde_json::json!(pushed)).unwrap();
+    assert!(matches!(stored.progress(), Progress::Partial(_)));
+    pushed.verify(checksum.as_str()).unwrap();
+    match pushed.progress() {
         Progress::Complete(image) => *image,
         other => panic!("{other:?}"),
     }
 }
 
 fn chain() -> Vec<LayerImage> {
-    let mut pushes = Pushes::default();
     let below = format!(
         r#"{{"id":"{}","created":"2014-01-01T00:00:00Z","container_config":{{"Cmd":["sh","-c","x"]}}}}"#,
         id('a')
@@ -61,10 +53,7 @@ fn chain() -> Vec<LayerImage> {
         id('b'),
         id('a')
     );
-    vec![
-        push(&mut pushes, id('a'), &below, &gzip(b"lower")),
-        push(&mut pushes, id('b'), &top, b"upper layer, not compressed"),
-    ]
+    vec![push(id('a'), &below, &gzip(b"lower")), push(id('b'), &top, b"upper layer, not compressed")]
 }
 
 fn image(composed: &Composed) -> Image {
@@ -124,28 +113,22 @@ fn layers_are_read_with_gzip_and_without() {
 
 #[test]
 fn a_wrong_checksum_makes_the_layer_needed_again() {
-    let mut pushes = Pushes::default();
     let json = format!(r#"{{"id":"{}"}}"#, id('a'));
-    let begin =
-        |pushes: &mut Pushes, json: &str| pushes.begin(&session(), id('a'), json.to_owned(), |_| false, NOW);
-    assert_eq!(pushes.verify(&session(), id('a'), "sha256:0", NOW), Err(PushError::NotBegun));
-    begin(&mut pushes, &json).unwrap();
-    assert_eq!(pushes.verify(&session(), id('a'), "sha256:0", NOW), Err(PushError::NoLayer));
+    let mut pushed = PushedImage::begin(id('a'), json.clone(), |_| false).unwrap();
+    assert_eq!(pushed.verify("sha256:0"), Err(PushError::NoLayer));
     let facts = read(&json, b"layer", 9).unwrap();
-    pushes.add_layer(&session(), id('a'), &json, facts.clone(), NOW).unwrap();
-    assert!(matches!(pushes.verify(&session(), id('a'), "sha256:0", NOW), Err(PushError::Checksum(_))));
-    assert_eq!(pushes.verify(&session(), id('a'), "sha256:0", NOW), Err(PushError::NoLayer));
-    begin(&mut pushes, &json).unwrap();
-    pushes.add_layer(&session(), id('a'), &json, facts.clone(), NOW).unwrap();
-    pushes.verify(&session(), id('a'), facts.checksum.as_str(), NOW).unwrap();
-    assert_eq!(begin(&mut pushes, &json), Err(PushError::Exists));
+    pushed.add_layer(&json, facts.clone()).unwrap();
+    assert!(matches!(pushed.verify("sha256:0"), Err(PushError::Checksum(_))));
+    assert_eq!(pushed.verify("sha256:0"), Err(PushError::NoLayer));
+    pushed.add_layer(&json, facts.clone()).unwrap();
+    pushed.verify(facts.checksum.as_str()).unwrap();
+    assert_eq!(pushed.add_layer(&json, facts), Err(PushError::Exists));
     assert_eq!(PushError::Exists.to_string(), "Image already exists");
 }
 
 #[test]
 fn descriptions_must_fit_their_place() {
-    let mut pushes = Pushes::default();
-    let mut begin = |json: String| pushes.begin(&session(), id('a'), json, |known| known == id('c'), NOW);
+    let begin = |json: String| PushedImage::begin(id('a'), json, |known| known == id('c')).map(drop);
     let other = format!(r#"{{"id":"{}"}}"#, id('b'));
     assert!(matches!(begin(other), Err(PushError::OtherId { .. })));
     let of = |parent: char| format!(r#"{{"id":"{}","parent":"{}"}}"#, id('a'), id(parent));
@@ -154,19 +137,6 @@ fn descriptions_must_fit_their_place() {
         assert!(matches!(begin(bad.to_owned()), Err(PushError::Description(_))), "{bad}");
     }
     assert_eq!(begin(of('c')), Ok(()));
-}
-
-#[test]
-fn abandoned_pushes_free_their_memory() {
-    let mut pushes = Pushes::default();
-    let json = |id: ImageId| format!(r#"{{"id":"{id}","note":"{}"}}"#, "x".repeat(1000));
-    pushes.begin(&session(), id('a'), json(id('a')), |_| false, NOW).unwrap();
-    let before = pushes.bytes;
-    let later = Session { subject: "bob".to_owned(), ..session() };
-    pushes.begin(&later, id('b'), json(id('b')), |_| false, NOW + Duration::from_secs(90_000)).unwrap();
-    assert_eq!((pushes.bytes, pushes.sessions.len()), (before, 1));
-    pushes.end(&later);
-    assert_eq!(pushes.bytes, 0);
 }
 
 proptest! {

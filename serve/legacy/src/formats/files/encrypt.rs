@@ -122,17 +122,17 @@ impl Encryptor {
 
 /// Decrypts a file in pieces.
 pub struct Decryptor {
-    secret: Option<OaepPrivateDecryptingKey>,
+    secrets: Vec<OaepPrivateDecryptingKey>,
     frames: Option<Frames>,
     waiting: Vec<u8>,
 }
 
 impl Decryptor {
-    /// Begins a file of the namespace with this key.
-    pub fn new(key: &NamespaceKey) -> Result<Self, EncryptError> {
-        let secret = key.decrypting().map_err(|_| EncryptError::Key)?;
-        let secret = OaepPrivateDecryptingKey::new(secret).map_err(|_| EncryptError::Key)?;
-        Ok(Self { secret: Some(secret), frames: None, waiting: Vec::new() })
+    /// Begins a file that was encrypted with one of these keys.
+    pub fn new(keys: &[NamespaceKey]) -> Result<Self, EncryptError> {
+        let secret = |key: &NamespaceKey| OaepPrivateDecryptingKey::new(key.decrypting().ok()?).ok();
+        let secrets = keys.iter().map(secret).collect::<Option<_>>().ok_or(EncryptError::Key)?;
+        Ok(Self { secrets, frames: None, waiting: Vec::new() })
     }
 
     /// Takes the next encrypted bytes, and returns the next ones of the file. They are genuine.
@@ -165,10 +165,11 @@ impl Decryptor {
         let rest = self.waiting.split_off(length);
         let begin = std::mem::replace(&mut self.waiting, rest);
         let wrapped = begin.strip_prefix(MAGIC).ok_or(EncryptError::Damaged)?;
-        let secret = self.secret.take().ok_or(EncryptError::Damaged)?;
-        let mut key = vec![0; secret.min_output_size()];
-        let key = secret.decrypt(&OAEP_SHA256_MGF1SHA256, wrapped, &mut key, None);
-        Frames::new(key.map_err(|_| EncryptError::Damaged)?)
+        let unwrap = |secret: OaepPrivateDecryptingKey| {
+            let mut key = vec![0; secret.min_output_size()];
+            secret.decrypt(&OAEP_SHA256_MGF1SHA256, wrapped, &mut key, None).ok().map(|key| key.to_vec())
+        };
+        Frames::new(&self.secrets.drain(..).find_map(unwrap).ok_or(EncryptError::Damaged)?)
     }
 
     fn open(&mut self, mut frame: Vec<u8>, last: bool, to: &mut Vec<u8>) -> Result<(), EncryptError> {

@@ -61,9 +61,21 @@ impl NamespaceKey {
         Ok(signature)
     }
 
+    /// Whether this key made a signature.
+    #[must_use]
+    pub fn has_signed(&self, bytes: &[u8], signature: &[u8]) -> bool {
+        is_signed(&self.public(), bytes, signature) == Ok(true)
+    }
+
     pub(super) fn decrypting(&self) -> Result<PrivateDecryptingKey, KeyError> {
         PrivateDecryptingKey::from_pkcs8(&self.der).map_err(|_| KeyError)
     }
+}
+
+/// Names a public key in requests: the SHA-256 hash of its PEM text, in hexadecimal.
+#[must_use]
+pub fn fingerprint(public: &str) -> String {
+    dockless_oci::Digest::sha256(public.as_bytes()).hex().to_owned()
 }
 
 /// Whether the key in `pem` made the signature.

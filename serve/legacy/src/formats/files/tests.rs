@@ -53,7 +53,7 @@ fn encrypt(key: &NamespaceKey, content: &[u8]) -> Vec<u8> {
 }
 
 fn decrypt(key: &NamespaceKey, encrypted: &[u8]) -> Result<Vec<u8>, EncryptError> {
-    let mut decryptor = Decryptor::new(key)?;
+    let mut decryptor = Decryptor::new(std::slice::from_ref(key))?;
     let mut content = Vec::new();
     for piece in encrypted.chunks(9_973) {
         content.extend(decryptor.update(piece)?);

@@ -1,0 +1,296 @@
+//! Work that one member of a cluster or swarm does for all: which members offer a job, and which of them does it.
+//!
+//! Each member chooses by itself, from the members that it reaches. When one is lost, the next takes over; both sides
+//! of a partition may do a job.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+
+use async_trait::async_trait;
+use dockless_oci::{Digest, RepositoryName};
+use serde_json::Value;
+
+/// The jobs that a member can do, by name, each with the details of its entries in the member's settings.
+pub type Offers = BTreeMap<String, Vec<Value>>;
+
+/// Which members get a job first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rank {
+    /// The leader of a cluster.
+    Leader,
+    /// Another member of a cluster, or a storage member of a swarm.
+    Storage,
+    /// A member of a swarm that keeps no replicas.
+    Cache,
+}
+
+/// A member that may do jobs.
+#[derive(Clone, Debug)]
+pub struct Worker {
+    /// Its id in the cluster or swarm.
+    pub id: String,
+    /// Its rank.
+    pub rank: Rank,
+    /// Whether it can work now.
+    pub is_reachable: bool,
+    /// Whether it has the same accounts, settings and keys as this node; for this node, whether it shares them.
+    pub shares_state: bool,
+    /// What it last offered; `None` if that is unknown.
+    pub offers: Option<Arc<Offers>>,
+}
+
+impl Worker {
+    /// The details of its offers for a job.
+    #[must_use]
+    pub fn details(&self, job: &str) -> &[Value] {
+        self.offers.as_ref().and_then(|offers| offers.get(job)).map_or(&[][..], Vec::as_slice)
+    }
+}
+
+/// What kind of registry a node is part of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Topology {
+    /// It has no members.
+    Alone,
+    /// All members have the same ledger.
+    Cluster,
+    /// Each member has its own ledger.
+    Swarm,
+}
+
+/// This node and its members, at one moment.
+#[derive(Clone, Debug)]
+pub struct Workers {
+    /// What they form.
+    pub topology: Topology,
+    /// This node.
+    pub own: Worker,
+    /// The other members.
+    pub others: Vec<Worker>,
+    /// False while this node knows too little to choose: just after its start, or without a leader.
+    pub is_settled: bool,
+}
+
+impl Workers {
+    /// This node and the others.
+    pub fn all(&self) -> impl Iterator<Item = &Worker> {
+        std::iter::once(&self.own).chain(&self.others)
+    }
+
+    /// The reachable members that `qualify`, in the order in which they get the work named `key`. The order of two
+    /// members is the same on every node (rendezvous hashing).
+    pub fn ranked(&self, key: &str, qualify: impl Fn(&Worker) -> bool) -> Vec<&Worker> {
+        let mut found: Vec<_> = self.all().filter(|one| one.is_reachable && qualify(one)).collect();
+        found.sort_by_cached_key(|one| (one.rank, Digest::sha256(format!("{key} {}", one.id).as_bytes())));
+        found
+    }
+
+    /// Whether a member is this node.
+    #[must_use]
+    pub fn is_own(&self, worker: &Worker) -> bool {
+        worker.id == self.own.id
+    }
+
+    /// Whether the leader runs an earlier release, which scans and delivers webhooks without regard to the others.
+    #[must_use]
+    pub fn has_earlier_leader(&self) -> bool {
+        self.others.iter().any(|one| one.rank == Rank::Leader && one.offers.is_none())
+    }
+
+    /// Whether the offers of all members are known, except those of caches.
+    #[must_use]
+    pub fn knows_all_offers(&self) -> bool {
+        self.others.iter().all(|one| one.offers.is_some() || one.rank == Rank::Cache)
+    }
+}
+
+/// Why another member did not handle a request.
+#[derive(Debug, thiserror::Error)]
+pub enum JobError {
+    /// It runs an earlier release, or does not share the repository with this node.
+    #[error("the member does not take such requests")]
+    Refused,
+    /// It may handle the request later.
+    #[error(transparent)]
+    Failed(Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl JobError {
+    /// Wraps the cause of a failure.
+    pub fn failed(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+/// A request from one member of a swarm to a worker of another.
+#[derive(Clone, Debug)]
+pub struct JobRequest {
+    /// The name under which the worker was registered with [`Jobs::handle`].
+    pub kind: String,
+    /// The repository that it concerns. Both members must share it.
+    pub repository: RepositoryName,
+    /// Read only by the worker.
+    pub body: Value,
+}
+
+/// A worker that takes requests of other members.
+#[async_trait]
+pub trait JobHandler: Send + Sync {
+    /// Handles a request.
+    async fn handle(&self, request: JobRequest) -> Result<Value, JobError>;
+}
+
+/// The other members of a cluster or swarm.
+#[async_trait]
+pub trait JobPeers: Send + Sync {
+    /// `None` unless this node is a member. [`Jobs`] fills in the offers of this node.
+    fn workers(&self) -> Option<Workers>;
+
+    /// Whether a member may learn of the content of a repository.
+    fn shares_with(&self, _member: &str, _repository: &RepositoryName) -> bool {
+        true
+    }
+
+    /// Sends a request to a member. A cluster needs none, because its members see the same events.
+    async fn request(&self, _member: &str, _request: JobRequest) -> Result<Value, JobError> {
+        Err(JobError::Refused)
+    }
+}
+
+/// The jobs that this node offers, and its way to the other members.
+#[derive(Default)]
+pub struct Jobs {
+    offers: Mutex<Arc<Offers>>,
+    handlers: Mutex<BTreeMap<&'static str, Weak<dyn JobHandler>>>,
+    peers: OnceLock<Vec<Weak<dyn JobPeers>>>,
+}
+
+/// Withdraws an offer when it is dropped.
+pub struct Offer {
+    jobs: Arc<Jobs>,
+    job: String,
+    details: Value,
+}
+
+impl Drop for Offer {
+    fn drop(&mut self) {
+        let mut offers = lock(&self.jobs.offers);
+        let offers = Arc::make_mut(&mut offers);
+        let Some(entries) = offers.get_mut(&self.job) else { return };
+        if let Some(at) = entries.iter().position(|details| *details == self.details) {
+            entries.remove(at);
+        }
+        if entries.is_empty() {
+            offers.remove(&self.job);
+        }
+    }
+}
+
+impl Jobs {
+    /// Sets the swarm and the cluster, once. The node is a member of at most one.
+    pub fn connect(&self, peers: &[Arc<dyn JobPeers>]) {
+        self.peers.get_or_init(|| peers.iter().map(Arc::downgrade).collect());
+    }
+
+    /// Tells the members that this node can do a job. Neither name nor details may contain secrets.
+    #[must_use]
+    pub fn offer(self: &Arc<Self>, job: String, details: Value) -> Offer {
+        Arc::make_mut(&mut lock(&self.offers)).entry(job.clone()).or_default().push(details.clone());
+        Offer { jobs: self.clone(), job, details }
+    }
+
+    /// What this node offers.
+    #[must_use]
+    pub fn offers(&self) -> Arc<Offers> {
+        lock(&self.offers).clone()
+    }
+
+    /// This node and its members now.
+    #[must_use]
+    pub fn workers(&self) -> Workers {
+        let mut workers = self.peers().find_map(|peers| peers.workers()).unwrap_or_else(|| {
+            let (id, rank) = (String::new(), Rank::Leader);
+            let own = Worker { id, rank, is_reachable: true, shares_state: false, offers: None };
+            Workers { topology: Topology::Alone, own, others: Vec::new(), is_settled: true }
+        });
+        workers.own.offers = Some(self.offers());
+        workers
+    }
+
+    /// Whether another member may learn of the content of a repository.
+    #[must_use]
+    pub fn shares_with(&self, member: &str, repository: &RepositoryName) -> bool {
+        self.joined().is_some_and(|peers| peers.shares_with(member, repository))
+    }
+
+    /// Passes the requests of a kind to `handler`, for as long as that exists.
+    pub fn handle(&self, kind: &'static str, handler: Weak<dyn JobHandler>) {
+        lock(&self.handlers).insert(kind, handler);
+    }
+
+    /// Sends a request to another member of the swarm.
+    pub async fn request(&self, member: &str, request: JobRequest) -> Result<Value, JobError> {
+        self.joined()
+            .ok_or_else(|| JobError::failed("this node is in no swarm"))?
+            .request(member, request)
+            .await
+    }
+
+    /// Handles the request of another member.
+    pub async fn answer(&self, request: JobRequest) -> Result<Value, JobError> {
+        let handler = lock(&self.handlers).get(request.kind.as_str()).and_then(Weak::upgrade);
+        handler.ok_or(JobError::Refused)?.handle(request).await
+    }
+
+    fn peers(&self) -> impl Iterator<Item = Arc<dyn JobPeers>> {
+        self.peers.get().into_iter().flatten().filter_map(Weak::upgrade)
+    }
+
+    fn joined(&self) -> Option<Arc<dyn JobPeers>> {
+        self.peers().find(|peers| peers.workers().is_some())
+    }
+}
+
+fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seen_by(own: usize, members: &[(Rank, bool)]) -> Workers {
+        let worker = |(id, &(rank, is_reachable)): (usize, &(Rank, bool))| Worker {
+            id: id.to_string(),
+            rank,
+            is_reachable,
+            shares_state: true,
+            offers: None,
+        };
+        let mut others: Vec<_> = members.iter().enumerate().map(worker).collect();
+        Workers { topology: Topology::Swarm, own: others.remove(own), others, is_settled: true }
+    }
+
+    #[test]
+    fn all_members_choose_the_same_reachable_storage_member() {
+        let members =
+            [(Rank::Cache, true), (Rank::Storage, true), (Rank::Storage, false), (Rank::Storage, true)];
+        let mut chosen = std::collections::BTreeSet::new();
+        for key in 0..20 {
+            let first = |own| seen_by(own, &members).ranked(&key.to_string(), |_| true)[0].id.clone();
+            assert_eq!((first(0), first(1)), (first(3), first(3)));
+            chosen.insert(first(0));
+        }
+        assert_eq!(Vec::from_iter(chosen), ["1", "3"]);
+    }
+
+    #[test]
+    fn an_offer_ends_with_its_last_entry() {
+        let jobs = Arc::new(Jobs::default());
+        let [old, new] = [(); 2].map(|()| jobs.offer("sync/a".to_owned(), Value::Null));
+        drop(old);
+        assert_eq!(jobs.workers().own.details("sync/a").len(), 1);
+        drop(new);
+        assert!(jobs.offers().is_empty());
+    }
+}

@@ -1,0 +1,208 @@
+//! Keys and unfinished work, as rows of the ledger that every member of a cluster, or of a swarm that shares accounts,
+//! has.
+
+use std::time::Duration;
+
+use dockless_meta::{ACCOUNT_CHANGES_MAX, AccountChange, Command, Rejection, View};
+use dockless_oci::Digest;
+use dockless_runtime::BoxFuture;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::error::Error;
+use crate::registry::Registry;
+
+/// The format of the rows.
+const VERSION: u32 = 1;
+
+/// The keys of one purpose that are read. A swarm has one for each member that created its own.
+const KEYS_MAX: usize = 1_000;
+
+/// The rows of one kind of session, and their size. Every member stores them, and a new row reads them all.
+const SESSION_ROWS_MAX: usize = 10_000;
+const SESSION_BYTES_MAX: usize = 16 << 20;
+
+/// The size of one row of a session. A command holds it twice, as it was and as it becomes.
+const ROW_BYTES_MAX: usize = 480 << 10;
+
+/// How often a change is tried while others change the same row.
+const TRIES_MAX: usize = 10;
+
+/// The value of a row `key/PURPOSE/ID`.
+#[derive(Serialize, Deserialize)]
+struct KeyRow {
+    version: u32,
+    created_ms: u64,
+    secret: String,
+}
+
+/// The secret keys for a purpose, the oldest first.
+pub(crate) fn keys_in(view: &View, purpose: &str) -> Result<Vec<String>, Error> {
+    let rows = view.accounts(&format!("key/{purpose}/"), None, KEYS_MAX)?;
+    let mut keys: Vec<KeyRow> = rows.iter().filter_map(|(_, row)| serde_json::from_str(row).ok()).collect();
+    keys.sort_by_key(|key| key.created_ms);
+    Ok(keys.into_iter().map(|key| key.secret).collect())
+}
+
+fn row(view: &View, key: &str) -> Result<Option<String>, Error> {
+    Ok(view.accounts(key, None, 1)?.pop().filter(|(found, _)| found == key).map(|(_, value)| value))
+}
+
+/// Changes rows; returns false if one of them was changed meanwhile.
+async fn change(registry: &Registry, changes: Vec<AccountChange>) -> Result<bool, Error> {
+    registry.local.writable()?;
+    match registry.local.submit(Command::ChangeAccounts { changes }).await? {
+        Ok(_) => Ok(true),
+        Err(Rejection::AccountChanged { .. }) => Ok(false),
+        Err(rejection) => Err(rejection.into()),
+    }
+}
+
+/// The secret keys of the registry. They are written once, and must never be sent to a client.
+#[derive(Clone, Copy)]
+pub struct SharedKeys<'a>(&'a Registry);
+
+impl<'a> SharedKeys<'a> {
+    /// The keys of `registry`.
+    #[must_use]
+    pub fn of(registry: &'a Registry) -> Self {
+        Self(registry)
+    }
+
+    /// The keys for a purpose, the oldest first.
+    pub fn list(self, purpose: &str) -> Result<Vec<String>, Error> {
+        keys_in(&self.0.local.view()?, purpose)
+    }
+
+    /// Stores a key, unless the registry has it.
+    pub fn add(self, purpose: &'a str, secret: &'a str) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let key = format!("key/{purpose}/{}", &Digest::sha256(secret.as_bytes()).hex()[..32]);
+            if row(&self.0.local.view()?, &key)?.is_none() {
+                let created_ms = self.0.local.runtime.clock.unix_ms();
+                let value = json!(KeyRow { version: VERSION, created_ms, secret: secret.to_owned() });
+                // Refused only if another member has stored the same key.
+                change(self.0, vec![AccountChange { key, before: None, after: Some(value.to_string()) }])
+                    .await?;
+            }
+            Ok(())
+        })
+    }
+}
+
+/// The value of a row `job/KIND/SESSION/PART`.
+#[derive(Serialize, Deserialize)]
+struct SessionRow<T> {
+    version: u32,
+    expires_ms: u64,
+    value: T,
+}
+
+/// State between the requests of a client, which may each go to another member. It consists of named parts.
+pub struct Session<'a> {
+    registry: &'a Registry,
+    kind: &'static str,
+    prefix: String,
+    lifetime: Duration,
+}
+
+impl<'a> Session<'a> {
+    /// The session of a kind that `identity` names. Each part expires `lifetime` after its last change.
+    #[must_use]
+    pub fn new(registry: &'a Registry, kind: &'static str, identity: &[&str], lifetime: Duration) -> Self {
+        let id = Digest::sha256(json!(identity).to_string().as_bytes());
+        Self { registry, kind, prefix: format!("job/{kind}/{}/", &id.hex()[..32]), lifetime }
+    }
+
+    /// A part, unless it is missing or has expired.
+    pub fn get<T: DeserializeOwned>(&self, part: &str) -> Result<Option<T>, Error> {
+        let text = row(&self.registry.local.view()?, &format!("{}{part}", self.prefix))?;
+        Ok(text.and_then(|text| self.read(&text)))
+    }
+
+    /// The parts whose names begin with `prefix`, each with the rest of its name.
+    pub fn list<T: DeserializeOwned>(&self, prefix: &str) -> Result<Vec<(String, T)>, Error> {
+        let prefix = format!("{}{prefix}", self.prefix);
+        let rows = self.registry.local.view()?.accounts(&prefix, None, SESSION_ROWS_MAX)?;
+        let part = |(key, text): (String, String)| Some((key[prefix.len()..].to_owned(), self.read(&text)?));
+        Ok(rows.into_iter().filter_map(part).collect())
+    }
+
+    /// Sets a part.
+    ///
+    /// [`Error::TooManyUploads`] if the sessions of this kind are too many or too large.
+    pub async fn set<T: Serialize>(&self, part: &str, value: &T) -> Result<(), Error> {
+        let expires_ms = self.now_ms().saturating_add(self.lifetime.as_millis() as u64);
+        self.write(part, Some(json!(SessionRow { version: VERSION, expires_ms, value }).to_string())).await
+    }
+
+    /// Removes a part.
+    pub async fn remove(&self, part: &str) -> Result<(), Error> {
+        self.write(part, None).await
+    }
+
+    /// Removes all parts.
+    pub async fn end(&self) -> Result<(), Error> {
+        let rows = self.registry.local.view()?.accounts(&self.prefix, None, SESSION_ROWS_MAX)?;
+        self.delete(rows).await
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.registry.local.runtime.clock.unix_ms()
+    }
+
+    fn read<T: DeserializeOwned>(&self, text: &str) -> Option<T> {
+        let row: SessionRow<T> = serde_json::from_str(text).ok()?;
+        (self.now_ms() < row.expires_ms).then_some(row.value)
+    }
+
+    fn write<'b>(&'b self, part: &'b str, after: Option<String>) -> BoxFuture<'b, Result<(), Error>> {
+        Box::pin(async move {
+            let key = format!("{}{part}", self.prefix);
+            if let Some(after) = &after {
+                self.make_room(&key, after.len()).await?;
+            }
+            for _ in 0..TRIES_MAX {
+                let before = row(&self.registry.local.view()?, &key)?;
+                let changed = AccountChange { key: key.clone(), before, after: after.clone() };
+                if changed.before == after || change(self.registry, vec![changed]).await? {
+                    return Ok(());
+                }
+            }
+            Err(Error::Unavailable("too many concurrent requests of one push: try again".to_owned()))
+        })
+    }
+
+    /// Deletes the expired parts of all sessions of this kind, and checks that the row `key` fits.
+    async fn make_room(&self, key: &str, bytes: usize) -> Result<(), Error> {
+        if bytes > ROW_BYTES_MAX {
+            return Err(Error::ManifestTooLarge);
+        }
+        let all = format!("job/{}/", self.kind);
+        let rows = self.registry.local.view()?.accounts(&all, None, SESSION_ROWS_MAX)?;
+        let (live, expired): (Vec<_>, Vec<_>) = rows
+            .into_iter()
+            .filter(|(other, _)| other != key)
+            .partition(|(_, text)| self.read::<serde::de::IgnoredAny>(text).is_some());
+        self.delete(expired).await?;
+        let used: usize = live.iter().map(|(_, text)| text.len()).sum();
+        let fits = live.len() < SESSION_ROWS_MAX && used + bytes <= SESSION_BYTES_MAX;
+        if fits { Ok(()) } else { Err(Error::TooManyUploads) }
+    }
+
+    /// Deletes rows. If one was changed meanwhile, its batch stays until it expires.
+    async fn delete(&self, rows: Vec<(String, String)>) -> Result<(), Error> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut rows = rows.into_iter().peekable();
+        while let Some((key, text)) = rows.next() {
+            bytes += text.len();
+            batch.push(AccountChange { key, before: Some(text), after: None });
+            if batch.len() == ACCOUNT_CHANGES_MAX || bytes >= ROW_BYTES_MAX || rows.peek().is_none() {
+                change(self.registry, std::mem::take(&mut batch)).await?;
+                bytes = 0;
+            }
+        }
+        Ok(())
+    }
+}

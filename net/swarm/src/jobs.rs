@@ -1,0 +1,233 @@
+//! Exchanges the jobs that members offer, and carries the requests between their workers.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dockless_meta::NodeId;
+use dockless_oci::RepositoryName;
+use dockless_registry::jobs::{JobError, JobPeers, JobRequest, Offers, Rank, Topology, Worker, Workers};
+use dockless_runtime::timeout;
+use dockless_transport::Member;
+use futures_util::StreamExt as _;
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::client::post;
+use crate::lock;
+use crate::message::{Request, Response};
+use crate::peers::Peers;
+use crate::swarm::Swarm;
+
+/// How often the node checks whether a connected member lacks its offers. Nothing is sent unless one does.
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+
+/// The timeout of an exchange of offers.
+const EXCHANGE_MAX: Duration = Duration::from_secs(3);
+
+/// The number of members with which offers are exchanged at the same time.
+const EXCHANGED_AT_ONCE: usize = 16;
+
+/// The size of a member's offers: those of some hundred webhooks, scans and sync rules.
+const OFFERS_BYTES_MAX: usize = 256 << 10;
+
+/// How long a node that has started needs to meet the members that it remembers.
+const MET_WITHIN: Duration = Duration::from_secs(3);
+
+/// The timeout of a request to a worker, which may wait 30 s for the receiver of a webhook.
+const REQUEST_MAX: Duration = Duration::from_secs(40);
+
+/// The body of `POST /peer/v1/jobs`, and of its response.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Announcement {
+    offers: Offers,
+}
+
+/// What is known of a member.
+#[derive(Default)]
+struct Known {
+    offers: Option<Arc<Offers>>,
+    /// The session and instance of the member, and the version of this node's announcement, at the last exchange.
+    exchanged: Option<(u64, u64, u64)>,
+    /// Whether an exchange has ended, also by an error.
+    was_asked: bool,
+}
+
+/// The offers of the other members.
+pub(crate) struct JobOffers {
+    peers: Arc<Peers>,
+    known: Mutex<HashMap<NodeId, Known>>,
+}
+
+impl JobOffers {
+    /// Starts to exchange offers.
+    pub(crate) fn start(peers: Arc<Peers>) -> Arc<Self> {
+        let offers = Arc::new(Self { peers, known: Mutex::default() });
+        if offers.peers.guest.is_none() {
+            offers.peers.spawn("offers of jobs", offers.clone().keep_announcing());
+        }
+        offers
+    }
+
+    fn announcement(&self) -> Announcement {
+        let offers = Offers::clone(&self.peers.registry.jobs().offers());
+        Announcement { offers }
+    }
+
+    /// Sends the offers of this node to each member that connects, and to all when they change.
+    async fn keep_announcing(self: Arc<Self>) {
+        let (mut announced, mut version) = (Announcement::default(), 0);
+        loop {
+            let mut changes = self.peers.discovery.changes();
+            let current = self.announcement();
+            // A node that has never offered a job only answers.
+            if current != announced && (version > 0 || !current.offers.is_empty()) {
+                (announced, version) = (current, version + 1);
+            }
+            let mut members = self.peers.discovery.members();
+            {
+                let mut known = lock(&self.known);
+                known.retain(|node, _| members.iter().any(|member| member.node == *node));
+                members.retain(|member| {
+                    let exchanged = known.get(&member.node).and_then(|known| known.exchanged);
+                    version > 0
+                        && member.is_ready()
+                        && exchanged != Some((member.session_ms, member.instance, version))
+                });
+            }
+            let exchanges: Vec<_> =
+                members.iter().map(|one| self.exchange(one, &announced, version)).collect();
+            futures_util::stream::iter(exchanges).buffer_unordered(EXCHANGED_AT_ONCE).count().await;
+            let clock = &self.peers.runtime.clock;
+            clock.sleep(CHECK_EVERY / 5).await;
+            // A change or the time limit both start the next round.
+            let _ = timeout(&**clock, CHECK_EVERY, changes.changed()).await;
+        }
+    }
+
+    async fn exchange(&self, member: &Member, own: &Announcement, version: u64) {
+        let answer = if self.peers.sharing.trusts_names_of(member) {
+            self.peers.client.ask(&member.node, post("/peer/v1/jobs", own), EXCHANGE_MAX).await
+        } else {
+            Ok(None)
+        };
+        match &answer {
+            Ok(Some((_, body))) => self.note(member.node, body),
+            // An earlier release, or one of the two does not trust the other.
+            Ok(None) => self.note(member.node, b"{}"),
+            Err(error) => {
+                tracing::debug!(node = ?member.node, %error, "exchanging offers of jobs failed; retrying")
+            }
+        }
+        let mut known = lock(&self.known);
+        let known = known.entry(member.node).or_default();
+        known.was_asked = true;
+        known.exchanged = answer.is_ok().then_some((member.session_ms, member.instance, version));
+    }
+
+    fn note(&self, node: NodeId, body: &[u8]) {
+        let body = Some(body).filter(|body| body.len() <= OFFERS_BYTES_MAX);
+        let Announcement { offers } =
+            body.and_then(|body| serde_json::from_slice(body).ok()).unwrap_or_default();
+        let mut known = lock(&self.known);
+        let known = known.entry(node).or_default();
+        (known.offers, known.was_asked) = (Some(Arc::new(offers)), true);
+    }
+
+    /// Handles `POST /peer/v1/jobs` and `POST /peer/v1/job`. `readable` is the repository of the latter.
+    pub(crate) async fn answer(
+        &self,
+        member: Option<&Member>,
+        readable: Option<RepositoryName>,
+        request: &Request,
+    ) -> Response {
+        let Some(member) = member.filter(|member| member.protocol > 0) else {
+            return Response::refusal(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "this node does not know the member yet",
+            );
+        };
+        if !self.peers.sharing.trusts_names_of(member) {
+            return Response::unknown();
+        }
+        if request.path == "jobs" {
+            self.note(member.node, &request.body);
+            return Response::json(&self.announcement());
+        }
+        let (Some(repository), Some(kind), Ok(body)) =
+            (readable, request.get("kind"), serde_json::from_slice(&request.body))
+        else {
+            return Response::unknown();
+        };
+        match self.peers.registry.jobs().answer(JobRequest { kind: kind.to_owned(), repository, body }).await
+        {
+            Ok(answer) => Response::json(&answer),
+            Err(JobError::Refused) => Response::unknown(),
+            Err(error) => Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
+        }
+    }
+
+    fn workers(&self) -> Workers {
+        let rank = |is_cache| if is_cache { Rank::Cache } else { Rank::Storage };
+        let (shares_state, silent) = (self.peers.sharing.shares_accounts, self.peers.statuses.silent());
+        let members = self.peers.discovery.select(|one| {
+            Some((one.node, one.is_cache, one.is_reachable(), one.connected, one.shares_accounts))
+        });
+        let now = self.peers.runtime.clock.monotonic();
+        let has_met_all = self.peers.joined_at.is_none_or(|at| at + MET_WITHIN <= now);
+        let mut is_settled = has_met_all;
+        let has_offers = !self.peers.registry.jobs().offers().is_empty();
+        let known = lock(&self.known);
+        let mut others = Vec::with_capacity(members.len());
+        for (node, is_cache, is_reachable, is_connected, shares_accounts) in members {
+            let (known, is_silent) = (known.get(&node), silent.contains(&node));
+            is_settled &=
+                !has_offers || !is_connected || is_silent || known.is_some_and(|known| known.was_asked);
+            // A member with offers announces them when it connects.
+            let none = || (is_reachable && has_met_all).then(Arc::default);
+            others.push(Worker {
+                id: node.to_string(),
+                rank: rank(is_cache),
+                is_reachable: is_reachable && !is_silent,
+                shares_state: shares_state && shares_accounts,
+                offers: known.and_then(|known| known.offers.clone()).or_else(none),
+            });
+        }
+        let (id, rank) = (self.peers.discovery.id().to_string(), rank(self.peers.is_cache()));
+        let own = Worker { id, rank, is_reachable: true, shares_state, offers: None };
+        Workers { topology: Topology::Swarm, own, others, is_settled }
+    }
+}
+
+#[async_trait]
+impl JobPeers for Swarm {
+    fn workers(&self) -> Option<Workers> {
+        let Some(running) = self.running() else {
+            let (id, rank) = (String::new(), Rank::Storage);
+            let own = Worker { id, rank, is_reachable: true, shares_state: false, offers: None };
+            let reconnecting =
+                Workers { topology: Topology::Swarm, own, others: Vec::new(), is_settled: false };
+            return self.is_reconnecting().then_some(reconnecting);
+        };
+        // Guests do no work for each other.
+        running.peers.guest.is_none().then(|| running.jobs.workers())
+    }
+
+    fn shares_with(&self, member: &str, repository: &RepositoryName) -> bool {
+        member.parse().is_ok_and(|node| self.may_read(&node, repository))
+    }
+
+    async fn request(&self, member: &str, request: JobRequest) -> Result<Value, JobError> {
+        let running = self.running().ok_or_else(|| JobError::failed("this node is in no swarm"))?;
+        let node: NodeId = member.parse().map_err(JobError::failed)?;
+        let JobRequest { kind, repository, body } = request;
+        let request = post(&format!("/peer/v1/job?kind={kind}&repository={repository}"), &body);
+        let answer = running.peers.until_stopped(running.peers.client.ask(&node, request, REQUEST_MAX)).await;
+        let answer = answer.ok_or_else(|| JobError::failed("this node is reconnecting to its swarm"))?;
+        let (_, body) = answer.map_err(JobError::failed)?.ok_or(JobError::Refused)?;
+        serde_json::from_slice(&body).map_err(JobError::failed)
+    }
+}

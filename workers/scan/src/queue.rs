@@ -1,0 +1,85 @@
+//! The scans that members of a swarm ask each other for. Nothing is stored: a member asks until there is a result.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::jobs::{JobError, JobHandler, JobRequest};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// The kind of the requests.
+pub(crate) const KIND: &str = "scan";
+
+/// The images in each direction. A sweep finds the others later.
+const IMAGES_MAX: usize = 1_000;
+
+/// The number of waiting images at which a sweep pauses, so that new pushes need not queue behind a whole registry.
+const SWEPT_MAX: usize = 10;
+
+/// The delay after which a member looks for the result, and asks again.
+const ASK_EVERY: Duration = Duration::from_secs(5);
+
+/// The body of a request.
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Asked {
+    pub(crate) digest: Digest,
+    pub(crate) scan: String,
+}
+
+impl Asked {
+    pub(crate) fn request(&self, repository: &RepositoryName) -> JobRequest {
+        JobRequest { kind: KIND.to_owned(), repository: repository.clone(), body: json!(self) }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Queue {
+    /// What other members have asked of this one.
+    asked: Mutex<VecDeque<(RepositoryName, Asked)>>,
+    /// What this member has asked of others, with the time to look again.
+    waiting: Mutex<HashMap<(RepositoryName, Digest), Duration>>,
+}
+
+impl Queue {
+    pub(crate) fn take_asked(&self) -> Option<(RepositoryName, Asked)> {
+        lock(&self.asked).pop_front()
+    }
+
+    pub(crate) fn wait_for(&self, repository: &RepositoryName, digest: &Digest, now: Duration) {
+        let mut waiting = lock(&self.waiting);
+        if waiting.len() < IMAGES_MAX {
+            waiting.insert((repository.clone(), digest.clone()), now + ASK_EVERY);
+        }
+    }
+
+    pub(crate) fn take_due(&self, now: Duration) -> Vec<(RepositoryName, Digest)> {
+        lock(&self.waiting).extract_if(|_, at| *at <= now).map(|(image, _)| image).collect()
+    }
+
+    /// Whether a sweep may continue.
+    pub(crate) fn has_room(&self) -> bool {
+        lock(&self.waiting).len() < SWEPT_MAX
+    }
+}
+
+#[async_trait]
+impl JobHandler for Queue {
+    async fn handle(&self, request: JobRequest) -> Result<Value, JobError> {
+        let wanted = (request.repository, serde_json::from_value(request.body).map_err(JobError::failed)?);
+        let mut asked = lock(&self.asked);
+        if asked.len() >= IMAGES_MAX {
+            return Err(JobError::failed("too many images wait for their scans"));
+        }
+        if !asked.contains(&wanted) {
+            asked.push_back(wanted);
+        }
+        Ok(Value::Null)
+    }
+}
+
+fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,195 @@
+//! All webhooks that a node knows of, and the requests about them between the members of a swarm.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dockless_meta::event::EVENTS_PAGE_MAX;
+use dockless_meta::{Ledger, LedgerError, Origin};
+use dockless_oci::RepositoryName;
+use dockless_registry::jobs::{JobError, JobHandler, JobRequest, Jobs, Topology};
+use dockless_runtime::{Lru, Runtime};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::follower::{Follower, NO_POSITION};
+use crate::notification::{Change, event_id};
+use crate::webhook::{JOB_PREFIX, Receiver};
+
+/// The kind of the requests.
+const KIND: &str = "webhook";
+
+/// How often the node looks for new webhooks of other members.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// The URLs of other members that are served. Each reads the ledger by itself.
+const FOREIGN_MAX: usize = 100;
+
+/// The accepted events of one URL that are remembered, to drop repetitions.
+const ACCEPTED_MAX: usize = 10_000;
+
+/// Tells whether a repository is a cache of another registry.
+pub type IsMirrored = Box<dyn Fn(&RepositoryName) -> bool + Send + Sync>;
+
+/// A request to another member.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Request {
+    /// Send this change to the receiver.
+    Send { job: String, change: Change },
+    /// Tell the [`Progress`] of an event of yours.
+    Progress { job: String, id: String },
+}
+
+impl Request {
+    pub(crate) fn about(&self, repository: &RepositoryName) -> JobRequest {
+        JobRequest { kind: KIND.to_owned(), repository: repository.clone(), body: json!(self) }
+    }
+}
+
+/// Whether the member that made a change has delivered it.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Progress {
+    Done,
+    Pending,
+    /// It does not know the webhook.
+    Unknown,
+}
+
+/// The state for one URL, while it has a follower.
+struct Followed {
+    position: Arc<AtomicU64>,
+    /// The ids of the latest accepted events. Locked during a request, so the receiver gets one at a time.
+    accepted: tokio::sync::Mutex<Lru<String, ()>>,
+}
+
+/// The webhooks of this node and of the other members of its swarm.
+pub struct Webhooks {
+    pub(crate) runtime: Runtime,
+    pub(crate) ledger: Arc<dyn Ledger>,
+    pub(crate) jobs: Arc<Jobs>,
+    pub(crate) is_mirrored: IsMirrored,
+    receivers: Mutex<Vec<Arc<Receiver>>>,
+    followed: Mutex<HashMap<String, Arc<Followed>>>,
+}
+
+impl Webhooks {
+    /// Starts to serve the webhooks of other members, until the ledger ends.
+    pub fn start(
+        runtime: Runtime,
+        ledger: Arc<dyn Ledger>,
+        jobs: Arc<Jobs>,
+        is_mirrored: IsMirrored,
+    ) -> Arc<Self> {
+        let (receivers, followed) = Default::default();
+        let webhooks = Arc::new(Self { runtime, ledger, jobs, is_mirrored, receivers, followed });
+        let handler: Arc<dyn JobHandler> = webhooks.clone();
+        webhooks.jobs.handle(KIND, Arc::downgrade(&handler));
+        webhooks.runtime.spawn("webhooks of members", webhooks.clone().follow_members());
+        webhooks
+    }
+
+    async fn follow_members(self: Arc<Self>) {
+        while self.ledger.check() != Err(LedgerError::Stopped) {
+            let workers = self.jobs.workers();
+            let others = if workers.topology == Topology::Swarm { &workers.others[..] } else { &[] };
+            let offered =
+                others.iter().filter_map(|one| one.offers.as_ref()).flat_map(|offers| offers.keys());
+            let jobs: BTreeSet<String> = offered.filter(|job| job.starts_with(JOB_PREFIX)).cloned().collect();
+            // Also the own ones, in case one was added while its former follower ended.
+            let own: Vec<String> = lock(&self.receivers).iter().map(|one| one.job.clone()).collect();
+            for job in jobs.into_iter().take(FOREIGN_MAX).chain(own) {
+                self.follow(job);
+            }
+            self.runtime.clock.sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Starts the follower for a URL, unless it runs.
+    fn follow(self: &Arc<Self>, job: String) {
+        let mut followed = lock(&self.followed);
+        if followed.contains_key(&job) {
+            return;
+        }
+        let position = Arc::new(AtomicU64::new(NO_POSITION));
+        let follower = Follower::new(self.clone(), job.clone(), position.clone());
+        followed
+            .insert(job.clone(), Arc::new(Followed { position, accepted: Lru::new(ACCEPTED_MAX).into() }));
+        let this = self.clone();
+        self.runtime.spawn("webhook", async move {
+            follower.run().await;
+            lock(&this.followed).remove(&job);
+        });
+    }
+
+    pub(crate) fn add(self: &Arc<Self>, receiver: &Arc<Receiver>) {
+        lock(&self.receivers).push(receiver.clone());
+        self.follow(receiver.job.clone());
+    }
+
+    pub(crate) fn remove(&self, receiver: &Arc<Receiver>) {
+        lock(&self.receivers).retain(|other| !Arc::ptr_eq(other, receiver));
+    }
+
+    /// The entries for one URL in the settings of this node.
+    pub(crate) fn receivers(&self, job: &str) -> Vec<Arc<Receiver>> {
+        lock(&self.receivers).iter().filter(|one| one.job == job).cloned().collect()
+    }
+
+    fn followed(&self, job: &str) -> Option<Arc<Followed>> {
+        lock(&self.followed).get(job).cloned()
+    }
+
+    /// Sends a change to a receiver of this node, unless that has accepted it before.
+    pub(crate) async fn send(&self, job: &str, change: &Change) -> Result<(), JobError> {
+        let receiver = self.receivers(job).into_iter().find(|one| one.filter.wants(change));
+        let Some((receiver, followed)) = receiver.zip(self.followed(job)) else {
+            return Err(JobError::failed("the settings of the webhook have changed"));
+        };
+        let accepted = followed.accepted.lock().await;
+        if accepted.get(&change.id).is_none() {
+            receiver.send(&self.runtime, change).await.map_err(JobError::failed)?;
+            accepted.insert(change.id.clone(), ());
+        }
+        Ok(())
+    }
+
+    /// Only the next commands are searched. An event behind them counts as done, so that two members never wait for
+    /// each other.
+    fn progress(&self, job: &str, id: &str) -> Result<Progress, LedgerError> {
+        let position = self.followed(job).map_or(NO_POSITION, |one| one.position.load(Ordering::Relaxed));
+        if position == NO_POSITION {
+            return Ok(Progress::Unknown);
+        }
+        let commands = self.ledger.view()?.changes_after(position, EVENTS_PAGE_MAX)?;
+        let is_pending = commands.iter().any(|command| {
+            let mut own = command.changes.iter().filter(|(_, origin)| matches!(origin, Origin::Own(_)));
+            own.any(|(change, origin)| event_id(command, change, *origin) == id)
+        });
+        Ok(if is_pending { Progress::Pending } else { Progress::Done })
+    }
+}
+
+#[async_trait]
+impl JobHandler for Webhooks {
+    async fn handle(&self, request: JobRequest) -> Result<Value, JobError> {
+        match serde_json::from_value(request.body).map_err(|_| JobError::Refused)? {
+            Request::Send { change, .. } if change.repository != request.repository => Err(JobError::Refused),
+            Request::Send { job, change } => {
+                // A member without that upstream takes the tags in the cache for pushes.
+                if !(self.is_mirrored)(&change.repository) {
+                    self.send(&job, &change).await?;
+                }
+                Ok(Value::Null)
+            }
+            Request::Progress { job, id } => Ok(json!(self.progress(&job, &id).map_err(JobError::failed)?)),
+        }
+    }
+}
+
+fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
