@@ -37,7 +37,7 @@ use std::sync::Arc;
 
 use dockless_agent::Agent;
 use dockless_api::MemberStream;
-use dockless_cluster::{Cluster, ClusterSource, ClusterStore};
+use dockless_cluster::{Cluster, ClusterSource};
 use dockless_registry::access::{Access, OpenError, open_or_create_key};
 use dockless_registry::{InternalRegistry, LedgerAccounts, Parts, Source};
 use dockless_runtime::disk::CountedDisk;
@@ -45,6 +45,7 @@ use dockless_runtime::entropy::hex_id;
 use dockless_runtime::metric::Counter;
 use dockless_runtime::{MetricRegistry, Runtime};
 use dockless_store::DataDirectory;
+use dockless_store::shared_uploads::SharedUploads;
 use dockless_swarm::{Swarm, SwarmSource};
 use dockless_tls::Certificates;
 
@@ -306,7 +307,9 @@ async fn open_registry(
     let ledger = swarm.ledger(cluster.ledger());
     protection::check(runtime, settings, directory, &*ledger).await?;
     let own_blobs = blobs?;
-    let blobs = ClusterStore::new(own_blobs.clone(), cluster.clone());
+    swarm.share_uploads(own_blobs.clone());
+    let blobs =
+        SharedUploads::new(own_blobs.clone(), runtime.clock.clone(), vec![cluster.clone(), swarm.clone()]);
     access.connect(Arc::new(LedgerAccounts(ledger.clone())));
     // The clients of an agent have no names here. They were checked before a source is asked.
     let of_engines = if settings.agent.is_on() { Arc::new(Access::anonymous()) } else { access.clone() };

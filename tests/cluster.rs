@@ -22,8 +22,8 @@ use crate::swarm::pull;
 const LIMIT: Duration = Duration::from_secs(90);
 
 /// A process with its port for the other nodes.
-struct Node {
-    process: Process,
+pub(crate) struct Node {
+    pub(crate) process: Process,
     port: u16,
 }
 
@@ -72,7 +72,7 @@ impl Node {
     }
 
     /// Waits until all three nodes have everything.
-    async fn is_complete(&self) {
+    pub(crate) async fn is_complete(&self) {
         until("the nodes are not complete", async || {
             let status = self.status();
             let members = status["members"].as_array().unwrap();
@@ -105,7 +105,7 @@ async fn push(client: &Client, repository: &str, tag: &str, image: &Image) {
 }
 
 /// Three nodes, of which the first had an image before.
-async fn three(before: &Image) -> [Node; 3] {
+pub(crate) async fn three(before: &Image) -> [Node; 3] {
     let nodes = [Node::start(), Node::start(), Node::start()];
     nodes[0].client().push_image("you/before", Some("v1"), before).await;
     let created = on(&nodes[0].process.data(), &["cluster", "create"]).expect(0).stdout;

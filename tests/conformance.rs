@@ -2,30 +2,38 @@
 //!
 //! The suites are separate programs. Their requests are repeated here in Rust, and nothing is skipped: where a suite
 //! accepts "unsupported", these tests require the feature. Cases marked `dev` there (required after 1.1) are also
-//! included. Each case runs on a node in memory and on one on disk.
+//! included. Each case runs on a node in memory and on one on disk, and in [`groups`] of three nodes.
 
 mod blobs;
 mod data_set;
 mod errors;
+mod groups;
 mod sets;
 mod steps;
 mod workflow;
 
 use dockless_testkit::{Client, Content, Response};
+use futures_util::future::LocalBoxFuture;
 
 /// The repository to which the cases push.
 const REPO: &str = "conformance/repo1";
 /// The repository from which blobs are mounted.
 const OTHER_REPO: &str = "conformance/repo2";
 
-/// Creates a test from each `async fn case(client: &Client)` and backing.
+/// A case with its name.
+pub(crate) type Case = (&'static str, for<'a> fn(&'a Client) -> LocalBoxFuture<'a, ()>);
+
+/// Creates a test from each `async fn case(client: &Client)` and backing, and lists the cases as `CASES`.
 macro_rules! cases {
-    ($($case:ident),+ $(,)?) => {$(
-        mod $case {
+    ($($case:ident),+ $(,)?) => {
+        pub(crate) const CASES: &[$crate::conformance::Case] =
+            &[$((concat!(module_path!(), "::", stringify!($case)), |client| Box::pin($case(client)))),+];
+
+        $(mod $case {
             $crate::conformance::on_backing!(memory Memory $case);
             $crate::conformance::on_backing!(disk Disk $case);
-        }
-    )+};
+        })+
+    };
     ($backing:ident only: $($case:ident),+ $(,)?) => {
         $($crate::conformance::on_backing!($case $backing $case);)+
     };

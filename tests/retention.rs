@@ -87,6 +87,25 @@ async fn retention_waits_for_the_uses_of_an_absent_member() {
 }
 
 #[tokio::test]
+async fn members_that_are_never_on_together_do_not_stop_retention() {
+    let [first, one, two] = [BY_USE, "", ""].map(|rules| member(&binary(), "swarm", rules));
+    connect("swarm", &first, &[&one, &two]).await;
+    push_tags(&first).await;
+    two.client().head("/v2/app/manifests/used").send().await.expect(200);
+    let directory = two.kill();
+    assert_eq!(tags_after_gc(&first, true).await, json!(["idle", "used"]));
+    drop(one);
+    // Only the member that is gone now could have pulled this.
+    first.client().push_image("app", Some("new"), &ImageBuilder::new(3).build()).await;
+    let _two = Process::start_in(directory, &options());
+    eventually(async || {
+        let tags = tags_after_gc(&first, true).await;
+        if tags == json!(["new", "used"]) { Ok(()) } else { Err(tags.to_string()) }
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn uses_on_a_member_without_the_rule_count_also_after_it_left() {
     for leaves in [false, true] {
         let [first, second] = [BY_USE, ""].map(|rules| member(&binary(), "swarm", rules));

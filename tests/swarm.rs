@@ -3,8 +3,11 @@
 mod absence;
 mod accounts;
 mod bad_peers;
+mod balanced;
 mod beside;
 mod convergence;
+mod immutable;
+mod lists;
 mod malicious_member;
 mod replicas;
 mod rollouts;
@@ -58,7 +61,7 @@ pub(crate) fn member(
 }
 
 /// Starts members that are connected to each other.
-async fn swarm_of<const N: usize>(secret: u8, settings: &[(&str, &str)]) -> [Member; N] {
+pub(crate) async fn swarm_of<const N: usize>(secret: u8, settings: &[(&str, &str)]) -> [Member; N] {
     let mut first = None;
     let members = [(); N].map(|()| {
         let member = member(secret, first, settings, &[]);

@@ -275,6 +275,15 @@ fn status(answer: &SwarmStatus) -> String {
     if let count @ 1.. = swarm.copies_away {
         text.push_str(&format!("\n{count} repositories rely on replicas on members that are away\n"));
     }
+    if !swarm.tag_conflicts.is_empty() {
+        text.push_str("\nimmutable tags that another member has changed:\n");
+    }
+    for one in &swarm.tag_conflicts {
+        text.push_str(&format!("  {}:{} stays {}\n", one.repository, one.tag, one.kept));
+        for image in &one.rejected {
+            text.push_str(&format!("    a later push has no tag: {}@{image}\n", one.repository));
+        }
+    }
     text + &unshared(swarm.unshared)
 }
 

@@ -2,6 +2,7 @@
 //! request.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use hyper::body::Frame;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
+use crate::balancer::Balancer;
 use crate::response::Response;
 
 /// The time limit of a request.
@@ -39,13 +41,24 @@ enum Credentials {
 pub struct Client {
     address: SocketAddr,
     credentials: Credentials,
+    balancer: Option<Arc<Balancer>>,
 }
 
 impl Client {
     /// A client without credentials.
     #[must_use]
     pub fn new(address: SocketAddr) -> Self {
-        Self { address, credentials: Credentials::None }
+        Self { address, credentials: Credentials::None, balancer: None }
+    }
+
+    /// A client without credentials that sends each request to another node than the one before.
+    #[must_use]
+    pub fn balanced(balancer: Balancer) -> Self {
+        Self {
+            address: balancer.first_address(),
+            credentials: Credentials::None,
+            balancer: Some(Arc::new(balancer)),
+        }
     }
 
     /// The server's address.
@@ -61,14 +74,14 @@ impl Client {
     #[must_use]
     pub fn with_basic(&self, user: &str, password: &str) -> Self {
         let value = HeaderValue::from_str(&basic(user, password)).expect("base64 is valid in a header");
-        Self { address: self.address, credentials: Credentials::Header(value) }
+        Self { credentials: Credentials::Header(value), ..self.clone() }
     }
 
     /// Returns a client that fetches a token when it is challenged.
     #[must_use]
     pub fn with_login(&self, user: &str, password: &str) -> Self {
         let (user, password) = (user.to_owned(), password.to_owned());
-        Self { address: self.address, credentials: Credentials::Login { user, password } }
+        Self { credentials: Credentials::Login { user, password }, ..self.clone() }
     }
 
     /// Creates a request. `target` is the path and query, and is sent unchanged.
@@ -77,7 +90,10 @@ impl Client {
         RequestBuilder {
             client: self,
             method: method.to_owned(),
-            target: target.to_owned(),
+            target: self
+                .balancer
+                .as_ref()
+                .map_or_else(|| target.to_owned(), |balancer| balancer.target(target)),
             headers: HeaderMap::new(),
             payload: Payload::None,
         }
@@ -120,9 +136,9 @@ impl Client {
     }
 
     async fn exchange(&self, request: Request<Body>) -> Result<Response, String> {
+        let address = self.balancer.as_ref().map_or(self.address, |balancer| balancer.next_address());
         let limited = async {
-            let stream =
-                TcpStream::connect(self.address).await.map_err(|error| format!("connect: {error}"))?;
+            let stream = TcpStream::connect(address).await.map_err(|error| format!("connect: {error}"))?;
             let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
                 .await
                 .map_err(|error| format!("handshake: {error}"))?;
@@ -130,7 +146,11 @@ impl Client {
                 let response = sender.send_request(request).await.map_err(|error| format!("{error:?}"))?;
                 let (head, body) = response.into_parts();
                 let body = body.collect().await.map_err(|error| format!("body: {error:?}"))?.to_bytes();
-                Ok(Response { status: head.status.as_u16(), headers: head.headers, body })
+                let response = Response { status: head.status.as_u16(), headers: head.headers, body };
+                Ok(match &self.balancer {
+                    Some(balancer) => balancer.response(response),
+                    None => response,
+                })
             };
             // The connection ends when the sender is dropped. Its errors are also returned by the exchange.
             let (answer, _) = tokio::join!(exchange, connection);

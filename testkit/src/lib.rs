@@ -4,6 +4,7 @@
 //! If the environment of the test fails (no free port, no binary, a broken connection), these helpers panic with a
 //! message, so that tests contain only their own checks.
 
+mod balancer;
 pub mod client;
 pub mod image;
 pub mod layer;
@@ -14,6 +15,7 @@ pub mod raw;
 pub mod response;
 pub mod tier;
 
+pub use balancer::Balancer;
 pub use client::Client;
 pub use image::{Content, Image, ImageBuilder};
 pub use process::Process;

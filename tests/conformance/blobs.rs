@@ -18,6 +18,8 @@ use super::{REPO, blob_path, uploads_path};
 /// Creates a test from each `async fn case(client: &Client, algorithm: Algorithm)`, algorithm and backing.
 macro_rules! blob_cases {
     ($($case:ident),+ $(,)?) => {
+        pub(super) const CASES: [&[$crate::conformance::Case]; 3] = [sha256::CASES, sha512::CASES, blake3::CASES];
+
         mod sha256 { $crate::conformance::blobs::blob_cases!(@ Sha256: $($case),+); }
         mod sha512 { $crate::conformance::blobs::blob_cases!(@ Sha512: $($case),+); }
         mod blake3 { $crate::conformance::blobs::blob_cases!(@ Blake3: $($case),+); }
@@ -30,6 +32,21 @@ macro_rules! blob_cases {
     };
 }
 use blob_cases;
+
+/// The cases of all methods and algorithms.
+pub(super) fn all_cases() -> Vec<super::Case> {
+    [
+        cancel::CASES,
+        chunked::CASES,
+        mount::CASES,
+        range::CASES,
+        small::CASES,
+        whole::CASES,
+        wrong_digest::CASES,
+    ]
+    .concat()
+    .concat()
+}
 
 /// The content type of layers.
 const OCTETS: &str = "application/octet-stream";

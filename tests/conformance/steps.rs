@@ -10,8 +10,12 @@ use super::{REPO, blob_path, check_blob_read, manifest_path};
 
 /// Creates a module for each data set, with a test for each step in memory and one for all steps on disk.
 macro_rules! data_sets {
-    ($($set:ident),+ $(,)?) => {$(
-        mod $set {
+    ($($set:ident),+ $(,)?) => {
+        /// All steps, for each data set.
+        pub(super) const SETS: &[super::Case] =
+            &[$((concat!("steps::", stringify!($set)), |client| Box::pin(all_steps(client, super::sets::$set())))),+];
+
+        $(mod $set {
             use crate::conformance::sets::$set;
             use dockless_testkit::Client;
 
@@ -20,13 +24,7 @@ macro_rules! data_sets {
             }
 
             async fn all_steps_on_disk(client: &Client) {
-                let set = $set();
-                super::push(client, &set).await;
-                super::tag_list(client, &set).await;
-                super::head(client, &set).await;
-                super::pull(client, &set).await;
-                super::referrers(client, &set).await;
-                super::delete(client, &set).await;
+                super::all_steps(client, $set()).await;
             }
 
             data_sets!(@ $set: tag_list, head, pull, referrers, delete);
@@ -35,8 +33,8 @@ macro_rules! data_sets {
                 crate::conformance::cases!(Memory only: push, tag_list, head, pull, referrers, delete);
                 crate::conformance::cases!(Disk only: all_steps_on_disk);
             }
-        }
-    )+};
+        })+
+    };
     (@ $set:ident: $($step:ident),+) => {$(
         async fn $step(client: &Client) {
             let set = $set();
@@ -71,6 +69,15 @@ data_sets!(
     tag_param_sha512,
     tag_param_blake3,
 );
+
+async fn all_steps(client: &Client, set: DataSet) {
+    push(client, &set).await;
+    tag_list(client, &set).await;
+    head(client, &set).await;
+    pull(client, &set).await;
+    referrers(client, &set).await;
+    delete(client, &set).await;
+}
 
 async fn push(client: &Client, set: &DataSet) {
     for blob in &set.blobs {

@@ -10,6 +10,10 @@ use dockless_oci::media_type::OCI_CONFIG;
 use dockless_testkit::{Content, Image, ImageBuilder};
 use serde_json::json;
 
+pub(super) fn all_cases() -> Vec<super::Case> {
+    [pull::CASES, push::CASES, discovery::CASES, management::CASES].concat()
+}
+
 /// An image as in the suite: its config descriptor contains `data` and an unknown member.
 fn image(seed: u64) -> Image {
     use base64::Engine as _;

@@ -152,7 +152,7 @@ impl Registry {
                     let deleting = tags.iter().map(|(tag, _)| self.delete_tag(repository, tag));
                     count(join_all(deleting).await)?;
                 } else if !blobs.is_empty() {
-                    let deleting = blobs.iter().map(|digest| self.delete_blob(repository, digest));
+                    let deleting = blobs.iter().map(|digest| self.unlink_blob(repository, digest));
                     removed.blobs += count(join_all(deleting).await)?;
                 } else {
                     self.pull_counts.forget(repository);
@@ -172,11 +172,24 @@ impl Registry {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             self.local.writable()?;
-            let command = Command::UnlinkBlob { repository: repository.clone(), digest: digest.clone() };
-            self.local.submit(command).await??;
-            self.local.statistics.delete(Content::Blob);
-            Ok(())
+            let member = self.local.view()?.member()?.filter(|_| !self.is_mirrored(repository));
+            match member {
+                Some(member) => self.delete_blob_everywhere(member, repository, digest).await,
+                None => self.unlink_blob(repository, digest).await,
+            }
         })
+    }
+
+    /// Deletes a blob from one repository of this node or its cluster.
+    pub(crate) async fn unlink_blob(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<(), Error> {
+        let command = Command::UnlinkBlob { repository: repository.clone(), digest: digest.clone() };
+        self.local.submit(command).await??;
+        self.local.statistics.delete(Content::Blob);
+        Ok(())
     }
 }
 

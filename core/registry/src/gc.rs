@@ -463,7 +463,9 @@ impl<'a> Run<'a> {
         if was_deleted || local.view()?.keeper(repository, digest)?.is_some() {
             return Ok(true);
         }
-        Ok(self.inquiry.gather(uses, repository).await && self.is_due(unused, last_use()?))
+        let known_until_ms = self.inquiry.known_until_ms(uses, repository).await;
+        let used_ms = last_use()?;
+        Ok(self.is_due(unused, used_ms) && due_ms(&local.settings, unused, used_ms) <= Some(known_until_ms))
     }
 
     fn note_removed(&mut self, repository: RepositoryName, digest: Digest) -> Result<(), Error> {

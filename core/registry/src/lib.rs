@@ -90,6 +90,9 @@ pub use readiness::{DiskSpace, Reason};
 pub use referrers::{REFERRERS_PAGE_BYTES_MAX, ReferrersPage};
 pub use registry::{Parts, Registry};
 pub use replica::copies::Lifetime;
+pub use replica::immutable::conflicts::TagConflict;
+pub use replica::immutable::{Attestation, ReceivedChange, TagGuard};
+pub use replica::links::BlobLink;
 pub use scrub::ScrubStatus;
 pub use settings::{
     DecryptionRule, ImmutableTags, PolicyMode, PolicyRule, Quota, ScanException, ScanPolicy, ScanScope,

@@ -1,12 +1,14 @@
 //! The trait [`Names`]: other nodes that may know newer changes of tags.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use dockless_meta::{LedgerError, NodeId};
 use dockless_oci::{Digest, Reference, RepositoryName};
 
 use crate::error::Error;
+use crate::replica::links::BlobLink;
 
 /// Whether a tag in the ledger is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,13 +134,19 @@ pub trait Names: Send + Sync {
         name: Option<&Reference>,
     ) -> Result<(), NamesError>;
 
+    /// See [`Registry::is_list_complete`](crate::Registry::is_list_complete).
+    fn is_list_complete(&self, repository: Option<&RepositoryName>, begun: Duration) -> bool;
+
+    /// The links of a blob on the nodes that respond: in one repository, or in any.
+    async fn links(&self, digest: &Digest, repository: Option<&RepositoryName>) -> Vec<BlobLink>;
+
     /// The other nodes that mirror the upstream registry of a repository, and whose tags this node trusts.
     fn mirrors_of(&self, repository: &RepositoryName) -> Vec<NodeId>;
 
     /// Copies the referrers of `subject` from other nodes.
     ///
     /// # Errors
-    /// One that a node lists could not be copied.
+    /// One that a node lists could not be copied, or a node that may be the only one with some did not respond.
     async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest)
     -> Result<(), NamesError>;
 }

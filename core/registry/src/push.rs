@@ -132,13 +132,16 @@ impl Registry {
         let subject = parsed.facts.subject.clone();
         let used: Vec<Digest> = parsed.facts.references.iter().map(|used| used.digest.clone()).collect();
         self.local.restore_lost(&used).await?;
+        let is_change =
+            |tag: &&Tag| request.if_match.is_some() || !self.is_immutably_tagged(repository, tag, &digest);
+        let changed_tags = tags.iter().filter(is_change).cloned().collect();
         let put = PutManifest {
             repository: repository.clone(),
             digest: digest.clone(),
             media_type: parsed.media_type,
             bytes: request.bytes,
             facts: parsed.facts,
-            tags: tags.clone(),
+            tags: changed_tags,
             only_if: request.if_match,
             immutable_tags: tags.iter().all(|tag| self.settings().is_immutable(repository, tag)),
             require_references: self.settings().require_blobs,

@@ -1,8 +1,11 @@
 //! The registry as a replica in a swarm: what it holds durably, and which changes of other members it takes.
 
 pub(crate) mod copies;
+pub(crate) mod immutable;
+pub(crate) mod links;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use dockless_meta::{CHANGES_MAX, Command, Member, NameChange, NodeId, View};
 use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
@@ -95,6 +98,14 @@ impl Registry {
         name: Option<&'a Reference>,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move { self.mirror.confirm_absent(repository, name).await })
+    }
+
+    /// Whether all members that may have names of a repository, or any repositories, have contributed to a list that
+    /// was requested at `begun` on the monotonic clock.
+    pub fn is_list_complete(&self, repository: Option<&RepositoryName>, begun: Duration) -> bool {
+        // An upstream registry decides what exists in its repositories.
+        repository.is_some_and(|repository| self.is_mirrored(repository))
+            || self.mirror.names.0.as_ref().is_none_or(|names| names.is_list_complete(repository, begun))
     }
 
     /// Whether a repository may have content that its upstream registry hides from anonymous callers. If that is
@@ -202,7 +213,7 @@ impl InternalRegistry {
             for changes in newer.chunks(CHANGES_MAX) {
                 self.local.submit(Command::MergeChanges { changes: changes.to_vec() }).await??;
             }
-            Ok(())
+            self.unlink_deleted(&newer).await
         })
     }
 

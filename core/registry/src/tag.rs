@@ -175,6 +175,9 @@ impl Registry {
                 .await?;
             let facts = self.local.view()?.facts(repository, digest)?.unwrap_or_default();
             self.secure_layers(&RequestContext::by_owner(repository), &facts).await?;
+            if self.is_immutably_tagged(repository, tag, digest) {
+                return self.mirror.names.replicated(repository).await;
+            }
             let immutable = self.settings().is_immutable(repository, tag);
             let (tag, digest) = (tag.clone(), digest.clone());
             let command = Command::SetTag { repository: repository.clone(), tag, digest, immutable };

@@ -146,6 +146,22 @@ pub struct Membership {
     pub copies_away: usize,
     /// The first hundred under-replicated repositories.
     pub repositories: Vec<ReplicaCount>,
+    /// The latest hundred immutable tags that another member has changed within 30 days.
+    #[serde(default)]
+    pub tag_conflicts: Vec<ContestedTag>,
+}
+
+/// An immutable tag that was pushed twice, or that a member without the rule has deleted.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ContestedTag {
+    /// The repository.
+    pub repository: RepositoryName,
+    /// The tag.
+    pub tag: String,
+    /// The image that has the tag.
+    pub kept: Digest,
+    /// The other images that were pushed to it; none if it was deleted.
+    pub rejected: Vec<Digest>,
 }
 
 /// The other members that a node knows.

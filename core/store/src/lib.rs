@@ -17,6 +17,7 @@ pub mod fuzz;
 mod memory;
 mod progress;
 mod settings;
+pub mod shared_uploads;
 mod upload;
 
 pub use blob::{Blob, BlobRead, READ_BYTES_FIRST, READ_BYTES_MAX, Sent};

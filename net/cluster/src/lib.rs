@@ -51,4 +51,3 @@ pub use node_ledger::NodeLedger;
 pub use profile::Policy;
 pub use settings::{Acknowledge, Settings};
 pub use source::ClusterSource;
-pub use uploads::ClusterStore;

@@ -10,10 +10,10 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_oci::{Algorithm, Digest, RepositoryName};
+use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::PartRequest;
 use dockless_registry::gc::uses::Uses;
-use dockless_store::{StoreError, UploadId, UploadStatus};
+use dockless_store::shared_uploads::HeldUpload;
 use dockless_transport::SECRET_BYTES;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -83,9 +83,10 @@ pub(crate) enum Request {
     Read { digest: Digest, offset: u64 },
     /// Return the status of an upload, if the receiver has it.
     FindUpload { id: String },
-    /// Append to an upload from `at` on. The bytes follow the answer.
+    /// Append to an upload. This request and the next two are those of [`dockless_store::shared_uploads`], which answers
+    /// them.
     WriteUpload { id: String, at: Option<u64> },
-    /// Send the bytes of an upload. They follow the answer.
+    /// Send the bytes of an upload.
     ReadUpload { id: String },
     /// Delete an upload.
     CancelUpload { id: String },
@@ -144,8 +145,6 @@ pub(crate) enum Answer {
     Greeting(Greeting),
     /// An upload; `None` if it is not here.
     Upload(Option<HeldUpload>),
-    /// The upload cannot be continued.
-    UploadFailed(UploadProblem),
     Uses(Uses),
     /// The entry of a command for volumes, and what came of it.
     Applied {
@@ -300,83 +299,6 @@ pub(crate) enum Phase {
     Stage,
     /// Accept only this secret.
     Commit,
-}
-
-/// The status of an upload, as nodes tell it to each other.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct HeldUpload {
-    repository: String,
-    subject: String,
-    offset: u64,
-    begun_ms: u64,
-    touched_ms: u64,
-    hint: Option<String>,
-}
-
-/// Why an upload does not go on. The other node tells its client the same.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum UploadProblem {
-    Unknown,
-    Fenced,
-    Offset { held: u64 },
-    TooLarge { limit: u64 },
-    DiskFull,
-    Other(String),
-}
-
-impl From<StoreError> for UploadProblem {
-    fn from(error: StoreError) -> Self {
-        match error {
-            StoreError::UploadUnknown => Self::Unknown,
-            StoreError::Fenced => Self::Fenced,
-            StoreError::OffsetMismatch { held } => Self::Offset { held },
-            StoreError::TooLarge { limit } => Self::TooLarge { limit },
-            StoreError::DiskFull => Self::DiskFull,
-            other => Self::Other(other.to_string()),
-        }
-    }
-}
-
-impl From<UploadProblem> for StoreError {
-    fn from(problem: UploadProblem) -> Self {
-        match problem {
-            UploadProblem::Unknown => Self::UploadUnknown,
-            UploadProblem::Fenced => Self::Fenced,
-            UploadProblem::Offset { held } => Self::OffsetMismatch { held },
-            UploadProblem::TooLarge { limit } => Self::TooLarge { limit },
-            UploadProblem::DiskFull => Self::DiskFull,
-            UploadProblem::Other(why) => Self::Io(why),
-        }
-    }
-}
-
-impl From<UploadStatus> for HeldUpload {
-    fn from(status: UploadStatus) -> Self {
-        Self {
-            repository: status.repository.to_string(),
-            subject: status.subject,
-            offset: status.offset,
-            begun_ms: status.begun_ms,
-            touched_ms: status.touched_ms,
-            hint: status.hint.map(|hint| hint.as_str().to_owned()),
-        }
-    }
-}
-
-impl HeldUpload {
-    /// `None` if another release wrote something that this one does not know.
-    pub(crate) fn status(self, id: &UploadId) -> Option<UploadStatus> {
-        Some(UploadStatus {
-            id: id.clone(),
-            repository: RepositoryName::parse(&self.repository).ok()?,
-            subject: self.subject,
-            offset: self.offset,
-            begun_ms: self.begun_ms,
-            touched_ms: self.touched_ms,
-            hint: self.hint.and_then(|hint| Algorithm::parse(&hint).ok()),
-        })
-    }
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::disk::{create_dir_durable, remove_durable, write_all_at};
 use dockless_runtime::{OpenMode, timeout};
 use dockless_store::READ_BYTES_MAX;
+use dockless_store::shared_uploads::UploadRequest;
 use dockless_transport::{PeerStream, Secret, SecureChannel};
 use openraft::alias::SnapshotMetaOf;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -98,8 +99,15 @@ pub(crate) async fn answer_all(
         }
         match request {
             Request::Read { digest, offset } => member.send_blob(&mut stream, &digest, offset).await?,
-            Request::ReadUpload { id } => member.send_upload(&mut stream, &id).await?,
-            Request::WriteUpload { id, at } => member.receive_upload(&mut stream, &id, at).await?,
+            Request::ReadUpload { id } => {
+                member.serve_upload(&mut stream, UploadRequest::Read { id }).await?
+            }
+            Request::WriteUpload { id, at } => {
+                member.serve_upload(&mut stream, UploadRequest::Write { id, at }).await?
+            }
+            Request::CancelUpload { id } => {
+                member.serve_upload(&mut stream, UploadRequest::Cancel { id }).await?
+            }
             Request::LayerPart(request) => {
                 message::send(
                     &mut stream,
@@ -256,13 +264,10 @@ impl Member {
             Request::Greet => Answer::Greeting(Greeting { joined: true, has_images: true }),
             Request::FindUpload { id } => Answer::Upload(self.held_upload(&id).await),
             Request::Uses { repository } => Answer::Uses(self.uses(&repository).await?),
-            Request::CancelUpload { id } => match self.cancel_held_upload(&id).await {
-                Ok(()) => Answer::Done,
-                Err(error) => Answer::UploadFailed(error.into()),
-            },
             Request::Volumes(_)
             | Request::LayerPart(_)
             | Request::Read { .. }
+            | Request::CancelUpload { .. }
             | Request::ReadUpload { .. }
             | Request::WriteUpload { .. } => {
                 return Err(MemberError::Protocol("the request needs a streamed response"));

@@ -1,5 +1,6 @@
 //! Exchanges the last uses of images between the members, for retention.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -31,13 +32,20 @@ impl UsePeers for Cluster {
         }
     }
 
-    async fn gather(&self, repository: &RepositoryName) -> Result<(), UsesUnavailable> {
+    async fn gather(
+        &self,
+        repository: &RepositoryName,
+        failed: &mut HashSet<String>,
+    ) -> Result<(), UsesUnavailable> {
         let Some(member) = self.member() else { return Ok(()) };
+        if let Some(label) = failed.iter().next() {
+            return Err(UsesUnavailable::never_reported(label.clone()));
+        }
         let mut nodes = member.members().nodes;
         nodes.remove(&member.id);
         let asking: Vec<_> =
             nodes.iter().map(|(id, node)| member.gather_uses(*id, node, repository)).collect();
-        try_join_all(asking).await.map(drop)
+        try_join_all(asking).await.map(drop).inspect_err(|error| failed.extend([error.member.clone()]))
     }
 }
 
@@ -62,7 +70,7 @@ impl Member {
         {
             return Ok(());
         }
-        Err(UsesUnavailable { member: node.label(id) })
+        Err(UsesUnavailable::never_reported(node.label(id)))
     }
 
     fn attached_registry(&self) -> Option<&InternalRegistry> {

@@ -67,6 +67,8 @@ pub struct Findings {
     pub silent: BTreeSet<NodeId>,
     /// The number of keepers that are away or silent; 0 if another one answered.
     pub keepers_away: usize,
+    /// Whether a keeper or a writer is away or silent.
+    pub lacks_holder: bool,
     /// The distance of the farthest directory member; `None` if too few answers counted.
     pub horizon: Option<u64>,
     /// Whether any answer said that the repository is hot.
@@ -326,6 +328,7 @@ impl Lookup {
         let is_leased = self.purpose == Purpose::Read && self.is_all_hot && horizon.is_some() && has_writers;
         Findings {
             keepers_away: if self.has_keeper { 0 } else { away.len() },
+            lacks_holder: !away.is_empty() || !has_writers,
             lease: self.found.lease.or(is_leased.then_some((None, LEASE))),
             horizon,
             silent,

@@ -24,6 +24,11 @@ pub(crate) fn must_exist(
     if !view.tags_of(repository, digest, 1)?.is_empty() {
         return Ok(true);
     }
+    is_layer(&view, repository, digest)
+}
+
+/// Whether an image has a blob as a layer or as its configuration.
+pub(crate) fn is_layer(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
     let Some(parent) = view.referenced_by(repository, digest)? else { return Ok(false) };
     let references = view.facts(repository, &parent)?.unwrap_or_default().references;
     Ok(references.iter().any(|one| one.digest == *digest && one.kind == ReferenceKind::Blob && !one.foreign))

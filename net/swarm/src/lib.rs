@@ -9,7 +9,7 @@
 //!
 //! | modules | purpose |
 //! |---|---|
-//! | `swarm`, `source`, `requests`, `status`, `uses`, `jobs` | joining and leaving; the interfaces for the registry, members and the owner |
+//! | `swarm`, `source`, `requests`, `status`, `uploads`, `uses`, `jobs` | joining and leaving; the interfaces for the registry, members and the owner |
 //! | `downloader`, `pieces` | content from other members |
 //! | `replication` | replicas on other members and on this node |
 //! | `names` | current tags and manifests, and whether content is absent |
@@ -45,6 +45,7 @@ mod source;
 mod state;
 mod status;
 mod swarm;
+mod uploads;
 mod uses;
 mod wire;
 

@@ -2,9 +2,12 @@
 //!
 //! A read or a change begins with a lookup, whose changes are merged into the ledger, unless a [`recent`] result or one
 //! of the [`leases`] still holds. [`serve`] answers the lookups of others, and [`absence`] decides between 404 and 503.
+//! A pull by digest asks nobody, so [`deletions`] are announced. [`links`] finds blobs that no manifest references yet.
 
 mod absence;
+mod deletions;
 mod leases;
+mod links;
 mod recent;
 mod referrers;
 mod serve;
@@ -15,15 +18,15 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_overlay::{ASKED_MAX, Leasing, Purpose};
+use dockless_overlay::{Findings, Leasing, Purpose};
 use dockless_registry::{Freshness, NamesError};
-use futures_util::future::join_all;
+use dockless_runtime::Lru;
 
 use self::absence::{Coverage, Evidence};
 use self::leases::Leases;
 use self::recent::{DONE_WITHIN, RecentQueries};
-use crate::locator::{ANSWER_MAX, Locator, LookupRequest, Positions};
-use crate::peers::{ChangesQuery, Peers, check_clock};
+use crate::locator::{Locator, LookupRequest, Positions};
+use crate::peers::{Peers, check_clock};
 
 /// How often a node asks other members for changes in all its repositories.
 const REFRESH_EVERY: Duration = Duration::from_secs(3600);
@@ -36,6 +39,7 @@ struct NameLookup {
     /// Whether no member was changing names, so that the next one will tell this node.
     is_reusable: bool,
     coverage: Coverage,
+    found: Findings,
 }
 
 /// What this node knows about the names on other members, beyond its ledger.
@@ -47,12 +51,14 @@ pub(crate) struct NameResolver {
     merged: Positions,
     leases: Leases,
     evidence: Evidence,
+    /// When the referrers of a manifest were last gathered from all their holders.
+    referrers_listed: Lru<(RepositoryName, Digest), Duration>,
 }
 
 impl NameResolver {
     pub(crate) fn new(peers: Arc<Peers>, locator: Arc<Locator>) -> Arc<Self> {
-        let (asked, merged, leases, evidence) = Default::default();
-        Arc::new(Self { peers, locator, asked, merged, leases, evidence })
+        let (asked, merged, leases, evidence, referrers_listed) = Default::default();
+        Arc::new(Self { peers, locator, asked, merged, leases, evidence, referrers_listed })
     }
 
     /// See [`dockless_registry::Names::refresh`].
@@ -111,7 +117,7 @@ impl NameResolver {
         if purpose == Purpose::Change && found.is_hot {
             self.locator.note_leases(repository, begun);
         }
-        match (self.peers.merge(outcome.changes).await, names) {
+        match (self.peers.merge(repository, outcome.changes).await, names) {
             (Ok(true), None) => {
                 for (member, position) in &outcome.positions {
                     self.merged.reached(member, repository, *position);
@@ -139,7 +145,10 @@ impl NameResolver {
         let is_current = coverage.answered > 0 || self.peers.is_only_member();
         let freshness = if is_current { Freshness::Current } else { Freshness::Unconfirmed };
         let is_reusable = found.writers.is_empty() && !is_passed_on;
-        NameLookup { freshness, clocks: outcome.clocks, is_reusable, coverage }
+        if !is_passed_on && (!is_current || found.lacks_holder || coverage.holders_away) {
+            self.peers.note_gap(Some(repository));
+        }
+        NameLookup { freshness, clocks: outcome.clocks, is_reusable, coverage, found: outcome.found }
     }
 
     /// Asks the replica holders about some names, or all names, of a repository.
@@ -158,40 +167,12 @@ impl NameResolver {
         self.asked.fresh(repository, names, now).filter(|_| self.locator.writers(repository).is_empty())
     }
 
-    /// Tells the holders and the connected members of manifests that this node has just deleted, because a pull by
-    /// digest asks nobody.
-    pub(crate) fn announce_deletions(self: &Arc<Self>, repository: &RepositoryName) {
-        let Ok(view) = self.peers.registry.snapshot() else { return };
-        let is_deleted = |digest: &Digest| {
-            let change = view.change(repository, &Reference::Digest(digest.clone()));
-            change.is_ok_and(|change| change.is_some_and(|change| change.target.is_none()))
-        };
-        let names: Vec<_> =
-            self.asked.ends_change(repository, is_deleted).into_iter().map(Reference::Digest).collect();
-        if names.is_empty() {
-            return;
-        }
-        let (resolver, repository) = (self.clone(), repository.clone());
-        self.peers.spawn("announce a deletion", async move {
-            let mut members = resolver.locator.holders(&repository).await;
-            let mut others = resolver.peers.connected();
-            others.retain(|other| other.connected && members.iter().all(|member| member.node != other.node));
-            members.extend(others.into_iter().take(ASKED_MAX));
-            let query = ChangesQuery { names: Some(&names), since: None, parameters: "&changing" };
-            join_all(
-                members
-                    .iter()
-                    .map(|member| resolver.peers.changes_of(member, &repository, query, ANSWER_MAX)),
-            )
-            .await;
-        });
-    }
-
     /// Asks for the changes that this node may have missed, until it leaves the swarm.
     pub(crate) async fn keep_names_current(self: Arc<Self>) {
         let clock = &self.peers.runtime.clock;
         let (mut asked, mut refreshed_at) = (BTreeSet::new(), clock.monotonic());
         loop {
+            self.peers.tags.observe_rules().await;
             let connected =
                 self.peers.discovery.select(|member| member.is_reachable().then_some(member.node));
             let connected: BTreeSet<NodeId> = connected.into_iter().collect();

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_overlay::Position;
-use dockless_registry::{InternalRegistry, Source};
+use dockless_registry::{InternalRegistry, Source, TagGuard};
 use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{Runtime, Shutdown};
 use dockless_transport::{Discovery, Member, NodeKey};
@@ -21,6 +21,7 @@ use dockless_transport::{Discovery, Member, NodeKey};
 pub(crate) use self::changes::{ChangesQuery, MemberChanges};
 pub(crate) use self::clocks::{Clocks, check_clock};
 pub(crate) use self::departures::{DEPARTURES_MAX, Departures};
+pub(crate) use self::lists::ListGaps;
 pub(crate) use self::liveness::{GONE_AFTER, Liveness, SILENT_AFTER};
 pub(crate) use self::status::{JOINED_WITHIN, NodeStatuses};
 use crate::client::MemberClient;
@@ -47,6 +48,8 @@ pub(crate) struct Peers {
     /// Set if this node and all that it knows are guests.
     pub(crate) guest: Option<Arc<Guest>>,
     pub(crate) registry: InternalRegistry,
+    pub(crate) tags: Arc<TagGuard>,
+    pub(crate) gaps: ListGaps,
     /// Engines of this machine whose images other members may pull, and the registry beside this node.
     pub(crate) engines: Vec<Arc<dyn Source>>,
     pub(crate) departures: Departures,

@@ -286,8 +286,12 @@ impl Replication {
     /// repositories that are not tracked.
     fn track_changes(&self, lists: bool) -> Result<(), Error> {
         let mut tracker = lock(&self.state.tracker);
+        let restored = self.peers.tags.take_restored();
         let view = self.peers.registry.snapshot()?;
         let at = self.peers.runtime.clock.monotonic() + PASSED_ON_AFTER;
+        for repository in restored.iter().filter(|name| self.needs_replicas(name)) {
+            tracker.note_change(repository, view.index(), Duration::ZERO);
+        }
         while let Some(read) = tracker.read.filter(|read| *read < view.index()) {
             let events = match view.events(read, PAGE) {
                 Err(LedgerError::Trimmed { .. }) => {

@@ -43,10 +43,13 @@ impl Swarm {
             drop(running);
             return Box::pin(self.answer_accounts(node, path, &request)).await;
         }
+        if request.path == "upload" && request.method == Method::GET {
+            return self.uploads.on_status_request(&running.peers, node, &request).await;
+        }
         let mut member = running.peers.discovery.member(node);
         // Without its description, private content would look absent to a member that has just connected.
         if running.peers.sharing.has_accounts()
-            && matches!(request.path.as_str(), "changes" | "replicas" | "summary")
+            && matches!(request.path.as_str(), "changes" | "deletions" | "links" | "replicas" | "summary")
             && member.as_ref().is_none_or(|member| member.protocol == 0)
         {
             member = running.peers.discovery.reach(node).await;
@@ -107,6 +110,10 @@ impl Running {
                 None => Err(Error::NameUnknown),
             },
             "uses" if member.is_some() || readable.is_some() => self.answer_uses(readable, request).await,
+            "links" if reading => self.names.on_links_request(member, request).await,
+            "deletions" if request.method == Method::POST => {
+                self.names.on_deletions(node, &readable.ok_or(Error::NameUnknown)?, &request.body).await
+            }
             "engine-tags" if reading => match readable {
                 Some(repository) => self.engine_tags(&repository).await,
                 None => Err(Error::NameUnknown),
@@ -172,6 +179,9 @@ impl Running {
                 Ok(if begun { Response::json(&true) } else { Response::unknown() })
             }
             path if reading => match path.strip_prefix("blobs/").and_then(|text| Digest::parse(text).ok()) {
+                Some(digest) if request.get("linked").is_some() => {
+                    Ok(Response::Blob(readable.ok_or(Error::NameUnknown)?, digest))
+                }
                 // The member links the blob into the repository that it names, and serves it to the readers of that.
                 Some(digest) => {
                     self.blob(member.filter(|_| request.repository().is_none()), readable, digest)

@@ -110,7 +110,7 @@ impl Source for SwarmSource {
         let mut members = running.locator.sources_of_names(&context.repository).await;
         members.retain(|member| running.peers.may_resolve(member, &context.repository));
         let path = format!("/peer/v1/engine-tags?repository={}", context.repository);
-        let lists = running.peers.lists(&members, &path).await;
+        let lists = running.peers.lists(&members, Some(&context.repository), &path).await;
         let tags: Vec<Tag> = lists.iter().filter_map(|name| Tag::parse(name).ok()).collect();
         Ok(if tags.is_empty() { None } else { Some(tags) })
     }

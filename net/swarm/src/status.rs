@@ -2,9 +2,11 @@
 
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::TagConflict;
 use dockless_rest::nodes::{
-    Forget, Forgotten, JoinToken, Leave, Left, Membership, Merge, NameConflict, Provider, Providers,
-    ReplicaCount, Resolve, Rotate, SwarmMember, SwarmMembers, SwarmRepositories, SwarmStatus, Transfers,
+    ContestedTag, Forget, Forgotten, JoinToken, Leave, Left, Membership, Merge, NameConflict, Provider,
+    Providers, ReplicaCount, Resolve, Rotate, SwarmMember, SwarmMembers, SwarmRepositories, SwarmStatus,
+    Transfers,
 };
 use dockless_transport::{Member, PROTOCOL};
 use http::{Method, StatusCode};
@@ -18,6 +20,9 @@ const TOO_FEW_MAX: usize = 100;
 
 /// How long a request waits for a node that reconnects.
 const RECONNECTED_WITHIN: std::time::Duration = std::time::Duration::from_secs(10);
+
+/// The maximum number of conflicts of immutable tags in a status.
+const CONFLICTS_MAX: usize = 100;
 
 impl Swarm {
     /// Handles a request of the owner of this node.
@@ -153,6 +158,13 @@ impl Swarm {
             repositories: listed
                 .map(|one| ReplicaCount { name: one.repository, copies: one.copies, problem: one.problem })
                 .collect(),
+            tag_conflicts: peers
+                .registry
+                .tag_conflicts()?
+                .into_iter()
+                .take(CONFLICTS_MAX)
+                .map(contested)
+                .collect(),
         };
         Ok(SwarmStatus { joined: true, membership: Some(membership) })
     }
@@ -175,6 +187,10 @@ fn check_body(path: &str, body: &[u8]) -> serde_json::Result<()> {
 fn name_conflict(conflict: dockless_registry::access::merge::NameConflict) -> NameConflict {
     let (kind, created_ms) = (conflict.kind.to_owned(), conflict.created_ms);
     NameConflict { name: conflict.name, kind, created_ms, repositories: conflict.repositories }
+}
+
+fn contested(TagConflict { repository, tag, kept, rejected, .. }: TagConflict) -> ContestedTag {
+    ContestedTag { repository, tag: tag.to_string(), kept, rejected }
 }
 
 fn role(is_cache: bool) -> String {

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use dockless_meta::{LedgerError, Member as Identity, NodeId};
-use dockless_registry::{Access, InternalRegistry, Source};
+use dockless_registry::{Access, InternalRegistry, Source, TagGuard};
 use dockless_runtime::metric::Counter;
 use dockless_runtime::{Backoff, MetricRegistry, Runtime, ShutdownTrigger, shutdown, timeout};
 use dockless_transport::{
@@ -31,13 +31,15 @@ use crate::heartbeats::{HEARTBEAT_EVERY, Heartbeats};
 use crate::jobs::JobOffers;
 use crate::locator::Locator;
 use crate::names::NameResolver;
-use crate::peers::{Clocks, Departures, Liveness, NodeStatuses, Peers, Received};
+use crate::peers::{Clocks, Departures, ListGaps, Liveness, NodeStatuses, Peers, Received};
 use crate::pieces::Pieces;
 use crate::replication::{ReplicaState, Replication, ReplicationParts};
 use crate::rotation::spread_rotation;
 use crate::settings::{Role, Settings};
 use crate::sharing::Sharing;
 use crate::state::State;
+use crate::uploads::{self, Uploads};
+use crate::uses::UseReports;
 use crate::wire::{Gossip, Rotation};
 use crate::{Token, TokenError, compat, lock};
 
@@ -119,6 +121,8 @@ pub struct Swarm {
     sent: Sent,
     offered: Counter,
     lookups: LookupCounters,
+    pub(crate) uploads: Arc<Uploads>,
+    pub(crate) use_reports: UseReports,
     /// Receives the connections of other members.
     connections: mpsc::Sender<IncomingStream>,
     /// Receives the connections of guests.
@@ -222,6 +226,8 @@ impl Swarm {
             sent,
             offered,
             lookups,
+            uploads: Arc::default(),
+            use_reports: UseReports::default(),
             connections,
             guests: OnceLock::new(),
             guest: OnceLock::new(),
@@ -443,6 +449,8 @@ impl Swarm {
             guest: guest.clone(),
             discovery,
             sharing,
+            tags: TagGuard::new(registry.clone(), is_cache)?,
+            gaps: ListGaps::default(),
             registry,
             engines,
             departures: Departures::new(self.state.load("departed").await),
@@ -454,14 +462,18 @@ impl Swarm {
         let running = Arc::new(self.start_parts(token, peers, is_pure_cache).await);
         self.pass_on_guests(&mut incoming);
         let (connections, runtime) = (self.connections.clone(), self.runtime.clone());
+        let uploads = self.uploads.clone();
         // Weak, because the port is in use until the last handle of the discovery is dropped.
         let accepting = Arc::downgrade(&running);
         self.runtime.spawn("connections of members", async move {
             while let Some(stream) = incoming.next().await {
                 let Some(running) = accepting.upgrade() else { return };
-                let connections = connections.clone();
+                let (connections, uploads) = (connections.clone(), uploads.clone());
                 runtime.spawn("connection of a member", async move {
-                    if let Some(stream) = running.pieces.accept(stream).await {
+                    let Some((stream, first)) = running.pieces.accept(stream).await else { return };
+                    if first == *uploads::INTRODUCTION {
+                        uploads.accept(&running.peers, stream).await;
+                    } else {
                         // The server may have been stopped.
                         let _ = connections.send(stream).await;
                     }

@@ -1,5 +1,6 @@
 //! Exchanges the last uses of images between the members, for retention: `/peer/v1/uses`.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -7,9 +8,9 @@ use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
 use dockless_registry::Error;
 use dockless_registry::gc::uses::{UsePeers, Uses, UsesUnavailable};
-use dockless_runtime::timeout;
+use dockless_runtime::{Lru, timeout};
 use dockless_transport::Member;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::join_all;
 use http::Method;
 
 use crate::client::post;
@@ -35,6 +36,20 @@ const PAGE: usize = 1_000;
 /// A member that was not seen for 30 days is taken to have served no pulls since.
 const GONE_AFTER_MS: u64 = 30 * 24 * 3_600_000;
 
+/// The number of reports whose times are remembered, some 20 MB: those of a hundred members in 2,000 repositories
+/// with expired images.
+const REPORTS_MAX: usize = 200_000;
+
+/// When each member last reported its uses in a repository, by the clock of this node. Without an entry, as after a
+/// restart, a member has to report again.
+pub(crate) struct UseReports(Lru<(RepositoryName, NodeId), u64>);
+
+impl Default for UseReports {
+    fn default() -> Self {
+        Self(Lru::new(REPORTS_MAX))
+    }
+}
+
 fn path(repository: &RepositoryName) -> String {
     format!("/peer/v1/uses?repository={repository}")
 }
@@ -47,7 +62,11 @@ impl UsePeers for Swarm {
         }
     }
 
-    async fn gather(&self, repository: &RepositoryName) -> Result<(), UsesUnavailable> {
+    async fn gather(
+        &self,
+        repository: &RepositoryName,
+        failed: &mut HashSet<String>,
+    ) -> Result<(), UsesUnavailable> {
         let Some(running) = self.running().filter(|running| running.peers.sharing.is_shared(repository))
         else {
             return Ok(());
@@ -57,12 +76,29 @@ impl UsePeers for Swarm {
         members.extend(running.locator.holders(repository).await);
         members.sort_by_key(|member| (member.is_reachable(), member.node));
         members.dedup_by_key(|member| member.node);
+        let (begun_ms, mut missing) = (self.runtime.clock.unix_ms(), Vec::new());
         for members in members.chunks(AT_ONCE) {
-            let asking: Vec<_> =
-                members.iter().map(|member| running.gather_uses(member, repository)).collect();
-            try_join_all(asking).await?;
+            let mut asking = Vec::new();
+            for member in members {
+                asking.push(running.gather_uses(member, repository, failed.contains(&label(member))));
+            }
+            for (member, has_reported) in members.iter().zip(join_all(asking).await) {
+                let key = (repository.clone(), member.node);
+                if has_reported {
+                    self.use_reports.0.insert(key, begun_ms);
+                } else {
+                    missing.push((self.use_reports.0.get(&key).unwrap_or(0), member));
+                }
+            }
         }
-        Ok(())
+        failed.extend(missing.iter().map(|(_, member)| label(member)));
+        let are_caches = missing.iter().all(|(_, member)| member.is_cache);
+        match missing.into_iter().min_by_key(|(reported_ms, _)| *reported_ms) {
+            Some((known_until_ms, member)) => {
+                Err(UsesUnavailable { member: label(member), known_until_ms, are_caches })
+            }
+            None => Ok(()),
+        }
     }
 }
 
@@ -128,24 +164,23 @@ impl Running {
         }
     }
 
-    async fn gather_uses(&self, member: &Member, repository: &RepositoryName) -> Result<(), UsesUnavailable> {
+    /// Returns whether the uses on a member are known now. One that `has_failed` is not asked again.
+    async fn gather_uses(&self, member: &Member, repository: &RepositoryName, has_failed: bool) -> bool {
         // The name of a private repository is not sent to a member that cannot serve it. One that was never seen
         // has not said yet whether it has accounts.
         if member.seen_ms > 0 && !self.peers.sharing.may_read(Some(member), repository) {
-            return Ok(());
+            return true;
         }
         let absent_ms = self.peers.runtime.clock.unix_ms().saturating_sub(member.seen_ms);
         let uses = if !member.is_reachable() && member.seen_ms > 0 && absent_ms > GONE_AFTER_MS {
             Some(self.no_uses_since(member.seen_ms))
+        } else if has_failed {
+            None
         } else {
             self.peers.client.json(&member.node, &path(repository), ANSWER_MAX).await.ok().flatten()
         };
-        if let Some(uses) = uses
-            && self.peers.registry.merge_uses(repository, uses).await.is_ok()
-        {
-            return Ok(());
-        }
-        Err(UsesUnavailable { member: label(member) })
+        let Some(uses) = uses else { return false };
+        self.peers.registry.merge_uses(repository, uses).await.is_ok()
     }
 
     fn no_uses_since(&self, unknown_until_ms: u64) -> Uses {

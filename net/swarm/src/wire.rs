@@ -7,6 +7,7 @@ use dockless_meta::{NameChange, SIGNATURE_BYTES, Stamp};
 use dockless_oci::{Digest, Reference, RepositoryName, hex};
 use dockless_overlay::spread::Parts;
 use dockless_overlay::{Claim, Position};
+use dockless_registry::Attestation;
 use dockless_transport::{Contact, Member, position_of};
 use serde::{Deserialize, Serialize};
 
@@ -130,6 +131,9 @@ pub(crate) struct Change {
     pub(crate) node: String,
     pub(crate) accounts: bool,
     pub(crate) signature: String,
+    /// Added by the sender, and not signed. Earlier releases have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) immutable: Option<Attestation>,
 }
 
 impl Change {
@@ -144,6 +148,7 @@ impl Change {
             node: change.stamp.node.to_string(),
             accounts: change.accounts,
             signature: hex::encode(&signature),
+            immutable: None,
         }
     }
 

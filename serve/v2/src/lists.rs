@@ -30,8 +30,9 @@ pub(super) async fn tags(call: &Call<'_>, repository: &RepositoryName) -> Answer
     let read = |context: RequestContext| -> BoxFuture<'_, _> {
         Box::pin(async move { registry.all_tags(&context, n, last).await })
     };
+    let begun = call.runtime.clock.monotonic();
     let page = meant::read(call, repository, None, read).await?;
-    Ok(tag_page(call, repository, &page))
+    Ok(warned(tag_page(call, repository, &page), registry.is_list_complete(Some(repository), begun)))
 }
 
 /// The response with a page of tags.
@@ -48,10 +49,22 @@ pub(super) fn tag_page(
 /// `GET /v2/_catalog`
 pub(super) async fn catalog(call: &Call<'_>) -> Answer {
     call.require_list()?;
+    let begun = call.runtime.clock.monotonic();
     let page = call.registry.catalog(&call.caller, call.query.page_size()?, call.query.get("last")).await?;
     let names: Vec<String> = page.items.iter().map(ToString::to_string).collect();
     let body = json(&Catalog { repositories: &names });
-    Ok(page_response(call, "/v2/_catalog", body, page.next.as_deref()))
+    let response = page_response(call, "/v2/_catalog", body, page.next.as_deref());
+    Ok(warned(response, call.registry.is_list_complete(None, begun)))
+}
+
+/// Adds a warning to a list that may lack entries (RFC 7234, section 5.5).
+pub(super) fn warned(mut response: Response<ResponseBody>, is_complete: bool) -> Response<ResponseBody> {
+    if !is_complete {
+        let text =
+            "299 - \"this list may be incomplete: a member or registry that may have more does not answer\"";
+        reply::set(response.headers_mut(), header::WARNING, text);
+    }
+    response
 }
 
 /// A page with a `Link` to the next one, which keeps all other parameters.

@@ -19,10 +19,16 @@ pub(super) async fn list(call: &Call<'_>, repository: &RepositoryName, digest: &
     let artifact_types: Vec<String> = artifact_types.map(|value| value.replace(' ', "+")).collect();
     let after = call.query.get("last").map(super::digest).transpose()?;
     let after: Option<&Digest> = after.as_ref();
+    let begun = call.runtime.clock.monotonic();
     let gathered = call.registry.gather_referrers(repository, &subject).await;
     let page = call.registry.referrers(repository, &subject, &artifact_types, after)?;
-    if page.descriptors.is_empty() {
+    let has_all_members = call.registry.is_list_complete(Some(repository), begun);
+    let is_complete = has_all_members && gathered.is_ok();
+    // During an outage of another registry, the referrers that are here are served.
+    if page.descriptors.is_empty() || !has_all_members {
         gathered?;
+    }
+    if page.descriptors.is_empty() {
         call.registry.confirm_absent(repository, None).await?;
     }
     let mut response = reply::content(StatusCode::OK, OCI_INDEX, referrers_index(&page.descriptors).into());
@@ -36,5 +42,5 @@ pub(super) async fn list(call: &Call<'_>, repository: &RepositoryName, digest: &
         let link = format!("</v2/{repository}/referrers/{subject}?{query}>; rel=\"next\"");
         reply::set(headers, header::LINK, &link);
     }
-    Ok(response)
+    Ok(super::lists::warned(response, is_complete))
 }

@@ -1,10 +1,13 @@
 //! Mounts: adding a blob of another repository without uploading it again.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use dockless_meta::command::{Command, Rejection};
 use dockless_meta::view::View;
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, RepositoryName};
-use dockless_runtime::BoxFuture;
+use dockless_runtime::{BoxFuture, timeout};
 
 use super::{Gate, ReadBack};
 use crate::access::{Action, Caller};
@@ -22,6 +25,10 @@ const SOURCES_PAGE: usize = 200;
 
 /// The repositories in which a mount without `from` has the trust policy applied to the blob.
 const CANDIDATES_MAX: usize = 4;
+
+/// How long a mount waits for a blob of another member, before the client uploads it. Many proxies give up after a
+/// minute.
+const FETCHED_WITHIN: Duration = Duration::from_secs(30);
 
 impl<'a> Gate<'a> {
     /// Adds a blob of another repository to `repository`; returns whether that worked. The caller must be allowed to
@@ -71,7 +78,10 @@ impl<'a> Gate<'a> {
             }
         }
         if !held && source.is_none() {
-            return Ok(false);
+            source = self.fetch_from_member(digest, from).await;
+            if source.is_none() {
+                return Ok(false);
+            }
         }
         // If the file is missing, the client must upload it to repair it.
         let owner = source.as_ref().unwrap_or(repository);
@@ -90,6 +100,33 @@ impl<'a> Gate<'a> {
             Err(Rejection::SourceUnknown | Rejection::BlobUnknown) => Ok(false),
             Err(rejection) => Err(rejection.into()),
         }
+    }
+
+    /// Copies a blob that only other members of a swarm have in a repository from which the caller may take it.
+    /// Returns that repository.
+    async fn fetch_from_member(
+        self,
+        digest: &Digest,
+        from: Option<&RepositoryName>,
+    ) -> Option<RepositoryName> {
+        if from.is_some_and(|from| !self.caller.may(from, Action::Pull)) {
+            return None;
+        }
+        let links = self.registry.links_elsewhere(digest, from).await;
+        let mut candidates: BTreeSet<_> = links.into_iter().map(|link| link.repository).collect();
+        candidates.retain(|candidate| self.caller.may(candidate, Action::Pull));
+        for candidate in candidates.into_iter().take(CANDIDATES_MAX) {
+            let context = RequestContext {
+                principal: self.caller.principal(),
+                ..RequestContext::anonymous(&candidate)
+            };
+            if self.may_copy_blob(&context, digest).await {
+                let copy = self.registry.mirror.copy(&context, digest);
+                let copied = timeout(&*self.registry.local.runtime.clock, FETCHED_WITHIN, copy).await;
+                return matches!(copied, Ok(Ok(_))).then_some(candidate);
+            }
+        }
+        None
     }
 
     /// This gate for the source of a mount or copy. The trust policy hides nothing from a caller who may push there.

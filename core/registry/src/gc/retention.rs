@@ -30,6 +30,9 @@ const AT_ONCE: usize = 64;
 /// Deletions are forgotten 90 days after their date.
 const BACKDATED_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
+/// The reason to keep a tag that an unreachable member may have pushed or pulled.
+const UNCONFIRMED: &str = "kept until the other members agree";
+
 /// A tag and the reason to keep it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EvaluatedTag {
@@ -78,7 +81,7 @@ impl Pruner {
             return Err(Error::NameUnknown);
         }
         self.mirror.names.refresh(repository, None).await;
-        let mut evaluated = self.evaluate(repository, keep, HashSet::new()).await?;
+        let mut evaluated = self.evaluate(repository, keep, HashSet::new(), u64::MAX).await?;
         self.keep_signatures_of_others(repository, &mut evaluated, &mut Inquiry::default()).await?;
         let (kept, going): (Vec<_>, Vec<_>) =
             evaluated.into_iter().partition(|evaluated| evaluated.kept.is_some());
@@ -138,17 +141,21 @@ impl Pruner {
         let Some(Retention { keep, .. }) = rule else {
             return self.orphaned_signatures(repository, collected, inquiry).await;
         };
-        let mut tags = self.evaluate(repository, keep.clone(), collected.clone()).await?;
+        let mut tags = self.evaluate(repository, keep.clone(), collected.clone(), u64::MAX).await?;
         if tags.iter().all(|evaluated| evaluated.kept.is_some()) {
             return Ok(tags);
         }
-        if !self.may_expire(repository, keep, inquiry).await {
+        let known_until_ms = match keep.pulled_within {
+            Some(_) => inquiry.known_until_ms(&self.uses, repository).await,
+            None => u64::MAX,
+        };
+        if known_until_ms == 0 || !self.may_expire(repository, inquiry).await {
             for evaluated in &mut tags {
-                evaluated.kept.get_or_insert("kept until the other members agree");
+                evaluated.kept.get_or_insert(UNCONFIRMED);
             }
             return Ok(tags);
         }
-        let mut tags = self.evaluate(repository, keep.clone(), collected).await?;
+        let mut tags = self.evaluate(repository, keep.clone(), collected, known_until_ms).await?;
         self.keep_signatures_of_others(repository, &mut tags, inquiry).await?;
         Ok(tags)
     }
@@ -163,21 +170,18 @@ impl Pruner {
     ) -> Result<Vec<EvaluatedTag>, Error> {
         if collected.is_empty()
             || self.mirror.is_mirrored(repository)
-            || !self.may_expire(repository, &Keep::default(), inquiry).await
+            || !self.may_expire(repository, inquiry).await
         {
             return Ok(Vec::new());
         }
-        let mut tags = self.evaluate(repository, Keep::default(), collected.clone()).await?;
+        let mut tags = self.evaluate(repository, Keep::default(), collected.clone(), u64::MAX).await?;
         tags.retain(|one| one.image.as_ref().is_some_and(|image| collected.contains(image)));
         self.keep_signatures_of_others(repository, &mut tags, inquiry).await?;
         Ok(tags)
     }
 
     /// Learns what other members know of a repository; returns whether that is enough to remove tags.
-    async fn may_expire(&self, repository: &RepositoryName, keep: &Keep, inquiry: &mut Inquiry) -> bool {
-        if keep.pulled_within.is_some() && !inquiry.gather(&self.uses, repository).await {
-            return false;
-        }
+    async fn may_expire(&self, repository: &RepositoryName, inquiry: &mut Inquiry) -> bool {
         let problem = if self.local.membership().is_some_and(|membership| !membership.shares_retention()) {
             "retention is paused until all members are known to have the same rules"
         } else if self.mirror.names.refresh(repository, None).await != Freshness::Current {
@@ -204,7 +208,10 @@ impl Pruner {
         for evaluated in tags {
             let (None, Some(subject)) = (evaluated.kept, signature_subject(&evaluated.tag)) else { continue };
             let subject = Reference::Digest(subject);
-            let is_gone = inquiry.gather(&self.uses, repository).await
+            // A cache that was connected after the push has handed over the image, if it had it.
+            let pushed_until_ms = evaluated.changed_ms + millis(self.local.settings.gc_grace);
+            let away = inquiry.gather(&self.uses, repository).await.err();
+            let is_gone = away.is_none_or(|away| away.are_caches && away.known_until_ms > pushed_until_ms)
                 && matches!(self.mirror.manifest(&context, &subject).await, Err(Error::ManifestUnknown));
             evaluated.kept = (!is_gone).then_some("its image may be on other members");
         }
@@ -216,10 +223,11 @@ impl Pruner {
         repository: &RepositoryName,
         keep: Keep,
         collected: HashSet<Digest>,
+        until_ms: u64,
     ) -> Result<Vec<EvaluatedTag>, Error> {
         self.uses.synchronize().await?;
         let (this, repository) = (self.clone(), repository.clone());
-        let work = move || evaluate(&this.local, &this.uses.log, &repository, &keep, &collected);
+        let work = move || evaluate(&this.local, &this.uses.log, &repository, &keep, &collected, until_ms);
         self.local.runtime.blocking("retention", work).await?
     }
 
@@ -301,20 +309,23 @@ impl Pruner {
     }
 }
 
-/// Evaluates the tags of a repository, in byte order, with what this node knows.
+/// Evaluates the tags of a repository, in byte order, with what this node knows. If uses are known only until an
+/// earlier time than now, the rule is applied as it was then.
 fn evaluate(
     local: &LocalStorage,
     uses: &UseLog,
     repository: &RepositoryName,
     keep: &Keep,
     collected: &HashSet<Digest>,
+    until_ms: u64,
 ) -> Result<Vec<EvaluatedTag>, Error> {
-    let (view, now_ms) = (local.view()?, local.runtime.clock.unix_ms());
+    let (view, now_ms) = (local.view()?, local.runtime.clock.unix_ms().min(until_ms));
     let tags = dated_tags(&view, repository)?;
     // Signatures count among the newest tags only in a repository of their own (`COSIGN_REPOSITORY`).
     let has_images = !collected.is_empty() || tags.iter().any(|one| one.subject.is_none());
     let counts = |one: &DatedTag| !is_object_tag(&one.tag) && (one.subject.is_none() || !has_images);
     let mut times: Vec<u64> = tags.iter().filter(|one| counts(one)).filter_map(|one| one.since_ms).collect();
+    times.retain(|at_ms| *at_ms <= until_ms);
     times.sort_unstable_by(|a, b| b.cmp(a));
     // If several tags have the same time, more than `newest` are kept.
     let newest_ms = times.iter().take(keep.newest).next_back().copied();
@@ -341,6 +352,7 @@ fn evaluate(
                 "its image may still be pushed"
             }
             (None, _) => "of unknown age",
+            (Some(at_ms), _) if at_ms > until_ms => UNCONFIRMED,
             (Some(at_ms), _) if counts(one) && newest_ms.is_some_and(|newest_ms| at_ms >= newest_ms) => {
                 "one of the newest"
             }

@@ -35,7 +35,7 @@ impl GarbageCollector {
         }
         let _alone = self.running.lock().await;
         let mut run = Run::new(self, mirror, Wait::None, None).await?;
-        if !unused_for.is_zero() && !run.inquiry.gather(&self.uses, repository).await {
+        if !unused_for.is_zero() && run.inquiry.gather(&self.uses, repository).await.is_err() {
             return Err(Error::Unavailable(run.inquiry.problem.unwrap_or_default()));
         }
         let mut due = run.untagged(repository, unused_for)?;

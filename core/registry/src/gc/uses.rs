@@ -1,10 +1,10 @@
 //! Tracks the uses of images across all members, for everything that is deleted by its last use.
 //!
 //! A node records a use before it answers, and announces it so that it outlives the node. Before it deletes by last
-//! use, it asks all members, and deletes nothing if one of them does not answer.
+//! use, it asks all members. If one does not answer, it deletes only what had expired when that member last did.
 
 use std::cmp::Reverse;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
@@ -53,11 +53,16 @@ pub trait UsePeers: Send + Sync {
     async fn announce(&self, repository: &RepositoryName, uses: &Uses);
 
     /// Asks every member for its [`uses`](crate::Registry::uses) and passes the responses to
-    /// [`merge_uses`](crate::Registry::merge_uses).
+    /// [`merge_uses`](crate::Registry::merge_uses). Members in `failed` are not asked, and those that fail now are added, so
+    /// that a collection waits for each of them only once.
     ///
     /// # Errors
     /// A member is unreachable or too old to answer.
-    async fn gather(&self, repository: &RepositoryName) -> Result<(), UsesUnavailable>;
+    async fn gather(
+        &self,
+        repository: &RepositoryName,
+        failed: &mut HashSet<String>,
+    ) -> Result<(), UsesUnavailable>;
 }
 
 /// A member has not reported its uses.
@@ -66,6 +71,18 @@ pub trait UsePeers: Send + Sync {
 pub struct UsesUnavailable {
     /// Its name.
     pub member: String,
+    /// The time until which all members have reported their uses; 0 if one never has.
+    pub known_until_ms: u64,
+    /// Whether all members that have not reported are caches, which hand over what is pushed to them.
+    pub are_caches: bool,
+}
+
+impl UsesUnavailable {
+    /// A member of which no earlier report is known.
+    #[must_use]
+    pub fn never_reported(member: String) -> Self {
+        Self { member, known_until_ms: 0, are_caches: false }
+    }
 }
 
 /// Records the uses of manifests, and exchanges them with the other members.
@@ -84,24 +101,37 @@ pub(crate) struct UseTracker {
 /// What one collection has asked the other members.
 #[derive(Default)]
 pub(super) struct Inquiry {
-    gathered: HashSet<RepositoryName>,
-    /// After the first failure nobody is asked, or each repository would wait for the same timeout.
+    gathered: HashMap<RepositoryName, Result<(), UsesUnavailable>>,
+    failed: HashSet<String>,
     pub(super) problem: Option<String>,
 }
 
 impl Inquiry {
-    /// Gathers the uses in a repository; returns whether those of all members are known now.
-    pub(super) async fn gather(&mut self, uses: &UseTracker, repository: &RepositoryName) -> bool {
-        if self.problem.is_none() && self.gathered.insert(repository.clone()) {
-            for peers in uses.peers() {
-                if let Err(error) = peers.gather(repository).await {
-                    self.problem = Some(format!(
-                        "nothing is deleted by its last use while {error}: start, upgrade or remove it"
-                    ));
-                }
-            }
+    /// Gathers the uses in a repository, once.
+    pub(super) async fn gather(
+        &mut self,
+        uses: &UseTracker,
+        repository: &RepositoryName,
+    ) -> Result<(), UsesUnavailable> {
+        if let Some(gathered) = self.gathered.get(repository) {
+            return gathered.clone();
         }
-        self.problem.is_none()
+        let mut gathered = Ok(());
+        for peers in uses.peers() {
+            gathered = gathered.and(peers.gather(repository, &mut self.failed).await);
+        }
+        if let Err(error) = &gathered {
+            self.problem.get_or_insert_with(|| {
+                format!("{error}, so images that it may have pulled are kept: start, upgrade or remove it")
+            });
+        }
+        self.gathered.insert(repository.clone(), gathered.clone());
+        gathered
+    }
+
+    /// Like [`Inquiry::gather`]. Returns the time until which the uses of all members are known.
+    pub(super) async fn known_until_ms(&mut self, uses: &UseTracker, repository: &RepositoryName) -> u64 {
+        self.gather(uses, repository).await.map_or_else(|error| error.known_until_ms, |()| u64::MAX)
     }
 
     /// Keeps the outcome for [`UseTracker::problem`].

@@ -69,7 +69,7 @@ impl Wanted {
     }
 
     /// When a push last asked for this, in milliseconds since 1970.
-    pub(super) fn last(&self, repository: &RepositoryName, digest: &Digest) -> u64 {
+    pub(crate) fn last(&self, repository: &RepositoryName, digest: &Digest) -> u64 {
         self.state().last(repository, digest)
     }
 

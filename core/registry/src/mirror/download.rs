@@ -192,6 +192,11 @@ impl Download {
         Blob::new(self.size, Arc::new(Reader(self.clone())))
     }
 
+    /// Waits until the transfer has completed or failed.
+    pub(crate) async fn wait_for_end(self: &Arc<Self>) {
+        drop(self.whole().await);
+    }
+
     /// Waits until the blob is complete; returns its size, or why the transfer failed.
     pub(super) async fn whole(self: &Arc<Self>) -> Result<u64, TransferError> {
         // Counts as a reader, so that the transfer is not abandoned.

@@ -93,6 +93,7 @@ fn after_a_restore_or_damage_everything_counts_as_used_once() {
 #[derive(Default)]
 struct Unreachable {
     is_back: AtomicBool,
+    reported_ms: std::sync::atomic::AtomicU64,
 }
 
 #[async_trait]
@@ -101,11 +102,16 @@ impl UsePeers for Unreachable {
         std::future::pending::<()>().await;
     }
 
-    async fn gather(&self, _: &RepositoryName) -> Result<(), UsesUnavailable> {
+    async fn gather(
+        &self,
+        _: &RepositoryName,
+        _: &mut std::collections::HashSet<String>,
+    ) -> Result<(), UsesUnavailable> {
         if self.is_back.load(Ordering::Relaxed) {
             Ok(())
         } else {
-            Err(UsesUnavailable { member: "b".to_owned() })
+            let known_until_ms = self.reported_ms.load(Ordering::Relaxed);
+            Err(UsesUnavailable { member: "b".to_owned(), known_until_ms, are_caches: false })
         }
     }
 }
@@ -125,6 +131,20 @@ fn an_unreachable_member_pauses_expiry_but_not_pulls_or_deletes() {
     machine.collect(Wait::Full);
     assert!(!machine.holds("a", &untagged));
     assert_eq!(machine.registry.retention_problem(), None);
+}
+
+#[test]
+fn only_what_had_expired_at_the_last_report_of_an_absent_member_is_removed() {
+    let machine = Machine::memory(Settings { gc_untagged_after: Some(DAY), ..Settings::default() });
+    let member = Arc::new(Unreachable::default());
+    machine.registry.share_uses_with(&[member.clone() as Arc<dyn UsePeers>]);
+    let put = |text| machine.put("a", "v", &image_of(text)).unwrap().digest;
+    let (early, late) = (put("1"), put("2"));
+    machine.simulation.run_for(2 * DAY);
+    put("3");
+    member.reported_ms.store(machine.registry.local.runtime.clock.unix_ms(), Ordering::Relaxed);
+    machine.simulation.run_for(3 * DAY);
+    assert!(!machine.holds("a", &early) && machine.holds("a", &late));
 }
 
 #[test]

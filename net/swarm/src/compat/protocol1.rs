@@ -63,7 +63,7 @@ pub(crate) async fn copy_from(
     repository: &RepositoryName,
 ) -> Result<(), ReplicationError> {
     let query = ChangesQuery::default();
-    peers.merge(peers.changes_of(sender, repository, query, ANSWER_MAX).await?.changes).await?;
+    peers.merge(repository, peers.changes_of(sender, repository, query, ANSWER_MAX).await?.changes).await?;
     let (mut outcome, mut after) = (Ok(()), String::new());
     loop {
         let path = format!("/peer/v1/manifests?repository={repository}{after}");

@@ -105,7 +105,12 @@ impl Downloader {
             members.retain(|member| !without.contains(&member.node));
             self.find_among(repository, digest, members, timeouts)
         };
-        let Answers { found, absent, failed } = self.search_members(repository, is_expected).run(ask).await;
+        let Answers { mut found, absent, failed } =
+            self.search_members(repository, is_expected).run(ask).await;
+        if found.is_none() && !self.is_expected_in(repository, digest) {
+            let uploader = self.names.find_uploader(repository, digest).await;
+            found = uploader.filter(|(member, _)| !without.contains(&member.node));
+        }
         match failed {
             Some(error) if found.is_none() && !absent && !self.locator.was_answered(repository) => Err(error),
             _ => Ok(found),
@@ -179,6 +184,14 @@ impl Downloader {
         answers
     }
 
+    /// Whether a manifest or an upstream registry puts a blob into a repository. Only then may a member supply it from
+    /// another repository: otherwise a blob would exist without an upload or a mount, and after its deletion.
+    fn is_expected_in(&self, repository: &RepositoryName, digest: &Digest) -> bool {
+        ledger::stated(&self.peers.registry, repository, digest).is_some()
+            || self.peers.registry.is_mirrored(repository)
+            || !self.peers.mirrors_of(repository).is_empty()
+    }
+
     /// The size of a blob on a member; `None` if it does not have it.
     async fn size_on(
         &self,
@@ -187,7 +200,8 @@ impl Downloader {
         digest: &Digest,
         limit: Duration,
     ) -> Result<Option<u64>, PeerError> {
-        let request = request(Method::HEAD, &blob_path(repository, digest), Bytes::new());
+        let linked = if self.is_expected_in(repository, digest) { "" } else { "&linked" };
+        let request = request(Method::HEAD, &(blob_path(repository, digest) + linked), Bytes::new());
         // In a rollout, each member asks all others about many layers at once, and cancels most requests. A connection
         // for each would fill the links with handshakes.
         let over_libp2p = if member.connected && compat::has_directories(member) {

@@ -187,11 +187,6 @@ impl Locator {
         self.listed_holders(repository, Some(Claim::Engine)).await
     }
 
-    /// When the last lookup of a repository began, unless it found members that are changing it.
-    pub(crate) fn reusable_since(&self, repository: &RepositoryName) -> Option<Duration> {
-        self.located.0.get(repository).filter(|(_, found)| found.writers.is_empty()).map(|(at, _)| at)
-    }
-
     /// Members that may be receiving a blob of a repository, or have it: those that were seen with it, then any near
     /// ones.
     pub(crate) async fn exchange_partners(&self, repository: &RepositoryName) -> Vec<Member> {

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dockless_meta::{NameChange, NodeId};
+use dockless_meta::NodeId;
 use dockless_oci::{Reference, RepositoryName};
 use dockless_overlay::table::closest;
 use dockless_overlay::{
     ASKED_MAX, Claim, DIRECTORY_MEMBERS, Findings, Leasing, Listing, Lookup, Position, Purpose, Query, Reply,
 };
+use dockless_registry::ReceivedChange;
 use dockless_runtime::{BoxFuture, timeout};
 use dockless_transport::{Member, position_of_node};
 use futures_util::StreamExt as _;
@@ -74,7 +75,7 @@ impl<'a> LookupRequest<'a> {
 pub(crate) struct Outcome {
     pub(crate) found: Findings,
     /// The changes that the members know and this node accepts.
-    pub(crate) changes: Vec<NameChange>,
+    pub(crate) changes: Vec<ReceivedChange>,
     /// The clocks of those that answered, in milliseconds since 1970.
     pub(crate) clocks: Vec<u64>,
     /// The ledger index of each before its answer.

@@ -108,7 +108,11 @@ impl NameResolver {
         };
         let view = self.peers.registry.snapshot()?;
         let change = name.as_ref().map(|name| view.change(repository, name)).transpose()?.flatten();
-        if change.is_some_and(|change| change.target.is_none()) {
+        // A blob that was deleted and pushed again keeps its tombstone.
+        let is_layer = |digest| ledger::is_layer(&view, repository, digest);
+        if change.is_some_and(|change| change.target.is_none())
+            && !digest.as_ref().map_or(Ok(false), is_layer)?
+        {
             return Ok(());
         }
         // A node without connections lists what it has, as it serves the tags that it has.

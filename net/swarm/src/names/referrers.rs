@@ -1,24 +1,29 @@
 //! Fetches the referrers of a manifest from other members.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dockless_meta::NodeId;
 use dockless_oci::{Digest, Index, Reference, RepositoryName};
-use dockless_registry::{Error, Freshness, NamesError};
+use dockless_overlay::{ANSWERS_REUSED_FOR, Claim};
+use dockless_registry::{Error, NamesError};
 use dockless_runtime::timeout;
 use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
-use http::StatusCode;
+use futures_util::future::join_all;
+use http::{StatusCode, header};
 
-use super::NameResolver;
+use super::{NameLookup, NameResolver};
 use crate::client::PeerError;
 use crate::ledger;
 use crate::locator::ANSWER_MAX;
 
-/// The maximum number of referrers of a manifest that are copied when a client lists them; images have a few signatures
-/// and SBOMs.
-const REFERRERS_MAX: usize = 100;
+/// The maximum number of pages in the list of one member. Each has some thousand referrers.
+const PAGES_MAX: usize = 10;
 
-/// How long listing referrers waits for them to be copied.
+/// Referrers that are copied at the same time.
+const AT_ONCE: usize = 8;
+
+/// How long listing referrers waits for them to be copied. The next request continues.
 const REFERRERS_WITHIN: Duration = Duration::from_secs(5);
 
 impl NameResolver {
@@ -28,48 +33,98 @@ impl NameResolver {
         repository: &RepositoryName,
         subject: &Digest,
     ) -> Result<(), NamesError> {
-        let name = [Reference::Digest(subject.clone())];
-        let now = self.peers.runtime.clock.monotonic();
-        if self.reusable(repository, Some(&name)).is_some() {
+        let (key, begun) = ((repository.clone(), subject.clone()), self.peers.runtime.clock.monotonic());
+        let is_recent = self.referrers_listed.get(&key).is_some_and(|at| begun < at + ANSWERS_REUSED_FOR);
+        if is_recent && self.locator.writers(repository).is_empty() {
             return Ok(());
         }
-        let path = format!("/v2/{repository}/referrers/{subject}");
+        let lookup = self.read_names(repository, Some(&[Reference::Digest(subject.clone())])).await;
         let members = self.locator.sources_of_names(repository).await;
-        let asking = members.iter().map(|member| self.peers.client.json(&member.node, &path, ANSWER_MAX));
-        let mut asking: FuturesUnordered<_> = asking.collect();
-        let mut found: Vec<Digest> = Vec::new();
-        let mut is_source_down = false;
-        while let Some(answer) = asking.next().await {
-            is_source_down |= matches!(answer, Err(PeerError::Status(StatusCode::SERVICE_UNAVAILABLE)));
-            let index: Option<Index> = answer.ok().flatten();
-            let listed = index.into_iter().flat_map(|index| index.manifests);
-            found.extend(listed.map(|referrer| referrer.digest).take(REFERRERS_MAX));
-        }
-        found.sort_unstable();
-        found.dedup();
-        let copy = async {
-            let mut copied = Ok(());
-            for digest in found.iter().take(REFERRERS_MAX) {
-                match self.peers.registry.copy_image(repository, digest).await {
-                    Err(error @ Error::Unavailable(_)) => copied = Err(error),
-                    Err(error) => {
-                        tracing::debug!(%repository, %digest, %error, "fetching a referrer from another member failed; it is not listed")
-                    }
-                    Ok(()) => {}
-                }
+        let asking: Vec<_> =
+            members.iter().map(|member| self.referrers_on(member.node, repository, subject)).collect();
+        let (mut found, mut failed, mut is_source_down) = (BTreeSet::new(), BTreeSet::new(), false);
+        for (member, listed) in members.iter().zip(join_all(asking).await) {
+            match listed {
+                Ok(listed) => found.extend(listed),
+                Err(PeerError::Status(StatusCode::SERVICE_UNAVAILABLE)) => is_source_down = true,
+                Err(_) => failed.extend([member.node]),
             }
-            copied
-        };
-        // If copying takes longer, the referrers are listed the next time.
-        let copied = timeout(&*self.peers.runtime.clock, REFERRERS_WITHIN, copy).await;
-        copied.map_err(|_| NamesError::ReferrersIncomplete)??;
+        }
+        let copied =
+            timeout(&*self.peers.runtime.clock, REFERRERS_WITHIN, self.copy_referrers(repository, found))
+                .await;
+        let copied = copied.unwrap_or(Err(NamesError::ReferrersIncomplete));
+        let may_be_hidden =
+            !self.peers.registry.is_mirrored(repository) && self.may_hide_referrers(&lookup, &failed);
+        if copied.is_err() || may_be_hidden || !failed.is_empty() {
+            self.peers.note_gap(Some(repository));
+        }
+        copied?;
         // An image that was not pushed to the swarm may come from the registry beside that member.
-        if is_source_down && ledger::is_only_cached(&self.peers.registry, repository, subject)? {
+        if may_be_hidden
+            || is_source_down && ledger::is_only_cached(&self.peers.registry, repository, subject)?
+        {
             return Err(NamesError::ReferrersIncomplete);
         }
-        if let Some(at) = self.locator.reusable_since(repository).filter(|_| !is_source_down) {
-            self.asked.note(repository, Some(&name), at.min(now), Freshness::Current);
+        if lookup.is_reusable && failed.is_empty() && !is_source_down {
+            self.referrers_listed.insert(key, begun);
         }
         Ok(())
+    }
+
+    /// Whether connected members that did not respond may have the only replicas of a referrer.
+    fn may_hide_referrers(&self, lookup: &NameLookup, failed: &BTreeSet<NodeId>) -> bool {
+        let is_missing = |node: &NodeId| {
+            let is_silent =
+                lookup.coverage.silent.contains(node) && self.peers.statuses.silent().contains(node);
+            (is_silent || failed.contains(node)) && self.peers.member(node).is_reachable()
+        };
+        let holders =
+            lookup.found.holders.iter().filter(|(node, claim)| **claim >= Claim::Replica && is_missing(node));
+        holders.count() >= self.peers.sharing.settings.copies || lookup.found.writers.iter().any(is_missing)
+    }
+
+    async fn referrers_on(
+        &self,
+        node: NodeId,
+        repository: &RepositoryName,
+        subject: &Digest,
+    ) -> Result<Vec<Digest>, PeerError> {
+        let (mut listed, mut after) = (Vec::new(), String::new());
+        for _ in 0..PAGES_MAX {
+            let path = format!("/v2/{repository}/referrers/{subject}{after}");
+            let Some((head, body)) = self.peers.client.get(&node, &path, ANSWER_MAX).await? else {
+                return Ok(listed);
+            };
+            let page: Index = serde_json::from_slice(&body)?;
+            listed.extend(page.manifests.into_iter().map(|referrer| referrer.digest));
+            match listed.last() {
+                Some(last) if head.headers().contains_key(header::LINK) => after = format!("?last={last}"),
+                _ => return Ok(listed),
+            }
+        }
+        Err(PeerError::Status(StatusCode::PAYLOAD_TOO_LARGE))
+    }
+
+    /// Copies those that this node does not have.
+    async fn copy_referrers(
+        &self,
+        repository: &RepositoryName,
+        found: BTreeSet<Digest>,
+    ) -> Result<(), NamesError> {
+        let copy = |digest: Digest| async move {
+            let is_here = self.peers.registry.snapshot()?.manifest_head(repository, &digest)?.is_some();
+            if is_here { Ok(()) } else { self.peers.registry.copy_image(repository, &digest).await }
+        };
+        let (mut copying, mut copied) =
+            (futures_util::stream::iter(found).map(copy).buffer_unordered(AT_ONCE), Ok(()));
+        while let Some(one) = copying.next().await {
+            match one {
+                // It was deleted.
+                Ok(()) | Err(Error::ManifestUnknown) => {}
+                Err(error) => copied = Err(error.into()),
+            }
+        }
+        copied
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use dockless_meta::{NodeId, View};
 use dockless_oci::{Reference, RepositoryName};
 use dockless_overlay::{Leasing, Query};
-use dockless_registry::Error;
+use dockless_registry::{Error, Registry};
 
 use super::NameResolver;
 use crate::compat;
@@ -58,7 +58,7 @@ impl NameResolver {
         let view = self.peers.registry.snapshot()?;
         let reads_names = !matches!(lookup, Some("locate" | "register"));
         let changed = match &names[..] {
-            [] if reads_names => changed_since(&view, repository, request)?,
+            [] if reads_names => changed_since(&self.peers.registry, &view, repository, request)?,
             [] => Some(BTreeSet::new()),
             _ => None,
         };
@@ -118,6 +118,7 @@ impl NameResolver {
 
 /// The names that have changed since the position in a request; `None` if it wants all.
 fn changed_since(
+    registry: &Registry,
     view: &View,
     repository: &RepositoryName,
     request: &Request,
@@ -125,5 +126,7 @@ fn changed_since(
     // A page after the first one belongs to a complete list.
     let since = request.get("since").filter(|_| request.get("after").is_none());
     let Some(since) = since.and_then(|since| since.parse().ok()) else { return Ok(None) };
-    Ok(view.names_since(repository, since, CHANGED_MAX)?)
+    let Some(mut names) = view.names_since(repository, since, CHANGED_MAX)? else { return Ok(None) };
+    names.extend(registry.restored_tags(view, repository)?);
+    Ok(Some(names))
 }

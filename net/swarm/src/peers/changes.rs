@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dockless_meta::{NameChange, NodeId};
 use dockless_oci::{Reference, RepositoryName};
-use dockless_registry::Error;
+use dockless_registry::{Error, ReceivedChange};
 use dockless_transport::Member;
 
 use super::Peers;
@@ -26,7 +26,7 @@ pub(crate) struct ChangesQuery<'a> {
 #[derive(Default)]
 pub(crate) struct MemberChanges {
     /// The changes that it knows and this node accepts.
-    pub(crate) changes: Vec<NameChange>,
+    pub(crate) changes: Vec<ReceivedChange>,
     /// Its clock, if it has the repository.
     pub(crate) clock: Option<u64>,
     /// Its position before the answer.
@@ -80,7 +80,7 @@ impl Peers {
             self.note_clock(member.node, page.now_ms);
             answer.writers = page.writers.iter().filter_map(|writer| writer.parse().ok()).collect();
             (answer.holders_away, answer.connected) = (page.holders_away, page.connected);
-            answer.changes.extend(self.accepted(repository, page.changes));
+            answer.changes.extend(self.accepted(member, repository, page.changes));
             match page.next {
                 Some(next) => after = Some(next),
                 None => return Ok(answer),
@@ -90,23 +90,49 @@ impl Peers {
 
     /// The valid changes of a repository that this node accepts. Its own are among them, because it may have been
     /// restored from a backup.
-    fn accepted(&self, repository: &RepositoryName, changes: Vec<Change>) -> Vec<NameChange> {
-        let verified = changes.into_iter().filter_map(Change::verified);
-        verified.filter(|change| change.repository == *repository && self.sharing.accepts(change)).collect()
+    pub(crate) fn accepted(
+        &self,
+        sender: &Member,
+        repository: &RepositoryName,
+        changes: Vec<Change>,
+    ) -> Vec<ReceivedChange> {
+        let mut verified = self.verified(sender, repository, changes);
+        verified.retain(|change| self.sharing.accepts(change));
+        verified
+    }
+
+    /// The changes of a repository that have valid signatures.
+    pub(crate) fn verified(
+        &self,
+        sender: &Member,
+        repository: &RepositoryName,
+        changes: Vec<Change>,
+    ) -> Vec<ReceivedChange> {
+        let is_trusted = self.sharing.trusts_names_of(sender);
+        let verify = |mut change: Change| {
+            let attestation = change.immutable.take().filter(|_| is_trusted);
+            Some(ReceivedChange { change: change.verified()?, attestation })
+        };
+        changes.into_iter().filter(|change| change.repository == *repository).filter_map(verify).collect()
     }
 
     /// Merges accepted changes. Returns false if some are from the future, and must be merged later.
-    pub(crate) async fn merge(&self, mut changes: Vec<NameChange>) -> Result<bool, Error> {
+    pub(crate) async fn merge(
+        &self,
+        repository: &RepositoryName,
+        mut changes: Vec<ReceivedChange>,
+    ) -> Result<bool, Error> {
         let (count, newest_ms) = (changes.len(), self.newest_plausible_ms());
         changes.retain(|change| change.stamp.time_ms <= newest_ms);
         let is_complete = changes.len() == count;
-        self.registry.merge_changes(changes).await?;
+        self.tags.merge(repository, changes).await?;
         Ok(is_complete)
     }
 
     /// Prepares a change for sending. One of this node is signed with the key that the node had then.
     pub(crate) fn signed(&self, change: NameChange) -> Change {
         let key = self.retired_keys.iter().find(|key| key.id() == change.stamp.node).unwrap_or(&self.key);
-        Change::of(change, |bytes| key.sign(bytes))
+        let immutable = self.tags.attest(&change);
+        Change { immutable, ..Change::of(change, |bytes| key.sign(bytes)) }
     }
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dockless_oci::RepositoryName;
+use dockless_overlay::ANSWERS_REUSED_FOR;
 use dockless_registry::Principal;
+use dockless_runtime::Lru;
 use dockless_transport::Member;
 use futures_util::StreamExt as _;
 
@@ -20,27 +22,48 @@ const LISTED_MAX: usize = 100_000;
 /// The number of members that are asked for a list at the same time.
 const LISTED_AT_ONCE: usize = 48;
 
+/// When a member was last left out of a list of a repository, or of the catalog.
+#[derive(Default)]
+pub(crate) struct ListGaps(Lru<Option<RepositoryName>, Duration>);
+
 impl Peers {
+    /// A member that may have entries of a list is away or has not responded.
+    pub(crate) fn note_gap(&self, repository: Option<&RepositoryName>) {
+        self.gaps.0.insert(repository.cloned(), self.runtime.clock.monotonic());
+    }
+
+    /// See [`dockless_registry::Names::is_list_complete`]. The list may rest on a lookup from just before.
+    pub(crate) fn is_list_complete(&self, repository: Option<&RepositoryName>, begun: Duration) -> bool {
+        self.gaps.0.get(&repository.cloned()).is_none_or(|at| at + ANSWERS_REUSED_FOR <= begun)
+    }
+
     /// The repositories that the connected members share, in byte order, without duplicates.
     pub(crate) async fn repositories(&self) -> Vec<RepositoryName> {
-        let names = self.lists(&self.connected(), "/peer/v1/repositories?").await;
+        let names = self.lists(&self.connected(), None, "/peer/v1/repositories?").await;
         let names = names.iter().filter_map(|name| RepositoryName::parse(name).ok());
         names.filter(|name| self.sharing.is_shared(name)).collect()
     }
 
-    /// Lists of members, read page by page and merged in byte order. Members that do not answer are left out.
-    pub(crate) async fn lists(&self, members: &[Member], path: &str) -> Vec<String> {
+    /// Lists of members, read page by page and merged in byte order. Members that do not answer are noted as a gap.
+    pub(crate) async fn lists(
+        &self,
+        members: &[Member],
+        repository: Option<&RepositoryName>,
+        path: &str,
+    ) -> Vec<String> {
         let list = async |member: &Member| {
             let (mut names, mut after) = (Vec::new(), String::new());
             while names.len() < LISTED_MAX {
                 let page = self.client.json(&member.node, &format!("{path}{after}"), LIST_MAX).await;
-                let Ok(Some(Names { names: page, next })) = page else { break };
+                let Ok(page) = page else { break };
+                let Some(Names { names: page, next }) = page else { return names };
                 names.extend(page);
                 match next {
                     Some(next) => after = format!("&after={next}"),
-                    None => break,
+                    None => return names,
                 }
             }
+            self.note_gap(repository);
             names
         };
         let lists: Vec<_> = members.iter().map(list).collect();

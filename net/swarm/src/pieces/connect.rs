@@ -137,8 +137,11 @@ impl Pieces {
         link
     }
 
-    /// Takes over a connection for exchanges. Returns all others, which are for the HTTP server.
-    pub(crate) async fn accept(self: &Arc<Self>, mut incoming: IncomingStream) -> Option<IncomingStream> {
+    /// Takes over a connection for exchanges. Returns all others, with a copy of their first bytes.
+    pub(crate) async fn accept(
+        self: &Arc<Self>,
+        mut incoming: IncomingStream,
+    ) -> Option<(IncomingStream, [u8; INTRODUCTION.len()])> {
         incoming.stream = self.limited(incoming.stream);
         let mut first = [0; INTRODUCTION.len()];
         let read =
@@ -149,7 +152,7 @@ impl Pieces {
         incoming.stream =
             Box::new(Accepted { unread, stream: incoming.stream, stopping: self.peers.stopping.clone() });
         if !is_exchange {
-            return Some(incoming);
+            return Some((incoming, first));
         }
         let pieces = self.clone();
         self.peers.runtime.spawn("exchange of pieces", async move {

@@ -77,8 +77,9 @@ impl Replication {
         let mut changed = None;
         if let Some(earlier) = earlier
             && earlier.incomplete.len() < BATCH
-            && let Some(names) = view.names_since(repository, earlier.index, CHANGED_MAX)?
+            && let Some(mut names) = view.names_since(repository, earlier.index, CHANGED_MAX)?
         {
+            names.extend(self.peers.registry.restored_tags(&view, repository)?);
             confirmation.full_at = earlier.full_at;
             let manifests = images_of(&view, repository, &names, earlier.incomplete)?;
             changed = Some((manifests, latest_changes(&view, repository, names)?));
@@ -160,7 +161,7 @@ impl Replication {
             change.target.is_none()
                 || view.change(repository, &change.name).is_ok_and(|known| known.is_some())
         });
-        self.peers.merge(changes).await?;
+        self.peers.merge(repository, changes).await?;
         Ok(())
     }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_meta::{NameChange, NodeId};
+use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::spread::Parts;
-use dockless_registry::{Error, Manifest, RequestContext};
+use dockless_registry::{Error, Manifest, ReceivedChange, RequestContext};
 use dockless_runtime::{BoxFuture, timeout};
 use futures_util::stream::{self, StreamExt as _};
 use http::StatusCode;
@@ -136,7 +136,7 @@ impl Replication {
             changes.iter().filter_map(|change| change.target.clone()).collect();
         digests.extend(manifests.iter().map(|manifest| manifest.digest.clone()));
         self.peers.note_clock(sender, now_ms);
-        let changes = self.accepted_in_offer(repository, changes)?;
+        let changes = self.accepted_in_offer(sender, repository, changes)?;
         if self.peers.registry.is_mirrored(repository) {
             // A mirror ignores and evicts what was pushed under the names of its upstream registry.
             let mut mirrors = self.peers.mirrors_of(repository);
@@ -145,7 +145,7 @@ impl Replication {
                 return Err(ReplicationError::Mirrored);
             }
         }
-        if !self.peers.merge(changes).await? {
+        if !self.peers.merge(repository, changes).await? {
             return Err(ReplicationError::FutureChange);
         }
         let (mut receipt, mut blobs) = (Receipt::default(), BTreeSet::new());
@@ -182,16 +182,17 @@ impl Replication {
     /// change that this node trusts.
     fn accepted_in_offer(
         &self,
+        sender: NodeId,
         repository: &RepositoryName,
         changes: Vec<Change>,
-    ) -> Result<Vec<NameChange>, ReplicationError> {
+    ) -> Result<Vec<ReceivedChange>, ReplicationError> {
         let (view, mut accepted) = (self.peers.registry.snapshot()?, Vec::new());
-        for change in changes.into_iter().filter_map(Change::verified) {
+        for change in self.peers.verified(&self.peers.member(&sender), repository, changes) {
             let is_unprotected = matches!(change.name, Reference::Tag(_))
                 && view
                     .change(repository, &change.name)?
                     .is_none_or(|known| !self.peers.sharing.accepts(&known));
-            if change.repository == *repository && (self.peers.sharing.accepts(&change) || is_unprotected) {
+            if self.peers.sharing.accepts(&change) || is_unprotected {
                 accepted.push(change);
             }
         }

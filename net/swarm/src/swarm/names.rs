@@ -1,9 +1,11 @@
 //! The swarm as the [`Names`] of the registry.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_registry::{Freshness, Names, NamesError};
+use dockless_registry::{BlobLink, Freshness, Names, NamesError};
 
 use super::Swarm;
 
@@ -38,7 +40,8 @@ impl Names for Swarm {
         match self.running() {
             Some(running) => {
                 running.locator.note_own_change(repository);
-                running.names.announce_deletions(repository);
+                running.peers.tags.observe_rules().await;
+                running.names.announce_deletions(repository).await;
                 let (clock, leased_until) =
                     (&running.peers.runtime.clock, running.locator.leased_until(repository));
                 let acknowledged = running.replication.acknowledge(repository).await;
@@ -66,6 +69,24 @@ impl Names for Swarm {
             }
             None if self.is_reconnecting() => Err(NamesError::Reconnecting),
             _ => Ok(()),
+        }
+    }
+
+    fn is_list_complete(&self, repository: Option<&RepositoryName>, begun: Duration) -> bool {
+        let Some(running) = self.running() else { return !self.is_reconnecting() };
+        let peers = &running.peers;
+        // No directory knows the repositories of members that are away.
+        let away =
+            || peers.discovery.select(|one| (!one.is_reachable() && !one.is_cache).then_some(())).len();
+        peers.is_list_complete(repository, begun) && (repository.is_some() || away() < self.settings.copies)
+    }
+
+    async fn links(&self, digest: &Digest, repository: Option<&RepositoryName>) -> Vec<BlobLink> {
+        match self.running() {
+            Some(running) if repository.is_none_or(|name| running.peers.sharing.is_shared(name)) => {
+                running.names.links(digest, repository).await
+            }
+            _ => Vec::new(),
         }
     }
 

@@ -1,0 +1,117 @@
+//! The records of immutable tags that another member has changed.
+
+use dockless_meta::View;
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use serde::{Deserialize, Serialize};
+
+use super::{decode, read_row, write_row};
+use crate::error::Error;
+use crate::registry::Registry;
+
+const PREFIX: &str = "immutable/conflict/";
+
+/// The number of rejected images that are remembered for a tag.
+const REJECTED_MAX: usize = 10;
+
+/// Rows that are read at once.
+const PAGE: usize = 1_000;
+
+/// How long a conflict is reported: as long as its rejected image is kept by default.
+const REPORTED_FOR_MS: u64 = 30 * 24 * 3_600_000;
+
+/// How long a restored tag is sent with every list of changes. Members compare all names four times a day.
+const RESENT_FOR_MS: u64 = 24 * 3_600_000;
+
+/// An immutable tag that was pushed twice, or that a member without the rule has deleted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TagConflict {
+    /// The repository.
+    pub repository: RepositoryName,
+    /// The tag.
+    pub tag: Tag,
+    /// The image that has the tag.
+    pub kept: Digest,
+    /// When that image was pushed to the tag, in milliseconds since 1970.
+    pub pushed_ms: u64,
+    /// The other images that were pushed to it, the latest last.
+    pub rejected: Vec<Digest>,
+    /// When this node last learnt of a conflicting change, in milliseconds since 1970.
+    pub noted_ms: u64,
+}
+
+impl TagConflict {
+    pub(super) fn find(view: &View, repository: &RepositoryName, tag: &Tag) -> Result<Option<Self>, Error> {
+        Ok(read_row(view, &format!("{PREFIX}{repository}:{tag}"))?.and_then(|text| decode(&text)))
+    }
+
+    pub(super) fn reject(&mut self, image: Option<Digest>) {
+        self.rejected.retain(|known| Some(known) != image.as_ref());
+        self.rejected.extend(image);
+        self.rejected.retain(|known| *known != self.kept);
+        self.rejected.drain(..self.rejected.len().saturating_sub(REJECTED_MAX));
+    }
+
+    pub(super) async fn store(&self, registry: &Registry) -> Result<(), Error> {
+        let Self { repository, tag, kept, .. } = self;
+        let known = Self::find(&registry.local.view()?, repository, tag)?;
+        write_row(registry, format!("{PREFIX}{repository}:{tag}"), self).await?;
+        match self.rejected.last() {
+            _ if known.is_some_and(|known| known.kept == *kept && known.rejected == self.rejected) => {}
+            Some(rejected) => {
+                tracing::warn!(%repository, %tag, %kept, %rejected, "two images were pushed to an immutable tag; the earlier one keeps it, and the other can be pulled by its digest");
+            }
+            None => {
+                tracing::warn!(%repository, %tag, %kept, "a member without the rule deleted an immutable tag or its image; it was restored");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The conflicts whose keys begin with `prefix`, and that were noted after a time.
+fn conflicts(view: &View, prefix: &str, after_ms: u64) -> Result<Vec<TagConflict>, Error> {
+    let (mut found, mut after) = (Vec::new(), None);
+    loop {
+        let mut page = view.accounts(prefix, after.as_deref(), PAGE)?;
+        let read = page.iter().filter_map(|(_, text)| decode::<TagConflict>(text));
+        found.extend(read.filter(|conflict| conflict.noted_ms > after_ms));
+        if page.len() < PAGE {
+            return Ok(found);
+        }
+        after = page.pop().map(|(key, _)| key);
+    }
+}
+
+impl Registry {
+    /// The recent conflicts of immutable tags, the latest first. Deleting the rejected images ends a conflict.
+    ///
+    /// # Errors
+    /// The ledger cannot be read.
+    pub fn tag_conflicts(&self) -> Result<Vec<TagConflict>, Error> {
+        let (view, mut open) = (self.local.view()?, Vec::new());
+        let after_ms = self.local.runtime.clock.unix_ms().saturating_sub(REPORTED_FOR_MS);
+        for mut conflict in conflicts(&view, PREFIX, after_ms)? {
+            let (was_deletion, repository) = (conflict.rejected.is_empty(), &conflict.repository);
+            conflict.rejected.retain(|image| {
+                let change = view.change(repository, &Reference::Digest(image.clone()));
+                !change.is_ok_and(|change| change.is_some_and(|change| change.target.is_none()))
+            });
+            let is_current = view.tag(repository, &conflict.tag)?.as_ref() == Some(&conflict.kept);
+            if is_current && (was_deletion || !conflict.rejected.is_empty()) {
+                open.push(conflict);
+            }
+        }
+        open.sort_by_key(|conflict| std::cmp::Reverse(conflict.noted_ms));
+        Ok(open)
+    }
+
+    /// The tags of a repository that were restored lately. The events of the ledger may lack them.
+    ///
+    /// # Errors
+    /// The ledger cannot be read.
+    pub fn restored_tags(&self, view: &View, repository: &RepositoryName) -> Result<Vec<Reference>, Error> {
+        let after_ms = self.local.runtime.clock.unix_ms().saturating_sub(RESENT_FOR_MS);
+        let restored = conflicts(view, &format!("{PREFIX}{repository}:"), after_ms)?;
+        Ok(restored.into_iter().map(|conflict| Reference::Tag(conflict.tag)).collect())
+    }
+}

@@ -1,0 +1,227 @@
+//! Decides between two changes of an immutable tag. No I/O.
+//!
+//! Members converge because pushes are ordered by their time and then their digest, a restoration carries the time of
+//! its push, and no member restores a push against an earlier one.
+
+use dockless_meta::{NodeId, Stamp};
+use dockless_oci::Digest;
+
+use super::ReceivedChange;
+
+/// The latest change of a tag on this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Held {
+    pub(super) target: Option<Digest>,
+    pub(super) stamp: Stamp,
+    pub(super) pushed_ms: u64,
+}
+
+/// The node that decides.
+pub(super) struct Situation {
+    pub(super) own: NodeId,
+    pub(super) is_cache: bool,
+    /// Since when it has the rule for the tag.
+    pub(super) rule_since_ms: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    Ignore,
+    /// Merge the change.
+    Take,
+    /// Record a conflict. Write a restoration at `restored_ms`; without one, merge the change if it is newer.
+    Settle {
+        kept: Digest,
+        pushed_ms: u64,
+        rejected: Option<Digest>,
+        restored_ms: Option<u64>,
+    },
+}
+
+pub(super) fn decide(held: Option<&Held>, received: &ReceivedChange, node: &Situation) -> Decision {
+    let time_ms = received.stamp.time_ms;
+    let is_newer = held.is_none_or(|held| held.stamp < received.stamp);
+    let latest_wins = if is_newer { Decision::Take } else { Decision::Ignore };
+    let restored = received.attestation.as_ref().filter(|attested| attested.pushed_ms < time_ms);
+    let restored = restored.zip(received.target.as_ref());
+    let accept = |kept: &Digest, pushed_ms, rejected| Decision::Settle {
+        kept: kept.clone(),
+        pushed_ms,
+        rejected,
+        restored_ms: None,
+    };
+    let Some((held, current)) = held.and_then(|held| Some((held, held.target.as_ref()?))) else {
+        return match restored {
+            Some((attested, kept)) if is_newer => accept(kept, attested.pushed_ms, attested.rejected.clone()),
+            _ => latest_wins,
+        };
+    };
+    let is_same = received.target.as_ref() == Some(current);
+    match restored {
+        Some((attested, kept)) if is_same && (is_newer || attested.pushed_ms < held.pushed_ms) => {
+            return accept(kept, attested.pushed_ms.min(held.pushed_ms), attested.rejected.clone());
+        }
+        Some((attested, kept)) if node.is_cache && is_newer => {
+            return accept(kept, attested.pushed_ms, Some(current.clone()));
+        }
+        None if !is_newer && node.is_cache => return Decision::Ignore,
+        None if is_newer && predates_rule(held, received, node) => return Decision::Take,
+        _ => {}
+    }
+    if is_same {
+        return Decision::Ignore;
+    }
+    // A cache may have been away while the rule was lifted, so it leaves the decision to the storage members.
+    if node.is_cache {
+        let follows = received.attestation.is_some() || held.stamp.time_ms == 0;
+        return if follows { latest_wins } else { Decision::Ignore };
+    }
+    let pushed_ms = restored.map_or(time_ms, |(attested, _)| attested.pushed_ms);
+    // A push from before the rule may have been replaced rightly, and its member was away then.
+    let competes = restored.is_some() || pushed_ms >= node.rule_since_ms.max(1);
+    match &received.target {
+        Some(other) if competes && (pushed_ms, other) < (held.pushed_ms, current) => Decision::Settle {
+            kept: other.clone(),
+            pushed_ms,
+            rejected: Some(current.clone()),
+            restored_ms: (!is_newer).then(|| held.stamp.time_ms.max(pushed_ms) + 1),
+        },
+        other if is_newer => Decision::Settle {
+            kept: current.clone(),
+            pushed_ms: held.pushed_ms,
+            rejected: other.clone(),
+            restored_ms: Some(time_ms.max(held.pushed_ms) + 1),
+        },
+        _ => Decision::Ignore,
+    }
+}
+
+/// Whether a change was made while the tag could still be changed.
+fn predates_rule(held: &Held, received: &ReceivedChange, node: &Situation) -> bool {
+    let is_attested = received.attestation.is_some();
+    // The node may have had the rule long before it joined, when the tag got no time.
+    let is_from_before_joining = held.stamp == Stamp { time_ms: 0, node: node.own };
+    received.stamp.time_ms < node.rule_since_ms
+        // Retention dates its deletions back.
+        && (received.target.is_some() || is_attested)
+        && (!is_from_before_joining || is_attested && received.stamp.time_ms > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use dockless_meta::NameChange;
+    use dockless_oci::{Reference, RepositoryName};
+
+    use super::super::Attestation;
+    use super::*;
+
+    /// A member that has the rule since a time, or has none.
+    #[derive(Clone, Debug)]
+    struct Node {
+        id: u8,
+        rule_since_ms: Option<u64>,
+        is_cache: bool,
+        held: Held,
+    }
+
+    fn image(number: u8) -> Option<Digest> {
+        (number > 0).then(|| Digest::sha256(&[number]))
+    }
+
+    /// A storage member on which the tag was set to an image, or deleted with 0.
+    fn node(id: u8, rule_since_ms: Option<u64>, target: u8, time_ms: u64) -> Node {
+        let stamp = Stamp { time_ms, node: NodeId([id; 32]) };
+        Node {
+            id,
+            rule_since_ms,
+            is_cache: false,
+            held: Held { target: image(target), stamp, pushed_ms: time_ms.max(1) },
+        }
+    }
+
+    fn send(from: &Node, to: &mut Node) {
+        let Held { target, stamp, pushed_ms } = from.held.clone();
+        let change = NameChange {
+            repository: RepositoryName::parse("a").unwrap(),
+            name: Reference::parse("v1").unwrap(),
+            target: target.clone(),
+            stamp,
+            accounts: false,
+            signature: None,
+        };
+        let attests = from.rule_since_ms.is_some() && !from.is_cache;
+        let attestation = attests.then_some(Attestation { pushed_ms, rejected: None });
+        let (own, taken) = (NodeId([to.id; 32]), Held { target, stamp, pushed_ms: stamp.time_ms });
+        let decision = match to.rule_since_ms {
+            Some(rule_since_ms) => {
+                let situation = Situation { own, is_cache: to.is_cache, rule_since_ms };
+                decide(Some(&to.held), &ReceivedChange { change, attestation }, &situation)
+            }
+            None if stamp > to.held.stamp => Decision::Take,
+            None => Decision::Ignore,
+        };
+        match decision {
+            Decision::Ignore => {}
+            Decision::Take => to.held = taken,
+            Decision::Settle { kept, pushed_ms, restored_ms, .. } => {
+                let stamp =
+                    restored_ms.map_or(stamp.max(to.held.stamp), |time_ms| Stamp { time_ms, node: own });
+                to.held = Held { target: Some(kept), stamp, pushed_ms };
+            }
+        }
+    }
+
+    /// Lets members exchange the tag in many orders. All must end with one image, and then stop writing.
+    #[track_caller]
+    fn assert_converge(nodes: &[Node], winner: u8) {
+        for mut seed in 0..500_u64 {
+            let mut nodes = nodes.to_vec();
+            let mut exchange = |nodes: &mut Vec<Node>| {
+                for _ in 0..300 {
+                    seed =
+                        seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+                    let [from, to] = [33, 48].map(|shift| (seed >> shift) as usize % nodes.len());
+                    send(&nodes[from].clone(), &mut nodes[to]);
+                }
+                nodes.iter().map(|node| node.held.clone()).collect::<Vec<_>>()
+            };
+            let settled = exchange(&mut nodes);
+            assert!(settled.iter().all(|held| held.target == image(winner)), "{nodes:#?}");
+            assert_eq!(exchange(&mut nodes), settled);
+        }
+    }
+
+    #[test]
+    fn the_earliest_of_three_pushes_wins_on_members_with_and_without_the_rule() {
+        let cache = Node { is_cache: true, ..node(5, Some(10), 5, 45) };
+        let pushes = [node(1, Some(10), 1, 30), node(2, Some(10), 2, 20), node(3, Some(10), 3, 40)];
+        assert_converge(&[&pushes[..], &[node(4, None, 4, 50), cache]].concat(), 2);
+    }
+
+    #[test]
+    fn a_member_without_the_rule_neither_moves_nor_deletes_the_tag() {
+        for (target, time_ms) in [(2, 30), (0, 30), (2, 0)] {
+            assert_converge(&[node(1, Some(10), 1, 20), node(2, None, target, time_ms)], 1);
+        }
+        // The tag is older than the rule, and retention has dated its deletion back.
+        assert_converge(&[node(1, Some(10), 1, 5), node(2, None, 0, 6)], 1);
+        assert_converge(&[node(1, Some(10), 1, 0), node(2, None, 2, 5)], 1);
+    }
+
+    #[test]
+    fn a_member_that_gets_the_rule_after_its_push_loses() {
+        assert_converge(&[node(1, Some(10), 1, 5), node(2, Some(40), 2, 30)], 1);
+    }
+
+    #[test]
+    fn a_member_that_was_away_does_not_undo_changes_from_before_the_rule() {
+        for (target, time_ms) in [(2, 20), (0, 20), (2, 35)] {
+            assert_converge(&[node(1, Some(30), target, time_ms), node(2, Some(40), 1, 10)], target);
+        }
+    }
+
+    #[test]
+    fn a_cache_follows_a_change_that_was_made_while_the_rule_was_lifted() {
+        assert_converge(&[node(1, Some(30), 2, 20), Node { is_cache: true, ..node(2, Some(5), 1, 10) }], 2);
+    }
+}

@@ -1,0 +1,152 @@
+//! Blobs that no manifest references, in a swarm. They are not replicated, so members ask each other for them.
+//!
+//! The deletion of such a blob is a tombstone for its digest, as for a manifest. Earlier releases pass it on.
+
+use std::time::Duration;
+
+use dockless_meta::{Command, Member, NameChange, Stamp, UnusedCause, View};
+use dockless_oci::manifest::ReferenceKind;
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_runtime::{BoxFuture, timeout};
+use serde::{Deserialize, Serialize};
+
+use crate::error::Error;
+use crate::internal::InternalRegistry;
+use crate::registry::Registry;
+
+/// The number of repositories that are named for a blob.
+const LINKS_MAX: usize = 100;
+
+/// How long a list of links waits for a blob that is arriving. A client may have read its last byte already.
+const ARRIVES_WITHIN: Duration = Duration::from_secs(1);
+
+/// A blob in a repository of a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlobLink {
+    /// The repository.
+    pub repository: RepositoryName,
+    /// The size of the blob in bytes.
+    pub size: u64,
+    /// A manifest of the repository that references it.
+    pub referenced_by: Option<Digest>,
+    /// When it was last pushed or promised to a push, in milliseconds since 1970 by the clock of that member.
+    pub used_ms: u64,
+}
+
+impl InternalRegistry {
+    /// The links of a blob on this node: in one repository, or in the first hundred that have it.
+    pub fn links<'a>(
+        &'a self,
+        digest: &'a Digest,
+        repository: Option<&'a RepositoryName>,
+    ) -> BoxFuture<'a, Result<Vec<BlobLink>, Error>> {
+        Box::pin(async move {
+            let repositories = match repository {
+                Some(repository) => {
+                    if let Some(download) = self.mirror.downloads.find(repository, digest) {
+                        // The ledger says how it went.
+                        let _ = timeout(&*self.local.runtime.clock, ARRIVES_WITHIN, download.wait_for_end())
+                            .await;
+                    }
+                    vec![repository.clone()]
+                }
+                None => self.local.view()?.blob_holders(digest, None, LINKS_MAX)?,
+            };
+            let view = self.local.view()?;
+            repositories
+                .iter()
+                .filter_map(|repository| self.link(&view, repository, digest).transpose())
+                .collect()
+        })
+    }
+}
+
+impl Registry {
+    fn link(
+        &self,
+        view: &View,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Option<BlobLink>, Error> {
+        let Some(size) = view.blob(repository, digest)? else { return Ok(None) };
+        let unused = view.unused_since(ReferenceKind::Blob, repository, digest)?;
+        let pushed_ms =
+            unused.filter(|unused| unused.cause == UnusedCause::Pushed).map_or(0, |unused| unused.since_ms);
+        Ok(Some(BlobLink {
+            repository: repository.clone(),
+            size,
+            referenced_by: view.referenced_by(repository, digest)?,
+            used_ms: pushed_ms.max(self.gc.wanted.last(repository, digest)),
+        }))
+    }
+
+    /// The links of a blob on other members that respond.
+    pub(crate) async fn links_elsewhere(
+        &self,
+        digest: &Digest,
+        repository: Option<&RepositoryName>,
+    ) -> Vec<BlobLink> {
+        let Some(names) = &self.mirror.names.0 else { return Vec::new() };
+        names.links(digest, repository).await
+    }
+
+    /// Deletes a blob from a repository on all members, unless a manifest on one of them references it.
+    pub(crate) async fn delete_blob_everywhere(
+        &self,
+        Member { node, accounts }: Member,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<(), Error> {
+        let name = Reference::Digest(digest.clone());
+        let mut links = self.links_elsewhere(digest, Some(repository)).await;
+        links.extend(self.link(&self.local.view()?, repository, digest)?);
+        if links.is_empty() {
+            return self.mirror.unless_unreachable(repository, Some(&name), Err(Error::BlobUnknown)).await;
+        }
+        self.mirror.names.before_change(repository, Vec::new(), Some(digest)).await?;
+        let view = self.local.view()?;
+        let parents = links.iter().filter_map(|link| link.referenced_by.clone());
+        for by in parents.chain(view.referenced_by(repository, digest)?) {
+            if view
+                .change(repository, &Reference::Digest(by.clone()))?
+                .is_none_or(|known| known.target.is_some())
+            {
+                return Err(Error::BlobReferenced { by });
+            }
+        }
+        let known = view.change(repository, &name)?;
+        // The same bytes may be a manifest too, which the tombstone would delete.
+        let is_manifest = known.as_ref().is_some_and(|known| known.target.is_some())
+            || view.manifest_head(repository, digest)?.is_some();
+        drop(view);
+        match self.unlink_blob(repository, digest).await {
+            Err(Error::BlobUnknown) if !is_manifest => {}
+            unlinked => unlinked?,
+        }
+        if !is_manifest {
+            let earlier = links.iter().map(|link| link.used_ms).chain(known.map(|known| known.stamp.time_ms));
+            let time_ms = earlier
+                .map(|at_ms| at_ms.saturating_add(1))
+                .fold(self.local.runtime.clock.unix_ms(), u64::max);
+            let (repository, stamp) = (repository.clone(), Stamp { time_ms, node });
+            let tombstone = NameChange { repository, name, target: None, stamp, accounts, signature: None };
+            self.local.submit(Command::MergeChanges { changes: vec![tombstone] }).await??;
+        }
+        self.mirror.names.deleted(repository).await;
+        Ok(())
+    }
+
+    /// Removes the blobs that merged tombstones name, unless they are referenced or were pushed again since.
+    pub(super) async fn unlink_deleted(&self, merged: &[NameChange]) -> Result<(), Error> {
+        for NameChange { repository, name, target, stamp, .. } in merged {
+            let (Reference::Digest(digest), None) = (name, target) else { continue };
+            let link = self.link(&self.local.view()?, repository, digest)?;
+            if link.is_some_and(|link| link.referenced_by.is_none() && link.used_ms < stamp.time_ms) {
+                let unlink = Command::UnlinkBlob { repository: repository.clone(), digest: digest.clone() };
+                // It may have been referenced or removed meanwhile.
+                let _ = self.local.submit(unlink).await?;
+            }
+        }
+        Ok(())
+    }
+}

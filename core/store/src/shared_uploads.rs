@@ -1,0 +1,341 @@
+//! Uploads that continue at another node than the one where they began: behind a load balancer, each request of a push
+//! may reach another node.
+//!
+//! The node where an upload began keeps its bytes, and [`serve`]s the others. They forward what they receive, and the
+//! one where the upload ends copies all of it.
+
+mod holder;
+mod message;
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::{Bytes, BytesMut};
+use dockless_oci::Digest;
+use dockless_runtime::clock::Elapsed;
+use dockless_runtime::{Clock, timeout};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+
+pub use self::holder::serve;
+use self::message::UploadResponse;
+pub use self::message::{HeldUpload, UploadRequest};
+use crate::blob::{Blob, BlobRead};
+use crate::blob_store::{BlobStore, VerifiedFile};
+use crate::chain::ChainList;
+use crate::error::StoreError;
+use crate::upload::{NewUpload, UploadId, UploadStatus, UploadWriter};
+
+/// How long a node may take to respond to a request about an upload.
+pub const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+/// How long a node may take no bytes, or send none.
+const STALL_MAX: Duration = Duration::from_secs(20);
+
+/// The longest piece in which bytes are forwarded.
+const PIECE_BYTES_MAX: usize = 1 << 20;
+
+/// An authenticated connection to another node.
+pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
+
+/// The other members of a swarm or a cluster.
+#[async_trait]
+pub trait UploadPeers: Send + Sync {
+    /// The member that has an upload, and its status; `None` if none of those that respond has it.
+    async fn find_upload(&self, id: &UploadId) -> Option<(Box<dyn UploadHolder>, UploadStatus)>;
+}
+
+/// A member that has an upload.
+#[async_trait]
+pub trait UploadHolder: Send + Sync {
+    /// Opens a connection on which the member expects an [`UploadRequest`].
+    ///
+    /// # Errors
+    /// The member is unreachable.
+    async fn connect(&self) -> io::Result<Box<dyn Connection>>;
+}
+
+/// The blobs of this node, with the uploads of all members.
+pub struct SharedUploads {
+    own: Arc<dyn BlobStore>,
+    clock: Arc<dyn Clock>,
+    peers: Vec<Arc<dyn UploadPeers>>,
+    /// Uploads of other nodes that end here, with the local copies.
+    copies: Mutex<HashMap<UploadId, UploadId>>,
+}
+
+/// An upload of another node.
+struct Elsewhere {
+    holder: Box<dyn UploadHolder>,
+    clock: Arc<dyn Clock>,
+    status: UploadStatus,
+}
+
+fn stalled(_: Elapsed) -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, "the node that has the upload stopped responding")
+}
+
+fn unexpected() -> StoreError {
+    StoreError::Io("another node sent an unexpected response".to_owned())
+}
+
+impl SharedUploads {
+    /// The blobs and uploads of `own`, and the uploads of `peers`.
+    #[must_use]
+    pub fn new(
+        own: Arc<dyn BlobStore>,
+        clock: Arc<dyn Clock>,
+        peers: Vec<Arc<dyn UploadPeers>>,
+    ) -> Arc<Self> {
+        Arc::new(Self { own, clock, peers, copies: Mutex::default() })
+    }
+
+    async fn find(&self, id: &UploadId) -> Result<Elsewhere, StoreError> {
+        for peers in &self.peers {
+            if let Some((holder, status)) = peers.find_upload(id).await {
+                return Ok(Elsewhere { holder, clock: self.clock.clone(), status });
+            }
+        }
+        Err(StoreError::UploadUnknown)
+    }
+
+    /// Copies an upload of another node into one of this node.
+    async fn copy(&self, from: &Elsewhere) -> Result<UploadId, StoreError> {
+        let UploadStatus { repository, subject, hint, .. } = from.status.clone();
+        let copy = self.own.begin(NewUpload { repository, subject, hint, resumable: true }).await?;
+        let copied = async {
+            let mut writer = self.own.append(&copy, Some(0)).await?;
+            let (mut stream, size) = from.read().await?;
+            let mut received = 0;
+            while received < size {
+                let left = usize::try_from(size - received).unwrap_or(usize::MAX).min(PIECE_BYTES_MAX);
+                let mut piece = BytesMut::with_capacity(left);
+                let mut limited = (&mut stream).take(left as u64);
+                let read = timeout(&*from.clock, STALL_MAX, limited.read_buf(&mut piece)).await;
+                if read.map_err(stalled)?? == 0 {
+                    return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+                }
+                received += piece.len() as u64;
+                writer.write(piece.freeze()).await?;
+            }
+            writer.close().await
+        };
+        match copied.await {
+            Ok(_) => Ok(copy),
+            Err(error) => {
+                // Otherwise it expires.
+                let _ = self.own.cancel(&copy).await;
+                Err(error)
+            }
+        }
+    }
+
+    fn copies(&self) -> MutexGuard<'_, HashMap<UploadId, UploadId>> {
+        self.copies.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Elsewhere {
+    async fn ask(&self, request: UploadRequest) -> Result<(UploadResponse, Box<dyn Connection>), StoreError> {
+        let asked = async {
+            let mut stream = self.holder.connect().await?;
+            message::send(&mut stream, &request).await?;
+            Ok::<_, io::Error>((message::receive(&mut stream).await?, stream))
+        };
+        match timeout(&*self.clock, ANSWER_MAX, asked).await.map_err(stalled)?? {
+            (UploadResponse::UploadFailed(problem), _) => Err(problem.into()),
+            answered => Ok(answered),
+        }
+    }
+
+    async fn read(&self) -> Result<(Box<dyn Connection>, u64), StoreError> {
+        match self.ask(UploadRequest::Read { id: self.status.id.to_string() }).await? {
+            (UploadResponse::Blob { size: Some(size) }, stream) => Ok((stream, size)),
+            _ => Err(StoreError::UploadUnknown),
+        }
+    }
+
+    async fn write(&self, at: Option<u64>) -> Result<Box<dyn UploadWriter>, StoreError> {
+        match self.ask(UploadRequest::Write { id: self.status.id.to_string(), at }).await? {
+            (UploadResponse::Done, stream) => {
+                Ok(Box::new(RemoteWriter { clock: self.clock.clone(), stream }))
+            }
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn cancel(&self) -> Result<(), StoreError> {
+        self.ask(UploadRequest::Cancel { id: self.status.id.to_string() }).await.map(drop)
+    }
+}
+
+/// Passes bytes on to the node that has the upload: pieces with their lengths, the last one empty.
+struct RemoteWriter {
+    clock: Arc<dyn Clock>,
+    stream: Box<dyn Connection>,
+}
+
+impl RemoteWriter {
+    /// The final size of the upload, or why the other node takes no more bytes.
+    async fn response(&mut self) -> Result<u64, StoreError> {
+        let response = message::receive(&mut self.stream);
+        match timeout(&*self.clock, STALL_MAX, response).await.map_err(stalled)?? {
+            UploadResponse::Blob { size: Some(size) } => Ok(size),
+            UploadResponse::UploadFailed(problem) => Err(problem.into()),
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn send(&mut self, piece: &[u8]) -> io::Result<()> {
+        let sent = async {
+            self.stream.write_u32_le(u32::try_from(piece.len()).map_err(io::Error::other)?).await?;
+            self.stream.write_all(piece).await?;
+            if piece.is_empty() { self.stream.flush().await } else { Ok(()) }
+        };
+        timeout(&*self.clock, STALL_MAX, sent).await.map_err(stalled)?
+    }
+}
+
+#[async_trait]
+impl UploadWriter for RemoteWriter {
+    async fn write(&mut self, bytes: Bytes) -> Result<(), StoreError> {
+        for piece in bytes.chunks(PIECE_BYTES_MAX) {
+            if let Err(error) = self.send(piece).await {
+                self.response().await?;
+                return Err(error.into());
+            }
+        }
+        Ok(())
+    }
+
+    async fn close(mut self: Box<Self>) -> Result<u64, StoreError> {
+        let sent = self.send(&[]).await;
+        let size = self.response().await?;
+        sent?;
+        Ok(size)
+    }
+}
+
+#[async_trait]
+impl BlobStore for SharedUploads {
+    async fn open(&self, digest: &Digest) -> Result<Option<Blob>, StoreError> {
+        self.own.open(digest).await
+    }
+
+    fn is_open(&self, digest: &Digest) -> bool {
+        self.own.is_open(digest)
+    }
+
+    fn is_on_disk(&self) -> bool {
+        self.own.is_on_disk()
+    }
+
+    async fn chain_list(&self, digest: &Digest) -> Result<Option<ChainList>, StoreError> {
+        self.own.chain_list(digest).await
+    }
+
+    async fn begin(&self, upload: NewUpload) -> Result<UploadId, StoreError> {
+        self.own.begin(upload).await
+    }
+
+    async fn upload(&self, id: &UploadId) -> Result<UploadStatus, StoreError> {
+        match self.own.upload(id).await {
+            Err(StoreError::UploadUnknown) => Ok(self.find(id).await?.status),
+            known => known,
+        }
+    }
+
+    async fn uploads(&self) -> Result<Vec<UploadStatus>, StoreError> {
+        self.own.uploads().await
+    }
+
+    async fn append(&self, id: &UploadId, at: Option<u64>) -> Result<Box<dyn UploadWriter>, StoreError> {
+        match self.own.append(id, at).await {
+            Err(StoreError::UploadUnknown) => self.find(id).await?.write(at).await,
+            known => known,
+        }
+    }
+
+    async fn open_upload(&self, id: &UploadId) -> Result<Option<Arc<dyn BlobRead>>, StoreError> {
+        self.own.open_upload(id).await
+    }
+
+    async fn read_upload(&self, id: &UploadId, offset: u64, max: usize) -> Result<Bytes, StoreError> {
+        self.own.read_upload(id, offset, max).await
+    }
+
+    async fn has_digest(&self, id: &UploadId, digest: &Digest) -> Result<bool, StoreError> {
+        self.own.has_digest(id, digest).await
+    }
+
+    async fn partial_chain_list(&self, id: &UploadId, size: u64) -> Result<Option<ChainList>, StoreError> {
+        self.own.partial_chain_list(id, size).await
+    }
+
+    async fn seal(&self, id: &UploadId, digest: &Digest) -> Result<u64, StoreError> {
+        match self.own.seal(id, digest).await {
+            Err(StoreError::UploadUnknown) => {}
+            known => return known,
+        }
+        let copy = self.copy(&self.find(id).await?).await?;
+        let sealed = self.own.seal(&copy, digest).await;
+        if sealed.is_ok() {
+            self.copies().insert(id.clone(), copy);
+        } else {
+            // Otherwise it expires.
+            let _ = self.own.cancel(&copy).await;
+        }
+        sealed
+    }
+
+    async fn publish(&self, id: &UploadId, digest: &Digest) -> Result<(), StoreError> {
+        let Some(copy) = self.copies().remove(id) else { return self.own.publish(id, digest).await };
+        self.own.publish(&copy, digest).await?;
+        if let Ok(elsewhere) = self.find(id).await
+            && let Err(error) = elsewhere.cancel().await
+        {
+            tracing::debug!(%id, %error, "cannot delete an upload that moved to this node from the other member; it will expire");
+        }
+        Ok(())
+    }
+
+    async fn store(&self, digest: &Digest, bytes: Bytes) -> Result<(), StoreError> {
+        self.own.store(digest, bytes).await
+    }
+
+    async fn take_over(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
+        self.own.take_over(digest).await
+    }
+
+    fn takes_verified(&self, size: u64) -> bool {
+        self.own.takes_verified(size)
+    }
+
+    async fn take_verified(&self, digest: &Digest, file: VerifiedFile) -> Result<bool, StoreError> {
+        self.own.take_verified(digest, file).await
+    }
+
+    async fn settle(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
+        self.own.settle(digest).await
+    }
+
+    async fn scrub(&self, digest: &Digest, rate: u64) -> Result<Option<u64>, StoreError> {
+        self.own.scrub(digest, rate).await
+    }
+
+    async fn delete(&self, digests: &[Digest]) -> Result<u64, StoreError> {
+        self.own.delete(digests).await
+    }
+
+    async fn cancel(&self, id: &UploadId) -> Result<(), StoreError> {
+        self.copies().retain(|_, copy| copy != id);
+        match self.own.cancel(id).await {
+            Err(StoreError::UploadUnknown) => self.find(id).await?.cancel().await,
+            known => known,
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Announces deleted manifests and blobs to other members: `/peer/v1/deletions`.
+
+use std::sync::Arc;
+
+use dockless_meta::{NameChange, NodeId};
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_registry::Error;
+use dockless_transport::Member;
+use futures_util::future::join_all;
+use http::StatusCode;
+use tokio::sync::oneshot;
+
+use super::NameResolver;
+use crate::client::{PeerError, post};
+use crate::locator::ANSWER_MAX;
+use crate::message::Response;
+use crate::peers::ChangesQuery;
+
+impl NameResolver {
+    /// Tells the holders and the connected members of the digests that this node has just deleted. Returns when those
+    /// that respond have deleted them too.
+    pub(crate) async fn announce_deletions(self: &Arc<Self>, repository: &RepositoryName) {
+        let tombstones = self.take_tombstones(repository);
+        if tombstones.is_empty() {
+            return;
+        }
+        let (resolver, repository, (done, announced)) =
+            (self.clone(), repository.clone(), oneshot::channel());
+        self.peers.spawn("announce a deletion", async move {
+            let silent = resolver.peers.statuses.silent();
+            let members = resolver.members_around(&repository).await;
+            let (late, prompt): (Vec<_>, Vec<_>) =
+                members.iter().partition(|member| silent.contains(&member.node));
+            resolver.send_tombstones(&prompt, &repository, &tombstones).await;
+            // The client may be gone.
+            let _ = done.send(());
+            resolver.send_tombstones(&late, &repository, &tombstones).await;
+        });
+        // An error means that this node has left the swarm.
+        let _ = announced.await;
+    }
+
+    fn take_tombstones(&self, repository: &RepositoryName) -> Vec<NameChange> {
+        let Ok(view) = self.peers.registry.snapshot() else { return Vec::new() };
+        let tombstone = |digest: &Digest| {
+            let change = view.change(repository, &Reference::Digest(digest.clone())).ok()?;
+            change.filter(|change| change.target.is_none())
+        };
+        self.asked
+            .ends_change(repository, |digest| tombstone(digest).is_some())
+            .iter()
+            .filter_map(tombstone)
+            .collect()
+    }
+
+    async fn send_tombstones(
+        &self,
+        members: &[&Member],
+        repository: &RepositoryName,
+        tombstones: &[NameChange],
+    ) {
+        let signed: Vec<_> = tombstones.iter().map(|change| self.peers.signed(change.clone())).collect();
+        let request = &post(&format!("/peer/v1/deletions?repository={repository}"), &signed);
+        let names = &tombstones.iter().map(|change| change.name.clone()).collect::<Vec<_>>();
+        let mut sending = Vec::new();
+        for member in members {
+            sending.push(async move {
+                match self.peers.client.ask(&member.node, request.clone(), ANSWER_MAX).await {
+                    Ok(None) => {
+                        // An earlier release asks for the changes after this notice. Otherwise it learns of them later.
+                        let query = ChangesQuery { names: Some(names), since: None, parameters: "&changing" };
+                        let _ = self.peers.changes_of(member, repository, query, ANSWER_MAX).await;
+                    }
+                    Err(PeerError::Timeout(_)) => self.peers.statuses.note_silence(member.node),
+                    Ok(Some(_)) | Err(_) => {}
+                }
+            });
+        }
+        join_all(sending).await;
+    }
+
+    /// Handles `POST /peer/v1/deletions`.
+    pub(crate) async fn on_deletions(
+        &self,
+        sender: &NodeId,
+        repository: &RepositoryName,
+        body: &[u8],
+    ) -> Result<Response, Error> {
+        let Ok(changes) = serde_json::from_slice(body) else {
+            return Ok(Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid list of deletions"));
+        };
+        let is_here = self.peers.registry.snapshot()?.repository_exists(repository)?;
+        if is_here || !self.locator.replicas().senders(repository).is_empty() {
+            let mut tombstones = self.peers.accepted(&self.peers.member(sender), repository, changes);
+            tombstones.retain(|change| change.target.is_none());
+            self.peers.merge(repository, tombstones).await?;
+        }
+        Ok(Response::json(&true))
+    }
+}

@@ -1,0 +1,107 @@
+//! Finds blobs that were uploaded to other members: `/peer/v1/links`.
+//!
+//! No directory knows of a blob before a manifest references it. The members behind one load balancer are near each
+//! other, so the nearest members are asked.
+
+use dockless_oci::{Digest, RepositoryName};
+use dockless_overlay::ASKED_MAX;
+use dockless_registry::{BlobLink, Error};
+use dockless_transport::Member;
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+
+use super::NameResolver;
+use crate::client::PeerError;
+use crate::locator::ANSWER_MAX;
+use crate::message::{Request, Response};
+
+impl NameResolver {
+    /// The nearest connected members that may read a repository.
+    fn near_members(&self, repository: Option<&RepositoryName>) -> Vec<Member> {
+        let may_read =
+            |one: &Member| repository.is_none_or(|name| self.peers.sharing.may_read(Some(one), name));
+        self.peers
+            .connected()
+            .into_iter()
+            .filter(|one| one.connected && may_read(one))
+            .take(ASKED_MAX)
+            .collect()
+    }
+
+    /// The holders of a repository, and the nearest members.
+    pub(super) async fn members_around(&self, repository: &RepositoryName) -> Vec<Member> {
+        let mut members = self.locator.holders(repository).await;
+        members.extend(self.near_members(Some(repository)));
+        members.sort_by_key(|member| member.node);
+        members.dedup_by_key(|member| member.node);
+        members
+    }
+
+    /// See [`dockless_registry::Names::links`].
+    pub(crate) async fn links(&self, digest: &Digest, repository: Option<&RepositoryName>) -> Vec<BlobLink> {
+        let members = match repository {
+            Some(repository) => self.members_around(repository).await,
+            None => self.near_members(None),
+        };
+        let asking: Vec<_> =
+            members.into_iter().map(|member| self.links_on(member, digest, repository)).collect();
+        join_all(asking).await.into_iter().flat_map(|(_, links)| links).collect()
+    }
+
+    /// A near member that has a blob in a repository, and its size.
+    pub(crate) async fn find_uploader(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Option<(Member, u64)> {
+        let members = self.near_members(Some(repository)).into_iter();
+        let mut asking: FuturesUnordered<_> =
+            members.map(|member| self.links_on(member, digest, Some(repository))).collect();
+        while let Some((member, links)) = asking.next().await {
+            if let Some(link) = links.first() {
+                return Some((member, link.size));
+            }
+        }
+        None
+    }
+
+    async fn links_on(
+        &self,
+        member: Member,
+        digest: &Digest,
+        repository: Option<&RepositoryName>,
+    ) -> (Member, Vec<BlobLink>) {
+        if self.peers.statuses.silent().contains(&member.node) {
+            return (member, Vec::new());
+        }
+        let within = repository.map(|repository| format!("&repository={repository}")).unwrap_or_default();
+        let path = format!("/peer/v1/links?digest={digest}{within}");
+        let answer = self.peers.client.json::<Vec<BlobLink>>(&member.node, &path, ANSWER_MAX).await;
+        if matches!(answer, Err(PeerError::Timeout(_))) {
+            self.peers.statuses.note_silence(member.node);
+        }
+        let mut links = answer.ok().flatten().unwrap_or_default();
+        links.retain(|link| {
+            repository.is_none_or(|repository| link.repository == *repository)
+                && self.peers.sharing.may_read(Some(&member), &link.repository)
+        });
+        // The time becomes that of a tombstone.
+        let newest_ms = self.peers.newest_plausible_ms();
+        links.iter_mut().for_each(|link| link.used_ms = link.used_ms.min(newest_ms - 1));
+        (member, links)
+    }
+
+    /// Handles `GET /peer/v1/links`.
+    pub(crate) async fn on_links_request(
+        &self,
+        member: Option<&Member>,
+        request: &Request,
+    ) -> Result<Response, Error> {
+        let digest =
+            request.get("digest").and_then(|digest| Digest::parse(digest).ok()).ok_or(Error::BlobUnknown)?;
+        let mut links = self.peers.registry.links(&digest, request.repository().as_ref()).await?;
+        links.retain(|link| self.peers.sharing.may_read(member, &link.repository));
+        Ok(Response::json(&links))
+    }
+}

@@ -1,0 +1,130 @@
+//! Connects the [`shared_uploads`] of the store with the other members: `/peer/v1/upload` finds an upload, and a
+//! connection of its own carries the bytes.
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use async_trait::async_trait;
+use dockless_meta::NodeId;
+use dockless_oci::RepositoryName;
+use dockless_overlay::ASKED_MAX;
+use dockless_runtime::{Lru, timeout};
+use dockless_store::shared_uploads::{
+    self, ANSWER_MAX, Connection, HeldUpload, UploadHolder, UploadPeers, UploadRequest,
+};
+use dockless_store::{BlobStore, UploadId, UploadStatus};
+use dockless_transport::{IncomingStream, Member};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use crate::message::{Request, Response};
+use crate::peers::Peers;
+use crate::swarm::Swarm;
+
+/// The beginning of a connection for an upload. HTTP requests never begin like this.
+pub(crate) const INTRODUCTION: &[u8; 9] = b"UPLOAD/1 ";
+
+/// The uploads of this node, and where those of others are.
+#[derive(Default)]
+pub(crate) struct Uploads {
+    own: OnceLock<Arc<dyn BlobStore>>,
+    holders: Lru<UploadId, NodeId>,
+}
+
+struct Holder {
+    peers: Arc<Peers>,
+    node: NodeId,
+}
+
+#[async_trait]
+impl UploadHolder for Holder {
+    async fn connect(&self) -> io::Result<Box<dyn Connection>> {
+        let mut stream = self.peers.discovery.connect(&self.node).await?;
+        stream.write_all(INTRODUCTION).await?;
+        Ok(Box::new(stream))
+    }
+}
+
+impl Swarm {
+    /// Lets other members continue the uploads in the store of this node. Only the first call has an effect.
+    pub fn share_uploads(&self, own: Arc<dyn BlobStore>) {
+        self.uploads.own.get_or_init(|| own);
+    }
+}
+
+#[async_trait]
+impl UploadPeers for Swarm {
+    async fn find_upload(&self, id: &UploadId) -> Option<(Box<dyn UploadHolder>, UploadStatus)> {
+        let peers = self.running()?.peers.clone();
+        let mut members = match self.uploads.holders.get(id) {
+            Some(node) => vec![peers.member(&node)],
+            None => peers.connected(),
+        };
+        members.retain(|member| peers.sharing.trusts_names_of(member));
+        // Members behind one load balancer are near each other, so the first group usually has the upload.
+        for members in members.chunks(ASKED_MAX) {
+            let mut asking = FuturesUnordered::new();
+            for member in members {
+                asking.push(status_on(&peers, member, id));
+            }
+            while let Some(found) = asking.next().await {
+                if let Some((node, status)) = found {
+                    self.uploads.holders.insert(id.clone(), node);
+                    return Some((Box::new(Holder { peers: peers.clone(), node }), status));
+                }
+            }
+        }
+        None
+    }
+}
+
+async fn status_on(peers: &Peers, member: &Member, id: &UploadId) -> Option<(NodeId, UploadStatus)> {
+    let path = format!("/peer/v1/upload?id={id}");
+    let held: HeldUpload = peers.client.json(&member.node, &path, ANSWER_MAX).await.ok()??;
+    let status = held.status(id)?;
+    shares_uploads(peers, member, &status.repository).then_some((member.node, status))
+}
+
+/// Each of two members relies on the other to have checked the client, which guests cannot.
+fn shares_uploads(peers: &Peers, member: &Member, repository: &RepositoryName) -> bool {
+    peers.guest.is_none()
+        && peers.sharing.trusts_names_of(member)
+        && peers.sharing.may_read(Some(member), repository)
+}
+
+impl Uploads {
+    /// An upload of this node that a member may continue.
+    async fn status_for(&self, peers: &Peers, node: &NodeId, id: Option<UploadId>) -> Option<UploadStatus> {
+        let status = self.own.get()?.upload(&id?).await.ok()?;
+        let member = peers.discovery.reach(node).await?;
+        shares_uploads(peers, &member, &status.repository).then_some(status)
+    }
+
+    /// Handles `GET /peer/v1/upload`.
+    pub(crate) async fn on_status_request(
+        &self,
+        peers: &Peers,
+        node: &NodeId,
+        request: &Request,
+    ) -> Response {
+        let status = self.status_for(peers, node, request.get("id").and_then(|id| id.parse().ok())).await;
+        status.map_or_else(Response::unknown, |status| Response::json(&HeldUpload::from(status)))
+    }
+
+    /// Answers a connection that begins with [`INTRODUCTION`].
+    pub(crate) async fn accept(&self, peers: &Peers, incoming: IncomingStream) {
+        let (IncomingStream { node, mut stream, .. }, clock) = (incoming, &*peers.runtime.clock);
+        let served = async {
+            stream.read_exact(&mut [0; INTRODUCTION.len()]).await?;
+            let request = timeout(clock, ANSWER_MAX, UploadRequest::receive(&mut stream)).await;
+            let request = request.map_err(|_| io::ErrorKind::TimedOut)??;
+            let is_permitted = self.status_for(peers, &node, request.id()).await.is_some();
+            let own = self.own.get().filter(|_| is_permitted).map(|own| &**own);
+            shared_uploads::serve(own, clock, &mut stream, request).await
+        };
+        if let Some(Err(error)) = peers.until_stopped(served).await {
+            tracing::debug!(member = ?node, %error, "serving an upload to a member failed; its client has to resume it");
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Immutable tags stay, whatever other members do.
+
+use serde_json::json;
+
+use super::*;
+use crate::cluster::until;
+
+const RULE: (&str, &str) = ("DOCKLESS_TAGS_IMMUTABLE", "[{ repositories = '**', tags = 'v*' }]");
+
+async fn until_served(members: &[&Member], image: &Image) {
+    for member in members {
+        until("the tag has another image", async || {
+            member.client().get("/v2/app/manifests/v1").send().await.body == image.manifest.bytes
+        })
+        .await;
+        pull(&member.client(), "app", "v1", image).await;
+        assert_eq!(tags(&member.client(), "app").await, json!(["v1"]));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_without_the_rule_neither_moves_nor_deletes_an_immutable_tag() {
+    let [a, b] = swarm_of(141, &[RULE]).await;
+    let careless = member(141, Some(a.port), &[], &[]);
+    careless.knows(2).await;
+    let [release, mistake] = [1, 2].map(|seed| ImageBuilder::new(seed).build());
+    a.client().push_image("app", Some("v1"), &release).await;
+    b.client().put_manifest("app", "v1", &mistake.manifest).await.expect(409);
+    careless.client().push_image("app", Some("v1"), &mistake).await;
+    for deleted in [None, Some("v1"), Some(release.manifest.digest.as_str())] {
+        if let Some(reference) = deleted {
+            careless.client().delete(&format!("/v2/app/manifests/{reference}")).send().await.expect(202);
+        }
+        for member in [&a, &b] {
+            pull(&member.client(), "app", "v1", &release).await;
+        }
+        until_served(&[&careless], &release).await;
+    }
+    assert_eq!(a.status()["tag_conflicts"][0]["rejected"], json!([mistake.manifest.digest]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_earlier_of_two_pushes_keeps_an_immutable_tag_after_a_partition() {
+    let [a, b] = swarm_of(142, &[RULE]).await;
+    a.remembers(1).await;
+    b.remembers(1).await;
+    let [earlier, later] = [1, 2].map(|seed| ImageBuilder::new(seed).build());
+    let directory_b = b.process.kill();
+    a.client().push_image("app", Some("v1"), &earlier).await;
+    let directory_a = a.process.kill();
+    let b = again(directory_b, b.port, 142, &[RULE]);
+    b.client().push_image("app", Some("v1"), &later).await;
+    let directory_b = b.process.kill();
+    let a = again(directory_a, a.port, 142, &[RULE]);
+    // This does not make it the later push.
+    a.client().push_image("app", Some("v1"), &earlier).await;
+    let b = again(directory_b, b.port, 142, &[RULE]);
+    until_served(&[&a, &b], &earlier).await;
+    let (kept, rejected) = (&earlier.manifest.digest, &later.manifest.digest);
+    for member in [&a, &b] {
+        pull(&member.client(), "app", rejected.as_str(), &later).await;
+        let conflict = json!([{ "repository": "app", "tag": "v1", "kept": kept, "rejected": [rejected] }]);
+        member.wait_for("the conflict is reported", |status| status["tag_conflicts"] == conflict).await;
+        assert!(member.process.stderr_line("two images were pushed").contains(rejected.as_str()));
+    }
+    assert!(a.run(&["swarm", "status"]).expect(0).stdout.contains(&format!("app@{rejected}")));
+    a.client().delete(&format!("/v2/app/manifests/{rejected}")).send().await.expect(202);
+    assert_eq!(b.status()["tag_conflicts"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_rule_does_not_bring_back_an_image_that_was_replaced_before() {
+    let [a, away] = swarm_of(143, &[]).await;
+    let [old, new] = [1, 2].map(|seed| ImageBuilder::new(seed).build());
+    a.client().push_image("app", Some("v1"), &old).await;
+    pull(&away.client(), "app", "v1", &old).await;
+    away.remembers(1).await;
+    let directory = away.process.kill();
+    a.client().push_image("app", Some("v1"), &new).await;
+    let a = again(a.process.kill(), a.port, 143, &[RULE]);
+    let away = again(directory, away.port, 143, &[RULE]);
+    until_served(&[&away, &a], &new).await;
+    assert_eq!(a.status()["tag_conflicts"], json!([]));
+}

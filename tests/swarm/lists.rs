@@ -1,0 +1,51 @@
+//! A list is complete, or says that it may not be.
+
+use super::*;
+
+fn signature(seed: u64, image: &Image) -> Image {
+    ImageBuilder::new(seed).artifact("example/signature").subject(&image.manifest).build()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lists_say_that_a_member_is_silent_or_away() {
+    let [a, b, _c] = swarm_of(144, &[("DOCKLESS_SWARM_COPIES", "1")]).await;
+    let image = ImageBuilder::new(1).build();
+    a.client().push_image("app", Some("v1"), &image).await;
+    a.client().push_image("app", None, &signature(2, &image)).await;
+    let referrers = format!("/v2/app/referrers/{}", image.manifest.digest);
+    let lists = [referrers.as_str(), "/v2/app/tags/list", "/v2/_catalog"];
+    for path in lists {
+        assert_eq!(a.client().get(path).send().await.expect(200).header("warning"), None, "{path}");
+    }
+    b.client().push_image("app", None, &signature(3, &image)).await;
+    b.process.signal(Signal::STOP);
+    a.client().get(&referrers).send().await.expect(503);
+    drop(b);
+    a.knows(1).await;
+    for path in lists {
+        let answer = a.client().get(path).send().await.expect(200);
+        assert!(answer.header("warning").is_some_and(|text| text.contains("may be incomplete")), "{path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn more_than_a_hundred_referrers_of_another_member_are_listed() {
+    let [a, b] = swarm_of(145, &[("DOCKLESS_SWARM_COPIES", "1")]).await;
+    let (image, client) = (ImageBuilder::new(1).build(), a.client());
+    let signatures: Vec<Image> = (2..107).map(|seed| signature(seed, &image)).collect();
+    join_all(
+        signatures.iter().map(|one| client.push_manifest("app", one.manifest.digest.as_str(), &one.manifest)),
+    )
+    .await;
+    // The answers about all tags say nothing about referrers.
+    tags(&b.client(), "app").await;
+    let path = format!("/v2/app/referrers/{}", image.manifest.digest);
+    crate::cluster::until("the referrers are not listed", async || {
+        let answer = b.client().get(&path).send().await;
+        assert!(
+            answer.status == 503 || answer.json()["manifests"].as_array().unwrap().len() == signatures.len()
+        );
+        answer.status == 200
+    })
+    .await;
+}
