@@ -3,12 +3,15 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use dockless_runtime::Runtime;
 use dockless_runtime::disk::{RealDisk, write_file_durable};
 use dockless_testkit::process::{Options, binary, free_port, old_binary};
 use dockless_testkit::{ImageBuilder, Process};
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::cli::on;
+use crate::cluster::until;
 use crate::model::eventually;
 use crate::swarm::pull;
 
@@ -142,6 +145,33 @@ async fn expiry_does_not_override_a_push_beyond_a_partition() {
         })
         .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retention_spares_tags_that_are_being_pushed_again_on_another_member_of_a_cluster() {
+    const RECENT: &str = "[[gc.retention]]\nrepositories = '**'\nkeep_pushed_within = '1h'\n";
+    let [first, second] = [(); 2].map(|()| member(&binary(), "cluster", RECENT));
+    connect("cluster", &first, &[&second]).await;
+    first.client().push_image("app", Some("probe?pushed_ms=1000"), &ImageBuilder::new(2).build()).await;
+    assert_eq!(tags_after_gc(&first, false).await, json!([]));
+    let (client, image) = (second.client(), ImageBuilder::new(1).build());
+    let tags: Vec<String> = (100..400).map(|number| format!("t{number}")).collect();
+    for tags in tags.chunks(100) {
+        let all = tags.join("&tag=");
+        client.push_image("app", Some(&format!("{}?pushed_ms=1000&tag={all}", tags[0])), &image).await;
+    }
+    // The pushes begin at the other end, and meet the collection.
+    let pushing = async {
+        until("no tag expires", async || client.head("/v2/app/manifests/t100").send().await.status == 404)
+            .await;
+        for tags in tags.rchunks(20) {
+            join_all(tags.iter().map(|tag| client.push_manifest("app", tag, &image.manifest))).await;
+        }
+    };
+    let (runtime, data) = (Runtime::real(), first.data());
+    let collecting = runtime.blocking("collect", move || on(&data, &["gc"]).expect(0).stdout);
+    tokio::join!(pushing, collecting).1.unwrap();
+    assert_eq!(client.get("/v2/app/tags/list").send().await.json()["tags"], json!(tags));
 }
 
 #[tokio::test]

@@ -465,7 +465,8 @@ impl<'a> Run<'a> {
         }
         let known_until_ms = self.inquiry.known_until_ms(uses, repository).await;
         let used_ms = last_use()?;
-        Ok(self.is_due(unused, used_ms) && due_ms(&local.settings, unused, used_ms) <= Some(known_until_ms))
+        Ok(self.is_due(unused, used_ms)
+            && due_ms(&local.settings, self.mirror, unused, used_ms) <= Some(known_until_ms))
     }
 
     fn note_removed(&mut self, repository: RepositoryName, digest: Digest) -> Result<(), Error> {

@@ -1,5 +1,6 @@
 //! What this node stores: the ledger and the blobs, with their locks and their cache. It never asks a source.
 
+mod expiry;
 mod read;
 mod write;
 

@@ -151,6 +151,8 @@ impl Registry {
             self.note_use(repository, &request.reference, &digest).await;
         }
         let is_mutable_object = |tag| is_object_tag(tag) && !self.settings().is_immutable(repository, tag);
+        let repeated =
+            self.local.repeated_tags(repository, &digest, if pushed_ms.is_none() { &tags } else { &[] })?;
         let not_expiring = if is_new { None } else { Some(self.local.expiry.read().await) };
         match pushed_ms {
             Some(pushed_ms) => Box::pin(self.commit_imported(put, pushed_ms)).await?,
@@ -161,6 +163,7 @@ impl Registry {
             None => self.commit(put).await?,
         }
         drop(not_expiring);
+        Box::pin(self.local.outlast_expiry(repository, &digest, repeated)).await?;
         self.quotas.added(repository, size);
         self.gc.wanted.used(repository, &used, &digest);
         for _ in &tags {

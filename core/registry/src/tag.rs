@@ -179,8 +179,13 @@ impl Registry {
                 return self.mirror.names.replicated(repository).await;
             }
             let immutable = self.settings().is_immutable(repository, tag);
-            let (tag, digest) = (tag.clone(), digest.clone());
-            let command = Command::SetTag { repository: repository.clone(), tag, digest, immutable };
+            let repeated = self.local.repeated_tags(repository, digest, std::slice::from_ref(tag))?;
+            let command = Command::SetTag {
+                repository: repository.clone(),
+                tag: tag.clone(),
+                digest: digest.clone(),
+                immutable,
+            };
             let not_expiring = self.local.expiry.read().await;
             if immutable {
                 // The ledger checks the tag itself, but a concurrent delete of the manifest checks for immutable tags
@@ -190,6 +195,7 @@ impl Registry {
                 self.local.submit(command).await??;
             }
             drop(not_expiring);
+            self.local.outlast_expiry(repository, digest, repeated).await?;
             self.local.statistics.push(Content::Tag);
             self.mirror.names.replicated(repository).await
         })

@@ -244,6 +244,8 @@ impl Pruner {
             // In a swarm the later change wins, and a mirror gets no pushes.
             let _expiring =
                 if member.is_none() && !is_mirrored { Some(self.local.expiry.write().await) } else { None };
+            let tags = batch.iter().map(|expired| expired.tag.clone()).collect();
+            let mark = if is_mirrored { None } else { self.local.mark_expiring(repository, tags).await? };
             let removing = batch.iter().map(|expired| async move {
                 match member {
                     Some(member) => {
@@ -259,6 +261,9 @@ impl Pruner {
                     Err(Error::TagChanged | Error::ManifestUnknown) => {}
                     Err(error) => return Err(error),
                 }
+            }
+            if let Some(mark) = mark {
+                self.local.unmark(mark).await?;
             }
         }
         Ok(removed)
