@@ -4,6 +4,7 @@ mod archive;
 mod discovery;
 mod fetch;
 mod keys;
+mod original;
 mod push;
 
 use dockless_common::body::response::ResponseBody;

@@ -19,6 +19,10 @@ impl LayerInput {
         Ok(Self { content: gate.blob(context, layer, ClientInfo::default()).await?.0, at: 0 })
     }
 
+    pub(super) fn size(&self) -> u64 {
+        self.content.size
+    }
+
     /// The next bytes; `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         if self.at >= self.content.size {

@@ -84,7 +84,11 @@ fn resource(path: &str) -> Result<Resource<'_>, ApiError> {
 
 /// Answers a request below `/v1/`.
 pub(super) async fn answer(legacy: &Legacy, call: &mut Call<'_>, path: &str) -> Answer {
-    let resource = resource(path)?;
+    let resource = match resource(path)? {
+        Resource::Tags(name) => Resource::Tags(token::without_library(call, name)),
+        Resource::Tag(name, tag) => Resource::Tag(token::without_library(call, name), tag),
+        resource => resource,
+    };
     let reading = *call.method == Method::GET || *call.method == Method::HEAD;
     let is = |method: Method| *call.method == method;
     match resource {

@@ -65,6 +65,15 @@ impl Registry {
         !names_of_scans(self, &self.jobs.workers(), repository).is_empty()
     }
 
+    /// Whether the trust policy judges the images of a repository by their scans.
+    #[must_use]
+    pub fn requires_scans(&self, repository: &RepositoryName) -> bool {
+        self.settings()
+            .policy
+            .iter()
+            .any(|rule| rule.scans.is_some() && rule.repositories.matches(repository.as_str()))
+    }
+
     /// Whether results that count here may be in the ledgers of other members.
     #[must_use]
     pub fn shares_scans(&self) -> bool {

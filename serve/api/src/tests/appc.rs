@@ -166,7 +166,13 @@ fn a_signed_aci_is_pushed_and_pulled_by_docker() {
     }
     assert_eq!(push(&node, &aci, &sign(&key, &aci)), json!({ "success": true }));
     let fetched = node.send(fetch, &[BOB], "").expect(200);
-    assert!(String::from_utf8_lossy(&fetched.body).contains("rootfs/run"));
+    assert_eq!(fetched.body, aci, "the image ID is a hash of these bytes");
+    let renamed = node.send("GET /v2/team/app/manifests/1", &[BOB], "").expect(200);
+    let kind = ("content-type", renamed.header("content-type"));
+    node.send("PUT /v2/team/app/manifests/2", &[ALICE, kind], renamed.body.clone()).expect(201);
+    let converted = node.send("GET /appc/team/app/fetch/app-2-linux-amd64.aci", &[BOB], "").expect(200);
+    let converted = String::from_utf8_lossy(&converted.body);
+    assert!(converted.contains("rootfs/run") && converted.contains(r#""value":"2""#));
     let manifest = node.send("GET /v2/team/app/manifests/1", &[BOB], "").expect(200).json();
     let configuration = manifest["config"]["digest"].as_str().unwrap();
     let configuration =

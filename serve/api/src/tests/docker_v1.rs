@@ -140,6 +140,20 @@ fn an_image_pushed_over_v1_is_pulled_over_v2_and_v1() {
 }
 
 #[test]
+fn the_tags_of_a_name_without_a_namespace_are_found_below_library() {
+    let node = Node::open();
+    let mut docker = Client::new(&node, None);
+    docker.push("library/app", "1", &layers()[..1]);
+    docker.push("app", "1", &layers());
+    for (name, layer) in ["library/app", "app"].into_iter().zip(layers()) {
+        docker.repository(&format!("GET /v1/repositories/{name}/images"), "").expect(200);
+        let tags = docker.image("GET /v1/repositories/library/app/tags", &[], "").expect(200).json();
+        let tag = docker.image("GET /v1/repositories/library/app/tags/1", &[], "").expect(200).json();
+        assert_eq!((tags, tag), (json!({ "1": layer.id }), json!(layer.id)), "{name}");
+    }
+}
+
+#[test]
 fn an_image_pushed_over_v2_is_pulled_over_v1() {
     let node = Node::open();
     push_over_v2(&node, "team/app", "1.0");

@@ -26,7 +26,14 @@ const UNPACKED_AT_ONCE: usize = 1 << 10;
 const PASSED_AT_ONCE: usize = 256 << 10;
 
 /// An ACI that can be written.
-pub(super) struct Archive {
+pub(super) enum Archive {
+    /// The blob of one that was pushed.
+    Pushed(LayerInput),
+    Converted(Box<Converted>),
+}
+
+/// An ACI that is made of layers.
+pub(super) struct Converted {
     registry: Registry,
     caller: Caller,
     runtime: Runtime,
@@ -73,6 +80,28 @@ impl Output {
 }
 
 impl Archive {
+    /// The size of the ACI.
+    pub(super) fn size(&self) -> u64 {
+        match self {
+            Self::Pushed(input) => input.size(),
+            Self::Converted(converted) => converted.size(),
+        }
+    }
+
+    /// Writes the ACI.
+    pub(super) async fn write(self, mut output: Output) -> Result<Output, Stopped> {
+        let mut input = match self {
+            Self::Pushed(input) => input,
+            Self::Converted(converted) => return converted.write(output).await,
+        };
+        while let Some(bytes) = input.next().await? {
+            output.put(bytes).await?;
+        }
+        Ok(output)
+    }
+}
+
+impl Converted {
     /// Reads the names of all files of an image.
     pub(super) async fn new(
         registry: &Registry,
@@ -80,7 +109,7 @@ impl Archive {
         runtime: &Runtime,
         found: &StoredImage,
         manifest: &[u8],
-    ) -> Result<Self, Error> {
+    ) -> Result<Box<Self>, Error> {
         let layers: Vec<Digest> = found.image.layers.iter().map(|(layer, _)| layer.digest.clone()).collect();
         let mut tree = FlatTree::default();
         for layer in &layers {
@@ -96,7 +125,7 @@ impl Archive {
         write_head(&Entry::new("manifest", Kind::File, 0o644, manifest.len() as u64), "", &mut begin);
         begin.extend_from_slice(manifest);
         begin.resize(begin.len() + to_usize(padding(manifest.len() as u64)), 0);
-        Ok(Self {
+        Ok(Box::new(Self {
             registry: registry.clone(),
             caller: caller.clone(),
             runtime: runtime.clone(),
@@ -104,16 +133,14 @@ impl Archive {
             layers,
             files: FlatFiles::new(tree, FILES),
             begin: begin.into(),
-        })
+        }))
     }
 
-    /// The size of the ACI.
-    pub(super) fn size(&self) -> u64 {
+    fn size(&self) -> u64 {
         self.begin.len() as u64 + self.files.size() + END_BYTES as u64
     }
 
-    /// Writes the ACI.
-    pub(super) async fn write(self, mut output: Output) -> Result<Output, Stopped> {
+    async fn write(self, mut output: Output) -> Result<Output, Stopped> {
         output.put(self.begin.clone()).await?;
         for heads in self.files.directories() {
             output.put(heads).await?;

@@ -9,10 +9,12 @@ use dockless_registry::Error;
 use dockless_registry::access::Action;
 use http::{Response, StatusCode, header};
 
-use super::archive::{Archive, Output, Stopped};
+use super::archive::{Archive, Converted, Output, Stopped};
 use super::keys::ImageKey;
+use super::original::Original;
 use super::{Answer, keys};
 use crate::formats::appc::{AciName, FileName, architecture_of_appc, architecture_of_oci, manifest};
+use crate::input::LayerInput;
 use crate::{Address, Legacy, image};
 
 /// The media type of images (appc/spec, discovery.md, names none).
@@ -64,8 +66,13 @@ pub(super) async fn answer(
         return Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::ManifestUnknown, message));
     }
     let manifest = manifest(&found.image, &name, &file.version);
-    // Both decide every byte of the ACI.
-    let identity = Digest::sha256(&[found.digest.as_str().as_bytes(), &manifest].concat());
+    let original =
+        Original::of(call, &found, &name, &file.version).await?.map(|original| original.blob.digest);
+    let identity = match &original {
+        Some(original) => original.clone(),
+        // Both decide every byte of the ACI.
+        None => Digest::sha256(&[found.digest.as_str().as_bytes(), &manifest].concat()),
+    };
     let tag = reply::entity_tag(&identity);
     if call.entity_tags(header::IF_NONE_MATCH).any(|known| known == identity.as_str()) {
         return Ok(with_tag(reply::empty(StatusCode::NOT_MODIFIED), &tag));
@@ -75,7 +82,12 @@ pub(super) async fn answer(
         return Ok(with_tag(reply::content(StatusCode::OK, SIGNATURE, signature), &tag));
     }
     let permit = legacy.permit().await?;
-    let archive = Archive::new(call.registry, &call.caller, call.runtime, &found, &manifest).await?;
+    let archive = match original {
+        Some(blob) => Archive::Pushed(LayerInput::open(call.gate(), &found.context, &blob).await?),
+        None => Archive::Converted(
+            Converted::new(call.registry, &call.caller, call.runtime, &found, &manifest).await?,
+        ),
+    };
     if let Some(key) = key {
         let signature = keys::sign(legacy, call, archive, key).await?;
         return Ok(with_tag(reply::content(StatusCode::OK, SIGNATURE, signature), &tag));

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::reply;
+use dockless_oci::digest::{Algorithm, Hasher};
 use dockless_oci::{Descriptor, Digest, Platform, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::access::Action;
 use dockless_registry::{Error, PutRequest, Session};
@@ -17,10 +18,11 @@ use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::original::{ACI_TYPE, Original};
 use super::{Answer, fetch, keys};
 use crate::formats::appc::{
-    AciFacts, AciName, AciReader, FileName, MANIFEST_BYTES_MAX, architecture_of_appc, configuration,
-    dependencies,
+    AciFacts, AciName, AciReader, Decompressor, FileName, MANIFEST_BYTES_MAX, architecture_of_appc,
+    configuration, dependencies,
 };
 use crate::formats::archive::ArchiveError;
 use crate::store::{NewBlob, store};
@@ -93,7 +95,15 @@ struct Upload {
     /// In Base64.
     signature: Option<String>,
     /// The image, or the message of its rejection. Clients take a refusal of a part for success.
-    image: Option<Result<AciFacts, String>>,
+    image: Option<Result<Received, String>>,
+}
+
+/// An ACI whose blobs are stored.
+#[derive(Serialize, Deserialize)]
+struct Received {
+    facts: AciFacts,
+    /// As it was sent.
+    original: Descriptor,
 }
 
 fn session<'a>(call: &Call<'a>, repository: &RepositoryName, file: &str) -> Session<'a> {
@@ -176,12 +186,12 @@ pub(super) async fn receive(
     }
 }
 
-/// Reads an image, stores its files as a layer and checks the signature. The inner error is one of the client.
+/// Reads an image, stores it and a layer of its files, and checks the signature. The inner error is one of the client.
 async fn receive_image(
     call: &mut Call<'_>,
     repository: &RepositoryName,
     signature: Option<Vec<u8>>,
-) -> Result<Result<AciFacts, Rejection>, ApiError> {
+) -> Result<Result<Received, Rejection>, ApiError> {
     let Some(signature) = signature else {
         return Ok(Err(Rejection::NoSignature));
     };
@@ -193,22 +203,39 @@ async fn receive_image(
         Ok(verifier) => verifier,
         Err(error) => return Ok(Err(error.into())),
     };
-    let mut blob = NewBlob::begin(call, repository).await?;
-    let mut reader = AciReader::default();
-    while let Some(bytes) = call.body.next().await.transpose()? {
-        let work = move || {
-            verifier.update(&bytes);
-            let layer = reader.update(&bytes)?;
-            Ok::<_, ArchiveError>((verifier, reader, layer))
-        };
-        let layer;
-        (verifier, reader, layer) =
-            match call.runtime.blocking("read an ACI", work).await.map_err(Error::from)? {
-                Ok(read) => read,
-                Err(error) => return Ok(Err(error.into())),
+    let (mut original, mut blob) =
+        (NewBlob::begin(call, repository).await?, NewBlob::begin(call, repository).await?);
+    let (mut hasher, mut size, mut is_complete) = (Hasher::new(Algorithm::Sha256), 0, false);
+    let (mut decompressor, mut reader) = (Decompressor::default(), AciReader::default());
+    while !is_complete {
+        let bytes = call.body.next().await.transpose()?;
+        is_complete = bytes.is_none();
+        if let Some(bytes) = bytes {
+            size += bytes.len() as u64;
+            original.write(bytes.clone()).await?;
+            decompressor.feed(bytes.clone());
+            let hash = move || {
+                verifier.update(&bytes);
+                hasher.update(&bytes);
+                (verifier, hasher)
             };
-        if !layer.is_empty() {
-            blob.write(layer).await?;
+            (verifier, hasher) = call.runtime.blocking("hash an ACI", hash).await.map_err(Error::from)?;
+        }
+        loop {
+            let work = move || {
+                let layer = decompressor.step(is_complete)?.map(|part| reader.update(&part)).transpose()?;
+                Ok::<_, ArchiveError>((decompressor, reader, layer))
+            };
+            let layer;
+            (decompressor, reader, layer) =
+                match call.runtime.blocking("read an ACI", work).await.map_err(Error::from)? {
+                    Ok(read) => read,
+                    Err(error) => return Ok(Err(error.into())),
+                };
+            let Some(layer) = layer else { break };
+            if !layer.is_empty() {
+                blob.write(layer).await?;
+            }
         }
     }
     if let Err(error) = verifier.finish(&keyring, keys::now(call.runtime)) {
@@ -220,7 +247,9 @@ async fn receive_image(
     };
     blob.write(rest).await?;
     blob.finish(&facts.layer.digest).await?;
-    Ok(Ok(facts))
+    let digest = hasher.finish();
+    original.finish(&digest).await?;
+    Ok(Ok(Received { facts, original: Descriptor::new(ACI_TYPE, digest, size) }))
 }
 
 /// The last request of a client.
@@ -243,12 +272,12 @@ async fn complete(
     if !report.success {
         return Ok(Err(Rejection::ClientFailed));
     }
-    let facts = match upload.image {
-        Some(Ok(facts)) => facts,
+    let received = match upload.image {
+        Some(Ok(received)) => received,
         Some(Err(reason)) => return Ok(Err(Rejection::Earlier(reason))),
         None => return Ok(Err(Rejection::NoImage)),
     };
-    match add(call, address, repository, file, facts).await {
+    match add(call, address, repository, file, received).await {
         Ok(()) => Ok(Ok(())),
         Err(error) if error.status.is_client_error() => Ok(Err(Rejection::Request(error))),
         Err(error) => Err(error),
@@ -261,8 +290,9 @@ async fn add(
     address: &Address,
     repository: &RepositoryName,
     file: &str,
-    facts: AciFacts,
+    received: Received,
 ) -> Result<(), ApiError> {
+    let Received { facts, original: blob } = received;
     let file = file_name(repository, file)?;
     let name = AciName::new(&address.host, repository.as_str())
         .ok_or_else(|| malformed("AppC does not allow the name of this repository"))?;
@@ -278,6 +308,8 @@ async fn add(
     let contents: Vec<Digest> = layers.iter().map(|(_, content)| content.clone()).collect();
     let configuration =
         configuration(&facts.manifest, &name, &contents).map_err(|error| malformed(error.to_string()))?;
+    let original = Original { name: name.as_str().to_owned(), version: file.version.clone(), blob };
+    let configuration = original.add_to(&configuration)?;
     let size = configuration.len() as u64;
     let digest = store(call, repository, configuration).await?;
     let manifest = json!({
@@ -287,11 +319,18 @@ async fn add(
         "layers": layers.iter().map(|(layer, _)| layer).collect::<Vec<_>>(),
     });
     let tag = Tag::parse(&file.version).map_err(|error| malformed(error.to_string()))?;
+    let manifest = manifest.to_string();
+    let image = Descriptor::new(
+        media_type::DOCKER_MANIFEST,
+        Digest::sha256(manifest.as_bytes()),
+        manifest.len() as u64,
+    );
+    original.attach(call, repository, image).await?;
     let request = PutRequest {
         reference: Reference::Tag(tag),
         tags: Vec::new(),
         content_type: Some(media_type::DOCKER_MANIFEST.to_owned()),
-        bytes: manifest.to_string().into(),
+        bytes: manifest.into(),
         if_match: None,
     };
     call.registry.put_manifest(&call.context(repository), request).await?;

@@ -1,11 +1,13 @@
 //! App Container images (ACI): one archive with a manifest and the files of all layers.
 
+mod decompress;
 mod file_name;
 mod manifest;
 mod read;
 #[cfg(test)]
 mod tests;
 
+pub use decompress::Decompressor;
 pub use file_name::{AciName, FileName};
 pub use manifest::{ManifestError, configuration, dependencies, manifest};
 pub use read::{AciFacts, AciReader, MANIFEST_BYTES_MAX};

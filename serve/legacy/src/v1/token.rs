@@ -44,6 +44,13 @@ pub(super) fn repository(call: &Call<'_>) -> Result<Option<RepositoryName>, ApiE
     name.map(RepositoryName::parse).transpose().map_err(invalid)
 }
 
+/// Docker asks for the images of `app`, but then reads the tags of `library/app`. Its token tells which it means.
+pub(super) fn without_library(call: &Call<'_>, name: RepositoryName) -> RepositoryName {
+    let short = name.as_str().strip_prefix("library/").filter(|short| !short.contains('/'));
+    let granted = repository(call).ok().flatten().filter(|_| call.method.is_safe());
+    granted.filter(|granted| Some(granted.as_str()) == short).unwrap_or(name)
+}
+
 /// Adds a token for `access` (`read`, `write` or `delete`) to the answer.
 pub(super) fn grant(
     call: &Call<'_>,
