@@ -124,7 +124,7 @@ async fn a_member_that_was_stopped_suspended_or_restored_accepts_no_revoked_logi
     let [a, b] = team(172).await;
     let passwords = ["ann", "bob", "cy"].map(|name| a.add_user(name));
     b.remembers(1).await;
-    let (backup, port) = (super::convergence::copy_of(&b), b.port);
+    let (backup, port) = (convergence::copy_of(&b), b.port);
 
     b.process.signal(Signal::STOP);
     a.ok("user rm ann");
@@ -186,7 +186,7 @@ async fn the_later_of_two_accounts_with_one_name_is_disabled_and_keeps_its_repos
         member
             .wait_for("the conflict is reported", |status| status["name_conflicts"][0]["kind"] == "user")
             .await;
-        member.process.stderr_line("the user acme is disabled");
+        assert!(member.process.stderr_line("the user acme is disabled").contains("WARN"));
         assert!(!member.admits("acme", &other).await && !member.admits("acme", &token).await);
         pull(&member.client(), "acme/ours", "1", &ours).await;
         member.client().get("/v2/acme/theirs/manifests/1").send().await.expect(401);
@@ -292,7 +292,7 @@ async fn only_a_rotation_that_shuts_a_member_out_ends_sessions() {
 async fn a_new_token_in_the_configuration_merges_only_with_the_same_swarm() {
     let [a, b] = team(176).await;
     let (password, port) = (a.add_user("alice"), b.port);
-    let (backup, directory) = (super::convergence::copy_of(&b), b.process.kill());
+    let (backup, directory) = (convergence::copy_of(&b), b.process.kill());
     a.ok("swarm rotate");
     a.ok("user set alice --disabled true");
     let token = format!("{}@127.0.0.1:{}", a.secret(), a.port);
@@ -303,7 +303,7 @@ async fn a_new_token_in_the_configuration_merges_only_with_the_same_swarm() {
     let [other] = team(177).await;
     let token = format!("{}@127.0.0.1:{}", other.secret(), other.port);
     let b = again(backup, port, 176, &[("DOCKLESS_SWARM_TOKEN", &token)]);
-    b.process.stderr_line("that of another swarm");
+    assert!(b.process.stderr_line("that of another swarm").contains("swarm merge"));
     assert!(b.admits("alice", &password).await && !other.admits("alice", &password).await);
 }
 

@@ -62,8 +62,8 @@ pub enum NamesError {
     NoSwarm(usize),
     /// A change needs replicas, and its repository is not shared.
     #[error(
-        "`swarm.acknowledge` requires {required} replicas, but {repository} needs a login and is not replicated: set \
-         `swarm.private = \"members\"` on all members, or leave it out of `swarm.share`"
+        "`swarm.acknowledge` requires {required} replicas, but {repository} needs a login and is not replicated: run \
+         `dockless swarm merge`, set `swarm.private` to `shared` or `members`, or leave it out of `swarm.share`"
     )]
     PrivateNotReplicated {
         /// The number of nodes that must have the change.

@@ -9,6 +9,7 @@ mod ledger;
 mod store;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use dockless_meta::NodeId;
@@ -40,7 +41,8 @@ impl SharedAccounts {
 
     /// Takes the result of a comparison of checksums with a member.
     pub(crate) fn note_comparison(&self, node: NodeId, differs: bool) {
-        if !differs {
+        // Only a repair tells whether the member has what this node could not store.
+        if !differs && !self.freshness.has_unstored.load(Ordering::SeqCst) {
             return self.freshness.note_contact();
         }
         let mut differing = lock(&self.differing);

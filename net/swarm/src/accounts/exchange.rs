@@ -239,8 +239,14 @@ impl Exchange {
     /// changed records, and whether the member has caught up itself.
     pub(crate) async fn repair(&self, node: &NodeId) -> Result<(BTreeSet<String>, bool), ExchangeError> {
         let notice = Notice { checksum: self.accounts.store.checksum().unwrap_or(0), ..Notice::default() };
-        let receipt: Receipt =
-            self.ask(node, NOTICE_PATH, &notice, NOTICED_WITHIN).await.map_err(ExchangeError::Unreachable)?;
+        let (client, notice) = (&self.peers.client, post(NOTICE_PATH, &notice));
+        // After an absence the libp2p connection may be missing or dead. Otherwise it saves a handshake.
+        let answer = if self.accounts.freshness.pending().is_some() {
+            client.ask(node, notice, NOTICED_WITHIN).await
+        } else {
+            client.ask_over_libp2p(node, notice, NOTICED_WITHIN).await
+        };
+        let receipt: Receipt = answer.and_then(parsed).map_err(ExchangeError::Unreachable)?;
         let is_equal = Some(receipt.checksum) == self.accounts.store.checksum();
         let changed = if is_equal { BTreeSet::new() } else { self.fetch(node).await? };
         if receipt.is_current {
@@ -358,10 +364,13 @@ impl Exchange {
         body: &(impl Serialize + Sync),
         limit: Duration,
     ) -> Result<T, PeerError> {
-        let answer = self.peers.client.ask(node, post(path, body), limit).await?;
-        let (_, body) = answer.ok_or(PeerError::Status(StatusCode::NOT_FOUND))?;
-        Ok(serde_json::from_slice(&body)?)
+        parsed(self.peers.client.ask(node, post(path, body), limit).await?)
     }
+}
+
+fn parsed<T: DeserializeOwned>(answer: Option<(http::Response<()>, Bytes)>) -> Result<T, PeerError> {
+    let (_, body) = answer.ok_or(PeerError::Status(StatusCode::NOT_FOUND))?;
+    Ok(serde_json::from_slice(&body)?)
 }
 
 fn invalid() -> Response {

@@ -40,6 +40,9 @@ const SEARCH_PAUSE: Duration = Duration::from_millis(50);
 /// How long a member accepts logins without reaching any storage member that it knows.
 const ISOLATED_AFTER_MS: u64 = 30 * 24 * 3_600_000;
 
+/// The size of a swarm up to which all members are connected to each other.
+const ALL_CONNECTED_UP_TO: usize = 49;
+
 /// The number of members whose session is remembered: more than a node knows.
 const GREETED_MAX: usize = 2_048;
 
@@ -259,10 +262,15 @@ impl Swarm {
         }
         let mut due = self.accounts.take_differing();
         let own_instance = exchange.peers.discovery.instance();
-        for member in sharers(exchange).iter().filter(|member| member.is_ready()) {
+        let members = sharers(exchange);
+        // In a large swarm, lookups meet new members all the time, and gossip has reached these on other ways.
+        let greets_all = members.len() < ALL_CONNECTED_UP_TO || freshness.is_out_of_touch();
+        let has_returned = |member: &Member| member.session_ms > member.met_ms + 1_000;
+        for member in members.iter().filter(|member| member.is_ready()) {
             if greeted.get(&member.node) != Some((member.session_ms, own_instance)) {
                 greeted.insert(member.node, (member.session_ms, own_instance));
-                due.extend((due.len() < ASKED_AT_ONCE).then_some(member.node));
+                let is_due = due.len() < ASKED_AT_ONCE && (greets_all || has_returned(member));
+                due.extend(is_due.then_some(member.node));
             }
         }
         if !due.is_empty() && freshness.is_out_of_touch() {
@@ -305,41 +313,40 @@ impl Swarm {
         let (begun, mut asked, mut outcome) = (clock.monotonic(), BTreeSet::new(), Search::Alone);
         loop {
             let mut members = sharers(exchange);
+            let knows_sharers = !members.is_empty();
             members.retain(|member| !asked.contains(&member.node));
             members.sort_by_key(|member| (!member.connected, std::cmp::Reverse(member.seen_ms)));
-            members.truncate(ASKED_AT_ONCE);
-            asked.extend(members.iter().map(|member| member.node));
             // A new member would fetch everything from each of them.
-            for members in members.chunks(if is_new { 1 } else { ASKED_AT_ONCE }) {
-                let mut repairs = FuturesUnordered::new();
-                for member in members {
-                    repairs.push(exchange.repair(&member.node));
-                }
-                while let Some(repaired) = repairs.next().await {
-                    match repaired {
-                        Ok((_, true)) | Err(ExchangeError::Unstored(_)) => return Search::Done,
-                        Ok((_, false)) => outcome = Search::Done,
-                        Err(ExchangeError::Interrupted(_)) if outcome == Search::Alone => {
-                            outcome = Search::Interrupted
-                        }
-                        Err(_) => {}
-                    }
-                }
+            members.truncate(if is_new { 1 } else { ASKED_AT_ONCE });
+            let mut repairs = FuturesUnordered::new();
+            for member in &members {
+                repairs.push(async move { (member, exchange.repair(&member.node).await) });
             }
-            let has_met_one =
-                peers.discovery.select(|member| member.is_ready().then_some(())).pop().is_some();
-            let limit = match (members.is_empty(), is_new && asked.is_empty() && !peers.is_only_member()) {
-                (false, _) => SEARCH,
-                (true, true) if has_met_one => SEARCH / 2,
-                (true, true) => FIRST_SEARCH,
-                (true, false) => return outcome,
+            while let Some((member, repaired)) = repairs.next().await {
+                match repaired {
+                    Ok((_, true)) | Err(ExchangeError::Unstored(_)) => return Search::Done,
+                    Ok((_, false)) => outcome = Search::Done,
+                    Err(ExchangeError::Interrupted(_)) if outcome == Search::Alone => {
+                        outcome = Search::Interrupted
+                    }
+                    // It may be reconnecting, so it is asked again.
+                    Err(_) if is_new || member.connected => continue,
+                    Err(_) => {}
+                }
+                asked.insert(member.node);
+            }
+            let has_met_one = !peers.discovery.select(|member| member.is_ready().then_some(())).is_empty();
+            let limit = match (members.is_empty(), is_new) {
+                (false, false) => SEARCH,
+                (false, true) => FIRST_SEARCH,
+                (true, _) if !is_new || knows_sharers || peers.is_only_member() => return outcome,
+                (true, _) if has_met_one => SEARCH / 2,
+                (true, _) => FIRST_SEARCH,
             };
             if clock.monotonic() > begun + limit {
                 return outcome;
             }
-            if members.is_empty() {
-                clock.sleep(SEARCH_PAUSE).await;
-            }
+            clock.sleep(SEARCH_PAUSE).await;
         }
     }
 
