@@ -40,6 +40,7 @@ mod reference;
 mod rm;
 mod scan;
 mod serve;
+mod settings;
 mod sign;
 mod snapshotter;
 mod status;
@@ -113,6 +114,8 @@ enum Commands {
     /// Check the configuration, and show the settings in force
     #[command(name = "config")]
     CheckConfig(check_config::CheckConfig),
+    /// Show and change the settings of the registry, without a restart
+    Settings(settings::Command),
     /// List the repositories
     Ls(ls::Ls),
     /// Show a repository: what it is, its signature, scans and pulls, and who can see it
@@ -349,7 +352,7 @@ fn dispatch(command: Commands) -> Result<(), Failure> {
     match command {
         Commands::Serve(serve) => serve.run(),
         Commands::Stop(stop) => block_on(stop.run()),
-        Commands::CheckConfig(check) => check.run(),
+        Commands::CheckConfig(check) => block_on(check.run()),
         Commands::Ls(ls) => block_on(ls.run()),
         Commands::About(about) => block_on(about.run()),
         Commands::Scan(scan) => block_on(scan.run()),
@@ -388,6 +391,7 @@ fn dispatch(command: Commands) -> Result<(), Failure> {
         Commands::User(user) => block_on(user.run()),
         Commands::Org(org) => block_on(org.run()),
         Commands::Token(token) => block_on(token.run()),
+        Commands::Settings(settings) => block_on(settings.run()),
         Commands::Public(public) => block_on(public.run()),
         Commands::Trust(trust) => block_on(trust.run()),
         Commands::Mirror(mirror) => mirror.run(),

@@ -7,26 +7,28 @@ pub(crate) mod decryption;
 pub(crate) mod engine;
 mod environment;
 mod file;
+mod file_or_text;
 mod index;
-mod issuer;
+pub(crate) mod issuer;
 mod keys;
 mod ndn;
-mod openid;
+pub(crate) mod openid;
 mod parts;
 pub(crate) mod reference;
 mod s3;
 pub(crate) mod scan;
 mod secret;
 pub(crate) mod settings;
+pub(crate) mod shared;
 mod swarm;
 pub(crate) mod sync;
 mod telemetry;
 mod token;
 mod trust;
 pub(crate) mod units;
-mod upstream;
+pub(crate) mod upstream;
 mod volumes;
-mod webhook;
+pub(crate) mod webhook;
 
 #[cfg(test)]
 mod tests;
@@ -41,6 +43,7 @@ use toml::{Table, Value};
 
 pub(crate) use agent::AgentToken;
 pub(crate) use environment::CONFIG_VARIABLE;
+pub(crate) use file_or_text::FileOrText;
 pub(crate) use settings::Settings;
 pub(crate) use trust::{Signers, read_key_file};
 use units::{Period, Size};
@@ -131,15 +134,13 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Whether `other` differs in nothing but the logs, which change while a node runs.
-    pub(crate) fn same_but_logs(&self, other: &Self) -> bool {
-        let mut other = other.clone();
-        other.log = self.log.clone();
-        *self == other
+    /// Whether `other` differs only in what changes while a node runs: the logs and the settings of the registry.
+    pub(crate) fn needs_no_restart_for(&self, other: &Self) -> bool {
+        Self { log: other.log.clone(), ..self.with_rules_of(other) } == *other
     }
 
     /// Validates all sections.
-    fn check(&self) -> Result<(), ConfigError> {
+    pub(crate) fn check(&self) -> Result<(), ConfigError> {
         self.check_limits()?;
         self.check_pairs()
     }
@@ -242,6 +243,11 @@ impl Settings {
 #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once, and handed on")]
 pub(crate) fn environment() -> Result<Vec<(String, String)>, ConfigError> {
     texts(std::env::vars_os())
+}
+
+/// The keys that these environment variables set.
+pub(crate) fn keys_in_environment(variables: &[(String, String)]) -> Result<Table, ConfigError> {
+    environment::parse(variables)
 }
 
 fn texts(

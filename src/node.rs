@@ -1,5 +1,6 @@
 //! A node: opens and connects all parts, runs them until a signal arrives, and shuts them down.
 
+mod access;
 pub(crate) mod activation;
 mod address;
 mod admin_socket;
@@ -19,10 +20,10 @@ pub(crate) mod mounts;
 mod namespaces;
 mod ndn;
 mod objects;
-mod openid;
 pub(crate) mod port_holder;
 mod protection;
 mod server;
+mod settings;
 pub(crate) mod signals;
 mod stateful_set;
 mod swarm;
@@ -38,7 +39,7 @@ use std::sync::Arc;
 use dockless_agent::Agent;
 use dockless_api::MemberStream;
 use dockless_cluster::{Cluster, ClusterSource};
-use dockless_registry::access::{Access, OpenError, open_or_create_key};
+use dockless_registry::access::Access;
 use dockless_registry::{InternalRegistry, LedgerAccounts, Parts, Source};
 use dockless_runtime::disk::CountedDisk;
 use dockless_runtime::entropy::hex_id;
@@ -56,9 +57,11 @@ use crate::config::Settings;
 use crate::failure::Failure;
 use crate::notify::{Notifier, State};
 use crate::telemetry::LogHandle;
+use access::UnsavedKey;
 use activation::PassedSocket;
 use bind::Bound;
 use server::{Server, Sockets};
+use settings::LiveSettings;
 use signals::{SignalAction, Signals};
 use stateful_set::StatefulSet;
 
@@ -95,9 +98,9 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
     let stateful_set = StatefulSet::open(runtime, settings, data).await?;
     let sockets = Sockets::bind(&context, passed).await?;
     let (services, members) = Services::open(&context, &sockets.clients).await?;
-    let Services { access, registry, cluster, tls, .. } = &services;
+    let Services { access, registry, cluster, tls, live, .. } = &services;
     tokio::select! {
-        joined = cluster::join(runtime, settings, cluster) => joined?,
+        joined = cluster::join(runtime, settings, cluster, live) => joined?,
         () = signals.stop() => return Err(Failure::failed("stopped before the node was in its cluster")),
     }
 
@@ -108,6 +111,7 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
 
     engines::warn_of_problems(runtime, registry);
     disk::watch(runtime, settings, registry);
+    live.workers.begin_syncs();
     workers::start(runtime, settings, registry, data);
     if let Some(set) = &stateful_set {
         runtime.spawn("members of the StatefulSet", set.clone().keep_members(cluster.clone()));
@@ -118,7 +122,7 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
         let _ = served.await;
         services.stop(&context, &server, stateful_set.as_deref()).await
     };
-    let reload = || start.reload(runtime, tls.as_ref());
+    let reload = || start.reload(runtime, live, tls.as_ref());
     let ended =
         until_stopped(&start.notifier, &mut signals, server.drain(&context), Box::pin(end), reload).await;
     server.remove_sockets(runtime);
@@ -150,6 +154,7 @@ impl<'a> Context<'a> {
 /// The parts of a node behind its HTTP server.
 struct Services {
     access: Arc<Access>,
+    live: Arc<LiveSettings>,
     registry: InternalRegistry,
     engines: Vec<Arc<dyn Source>>,
     beside: Option<Arc<dyn Source>>,
@@ -169,22 +174,33 @@ impl Services {
         bound: &[Bound],
     ) -> Result<(Self, mpsc::Receiver<MemberStream>), Failure> {
         let Context { runtime, settings, metrics, data, directory } = context;
-        let access = open_access(runtime, settings, directory).await?;
-        let access = Arc::new(openid::add(access, runtime, settings)?);
+        let (access, unsaved_key) = access::open(runtime, settings, directory).await?;
+        let access = Arc::new(access);
         access.register(metrics);
         let own_hosts = engines::own_hosts(&*runtime.disk, settings, bound);
         let (swarm, members) = swarm::open(runtime, settings, directory, &access, metrics);
         let beside = swarm::beside(runtime, settings)?;
         let via = format!("1.1 dockless-{}", hex_id(&*runtime.entropy, 8));
         let (upstreams, agent) = upstreams::open(runtime, settings, metrics, &via, &swarm, data).await?;
+        let ndn = ndn::source(runtime, settings);
         let others = [beside.clone(), Some(SwarmSource::new(swarm.clone()) as Arc<dyn Source>)];
-        let others =
-            others.into_iter().flatten().chain(ndn::source(runtime, settings)).chain(upstreams).collect();
-        let opened = open_registry(context, &access, &swarm, others, &own_hosts);
-        let ((registry, engines, cluster), tls) =
+        let others = others
+            .into_iter()
+            .flatten()
+            .chain(ndn.clone().map(|ndn| ndn as Arc<dyn Source>))
+            .chain(upstreams)
+            .collect();
+        let opened = open_registry(context, &access, &swarm, others, &own_hosts, unsaved_key, &via);
+        let ((registry, engines, cluster, live), tls) =
             tokio::try_join!(opened, open_certificates(runtime, settings, directory))?;
+        if let Some(ndn) = ndn {
+            live.add_ndn(ndn).await;
+        }
         let volumes = volume_storage::open(context, &registry, &swarm, &cluster).await?;
-        Ok((Self { access, registry, engines, beside, agent, swarm, cluster, volumes, tls, via }, members))
+        Ok((
+            Self { access, live, registry, engines, beside, agent, swarm, cluster, volumes, tls, via },
+            members,
+        ))
     }
 
     /// Shuts down after the last request, and makes everything durable.
@@ -250,44 +266,6 @@ fn counting_runtime(metrics: &MetricRegistry) -> Runtime {
     Runtime { disk: Arc::new(CountedDisk::new(real.disk, syncs)), ..real }
 }
 
-/// Sets up authentication and authorisation.
-async fn open_access(
-    runtime: &Runtime,
-    settings: &Settings,
-    directory: &DataDirectory,
-) -> Result<Access, Failure> {
-    let htpasswd = settings.access.htpasswd.clone();
-    // An agent has no users, so that nothing but its own checks admits a client.
-    let has_logins = htpasswd.is_some() || settings.access.accounts || settings.access.token.realm.is_some();
-    if !has_logins && !settings.agent.is_on() {
-        return Ok(Access::anonymous());
-    }
-    let (within, settings, keys) = (runtime.clone(), settings.clone(), directory.keys());
-    let open = move || -> Result<Access, Failure> {
-        let key = match settings.token_key(&*within.disk)? {
-            Some(key) => key,
-            None => open_or_create_key(&within, &keys).map_err(|error| Failure::failed(error.to_string()))?,
-        };
-        let token_server = settings.token_server(&*within.disk)?;
-        let signer = settings.token_signer(&*within.disk)?;
-        let of_access = dockless_registry::access::Settings { token_server, ..settings.access() };
-        let access = Access::open(within, htpasswd, settings.rules(), key, of_access);
-        let access = access.map(|access| match signer {
-            Some(signer) => access.with_signer(signer),
-            None => access,
-        });
-        access.map_err(|error| {
-            let failure = Failure::usage(error.to_string());
-            match error {
-                OpenError::Unreadable { .. } => failure
-                    .hint("`access.htpasswd` must name a file; create one with: htpasswd -B -c FILE USER"),
-                _ => failure,
-            }
-        })
-    };
-    runtime.blocking("open access", open).await.map_err(failed("cannot read the users"))?
-}
-
 /// Opens the ledger and the store, concurrently, and then the registry, whose sources are the engines and `others`.
 async fn open_registry(
     context: &Context<'_>,
@@ -295,17 +273,18 @@ async fn open_registry(
     swarm: &Arc<Swarm>,
     others: Vec<Arc<dyn Source>>,
     own_hosts: &[String],
-) -> Result<(InternalRegistry, Vec<Arc<dyn Source>>, Arc<Cluster>), Failure> {
+    unsaved_key: Option<UnsavedKey>,
+    via: &str,
+) -> Result<(InternalRegistry, Vec<Arc<dyn Source>>, Arc<Cluster>, Arc<LiveSettings>), Failure> {
     let Context { runtime, settings, metrics, directory, .. } = context;
     let (within, rules) = (runtime.clone(), settings.decryption.clone());
     let load = move || rules.iter().map(|rule| rule.load(&within)).collect::<Result<Vec<_>, Failure>>();
     let decryption = runtime.blocking("read keys", load).await.map_err(failed("cannot read the keys"))??;
-    let policy = settings.trust.rules(&*runtime.disk)?;
     let blobs = blobs::open(runtime, settings, directory);
     let (cluster, blobs) = tokio::join!(cluster::open(runtime, settings, directory), blobs);
     let cluster = cluster?;
     let ledger = swarm.ledger(cluster.ledger());
-    protection::check(runtime, settings, directory, &*ledger).await?;
+    let opened = settings::Opened::new(context, &*ledger, access, unsaved_key, via).await?;
     let own_blobs = blobs?;
     swarm.share_uploads(own_blobs.clone());
     let blobs =
@@ -319,12 +298,13 @@ async fn open_registry(
         ledger: ledger.clone(),
         blobs: blobs.clone(),
         runtime: runtime.clone(),
-        settings: dockless_registry::Settings { decryption, policy, ..settings.registry(directory.path()) },
+        settings: dockless_registry::Settings { decryption, ..opened.registry(context) },
         sources: sources
             .iter()
             .cloned()
             .chain([ClusterSource::new(cluster.clone()) as Arc<dyn Source>])
             .chain(others)
+            .chain(opened.upstreams())
             .collect(),
         names: Some(swarm.clone()),
         metrics,
@@ -347,13 +327,20 @@ async fn open_registry(
     registry.share_uses_with(&[swarm.clone(), cluster.clone()]);
     cluster::share_logins(settings, &cluster, access.clone());
     registry.jobs().connect(&[swarm.clone(), cluster.clone()]);
-    workers::start_webhooks(runtime, settings, &registry, &cluster)?;
+    let live = opened.start(
+        context,
+        ledger.clone(),
+        access.clone(),
+        registry.clone(),
+        cluster.clone(),
+        swarm.clone(),
+    );
     if !engines.is_empty() {
         let (registry, clock) = (registry.for_clients(), runtime.clock.clone());
         let comparison = comparison::Comparison { registry, ledger, blobs, clock, engines };
         runtime.spawn("compare pulls with engines", comparison.run());
     }
-    Ok((registry, sources, cluster))
+    Ok((registry, sources, cluster, live))
 }
 
 /// Reads the configured certificates, or else those of the node's own authority.
@@ -379,17 +366,26 @@ async fn open_certificates(
 
 impl Start<'_> {
     /// Reloads the configuration, and applies the settings that can change at run time.
-    fn reload(&self, runtime: &Runtime, tls: Option<&Arc<Certificates>>) {
+    fn reload(&self, runtime: &Runtime, live: &Arc<LiveSettings>, tls: Option<&Arc<Certificates>>) {
         self.notifier.tell(State::Reloading);
         match (self.load_settings)() {
             Ok(settings) => {
                 self.log.set(&settings.log);
-                tracing::info!("read the configuration again");
-                if !self.settings.same_but_logs(&settings) {
+                if !self.settings.needs_no_restart_for(&settings) {
                     tracing::warn!(
-                        "changes other than those of `log.level` and `log.access` take effect at the next start"
+                        "changes other than those of the logs and of the registry's rules take effect at the next start"
                     );
                 }
+                let live = live.clone();
+                runtime.spawn("settings reload", async move {
+                    match live.reload(settings).await {
+                        Ok(()) => tracing::info!("read the configuration again"),
+                        Err(failure) => tracing::error!(
+                            "cannot reload the configuration, so its rules stay as they were: {}",
+                            failure.message
+                        ),
+                    }
+                });
             }
             Err(failure) => {
                 tracing::error!("cannot reload the configuration, so it stays as it was: {}", failure.message)

@@ -41,6 +41,8 @@ mod retention;
 #[cfg(test)]
 mod scans;
 #[cfg(test)]
+mod settings;
+#[cfg(test)]
 mod signing;
 #[cfg(test)]
 mod sim;

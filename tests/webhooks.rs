@@ -17,13 +17,13 @@ use tokio::net::TcpListener;
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// A program that refuses the first request and accepts the others.
-struct Receiver {
-    url: String,
+pub(crate) struct Receiver {
+    pub(crate) url: String,
     accepted: Arc<Mutex<Vec<Value>>>,
 }
 
 impl Receiver {
-    async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/hook", listener.local_addr().unwrap());
         let accepted: Arc<Mutex<Vec<Value>>> = Arc::default();
@@ -59,7 +59,7 @@ impl Receiver {
     }
 
     /// Waits for so many changes: action, repository and tag of each.
-    async fn changes(&self, count: usize) -> Vec<String> {
+    pub(crate) async fn changes(&self, count: usize) -> Vec<String> {
         let clock = RealClock::new();
         let arrived = async {
             while self.accepted.lock().unwrap().len() < count {

@@ -21,8 +21,8 @@ use crate::{config, telemetry};
 #[command(after_help = "\
 The first line of output has the addresses and the data directory; logs go to
 standard error. After SIGTERM or SIGINT the node finishes running requests and
-stops; a second signal stops it immediately. SIGHUP reloads the certificates
-and the log settings.
+stops; a second signal stops it immediately. SIGHUP reloads the certificates,
+the log settings, and the rules that `dockless settings` can also set.
 
 Examples:
   dockless serve

@@ -16,7 +16,7 @@ use serde_json::json;
 use super::admin_client::AdminClient;
 use super::sign::find_image;
 use super::{NodeArgs, missing};
-use crate::config::Signers;
+use crate::config::{FileOrText, Signers};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Table};
 
@@ -72,11 +72,13 @@ struct Outcome {
 impl Verify {
     /// Prints all signatures, and fails unless one is trusted.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
+        let files = |paths: &[PathBuf]| Vec::from_iter(paths.iter().cloned().map(FileOrText::File));
+        let trusted_root = self.trusted_root.clone().map(FileOrText::File);
         let signers = Signers {
-            keys: &self.key,
+            keys: &files(&self.key),
             subjects: &self.subject,
-            timestamp_authorities: &self.timestamp_authority,
-            trusted_root: self.trusted_root.as_deref(),
+            timestamp_authorities: &files(&self.timestamp_authority),
+            trusted_root: trusted_root.as_ref(),
             issuer: self.issuer.as_deref(),
             identities: &self.identity,
         };

@@ -2,21 +2,21 @@
 
 use std::path::PathBuf;
 
-use dockless_registry::access::{IssuerKeys, IssuerSettings, WorkloadIssuer};
-use dockless_runtime::Runtime;
+use dockless_registry::access::{IssuerKeys, IssuerSettings};
+use dockless_runtime::Disk;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::ConfigError;
-use super::secret::{read_text, renewable};
+use super::secret::renewable;
 use super::settings::Settings;
+use super::{ConfigError, FileOrText};
 
 /// A platform that gives OpenID Connect tokens to its jobs or pods.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Issuer {
     /// The name of the issuer in `dockless token add --issuer`.
-    name: String,
+    pub(crate) name: String,
     /// The claim `iss` of its tokens, such as `https://token.actions.githubusercontent.com`.
     url: String,
     /// What the claim `aud` must contain, such as the name of this registry. No other service should accept it.
@@ -25,12 +25,12 @@ pub(crate) struct Issuer {
     keys_url: Option<String>,
     /// A file with its JSON Web Key Set, for an issuer that the node cannot reach. Changes take effect within five
     /// minutes.
-    keys_file: Option<PathBuf>,
+    keys_file: Option<FileOrText>,
     /// A file with a bearer token for requests for the keys, as Kubernetes requires.
     bearer_file: Option<PathBuf>,
     /// A PEM file with the certificate of the issuer or of its authority, in addition to the system's root
     /// certificates.
-    ca: Option<PathBuf>,
+    ca: Option<FileOrText>,
 }
 
 impl Issuer {
@@ -55,23 +55,22 @@ impl Issuer {
     }
 
     /// Reads its files.
-    pub(crate) fn load(&self, runtime: &Runtime) -> Result<WorkloadIssuer, ConfigError> {
-        let keys = self
-            .keys_file
-            .clone()
-            .map(IssuerKeys::File)
-            .or_else(|| self.keys_url.clone().map(IssuerKeys::Url));
-        let ca = self.ca.as_deref().map(|path| read_text(&*runtime.disk, path)).transpose()?;
-        let settings = IssuerSettings {
+    pub(crate) fn settings(&self, disk: &dyn Disk) -> Result<IssuerSettings, ConfigError> {
+        let keys = match (&self.keys_file, &self.keys_url) {
+            (Some(FileOrText::File(path)), _) => IssuerKeys::File(path.clone()),
+            (Some(FileOrText::Content(keys)), _) => {
+                IssuerKeys::Text(String::from_utf8_lossy(keys).into_owned())
+            }
+            (None, Some(url)) => IssuerKeys::Url(url.clone()),
+            (None, None) => IssuerKeys::Discovered,
+        };
+        Ok(IssuerSettings {
             name: self.name.clone(),
             url: self.url.clone(),
             audience: self.audience.clone(),
-            keys: keys.unwrap_or(IssuerKeys::Discovered),
-            ca: ca.map(String::into_bytes),
-            bearer: renewable(&*runtime.disk, None, self.bearer_file.as_deref())?,
-        };
-        WorkloadIssuer::new(runtime, settings).map_err(|error| {
-            ConfigError::Contradiction(format!("`{}` of `access.issuers`: {error}", self.name))
+            keys,
+            ca: self.ca.as_ref().map(|ca| ca.read(disk)).transpose()?,
+            bearer: renewable(disk, None, self.bearer_file.as_deref())?,
         })
     }
 }

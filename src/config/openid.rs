@@ -1,15 +1,15 @@
 //! The `[openid]` section: the provider at which users log in.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use dockless_runtime::disk::Disk;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::ConfigError;
-use super::secret::{Secret, read_text, renewable};
+use super::secret::{Secret, renewable};
 use super::settings::Settings;
 use super::units::PeriodOrNever;
+use super::{ConfigError, FileOrText};
 
 /// A provider of OpenID Connect, such as Keycloak, Dex or Entra ID.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
@@ -50,7 +50,7 @@ pub(crate) struct OpenId {
     pub(crate) create_users: bool,
     /// A PEM file with the certificate of the provider or of its authority, in addition to the system's root
     /// certificates.
-    pub(crate) ca: Option<PathBuf>,
+    pub(crate) ca: Option<FileOrText>,
 }
 
 impl Default for OpenId {
@@ -129,7 +129,6 @@ impl Settings {
         let OpenId { issuer, client_id, client_secret, client_secret_file, name_claim, label, ca, .. } =
             &self.openid;
         let Some(issuer) = issuer.clone() else { return Ok(None) };
-        let read = |path: &Path| read_text(disk, path).map(String::into_bytes);
         let client_secret = renewable(disk, client_secret.as_ref(), client_secret_file.as_deref())?;
         Ok(Some(dockless_registry::access::openid::Settings {
             issuer,
@@ -140,7 +139,7 @@ impl Settings {
             groups_claim: self.openid.groups_claim.clone(),
             scopes: self.openid.scopes.clone(),
             label: label.clone(),
-            ca: ca.as_deref().map(read).transpose()?,
+            ca: ca.as_ref().map(|ca| ca.read(disk)).transpose()?,
         }))
     }
 }

@@ -60,6 +60,7 @@ impl Settings {
             decryption: Vec::new(),
             index: self.index.parts(),
             retention: self.gc.retention.iter().map(retention_of).collect(),
+            shared_retention: Vec::new(),
             signature_api: self.trust.signature_api,
             policy: Vec::new(),
             scans: self
@@ -122,17 +123,13 @@ impl Settings {
 
     /// The settings of the HTTP server.
     pub(crate) fn http(&self) -> dockless_api::Settings {
-        let anonymous_writes = self.rules().iter().any(|rule| {
-            rule.users.iter().any(|user| user == "anonymous")
-                && rule.actions.iter().any(|action| matches!(action, Action::Push | Action::Delete))
-        });
         // Invalid ones are reported with the certificate, under their own key.
         let tls_names = self.tls.names.iter().filter(|name| dockless_tls::is_dns_name(name));
         dockless_api::Settings {
             allowed_origins: self.http.allowed_origins.clone(),
             allowed_hosts: self.http.allowed_hosts.iter().chain(tls_names).cloned().collect(),
             // An agent does not know whether its cluster needs logins.
-            anonymous_writes: anonymous_writes || self.agent.is_on(),
+            anonymous_writes: self.agent.is_on(),
             public_url: self.http.public_url.clone(),
             trusted_proxies: self.http.trusted_proxies.clone(),
             header_timeout: self.http.header_timeout.0,

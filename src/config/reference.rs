@@ -39,6 +39,9 @@ A node needs no configuration. Settings can come from three places; later ones o
 2. the environment: `DOCKLESS_` and the key in capitals, dots as underscores (lists separated by commas);
 3. flags of `dockless serve`.
 
+Logins, rules, upstreams and webhooks can also be kept in the registry, with `dockless settings`. In place of the path
+of a trusted key or certificate, these may have its text.
+
 Unknown keys and unknown variables that begin with `DOCKLESS_` are errors, except variables that Kubernetes and `docker
 --link` set for other containers. Empty variables count as not set. They are errors where that would remove a restriction,
 as with `DOCKLESS_ACCESS_HTPASSWD`. Sizes are written as `512MiB`, `1.5Gi`, `2GB` or a number of bytes, times as `250ms`, `30s`, `15m`,

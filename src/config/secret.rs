@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::ConfigError;
 
 /// Printed instead of a secret.
-const REDACTED: &str = "(secret)";
+pub(super) const REDACTED: &str = "(secret)";
 
 /// A secret given in the settings; `Debug` and `Serialize` write `(secret)`.
 #[derive(Clone, PartialEq, Eq, Deserialize)]

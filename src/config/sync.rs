@@ -46,15 +46,14 @@ impl Sync {
                 "`sync` is set but `upstream` is not, so there is nothing to fetch".to_owned(),
             );
         }
-        for sync in &settings.sync {
-            if sync.every.0 < Duration::from_secs(60) {
-                return contradiction("`every` of `sync` must be at least `1m`".to_owned());
-            }
-            if let Err(error) = sync.patterns() {
-                return contradiction(format!("`sync`: {error}"));
-            }
+        settings.sync.iter().try_for_each(Self::check_one)
+    }
+
+    pub(super) fn check_one(&self) -> Result<(), ConfigError> {
+        if self.every.0 < Duration::from_secs(60) {
+            return Err(ConfigError::Contradiction("`every` of `sync` must be at least `1m`".to_owned()));
         }
-        Ok(())
+        self.patterns().map(drop).map_err(|error| ConfigError::Contradiction(format!("`sync`: {error}")))
     }
 
     /// Parses `images`.

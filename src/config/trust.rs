@@ -11,7 +11,7 @@ use dockless_trust::signatures::{self, TrustError, TrustedRoot};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::ConfigError;
+use super::{ConfigError, FileOrText};
 
 /// Why a rule, or the signers in the flags of a command, cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -19,7 +19,7 @@ pub(crate) enum RuleError {
     #[error("cannot read `{0}`: {1}")]
     Unreadable(PathBuf, #[source] std::io::Error),
     #[error("`{0}` {1}")]
-    InvalidKey(PathBuf, #[source] KeyError),
+    InvalidKey(FileOrText, #[source] KeyError),
     #[error(transparent)]
     Signer(#[from] TrustError),
     #[error("the exception for {id} ends at `{day}`; write a day such as 2027-03-31")]
@@ -42,7 +42,8 @@ pub(crate) struct Trust {
     pub(crate) signature_api: bool,
 }
 
-/// A rule of the trust policy. One signature by any of its signers is enough. Its files are read at the start.
+/// A rule of the trust policy. One signature by any of its signers is enough. Its files are read at the start
+/// and on SIGHUP; in place of a path, a key may have the text of the file.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Rule {
@@ -54,7 +55,7 @@ pub(crate) struct Rule {
     mode: Mode,
     /// Files with public keys, certificates of signers or authorities, or GPG keys.
     #[serde(default)]
-    keys: Vec<PathBuf>,
+    keys: Vec<FileOrText>,
     /// Subjects such as `O=Example, CN=release`. If set, a certificate that an authority in `keys` issued must have
     /// all attributes of one of them.
     #[serde(default)]
@@ -62,9 +63,9 @@ pub(crate) struct Rule {
     /// Files with the root certificates of timestamp authorities. Their timestamps keep a notation signature valid
     /// after its certificate has expired.
     #[serde(default)]
-    timestamp_authorities: Vec<PathBuf>,
+    timestamp_authorities: Vec<FileOrText>,
     /// Sigstore's `trusted_root.json`, for keyless signatures. Needs `issuer` and `identities`.
-    trusted_root: Option<PathBuf>,
+    trusted_root: Option<FileOrText>,
     /// The URL of the OpenID provider of `identities`.
     issuer: Option<String>,
     /// The email addresses or URLs of keyless signers: exact, or a prefix followed by `*`.
@@ -133,10 +134,10 @@ enum Mode {
 
 /// Where the trusted signers are stated, by a rule or by the flags of `dockless verify`.
 pub(crate) struct Signers<'a> {
-    pub(crate) keys: &'a [PathBuf],
+    pub(crate) keys: &'a [FileOrText],
     pub(crate) subjects: &'a [String],
-    pub(crate) timestamp_authorities: &'a [PathBuf],
-    pub(crate) trusted_root: Option<&'a Path>,
+    pub(crate) timestamp_authorities: &'a [FileOrText],
+    pub(crate) trusted_root: Option<&'a FileOrText>,
     pub(crate) issuer: Option<&'a str>,
     pub(crate) identities: &'a [String],
 }
@@ -146,10 +147,9 @@ impl Signers<'_> {
     pub(crate) fn load(&self, disk: &dyn Disk) -> Result<signatures::Trust, RuleError> {
         let mut trust = signatures::Trust::default();
         for path in self.keys {
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
             trust
-                .add_file(&name, &read_key_file(disk, path)?)
-                .map_err(|error| RuleError::InvalidKey(path.to_owned(), error))?;
+                .add_file(&path.name(), &read_keys(disk, path)?)
+                .map_err(|error| RuleError::InvalidKey(path.clone(), error))?;
         }
         self.subjects.iter().try_for_each(|subject| trust.add_subject(subject))?;
         if self.keys.is_empty() && !self.timestamp_authorities.is_empty() {
@@ -159,14 +159,14 @@ impl Signers<'_> {
         }
         for path in self.timestamp_authorities {
             trust
-                .add_timestamp_authorities(&read_key_file(disk, path)?)
-                .map_err(|error| RuleError::InvalidKey(path.to_owned(), error))?;
+                .add_timestamp_authorities(&read_keys(disk, path)?)
+                .map_err(|error| RuleError::InvalidKey(path.clone(), error))?;
         }
         match (self.trusted_root, self.issuer, self.identities) {
             (None, None, []) => {}
             (Some(path), Some(issuer), [_, ..]) => {
-                let root = TrustedRoot::parse(&read_key_file(disk, path)?);
-                let root = root.map_err(|error| RuleError::InvalidKey(path.to_owned(), error))?;
+                let root = TrustedRoot::parse(&read_keys(disk, path)?);
+                let root = root.map_err(|error| RuleError::InvalidKey(path.clone(), error))?;
                 let identities =
                     self.identities.iter().map(|subject| signatures::Identity::new(issuer, subject));
                 trust.set_keyless(root, identities.collect::<Result<_, _>>()?);
@@ -178,6 +178,13 @@ impl Signers<'_> {
             }
         }
         Ok(trust)
+    }
+}
+
+fn read_keys(disk: &dyn Disk, keys: &FileOrText) -> Result<Vec<u8>, RuleError> {
+    match keys {
+        FileOrText::File(path) => read_key_file(disk, path),
+        FileOrText::Content(content) => Ok(content.clone()),
     }
 }
 
@@ -200,17 +207,46 @@ impl Trust {
         }
     }
 
-    /// The rules with their keys.
+    /// The rules with their keys, for the list 0.
     pub(crate) fn rules(&self, disk: &dyn Disk) -> Result<Vec<PolicyRule>, ConfigError> {
         let load = |(position, rule): (usize, &Rule)| {
-            rule.load(disk, &self.policy[..position]).map_err(|cause| {
-                ConfigError::Contradiction(format!(
-                    "the rule of `trust.policy` for `{}`: {cause}",
-                    rule.repositories.as_str()
-                ))
-            })
+            match rule.shadowed_by(&self.policy[..position]) {
+                Some(other) => Err(RuleError::Shadowed(other.repositories.as_str().to_owned())),
+                None => rule.load(disk),
+            }
+            .map_err(|cause| rule.invalid(&cause))
         };
         self.policy.iter().enumerate().map(load).collect()
+    }
+
+    /// The rules of the ledger, in the lists from 1 on. Changes that were merged may have put a rule behind a wider one;
+    /// it gets a list of its own, so that both apply.
+    pub(crate) fn merged_rules(&self, disk: &dyn Disk) -> Vec<PolicyRule> {
+        let load = |(position, rule): (usize, &Rule)| {
+            let loaded = rule.load(disk).unwrap_or_else(|cause| {
+                refusing_rule(rule.repositories.clone(), &rule.invalid(&cause).to_string())
+            });
+            let is_shadowed = rule.shadowed_by(&self.policy[..position]).is_some();
+            PolicyRule { list: if is_shadowed { 2 + position } else { 1 }, ..loaded }
+        };
+        let mut rules: Vec<_> = self.policy.iter().enumerate().map(load).collect();
+        rules.sort_by_key(|rule| rule.list);
+        rules
+    }
+}
+
+/// Stands in for a rule that cannot be read.
+pub(super) fn refusing_rule(repositories: Pattern, cause: &str) -> PolicyRule {
+    tracing::error!(%repositories, cause, "a rule of the trust policy cannot be read; its images are refused");
+    PolicyRule {
+        id: 0,
+        list: 0,
+        unreadable: Some("this node cannot read the rule; `dockless status` shows why".to_owned()),
+        repositories,
+        mode: PolicyMode::Enforce,
+        trust: signatures::Trust::default(),
+        require_encryption: false,
+        scans: None,
     }
 }
 
@@ -232,7 +268,11 @@ impl Rule {
         }))
     }
 
-    fn load(&self, disk: &dyn Disk, earlier: &[Self]) -> Result<PolicyRule, RuleError> {
+    fn invalid(&self, cause: &RuleError) -> ConfigError {
+        ConfigError::Contradiction(format!("the rule of `trust.policy` for `{}`: {cause}", self.repositories))
+    }
+
+    fn shadowed_by<'a>(&self, earlier: &'a [Self]) -> Option<&'a Self> {
         let own = self.repositories.as_str();
         let covers = |other: &&Self| {
             let other = other.repositories.as_str();
@@ -241,14 +281,15 @@ impl Rule {
                     .strip_suffix("**")
                     .is_some_and(|start| !start.contains('*') && own.starts_with(start))
         };
-        if let Some(other) = earlier.iter().find(covers) {
-            return Err(RuleError::Shadowed(other.repositories.as_str().to_owned()));
-        }
+        earlier.iter().find(covers)
+    }
+
+    fn load(&self, disk: &dyn Disk) -> Result<PolicyRule, RuleError> {
         let signers = Signers {
             keys: &self.keys,
             subjects: &self.subjects,
             timestamp_authorities: &self.timestamp_authorities,
-            trusted_root: self.trusted_root.as_deref(),
+            trusted_root: self.trusted_root.as_ref(),
             issuer: self.issuer.as_deref(),
             identities: &self.identities,
         };
@@ -266,6 +307,9 @@ impl Rule {
             Mode::Off => PolicyMode::Off,
         };
         Ok(PolicyRule {
+            id: 0,
+            list: 0,
+            unreadable: None,
             repositories: self.repositories.clone(),
             mode,
             trust,

@@ -11,10 +11,11 @@ use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::ConfigError;
+use super::file_or_text::as_secret;
 use super::secret::Secret;
 use super::settings::Settings;
 use super::units::Period;
+use super::{ConfigError, FileOrText};
 
 /// A registry that is mirrored: the node caches the images that are pulled through it.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
@@ -49,11 +50,12 @@ pub(crate) struct Upstream {
     pub(crate) token_server: Option<String>,
     /// A PEM file with the registry's certificate, or with that of the authority that signed it. The system's root
     /// certificates are trusted as well.
-    pub(crate) ca: Option<PathBuf>,
+    pub(crate) ca: Option<FileOrText>,
     /// A PEM file with the client certificate that the node presents to the registry. Needs `key`.
-    pub(crate) certificate: Option<PathBuf>,
+    pub(crate) certificate: Option<FileOrText>,
     /// A PEM file with the private key of `certificate`.
-    pub(crate) key: Option<PathBuf>,
+    #[serde(serialize_with = "as_secret")]
+    pub(crate) key: Option<FileOrText>,
     /// The HTTP proxy through which the registry is reached, such as `http://proxy.lan:3128`; the URL may contain a
     /// user and password. Without it, `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` apply.
     pub(crate) proxy: Option<Secret>,
@@ -123,8 +125,9 @@ impl Upstream {
         Ok(accounts)
     }
 
-    fn settings(&self, disk: &dyn Disk) -> Result<dockless_upstream::Settings, ConfigError> {
-        let read = |path: &Option<PathBuf>| path.as_deref().map(|path| read(disk, path)).transpose();
+    /// Reads its files.
+    pub(crate) fn settings(&self, disk: &dyn Disk) -> Result<dockless_upstream::Settings, ConfigError> {
+        let read = |file: &Option<FileOrText>| file.as_ref().map(|file| file.read(disk)).transpose();
         let identity = match (read(&self.certificate)?, read(&self.key)?) {
             (Some(certificate), Some(key)) => Some(Identity { certificate, key }),
             _ => None,

@@ -7,9 +7,9 @@ use dockless_runtime::disk::Disk;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::ConfigError;
-use super::secret::{Secret, read_text, renewable};
-use super::settings::{Settings, tag_patterns};
+use super::secret::{Secret, renewable};
+use super::settings::tag_patterns;
+use super::{ConfigError, FileOrText};
 
 /// A receiver of notifications about pushes and deletions, in the format of CNCF distribution. Events are sent in
 /// order, and retried until they are accepted.
@@ -35,35 +35,32 @@ pub(crate) struct Webhook {
     /// A PEM file with the certificate of the receiver or of its authority, in addition to the system's root
     /// certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) ca: Option<PathBuf>,
+    pub(crate) ca: Option<FileOrText>,
 }
 
-impl Settings {
-    /// The settings of each webhook.
-    ///
-    /// # Errors
-    /// A file that they name cannot be read.
-    pub(crate) fn webhooks(&self, disk: &dyn Disk) -> Result<Vec<dockless_webhooks::Settings>, ConfigError> {
-        let read = |path: &PathBuf| read_text(disk, path).map(String::into_bytes);
-        let of = |webhook: &Webhook| {
-            let authorization = match (&webhook.authorization, &webhook.authorization_file) {
-                (Some(_), Some(_)) => {
-                    return Err(ConfigError::Contradiction(
-                        "`authorization` and `authorization_file` of a webhook are both set; one is enough"
-                            .to_owned(),
-                    ));
-                }
-                (value, path) => renewable(disk, value.as_ref(), path.as_deref())?,
-            };
-            Ok(dockless_webhooks::Settings {
-                url: webhook.url.clone(),
-                authorization,
-                repositories: webhook.repositories.clone(),
-                tags: webhook.tags.clone(),
-                ca: webhook.ca.as_ref().map(read).transpose()?,
-                address: self.http.public_url.clone(),
-            })
+impl Webhook {
+    /// Reads its files. `address` is that of this registry.
+    pub(crate) fn settings(
+        &self,
+        disk: &dyn Disk,
+        address: Option<String>,
+    ) -> Result<dockless_webhooks::Settings, ConfigError> {
+        let authorization = match (&self.authorization, &self.authorization_file) {
+            (Some(_), Some(_)) => {
+                return Err(ConfigError::Contradiction(
+                    "`authorization` and `authorization_file` of a webhook are both set; one is enough"
+                        .to_owned(),
+                ));
+            }
+            (value, path) => renewable(disk, value.as_ref(), path.as_deref())?,
         };
-        self.webhook.iter().map(of).collect()
+        Ok(dockless_webhooks::Settings {
+            url: self.url.clone(),
+            authorization,
+            repositories: self.repositories.clone(),
+            tags: self.tags.clone(),
+            ca: self.ca.as_ref().map(|ca| ca.read(disk)).transpose()?,
+            address,
+        })
     }
 }

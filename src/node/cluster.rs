@@ -15,6 +15,7 @@ use dockless_store::DataDirectory;
 use http::{Method, StatusCode};
 use serde::Serialize;
 
+use super::settings::LiveSettings;
 use crate::config::{AgentToken, Settings};
 use crate::failure::Failure;
 
@@ -52,6 +53,7 @@ pub(super) async fn join(
     runtime: &Runtime,
     settings: &Settings,
     cluster: &Arc<Cluster>,
+    live: &Arc<LiveSettings>,
 ) -> Result<(), Failure> {
     let Some(token) = settings.cluster_token(&*runtime.disk)?.filter(|_| !cluster.is_joined()) else {
         return Ok(());
@@ -60,7 +62,15 @@ pub(super) async fn join(
         [] => cluster.join_once_reachable(token).await,
         _ => cluster.found(token).await,
     };
-    joined.map_err(|error| Failure::failed(error.to_string()))
+    joined.map_err(|error| Failure::failed(error.to_string()))?;
+    // The first founder leads. The others have its settings.
+    if !settings.cluster.founders.is_empty()
+        && cluster.delivers()
+        && let Err(error) = live.share_accounts().await
+    {
+        tracing::warn!(%error, "cannot store `access.accounts` for the other members; set it with `dockless settings apply`");
+    }
+    Ok(())
 }
 
 /// Waits for uploads that began on this node and continue through other members, at most for `limit`.

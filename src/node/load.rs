@@ -102,7 +102,7 @@ impl Loader {
         tag: &Tag,
         digest: &Digest,
     ) -> Result<(), dockless_registry::Error> {
-        if self.registry.policy_rule(repository).is_none() {
+        if self.registry.policy_rules(repository).is_empty() {
             return Ok(());
         }
         let context = RequestContext::by_owner(repository);

@@ -21,7 +21,7 @@ const STORE_BYTES: usize = 0;
 const PARTS_MAX: usize = 24;
 
 /// The source for blobs that others serve; nothing is connected yet.
-pub(super) fn source(runtime: &Runtime, settings: &Settings) -> Option<Arc<dyn Source>> {
+pub(super) fn source(runtime: &Runtime, settings: &Settings) -> Option<Arc<NdnSource>> {
     let (prefix, address) = (settings.ndn.prefix()?, settings.ndn.face_addresses().into_iter().next()?);
     let router = RouterSettings {
         address: Some(address),
@@ -30,10 +30,7 @@ pub(super) fn source(runtime: &Runtime, settings: &Settings) -> Option<Arc<dyn S
         anchor: None,
         mtu: MTU_DEFAULT,
     };
-    // Names of private repositories must not be told to others.
-    let public = settings.upstream.iter().filter_map(|upstream| upstream.public_name());
-    let registries = public.map(str::to_owned).collect();
-    let settings = NdnSourceSettings { prefix, router, limits: LIMITS_DEFAULT, registries };
+    let settings = NdnSourceSettings { prefix, router, limits: LIMITS_DEFAULT };
     Some(NdnSource::new(runtime.clone(), settings))
 }
 

@@ -4,15 +4,12 @@
 //! configuration.
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use dockless_meta::Ledger;
-use dockless_registry::access::{TOKEN_KEY_FILE, USER_ROWS};
+use dockless_registry::access::TOKEN_KEY_FILE;
+use dockless_runtime::Disk;
 use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
-use dockless_runtime::{Disk, Runtime};
-use dockless_store::DataDirectory;
 
-use super::failed;
 use crate::config::Settings;
 use crate::failure::Failure;
 
@@ -23,6 +20,9 @@ const FILE_BYTES_MAX: usize = 4096;
 
 /// The line that records the operator's decision to run without logins.
 const OPEN: &str = "access.open";
+
+/// The line that records that the settings in the ledger make clients log in.
+const LOGINS_IN_LEDGER: &str = "settings/access.accounts";
 
 /// A setting that protects content.
 struct Protection {
@@ -61,69 +61,91 @@ const PROTECTIONS: [Protection; 8] = [
     Protection { key: "trust.policy", is_login: false, is_set: |settings| !settings.trust.policy.is_empty() },
 ];
 
-/// Compares the settings with those of the last start, warns of lost protection, and records the present one.
-///
-/// # Errors
-/// The data directory had logins, the settings have none, and `access.open` is not set.
-pub(super) async fn check(
-    runtime: &Runtime,
-    settings: &Settings,
-    directory: &DataDirectory,
-    ledger: &dyn Ledger,
-) -> Result<(), Failure> {
-    let users = ledger.view().and_then(|view| view.accounts(USER_ROWS, None, 1));
-    let has_users = !users.map_err(failed("cannot read the accounts"))?.is_empty();
-    let (disk, settings, keys) = (runtime.disk.clone(), settings.clone(), directory.keys());
-    let work = move || compare_and_record(&*disk, &settings, &keys, has_users);
-    runtime.blocking("check the protection", work).await.map_err(failed("cannot check the protection"))?
+/// The protection that the data directory had last.
+pub(super) struct Record {
+    keys: PathBuf,
+    text: String,
+    /// Whether the file has `text`.
+    is_saved: bool,
 }
 
-fn compare_and_record(
-    disk: &dyn Disk,
-    settings: &Settings,
-    keys: &Path,
-    has_users: bool,
-) -> Result<(), Failure> {
-    let path = keys.join(FILE);
-    let record = match read_file(disk, &path, FILE_BYTES_MAX) {
-        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
-        Err(error) => return Err(Failure::failed(format!("cannot read `{}`: {error}", path.display()))),
-    };
-    let was_set = |key: &str| record.lines().any(|line| line == key);
-    let (present, absent): (Vec<_>, Vec<_>) = PROTECTIONS.iter().partition(|one| (one.is_set)(settings));
-    let lost: Vec<_> = absent.into_iter().filter(|one| was_set(one.key)).collect();
-    let lost_keys = lost.iter().map(|one| format!("`{}`", one.key)).collect::<Vec<_>>().join(", ");
-    let has_logins = present.iter().any(|one| one.is_login);
-    let is_opened = !has_logins && (settings.access.open || was_set(OPEN));
-    if !has_logins && !is_opened {
-        if lost.iter().any(|one| one.is_login) {
-            return Err(refusal(&format!("was last used with {lost_keys}")));
-        }
-        // Earlier releases kept no record, and a member of a cluster gets its accounts from the others.
-        if has_users {
-            return Err(refusal("has accounts"));
-        }
-        if disk.stat(&keys.join(TOKEN_KEY_FILE)).is_ok() {
-            return Err(refusal("was used with logins"));
-        }
+/// What protects the data directory now.
+pub(super) struct Present<'a> {
+    /// The node's own configuration.
+    pub(super) file: &'a Settings,
+    /// The settings in the ledger.
+    pub(super) shared: &'a Settings,
+    /// Whether both together make clients log in.
+    pub(super) has_logins: bool,
+    /// Whether the ledger has accounts of users.
+    pub(super) has_users: bool,
+}
+
+impl Record {
+    pub(super) fn read(disk: &dyn Disk, keys: &Path) -> Result<Self, Failure> {
+        let path = keys.join(FILE);
+        let text = match read_file(disk, &path, FILE_BYTES_MAX) {
+            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+            Err(error) => return Err(Failure::failed(format!("cannot read `{}`: {error}", path.display()))),
+        };
+        Ok(Self { keys: keys.to_owned(), text, is_saved: true })
     }
-    if !lost.is_empty() {
-        tracing::warn!(
-            "the last start had {lost_keys}, and this one does not: that protection no longer applies"
-        );
+
+    /// Compares the protection with the recorded one, warns of what was lost, and takes note of the present one.
+    ///
+    /// # Errors
+    /// The data directory had logins, the settings have none, and `access.open` is not set.
+    pub(super) fn update(&mut self, disk: &dyn Disk, now: &Present<'_>) -> Result<(), Failure> {
+        let Present { file, shared, has_logins, has_users } = *now;
+        let was_set = |key: &str| self.text.lines().any(|line| line == key);
+        let (present, absent): (Vec<_>, Vec<_>) = PROTECTIONS.iter().partition(|one| (one.is_set)(file));
+        let lost: Vec<_> =
+            absent.into_iter().filter(|one| was_set(one.key) && !(one.is_set)(shared)).collect();
+        let lost_keys = lost.iter().map(|one| format!("`{}`", one.key)).collect::<Vec<_>>().join(", ");
+        let has_lost_logins = lost.iter().any(|one| one.is_login);
+        // The ledger cannot open what this node's own configuration has protected.
+        let is_opened =
+            !has_logins && (file.access.open || was_set(OPEN) || (shared.access.open && !has_lost_logins));
+        if !has_logins && !is_opened {
+            if has_lost_logins {
+                return Err(refusal(&format!("was last used with {lost_keys}")));
+            }
+            // Earlier releases kept no record, and a member of a cluster gets its accounts from the others.
+            if has_users {
+                return Err(refusal("has accounts"));
+            }
+            if was_set(LOGINS_IN_LEDGER) || disk.stat(&self.keys.join(TOKEN_KEY_FILE)).is_ok() {
+                return Err(refusal("was used with logins"));
+            }
+        }
+        if !lost.is_empty() {
+            tracing::warn!(
+                "the last start had {lost_keys}, and this one does not: that protection no longer applies"
+            );
+        }
+        let by_ledger = (has_logins && !file.has_logins()).then_some(LOGINS_IN_LEDGER);
+        let lines = present.iter().map(|one| one.key).chain(by_ledger).chain(is_opened.then_some(OPEN));
+        let updated: String = lines.flat_map(|key| [key, "\n"]).collect();
+        self.is_saved &= updated == self.text;
+        self.text = updated;
+        Ok(())
     }
-    let lines = present.iter().map(|one| one.key).chain(is_opened.then_some(OPEN));
-    let updated: String = lines.flat_map(|key| [key, "\n"]).collect();
-    if updated != record {
-        let written = create_dir_durable(disk, keys)
-            .and_then(|()| write_file_durable(disk, &path, updated.as_bytes(), true));
-        // A node with a full disk must start, so that space can be freed.
+
+    /// Writes the record if it has changed. A failure is only logged, so that a node with a full disk starts and space
+    /// can be freed.
+    pub(super) fn save(&mut self, disk: &dyn Disk) {
+        if self.is_saved {
+            return;
+        }
+        let path = self.keys.join(FILE);
+        let written = create_dir_durable(disk, &self.keys)
+            .and_then(|()| write_file_durable(disk, &path, self.text.as_bytes(), true));
+        self.is_saved = written.is_ok();
         if let Err(error) = written {
             tracing::warn!(path = %path.display(), %error, "cannot record the protection; the next start tries again");
         }
     }
-    Ok(())
 }
 
 fn refusal(history: &str) -> Failure {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use dockless_api::{
     AuditLog, BoundListener, Handler, HandlerParts, ListenerSocket, MemberStream, NodeFacts, ObjectApi,
-    Telemetry,
+    SettingsApi as _, Telemetry,
 };
 use dockless_fuse::Daemon;
 use dockless_runtime::{Runtime, ShutdownTrigger, shutdown};
@@ -76,10 +76,9 @@ impl Server {
     ) -> Result<(Self, oneshot::Receiver<()>), Failure> {
         let Context { runtime, settings, metrics, data, directory } = context;
         let Services { access, registry, cluster, tls, .. } = services;
-        let (engines, beside) = (services.engines.clone(), services.beside.clone());
-        let joined =
-            swarm::start(&services.swarm, cluster.clone(), runtime, settings, registry, engines, beside)
-                .await?;
+        // The node may have joined a cluster. If its ledger cannot be read yet, requests are refused until it can.
+        let _unavailable = services.live.clone().refresh().await;
+        let joined = swarm::start(runtime, settings, services).await?;
         let listening = Listening::new(&sockets.clients, &sockets.objects, settings).await;
         listening.warn(settings, access.required(), tls.as_deref());
         namespaces::warn(access, registry, &*cluster.ledger()).await;
@@ -111,6 +110,7 @@ impl Server {
         mounts::serve_images(runtime, registry, access.clone(), daemon.clone(), data).await?;
         let volumes = volume_service::start(context, services.volumes.clone(), registry, &daemon).await?;
         let handler = Handler::new(parts).map_err(|error| Failure::usage(error.to_string()))?;
+        handler.add_settings(services.live.clone());
         handler.add_volumes(volumes.service.clone(), settings.volumes.dockyard.clone());
         if let Some(agent) = &services.agent {
             handler.set_agent(agent.clone(), settings.agent.local_only);

@@ -9,8 +9,7 @@ use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::access::{Access, Pattern};
 use dockless_registry::{
-    InternalRegistry, Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceStatus,
-    SourceTraits,
+    Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceStatus, SourceTraits,
 };
 use dockless_rest::nodes::JoinToken;
 use dockless_runtime::{MetricRegistry, Runtime};
@@ -21,8 +20,9 @@ use dockless_upstream::Beside;
 use http::{Method, StatusCode};
 use tokio::sync::mpsc;
 
-use super::cluster;
 use super::guests::Guests;
+use super::settings::LiveSettings;
+use super::{Services, cluster};
 use crate::config::{AgentToken, Settings};
 use crate::failure::Failure;
 
@@ -80,14 +80,13 @@ pub(super) fn beside(runtime: &Runtime, settings: &Settings) -> Result<Option<Ar
 /// Sets what the swarm shares: pushed images, those of the registry `beside` this node, and those of engines that the
 /// settings allow. Then joins the swarm from the settings, or the one that the node was in before.
 pub(super) async fn start(
-    swarm: &Arc<Swarm>,
-    cluster: Arc<Cluster>,
     runtime: &Runtime,
     settings: &Settings,
-    registry: &InternalRegistry,
-    engines: Vec<Arc<dyn Source>>,
-    beside: Option<Arc<dyn Source>>,
+    services: &Services,
 ) -> Result<SwarmParts, Failure> {
+    let Services { swarm, registry, live, .. } = services;
+    let (cluster, engines, beside) =
+        (services.cluster.clone(), services.engines.clone(), services.beside.clone());
     let mut offered: Vec<Arc<dyn Source>> = match settings.swarm.engines.as_slice() {
         [] => Vec::new(),
         patterns => {
@@ -112,6 +111,7 @@ pub(super) async fn start(
     let api = Api {
         swarm: swarm.clone(),
         cluster,
+        live: live.clone(),
         agents,
         guests: guests.clone(),
         is_guest: settings.agent.is_guest(),
@@ -122,6 +122,7 @@ pub(super) async fn start(
 struct Api {
     swarm: Arc<Swarm>,
     cluster: Arc<Cluster>,
+    live: Arc<LiveSettings>,
     /// The configured token of agents.
     agents: Option<AgentToken>,
     guests: Arc<Guests>,
@@ -147,6 +148,20 @@ impl Api {
             },
             _ => return None,
         })
+    }
+
+    /// Passes on the response to `create`, once members that join would get this node's need for logins.
+    async fn founded(&self, response: SwarmAnswer) -> SwarmAnswer {
+        match self.live.share_accounts().await {
+            Ok(()) => response,
+            Err(error) => {
+                let message = format!(
+                    "it was created, but other members would not need logins ({error}): set `access.accounts = true` with \
+                     `dockless settings apply`"
+                );
+                cluster::refusal(StatusCode::SERVICE_UNAVAILABLE, &message)
+            }
+        }
     }
 
     fn token_of_agents(&self) -> Option<AgentToken> {
@@ -204,7 +219,12 @@ impl SwarmApi for Api {
         if let Some(answer) = self.administer_guests(&asked).await {
             return answer;
         }
-        cluster::administer(&self.cluster, self.token_of_agents(), &asked).await
+        let was_joined = self.cluster.is_joined();
+        let response = cluster::administer(&self.cluster, self.token_of_agents(), &asked).await;
+        if asked.path == "create" && !was_joined && self.cluster.is_joined() {
+            return self.founded(response).await;
+        }
+        response
     }
 }
 
@@ -224,6 +244,10 @@ impl Offered {
 impl Source for Offered {
     fn traits(&self) -> &SourceTraits {
         self.engine.traits()
+    }
+
+    fn is_private(&self) -> bool {
+        self.engine.is_private()
     }
 
     async fn manifest(

@@ -1,4 +1,4 @@
-//! The mirrored registries, as sources of this node.
+//! The mirrored registries of an agent. Those of other nodes are settings of the registry.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use dockless_upstream::{UpstreamMetrics, UpstreamRegistry};
 use crate::config::Settings;
 use crate::failure::Failure;
 
-/// Creates the sources, and the agent in front of them if the node is one. They do not connect yet. `via` is sent in the
+/// Creates the sources, and the agent in front of them, if the node is one. They do not connect yet. `via` is sent in the
 /// header of that name.
 pub(super) async fn open(
     runtime: &Runtime,
@@ -21,7 +21,7 @@ pub(super) async fn open(
     swarm: &dockless_swarm::Swarm,
     data: &Path,
 ) -> Result<(Vec<Arc<dyn Source>>, Option<Arc<Agent>>), Failure> {
-    if !has_copies(settings) {
+    if !settings.agent.is_on() {
         return Ok((Vec::new(), None));
     }
     let metrics = UpstreamMetrics::new(metrics);
@@ -37,8 +37,4 @@ pub(super) async fn open(
     let mut sources = mirrored.iter().map(|(registry, _)| registry.clone() as Arc<dyn Source>).collect();
     let agent = super::agent::open(runtime, settings, mirrored, &metrics, &mut sources, swarm, data).await?;
     Ok((sources, agent))
-}
-
-fn has_copies(settings: &Settings) -> bool {
-    !settings.upstream.is_empty() || settings.agent.is_on()
 }

@@ -179,9 +179,11 @@ fn the_settings_in_force_are_shown_without_secrets() {
     let text = b"read_only = true\n[access]\ntoken_key = 'hidden'\n[log]\nlevel = 'info'\n";
     write_file_durable(&RealDisk, &file, text, false).unwrap();
     let variables = [("DOCKLESS_CONFIG", file.to_str().unwrap()), ("DOCKLESS_LISTEN", "127.0.0.1:0")];
-    let shown = run_with(&variables, &["config"]).expect(0).stdout;
-    assert_eq!(shown, "listen = [\"127.0.0.1:0\"]\nread_only = true\n\n[access]\ntoken_key = \"(secret)\"\n");
-    assert!(run_with(&variables, &["config", "--all"]).expect(0).stdout.contains("level = \"info\""));
+    let config = ["config", "--data", directory.path().to_str().unwrap(), "--all"];
+    let expected = "listen = [\"127.0.0.1:0\"] # environment\nread_only = true # file\n\n\
+                    [access]\ntoken_key = \"(secret)\" # file\n";
+    assert_eq!(run_with(&variables, &config[..3]).expect(0).stdout, expected);
+    assert!(run_with(&variables, &config).expect(0).stdout.contains("level = \"info\" # default"));
     assert_eq!(run(&["config", "--json"]).expect(0).json(), serde_json::json!({}));
     run_with(&[("DOCKLESS_READ_ONLY", "perhaps")], &["config"]).expect(2).assert_stderr("DOCKLESS_READ_ONLY");
 }

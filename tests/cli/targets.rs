@@ -77,6 +77,7 @@ impl Site {
         std::os::unix::fs::symlink(keys, site.home.path().join("keys")).unwrap();
         std::fs::create_dir(site.home.path().join("files")).unwrap();
         std::fs::write(site.home.path().join("files/a"), "a").unwrap();
+        std::fs::write(site.home.path().join("settings.toml"), "access.accounts = true").unwrap();
         let added = site.run("user add alice --administrator --json").expect(0).json();
         let client = site.node.client().with_basic("alice", added["password"].as_str().unwrap());
         let mut layer = tar::Builder::new(Vec::new());

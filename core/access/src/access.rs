@@ -1,10 +1,12 @@
 //! Authenticates requests and issues tokens.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use dockless_oci::RepositoryName;
 use dockless_runtime::metric::Family;
 use dockless_runtime::{MetricRegistry, Runtime};
@@ -15,19 +17,19 @@ use crate::caller::{Caller, Principal, TokenGrant};
 use crate::error::{OpenError, Refusal, ScopesTooLong};
 use crate::guard::Guard;
 use crate::htpasswd::Htpasswd;
-use crate::issuer::{SharedClaims, TokenSigner};
+use crate::issuer::{SharedClaims, TokenServer, TokenSigner};
 use crate::jwt::Audience;
 use crate::login::Logins;
 use crate::logouts::{Logouts, SESSION_LIFETIME};
 use crate::openid::IdentityProvider;
 use crate::passwords::Passwords;
-use crate::policy::{Action, Policy, Rule};
+use crate::policy::{Action, Rule};
+use crate::rules::{AccessRules, CurrentRules};
 use crate::scope::{Actions, Resource, Scope, ScopeClaim};
 use crate::secret;
 use crate::settings::Settings;
 use crate::throttle::Throttle;
 use crate::token::{KEY_BYTES, Purpose, Signer};
-use crate::workload::WorkloadIssuer;
 
 /// How long a link works: longer than most files are exchanged by BitTorrent.
 pub const LINK_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -78,17 +80,28 @@ pub struct IssuedToken {
 
 /// The access control of a node.
 pub struct Access {
-    pub(crate) settings: Settings,
-    provider: Option<Arc<dyn IdentityProvider>>,
+    service: String,
+    token_server: Option<TokenServer>,
+    pub(crate) rules: CurrentRules,
+    /// Mirrored registries of earlier rules. Metrics still carry their names.
+    former_upstreams: ArcSwap<BTreeSet<String>>,
     /// Issues tokens for other registries.
     signer: Option<TokenSigner>,
-    pub(crate) guard: Option<Guard>,
+    /// Exists also while no logins are needed, so use [`Access::guard`].
+    pub(crate) prepared_guard: Option<Guard>,
 }
 
 impl Access {
-    /// No access control: everybody may do everything, and credentials are ignored.
+    /// No access control, for ever: everybody may do everything, and credentials are ignored.
     pub fn anonymous() -> Self {
-        Self { settings: Settings::default(), provider: None, signer: None, guard: None }
+        Self {
+            service: Settings::default().service,
+            token_server: None,
+            rules: Arc::new(ArcSwap::from_pointee(AccessRules::open())),
+            former_upstreams: ArcSwap::default(),
+            signer: None,
+            prepared_guard: None,
+        }
     }
 
     /// The users of a password file, with `rules`. Without rules, every user may do everything and nobody else
@@ -113,21 +126,16 @@ impl Access {
         key: [u8; KEY_BYTES],
         settings: Settings,
     ) -> Result<Self, OpenError> {
-        let has_rules = !rules.is_empty();
-        let account_policy = Arc::new(Policy::new(rules)?);
-        let policy = if has_rules { account_policy.clone() } else { Arc::new(Policy::authenticated()) };
+        let current = Arc::new(ArcSwap::from_pointee(AccessRules::new(rules, settings.clone())?));
         let passwords = path
             .map(|path| Passwords::open(runtime.clone(), path, settings.password_file_checked))
             .transpose()?
             .map(Arc::new);
         let guard = Guard {
-            policy,
-            account_policy,
+            rules: current.clone(),
             passwords: passwords.clone(),
             no_file: Arc::new(Htpasswd::parse(b"").expect("an empty file is valid")),
-            accounts: Accounts::new(runtime.clone(), &settings, passwords),
-            issuers: Vec::new(),
-            administrators: settings.administrators.clone(),
+            accounts: Accounts::new(runtime.clone(), current.clone(), passwords),
             logins: Logins::new(runtime.clone(), &settings),
             throttle: Throttle::new(runtime.clock.clone()),
             logouts: Logouts::default(),
@@ -135,28 +143,27 @@ impl Access {
             counted: Family::default(),
             runtime,
         };
-        Ok(Self { settings, provider: None, signer: None, guard: Some(guard) })
+        let Settings { service, token_server, .. } = settings;
+        Ok(Self { service, token_server, rules: current, prepared_guard: Some(guard), ..Self::anonymous() })
     }
 
-    /// Lets users log in at a provider as well. Their accounts are made at the first login, if the settings allow that.
-    #[must_use]
-    pub fn with_provider(self, provider: Arc<dyn IdentityProvider>) -> Self {
-        Self { provider: Some(provider), ..self }
+    /// Applies other rules to all later requests. Keys, throttles and remembered logins stay, as do the service name,
+    /// the token server and the password file. Issued tokens grant no more than the new rules.
+    pub fn replace(&self, rules: AccessRules) {
+        let former = self.rules.load().settings.upstreams.clone();
+        self.former_upstreams.rcu(|known| known.iter().chain(&former).cloned().collect::<BTreeSet<_>>());
+        self.rules.store(Arc::new(rules));
     }
 
-    /// Lets robots trust the tokens of these issuers.
-    #[must_use]
-    pub fn with_issuers(mut self, issuers: Vec<WorkloadIssuer>) -> Self {
-        if let Some(guard) = &mut self.guard {
-            guard.accounts.issuers = issuers.iter().map(|issuer| issuer.settings.name.clone()).collect();
-            guard.issuers = issuers;
-        }
-        self
+    /// The guard, if logins are needed now.
+    pub(crate) fn guard(&self) -> Option<&Guard> {
+        self.prepared_guard.as_ref().filter(|_| self.rules.load().required)
     }
 
     /// The issuers that robots can trust.
-    pub fn issuers(&self) -> impl Iterator<Item = &crate::IssuerSettings> {
-        self.guard.iter().flat_map(|guard| &guard.issuers).map(|issuer| &issuer.settings)
+    pub fn issuers(&self) -> impl Iterator<Item = crate::IssuerSettings> {
+        let issuers = self.rules.load().issuers.clone();
+        issuers.into_iter().map(|issuer| issuer.settings.clone())
     }
 
     /// Issues tokens for other registries as well.
@@ -167,52 +174,55 @@ impl Access {
 
     /// Signs new tokens with a key that all members of a cluster share; with `None`, again with the node's own.
     pub fn set_cluster_key(&self, key: Option<&[u8; KEY_BYTES]>) {
-        if let Some(guard) = &self.guard {
+        if let Some(guard) = &self.prepared_guard {
             guard.signer.set_shared_keys(key.copied().as_slice(), true);
         }
     }
 
     /// Where clients get their tokens, if not from this node.
     pub fn token_realm(&self) -> Option<&str> {
-        self.settings.token_server.as_ref().map(|server| server.realm.as_str())
+        self.token_server.as_ref().map(|server| server.realm.as_str())
     }
 
     /// Where users can log in without a password of this node.
-    pub fn provider(&self) -> Option<&dyn IdentityProvider> {
-        self.provider.as_deref().filter(|_| self.accounts().is_some())
+    pub fn provider(&self) -> Option<Arc<dyn IdentityProvider>> {
+        self.rules.load().provider.clone().filter(|_| self.accounts().is_some())
     }
 
-    /// Keeps logouts in `store` from now on, and accounts if the settings allow that.
+    /// Keeps logouts in `store` from now on, and accounts while the settings allow that.
     pub fn connect(&self, store: Arc<dyn AccountStore>) {
-        if let Some(guard) = &self.guard {
+        if let Some(guard) = &self.prepared_guard {
             guard.logouts.connect(store.clone());
-        }
-        if let Some(accounts) = self.accounts() {
-            accounts.connect(store);
+            guard.accounts.connect(store);
         }
     }
 
     /// The accounts; `None` if the node has none.
     pub fn accounts(&self) -> Option<&Accounts> {
-        self.guard.as_ref().filter(|_| self.settings.accounts).map(|guard| &guard.accounts)
+        self.guard().filter(|_| self.rules.load().settings.accounts).map(|guard| &guard.accounts)
     }
 
     /// Registers the login counter.
     pub fn register(&self, metrics: &MetricRegistry) {
-        if let Some(guard) = &self.guard {
+        if let Some(guard) = &self.prepared_guard {
             metrics.register("logins", "Logins with a password, by result", guard.counted.clone());
         }
     }
 
     /// Whether there is access control. If not, requests are never challenged.
     pub fn required(&self) -> bool {
-        self.guard.is_some()
+        self.guard().is_some()
     }
 
     /// Whether users may have different rights.
     pub fn has_rules(&self) -> bool {
-        let by_rules = |guard: &Guard| *guard.policy != Policy::authenticated();
-        self.guard.as_ref().is_some_and(|guard| self.settings.accounts || by_rules(guard))
+        let rules = self.rules.load();
+        rules.required && (rules.settings.accounts || !rules.account_policy.rules().is_empty())
+    }
+
+    /// Whether a rule lets clients push or delete without a login.
+    pub fn has_anonymous_writes(&self) -> bool {
+        self.rules.load().has_anonymous_writes
     }
 
     /// Whether somebody may pull from a repository, whatever a token grants. For sources, which may know the repository by
@@ -224,34 +234,39 @@ impl Access {
             Principal::User(name) => Some(name.as_ref()),
         };
         // A token server elsewhere has decided about the name in the request, and knows no other.
-        let is_foreign = |guard: &Guard| {
-            self.settings.token_server.is_some() && user.is_some_and(|user| !guard.knows(user))
-        };
+        let is_foreign =
+            |guard: &Guard| self.token_server.is_some() && user.is_some_and(|user| !guard.knows(user));
         let may = |guard: &Guard| {
             is_foreign(guard) || guard.by_name(user).is_entitled_by_name(repository, Action::Pull)
         };
-        self.guard.as_ref().is_none_or(may)
+        self.guard().is_none_or(may)
     }
 
     /// The names of the mirrored registries.
-    pub fn upstreams(&self) -> &[String] {
-        &self.settings.upstreams
+    pub fn upstreams(&self) -> Vec<String> {
+        self.rules.load().settings.upstreams.clone()
+    }
+
+    /// Whether a registry of this name has been mirrored since the start.
+    pub fn has_mirrored(&self, name: &str) -> bool {
+        self.rules.load().settings.upstreams.iter().any(|one| one == name)
+            || self.former_upstreams.load().contains(name)
     }
 
     /// A stable substitute for a name that a caller may not learn. It is keyed, so guesses cannot be checked against it.
     pub fn pseudonym(&self, name: &str) -> String {
-        let Some(guard) = &self.guard else { return name.to_owned() };
+        let Some(guard) = self.guard() else { return name.to_owned() };
         format!("private-{:.12}", guard.signer.fingerprint(format!("name\0{name}").as_bytes()))
     }
 
     /// The service name in challenges and tokens.
     pub fn service(&self) -> &str {
-        &self.settings.service
+        &self.service
     }
 
     /// A problem that the operator should fix: a changed password file that is invalid.
     pub fn problem(&self) -> Option<String> {
-        let passwords = self.guard.as_ref().and_then(|guard| guard.passwords.as_ref());
+        let passwords = self.guard().and_then(|guard| guard.passwords.as_ref());
         passwords.and_then(|passwords| passwords.problem()).map(|problem| problem.to_string())
     }
 
@@ -278,7 +293,7 @@ impl Access {
         credentials: Credentials,
         address: Option<IpAddr>,
     ) -> Result<Caller, Refusal> {
-        let Some(guard) = &self.guard else { return Ok(Caller::anonymous()) };
+        let Some(guard) = self.guard() else { return Ok(Caller::anonymous()) };
         match credentials {
             Credentials::None => Ok(guard.nobody(&*guard.accounts.current().await)),
             Credentials::Basic { user, password } => Box::pin(guard.login(&user, &password, address)).await,
@@ -290,14 +305,11 @@ impl Access {
                 if let Some(id) = secret::id(&token) {
                     return guard.login_by_token(id, &token, None).await;
                 }
-                match (
-                    guard.claims(&token, &self.settings.service, Purpose::Access),
-                    &self.settings.token_server,
-                ) {
+                match (guard.claims(&token, &self.service, Purpose::Access), &self.token_server) {
                     (Err(_), Some(server)) => {
                         let now = guard.now_s();
                         server
-                            .verify(&token, &self.settings.service, now)
+                            .verify(&token, &self.service, now)
                             .map(|(claims, expired)| foreign(&claims, expired))
                     }
                     (claims, _) => guard.token_caller(claims?).await,
@@ -310,7 +322,8 @@ impl Access {
     /// password.
     pub async fn redeem(&self, refresh_token: &str) -> Result<Caller, Refusal> {
         // The current setting applies, not the one when the token was issued.
-        self.redeem_for(refresh_token, Purpose::Refresh, self.settings.refresh_lifetime).await
+        let lifetime = self.rules.load().settings.refresh_lifetime;
+        self.redeem_for(refresh_token, Purpose::Refresh, lifetime).await
     }
 
     /// The user of a browser's session ([`Access::begin_session`]). It ends after [`SESSION_LIFETIME`], at a logout,
@@ -321,8 +334,8 @@ impl Access {
 
     /// Ends a session, also for whoever has a copy of it. Does nothing if it is none, or has ended.
     pub async fn end_session(&self, session: &str) -> Result<(), AccountError> {
-        let Some(guard) = &self.guard else { return Ok(()) };
-        let Ok(claims) = guard.claims(session, &self.settings.service, Purpose::Session) else {
+        let Some(guard) = self.guard() else { return Ok(()) };
+        let Ok(claims) = guard.claims(session, &self.service, Purpose::Session) else {
             return Ok(());
         };
         if claims.exp <= guard.now_s() {
@@ -340,8 +353,8 @@ impl Access {
         purpose: Purpose,
         lifetime: Option<Duration>,
     ) -> Result<Caller, Refusal> {
-        let Some(guard) = &self.guard else { return Ok(Caller::anonymous()) };
-        let claims = guard.claims(token, &self.settings.service, purpose)?;
+        let Some(guard) = self.guard() else { return Ok(Caller::anonymous()) };
+        let claims = guard.claims(token, &self.service, purpose)?;
         let mut caller = guard.subject_of(&claims).await?;
         let end_s = lifetime.map(|lifetime| claims.iat.saturating_add(lifetime.as_secs()));
         if end_s.is_some_and(|end| end <= guard.now_s()) {
@@ -359,14 +372,14 @@ impl Access {
         scopes: &[Scope],
         service: Option<&str>,
     ) -> Result<IssuedToken, ScopesTooLong> {
-        let expires_in = self.settings.token_lifetime.as_secs();
-        let Some(guard) = &self.guard else {
+        let expires_in = self.rules.load().settings.token_lifetime.as_secs();
+        let Some(guard) = self.guard() else {
             // Without access control, the content of the token does not matter.
             let scopes = scopes.to_vec();
             return Ok(IssuedToken { token: OPEN_TOKEN.to_owned(), expires_in, issued_at_ms: 0, scopes });
         };
         let granted: Vec<Scope> = scopes.iter().filter_map(|scope| allowed_part(caller, scope)).collect();
-        let mut claims = guard.new_claims(caller, &self.settings.service, Purpose::Access, expires_in);
+        let mut claims = guard.new_claims(caller, &self.service, Purpose::Access, expires_in);
         let expires_in = claims.exp - claims.iat;
         claims.access = granted.iter().map(ScopeClaim::from).collect();
         if let Some((signer, service)) = self.signer.as_ref().zip(service)
@@ -392,37 +405,38 @@ impl Access {
     /// A token of [`Access::issue`] in the form that agents can verify, with the key for that. `None` unless it is a
     /// token for this registry.
     pub fn for_agents(&self, token: &str) -> Option<(String, TokenKey)> {
-        let guard = self.guard.as_ref()?;
-        guard.signer.sign_for_agents(&guard.claims(token, &self.settings.service, Purpose::Access).ok()?)
+        let guard = self.guard()?;
+        guard.signer.sign_for_agents(&guard.claims(token, &self.service, Purpose::Access).ok()?)
     }
 
     /// A user who proved to be that one in another way, such as a signature; `None` if there is no such user now.
     pub async fn user_with_proof(&self, name: &str) -> Option<Caller> {
-        let Some(guard) = &self.guard else { return Some(Caller::anonymous()) };
+        let Some(guard) = self.guard() else { return Some(Caller::anonymous()) };
         guard.known(name, None).await
     }
 
     /// The secret with which the holder of a personal token or robot's token signs requests for object storage; `id` is that
     /// of the token. Outside a swarm it is derived from the key of this node, so that it need not be stored.
     pub async fn signing_secret(&self, id: &str) -> Option<String> {
-        let guard = self.guard.as_ref()?;
+        let guard = self.guard()?;
         guard.signing_secret(id).await
     }
 
     /// The caller with the token `id`, whose signature was checked.
     pub async fn holder_of_token(&self, id: &str) -> Option<Caller> {
-        self.guard.as_ref()?.holder_of_token(id).await
+        self.guard()?.holder_of_token(id).await
     }
 
     /// Whether `docker login` gets a refresh token, which it stores instead of the password. Tools that read docker's
     /// file without docker, such as the kubelet, only support passwords.
     pub fn replaces_passwords(&self) -> bool {
-        self.settings.refresh_lifetime.is_some()
+        self.rules.load().settings.refresh_lifetime.is_some()
     }
 
     /// A refresh token for a user with a password or a refresh token; `None` for other callers.
     pub fn issue_refresh(&self, caller: &Caller) -> Option<String> {
-        let expires_in = self.settings.refresh_lifetime.map_or(u64::MAX, |lifetime| lifetime.as_secs());
+        let expires_in =
+            self.rules.load().settings.refresh_lifetime.map_or(u64::MAX, |lifetime| lifetime.as_secs());
         self.issue_for(caller, Purpose::Refresh, expires_in)
     }
 
@@ -435,27 +449,27 @@ impl Access {
     /// works for [`LINK_LIFETIME`], unless the user is removed or changes the password. `None` for a caller with a token,
     /// which would last longer that way.
     pub fn issue_link(&self, caller: &Caller, repository: &RepositoryName) -> Option<String> {
-        let guard = self.guard.as_ref()?;
+        let guard = self.guard()?;
         if caller.has_token() || !caller.may(repository, Action::Pull) {
             return None;
         }
         let lifetime = LINK_LIFETIME.as_secs();
-        let mut claims = guard.new_claims(caller, &self.settings.service, Purpose::Link, lifetime);
+        let mut claims = guard.new_claims(caller, &self.service, Purpose::Link, lifetime);
         claims.access = vec![ScopeClaim::from(&Scope::repository(repository.clone(), [Action::Pull]))];
         guard.signer.sign(&claims)
     }
 
     /// The caller of a link, who may only pull from its repository.
     pub async fn follow_link(&self, link: &str) -> Result<Caller, Refusal> {
-        let Some(guard) = &self.guard else { return Ok(Caller::anonymous()) };
-        let claims = guard.claims(link, &self.settings.service, Purpose::Link)?;
+        let Some(guard) = self.guard() else { return Ok(Caller::anonymous()) };
+        let claims = guard.claims(link, &self.service, Purpose::Link)?;
         let caller = guard.token_caller(claims).await?;
         if caller.is_expired() { Err(Refusal::Expired) } else { Ok(caller) }
     }
 
     fn issue_for(&self, caller: &Caller, purpose: Purpose, expires_in: u64) -> Option<String> {
-        let guard = self.guard.as_ref()?;
-        let mut claims = guard.new_claims(caller, &self.settings.service, purpose, expires_in);
+        let guard = self.guard()?;
+        let mut claims = guard.new_claims(caller, &self.service, purpose, expires_in);
         // Exchanging a refresh token for another one does not restart its lifetime.
         claims.iat = caller.origin.began_s.unwrap_or(claims.iat);
         // A workload's login must end with the token of its issuer.

@@ -1,5 +1,6 @@
 //! Accounts in the ledger: users, organisations with teams, tokens and robots, and public repositories.
 
+mod administrators;
 mod audience;
 mod directory;
 mod groups;
@@ -14,7 +15,7 @@ mod tests;
 mod workload;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, LazyLock, OnceLock, PoisonError, RwLock};
 
 use dockless_oci::RepositoryName;
 use dockless_runtime::Runtime;
@@ -24,8 +25,8 @@ use crate::caller::Caller;
 use crate::namespace::RuleKind;
 use crate::passwords::Passwords;
 use crate::pattern::Pattern;
+use crate::rules::CurrentRules;
 use crate::secret;
-use crate::settings::Settings;
 
 pub use audience::{Audience, Reader, Visibility};
 pub(crate) use directory::{Directory, ReadToken, TOKEN};
@@ -130,26 +131,14 @@ pub struct Accounts {
     /// Set when the ledger is open.
     store: OnceLock<Arc<dyn AccountStore>>,
     loaded: RwLock<Arc<Directory>>,
-    /// The names of mirrored registries, which no user may have.
-    upstreams: Vec<String>,
-    groups: GroupRules,
+    rules: CurrentRules,
     /// The password file, which takes precedence over the passwords of accounts.
     passwords: Option<Arc<Passwords>>,
-    /// The names of the issuers of workloads' tokens.
-    pub(crate) issuers: Vec<String>,
 }
 
 impl Accounts {
-    pub(crate) fn new(runtime: Runtime, settings: &Settings, passwords: Option<Arc<Passwords>>) -> Self {
-        Self {
-            runtime,
-            store: OnceLock::new(),
-            loaded: RwLock::default(),
-            upstreams: settings.upstreams.clone(),
-            groups: settings.groups.clone(),
-            passwords,
-            issuers: Vec::new(),
-        }
+    pub(crate) fn new(runtime: Runtime, rules: CurrentRules, passwords: Option<Arc<Passwords>>) -> Self {
+        Self { runtime, store: OnceLock::new(), loaded: RwLock::default(), rules, passwords }
     }
 
     /// Uses `store` from now on. Called once.
@@ -159,6 +148,10 @@ impl Accounts {
 
     /// The accounts as they were when a request last needed them.
     fn loaded(&self) -> Arc<Directory> {
+        static NONE: LazyLock<Arc<Directory>> = LazyLock::new(Arc::default);
+        if !self.rules.load().settings.accounts {
+            return NONE.clone();
+        }
         // Replaced as a whole, so a poisoned lock holds a valid value.
         self.loaded.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -190,7 +183,8 @@ impl Accounts {
 
     /// The store, if its rows are not the loaded ones.
     fn changed_store(&self) -> std::result::Result<Option<Arc<dyn AccountStore>>, RowError> {
-        let Some(store) = self.store.get() else { return Ok(None) };
+        let store = self.store.get().filter(|_| self.rules.load().settings.accounts);
+        let Some(store) = store else { return Ok(None) };
         Ok((store.accounts_revision()? != self.loaded().rows.revision).then(|| store.clone()))
     }
 
@@ -243,7 +237,7 @@ impl Accounts {
     ) -> Result<()> {
         require_administrator(caller)?;
         require_lasting(caller, name)?;
-        name::check_user(name, &self.upstreams)?;
+        name::check_user(name, &self.rules.load().settings.upstreams)?;
         let password = match password {
             Some(password) => Some(self.hash(password).await?),
             None => None,
@@ -479,7 +473,7 @@ impl Accounts {
                     "only a robot can log in with the token of an issuer".into(),
                 ));
             }
-            workload.check(&self.issuers)?;
+            workload.check(&self.rules.load().issuer_names())?;
         }
         if *robot {
             name::check(name)?;

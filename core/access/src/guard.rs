@@ -15,12 +15,12 @@ use super::htpasswd::Htpasswd;
 use super::login::Logins;
 use super::logouts::Logouts;
 use super::passwords::Passwords;
-use super::policy::Policy;
+use super::rules::CurrentRules;
 use super::scope::ScopeClaim;
 use super::secret;
 use super::throttle::Throttle;
 use super::token::{Claims, Purpose, Signer};
-use super::workload::{self, WorkloadIssuer};
+use super::workload;
 
 /// Tokens issued further in the future are refused. The clock was set back, and they would live too long.
 const CLOCK_STEP_MAX: Duration = Duration::from_secs(60);
@@ -28,16 +28,11 @@ const CLOCK_STEP_MAX: Duration = Duration::from_secs(60);
 /// Access control that is enabled.
 pub(super) struct Guard {
     pub(super) runtime: Runtime,
-    /// The rules for the users of the password file.
-    pub(super) policy: Arc<Policy>,
-    /// The rules for everybody else.
-    pub(super) account_policy: Arc<Policy>,
+    pub(super) rules: CurrentRules,
     pub(super) passwords: Option<Arc<Passwords>>,
     /// For nodes without a password file.
     pub(super) no_file: Arc<Htpasswd>,
     pub(super) accounts: Accounts,
-    pub(super) administrators: Vec<String>,
-    pub(super) issuers: Vec<WorkloadIssuer>,
     pub(super) logins: Logins,
     pub(super) throttle: Throttle,
     pub(super) logouts: Logouts,
@@ -78,8 +73,8 @@ impl Guard {
         if let Some(id) = secret::id(password) {
             return self.login_by_token(id, password, Some(user)).await;
         }
-        if !self.issuers.is_empty() && workload::is_token(password) && self.file().await.hash(user).is_none()
-        {
+        let has_issuers = !self.rules.load().issuers.is_empty();
+        if has_issuers && workload::is_token(password) && self.file().await.hash(user).is_none() {
             return self.login_workload(user, password).await;
         }
         let attempt = self.throttle.admit(address, user).await?;
@@ -139,7 +134,7 @@ impl Guard {
             account.is_shadowed(file.hash(owner).is_some()) || self.accounts.is_excluded(account)
         };
         let workload = token.record.workload.as_ref();
-        let lost_issuer = workload.is_some_and(|one| !self.accounts.issuers.contains(&one.issuer));
+        let lost_issuer = workload.is_some_and(|one| !self.rules.load().issuer_names().contains(&one.issuer));
         if directory.user(owner).is_some_and(is_unusable) || lost_issuer {
             return None;
         }
@@ -161,7 +156,11 @@ impl Guard {
     fn robot(&self, directory: &Directory, token: &ReadToken, login: Option<LoginToken>) -> Caller {
         let account = token.grants.clone();
         let rights = AccountRights { account, public: directory.public(), login, ..AccountRights::default() };
-        Caller::with_account(Some(token.record.user().into()), self.account_policy.clone(), rights)
+        Caller::with_account(
+            Some(token.record.user().into()),
+            self.rules.load().account_policy.clone(),
+            rights,
+        )
     }
 
     fn user(&self, file: &Htpasswd, directory: &Directory, user: &str) -> Option<Caller> {
@@ -172,12 +171,13 @@ impl Guard {
         if is_disabled || own.is_some_and(|account| self.accounts.is_excluded(account)) {
             return None;
         }
+        let rules = self.rules.load();
         let (policy, mut proof, administrator) = match (file.hash(user), directory.user(user)) {
-            (Some(hash), _) => (&self.policy, hash.to_owned(), false),
+            (Some(hash), _) => (&rules.policy, hash.to_owned(), false),
             (None, Some(account)) => {
                 let proof =
                     format!("{} {}", account.created_ms, account.password.as_deref().unwrap_or_default());
-                (&self.account_policy, proof, account.administrator)
+                (&rules.account_policy, proof, account.administrator)
             }
             (None, None) => return None,
         };
@@ -187,7 +187,7 @@ impl Guard {
         let has_groups = own.is_some_and(|account| !self.accounts.groups_of(account).is_empty());
         let rights = AccountRights {
             administrator: administrator
-                || self.administrators.iter().any(|name| name == user)
+                || rules.settings.administrators.iter().any(|name| name == user)
                 || own.is_some_and(|account| self.accounts.is_administrator_by_group(account)),
             account: if has_groups { directory.rights_with_groups(user) } else { directory.rights(user) },
             public: directory.public(),
@@ -198,7 +198,7 @@ impl Guard {
 
     pub(super) fn nobody(&self, directory: &Directory) -> Caller {
         let rights = AccountRights { public: directory.public(), ..AccountRights::default() };
-        Caller::with_account(None, self.policy.clone(), rights)
+        Caller::with_account(None, self.rules.load().policy.clone(), rights)
     }
 
     /// Whether a user or robot has this name.

@@ -31,7 +31,7 @@ pub fn token_key_row(runtime: &Runtime) -> (String, String) {
 impl Access {
     /// Accepts the tokens that were signed with the keys in these rows. The oldest signs new ones if `signs` is set.
     pub fn set_swarm_keys(&self, rows: &[(String, String)], signs: bool) {
-        let Some(guard) = &self.guard else { return };
+        let Some(guard) = &self.prepared_guard else { return };
         let mut rows: Vec<KeyRow> = rows.iter().filter_map(|(key, row)| decode(key, row).ok()).collect();
         rows.sort_by_key(|row| row.created_ms);
         let keys = rows.iter().filter_map(|row| hex::decode(&row.secret)?.try_into().ok());
@@ -40,7 +40,7 @@ impl Access {
 
     /// If a row is a token, stores in it the secret for object storage that this node derives, as no other node can.
     pub fn add_signing_secret(&self, key: &str, row: &mut String) {
-        if let Some(guard) = &self.guard
+        if let Some(guard) = &self.prepared_guard
             && let Some(id) = key.strip_prefix(TOKEN)
             && let Ok(token @ Token { signing_secret: None, workload: None, .. }) = decode(key, row)
         {

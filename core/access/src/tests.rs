@@ -142,7 +142,7 @@ fn wrong_passwords_and_unknown_users_are_refused_again_and_again() {
 fn a_login_is_remembered_for_a_while_and_with_its_password_only() {
     let fixture = Fixture::new(rules());
     fixture.login("alice", "secret").unwrap();
-    let guard = fixture.access.guard.as_ref().unwrap();
+    let guard = fixture.access.guard().unwrap();
     let file = guard.passwords.as_ref().unwrap().loaded();
     let remembered = |password: &str| {
         // A future that is ready at once has compared nothing.
@@ -182,7 +182,7 @@ fn many_first_requests_of_one_user_compare_once() {
     };
     let answers = fixture.simulation.block_on(futures_util::future::join_all((0..200).map(|_| one())));
     assert!(answers.iter().all(Result::is_ok));
-    let guard = fixture.access.guard.as_ref().unwrap();
+    let guard = fixture.access.guard().unwrap();
     let accepted = guard.counted.get_or_create(&[("result", "accepted")]).get();
     assert_eq!(accepted, 200);
 }

@@ -49,6 +49,8 @@ pub enum IssuerKeys {
     Url(String),
     /// In this file.
     File(PathBuf),
+    /// In this text.
+    Text(String),
 }
 
 /// Verifies the tokens of one issuer.
@@ -119,7 +121,8 @@ impl Guard {
         let workload = robot.as_ref().and_then(|robot| robot.record.workload.as_ref());
         let mut refusal = None;
         // Kubernetes clusters often share their address, but not their keys.
-        for issuer in self.issuers.iter().filter(|issuer| issuer.settings.url == validity.iss) {
+        let rules = self.rules.load_full();
+        for issuer in rules.issuers.iter().filter(|issuer| issuer.settings.url == validity.iss) {
             if let Err(why) = issuer.verify(&jwt, &validity, self.now_s()).await {
                 refusal.get_or_insert(why);
                 continue;

@@ -136,7 +136,7 @@ impl Registry {
 
     fn decryption_rule(&self, name: &RepositoryName) -> Option<(RepositoryName, &DecryptionRule)> {
         let encrypted = name.as_str().strip_prefix(DECRYPTED_PREFIX)?;
-        let rule = self.settings().decryption.iter().find(|rule| rule.repositories.matches(encrypted))?;
+        let rule = self.local.settings.decryption.iter().find(|rule| rule.repositories.matches(encrypted))?;
         Some((RepositoryName::parse(encrypted).ok()?, rule))
     }
 }

@@ -65,7 +65,7 @@ impl Registry {
             if deleted == Err(Error::ManifestUnknown)
                 && let Some(by) = self.mirror.holder(context, reference).await
             {
-                return Err(Error::HeldElsewhere { by: by.to_owned() });
+                return Err(Error::HeldElsewhere { by });
             }
             self.mirror.unless_unreachable(&context.repository, Some(reference), deleted).await
         })

@@ -181,7 +181,7 @@ impl<'a> Gate<'a> {
         self,
         context: &'f RequestContext,
         reference: &'f Reference,
-    ) -> BoxFuture<'f, Result<(Manifest, &'a str), Error>>
+    ) -> BoxFuture<'f, Result<(Manifest, Arc<str>), Error>>
     where
         'a: 'f,
     {
@@ -260,8 +260,8 @@ impl<'a> Gate<'a> {
     ) -> BoxFuture<'a, Result<PutDone, Error>> {
         Box::pin(async move {
             self.require(&context.repository, self.permission)?;
-            let rule = self.rule(&context.repository, Part::Layer);
-            self.registry.store_manifest(context, request, None, rule).await
+            let rules = self.rules(&context.repository, Part::Layer);
+            self.registry.store_manifest(context, request, None, &rules).await
         })
     }
 
@@ -301,12 +301,15 @@ impl<'a> Gate<'a> {
         digest: &Digest,
         client: &ClientInfo,
     ) -> Result<Option<Arc<str>>, Error> {
-        match self.rule(&context.repository, Part::Manifest) {
-            Some(rule) if !self.has_just_pushed(context, digest, client) => {
-                Box::pin(self.registry.apply_to_manifest(rule, context, reference, digest)).await
+        let mut warning = None;
+        for rule in self.rules(&context.repository, Part::Manifest) {
+            if !self.has_just_pushed(context, digest, client) {
+                warning = Box::pin(self.registry.apply_to_manifest(&rule, context, reference, digest))
+                    .await?
+                    .or(warning);
             }
-            _ => Ok(None),
         }
+        Ok(warning)
     }
 
     /// Checks the permission, and returns why the trust policy refuses a blob, if it does.
@@ -317,21 +320,24 @@ impl<'a> Gate<'a> {
     ) -> Result<Option<PolicyViolation>, Error> {
         let repository = &context.repository;
         self.require(repository, self.permission)?;
-        let Some(rule) = self.rule(repository, Part::Layer).filter(|rule| rule.mode == PolicyMode::Enforce)
-        else {
-            return Ok(None);
-        };
-        if self.rule(repository, Part::Config).is_none()
+        let mut rules = self.rules(repository, Part::Layer);
+        rules.retain(|rule| rule.mode == PolicyMode::Enforce);
+        if !rules.is_empty()
+            && self.rules(repository, Part::Config).is_empty()
             && Box::pin(self.registry.is_config(context, digest)).await?
         {
             return Ok(None);
         }
-        Box::pin(self.registry.blob_refusal(rule, context, digest)).await
+        for rule in rules {
+            if let Some(violation) = Box::pin(self.registry.blob_refusal(&rule, context, digest)).await? {
+                return Ok(Some(violation));
+            }
+        }
+        Ok(None)
     }
 
-    /// The rule of the trust policy that applies when this gate reads such a part of an image.
-    fn rule(self, repository: &RepositoryName, part: Part) -> Option<&'a PolicyRule> {
-        let rule = self.registry.policy_rule(repository)?;
+    /// The rules of the trust policy that apply when this gate reads such a part of an image.
+    fn rules(self, repository: &RepositoryName, part: Part) -> Vec<Arc<PolicyRule>> {
         let is_exempt = match self.purpose {
             Purpose::Pull => false,
             Purpose::Report => part != Part::Layer,
@@ -341,7 +347,7 @@ impl<'a> Gate<'a> {
             }
             Purpose::Replication => true,
         };
-        (!is_exempt).then_some(rule)
+        if is_exempt { Vec::new() } else { self.registry.policy_rules(repository) }
     }
 
     fn require(self, repository: &RepositoryName, action: Action) -> Result<(), Error> {

@@ -266,7 +266,7 @@ impl GarbageCollector {
     pub(crate) async fn space(self: &Arc<Self>, mirror: Arc<Mirror>) -> Result<Space, Error> {
         self.uses.synchronize().await?;
         let (view, this) = (self.local.view()?, self.clone());
-        let work = move || Forecast::new(&view, &this.local.settings, &mirror, &this.uses.log).space();
+        let work = move || Forecast::new(&view, &this.local.settings(), &mirror, &this.uses.log).space();
         let (mut space, loose) = self.local.runtime.blocking("forecast", work).await??;
         for OrphanBlob { digest, since_ms, .. } in loose {
             if let Ok(Some(blob)) = self.local.blobs.open(&digest).await {
@@ -466,7 +466,7 @@ impl<'a> Run<'a> {
         let known_until_ms = self.inquiry.known_until_ms(uses, repository).await;
         let used_ms = last_use()?;
         Ok(self.is_due(unused, used_ms)
-            && due_ms(&local.settings, self.mirror, unused, used_ms) <= Some(known_until_ms))
+            && due_ms(&local.settings(), self.mirror, unused, used_ms) <= Some(known_until_ms))
     }
 
     fn note_removed(&mut self, repository: RepositoryName, digest: Digest) -> Result<(), Error> {
@@ -479,7 +479,7 @@ impl<'a> Run<'a> {
 
     /// Whether the grace period is over and no push can rely on it.
     fn is_due(&self, unused: &Unused, pulled_ms: u64) -> bool {
-        let settings = &self.local.settings;
+        let settings = &*self.local.settings();
         let pause_ms = millis(push_pause(settings));
         let Some(due_ms) = due_ms(settings, self.mirror, unused, pulled_ms) else { return false };
         let graceful = unused.kind == ReferenceKind::Blob || unused.cause == UnusedCause::Released;

@@ -126,7 +126,7 @@ impl InternalRegistry {
         context: &'a RequestContext,
         request: PutRequest,
     ) -> BoxFuture<'a, Result<PutDone, Error>> {
-        Box::pin(async move { self.store_manifest(context, request, None, None).await })
+        Box::pin(async move { self.store_manifest(context, request, None, &[]).await })
     }
 }
 

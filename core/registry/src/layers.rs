@@ -52,7 +52,7 @@ impl Repository for LayerSource {
     }
 
     fn has_private_sources(&self) -> bool {
-        self.registry.mirror.private
+        self.registry.mirror.is_private()
     }
 
     fn references(&self, layer: &Digest) -> Result<bool, SpanError> {
@@ -62,7 +62,8 @@ impl Repository for LayerSource {
     async fn key_of(&self, layer: &Descriptor) -> Result<Option<LayerKey>, SpanError> {
         let Some(encrypted) = EncryptedLayer::parse(layer).map_err(Error::from)? else { return Ok(None) };
         let name = self.name().as_str();
-        let rule = self.registry.settings().decryption.iter().find(|rule| rule.repositories.matches(name));
+        let rule =
+            self.registry.local.settings.decryption.iter().find(|rule| rule.repositories.matches(name));
         let keys = rule.map(|rule| rule.keys.clone()).ok_or_else(|| {
             Error::Denied(format!(
                 "the image is encrypted, and this node has no key for {name}: add a `[[decryption]]` rule"

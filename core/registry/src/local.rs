@@ -9,6 +9,7 @@ use std::future::Future;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
+use arc_swap::ArcSwap;
 use dockless_meta::command::{Command, Rejection};
 use dockless_meta::event::Event;
 use dockless_meta::view::View;
@@ -59,7 +60,9 @@ pub(crate) struct LocalStorage {
     pub(crate) ledger: Arc<dyn Ledger>,
     pub(crate) blobs: Arc<dyn BlobStore>,
     pub(crate) runtime: Runtime,
+    /// As they were at the start. Rules are read through [`LocalStorage::settings`].
     pub(crate) settings: Settings,
+    pub(crate) current_settings: ArcSwap<Settings>,
     cache: Cache,
     pub(crate) statistics: Statistics,
     repository_locks: Vec<tokio::sync::Mutex<()>>,
@@ -74,6 +77,11 @@ pub(crate) struct LocalStorage {
 }
 
 impl LocalStorage {
+    /// The settings in force.
+    pub(crate) fn settings(&self) -> Arc<Settings> {
+        self.current_settings.load_full()
+    }
+
     pub(crate) fn new(
         ledger: Arc<dyn Ledger>,
         blobs: Arc<dyn BlobStore>,
@@ -84,6 +92,7 @@ impl LocalStorage {
         let (stop, stopping) = shutdown();
         Self {
             cache: Cache::new(settings.cache_bytes_max),
+            current_settings: ArcSwap::from_pointee(settings.clone()),
             ledger,
             blobs,
             runtime,

@@ -117,7 +117,7 @@ impl Registry {
 
     /// The retention rule of a repository. A mirror follows only rules that name its upstream registry.
     #[must_use]
-    pub fn retention(&self, repository: &RepositoryName) -> Option<&Retention> {
+    pub fn retention(&self, repository: &RepositoryName) -> Option<Retention> {
         self.settings().retention_of(repository, self.is_mirrored(repository))
     }
 

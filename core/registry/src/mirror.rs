@@ -28,11 +28,13 @@ mod successor;
 mod tags;
 mod tracked_source;
 mod transfer;
+mod upstreams;
 mod verify;
 mod visibility;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use arc_swap::ArcSwap;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::{BoxFuture, MetricRegistry, Priority};
 use futures_util::FutureExt as _;
@@ -60,10 +62,9 @@ pub(crate) struct Mirror {
     pub(crate) names: NameSync,
     /// Shared with the mirrors made by [`Mirror::with_sources`].
     pub(crate) downloads: Arc<Downloads>,
-    /// In the configured order. Other code refers to a source by its position here.
-    sources: Arc<[Arc<TrackedSource>]>,
-    /// Whether a source restricts access. Then users do not share lookups.
-    pub(crate) private: bool,
+    /// In the configured order. Other code refers to a source by its position here, so a name keeps its position.
+    sources: ArcSwap<Arc<[Arc<TrackedSource>]>>,
+    answers: Answers,
     manifests: SharedLookups<Won<Manifest>>,
     blobs: SharedLookups<Won<Found>>,
     sizes: SharedLookups<Won<u64>>,
@@ -91,8 +92,8 @@ impl Mirror {
             local,
             names,
             downloads: Arc::default(),
-            private: sources.iter().any(|tracked| tracked.traits.private),
-            sources,
+            sources: ArcSwap::from_pointee(sources),
+            answers,
             manifests: SharedLookups::default(),
             blobs: SharedLookups::default(),
             sizes: SharedLookups::default(),
@@ -112,30 +113,39 @@ impl Mirror {
         Self { downloads: self.downloads.clone(), ..other }
     }
 
+    fn sources(&self) -> Arc<[Arc<TrackedSource>]> {
+        Arc::clone(&**self.sources.load())
+    }
+
+    /// Whether a source restricts access. Then users do not share lookups.
+    pub(crate) fn is_private(&self) -> bool {
+        self.sources.load().iter().any(|tracked| tracked.source.is_private())
+    }
+
     /// Whether there are no sources.
     pub(crate) fn is_empty(&self) -> bool {
-        !self.sources.iter().any(|tracked| tracked.source.is_present())
+        !self.sources.load().iter().any(|tracked| tracked.source.is_present())
     }
 
     /// The sources that may have content of a repository, in the order of their kinds.
     pub(crate) fn sources_of(&self, repository: &RepositoryName) -> Vec<Arc<dyn Source>> {
-        let mut sources: Vec<_> =
-            self.sources.iter().filter(|tracked| tracked.is_asked_about(repository)).collect();
+        let all = self.sources();
+        let mut sources: Vec<_> = all.iter().filter(|tracked| tracked.is_asked_about(repository)).collect();
         sources.sort_by_key(|tracked| tracked.traits.kind);
         sources.into_iter().map(|tracked| tracked.source.clone()).collect()
     }
 
     /// Whether a source stands for the other nodes of a swarm.
     pub(crate) fn is_member(&self, source: usize) -> bool {
-        self.sources[source].traits.kind == SourceKind::Member
+        self.sources.load()[source].traits.kind == SourceKind::Member
     }
 
     /// The upstream registry that this repository mirrors.
-    fn upstream_of(&self, repository: &RepositoryName) -> Option<&Arc<TrackedSource>> {
+    fn upstream_of(&self, repository: &RepositoryName) -> Option<Arc<TrackedSource>> {
         let owns = |tracked: &&Arc<TrackedSource>| {
             tracked.source.upstream().is_some_and(|upstream| upstream.owns(repository))
         };
-        self.sources.iter().find(owns)
+        self.sources.load().iter().find(owns).cloned()
     }
 
     /// Whether the repository mirrors an upstream registry.
@@ -151,20 +161,22 @@ impl Mirror {
     /// The repository of an upstream registry that a client may mean: by its host, or the default for names without
     /// one.
     pub(crate) fn upstream_name(&self, context: &RequestContext) -> Option<UpstreamName> {
-        let upstreams = self.sources.iter().filter_map(|tracked| tracked.source.upstream());
+        let sources = self.sources.load();
+        let upstreams = sources.iter().filter_map(|tracked| tracked.source.upstream());
         let mut names: Vec<UpstreamName> = upstreams.filter_map(|upstream| upstream.named(context)).collect();
         names.sort_by_key(|name| !name.explicit);
         names.into_iter().next()
     }
 
     pub(crate) fn upstream_names(&self) -> Vec<String> {
-        let upstreams = self.sources.iter().filter(|tracked| tracked.source.upstream().is_some());
+        let sources = self.sources.load();
+        let upstreams = sources.iter().filter(|tracked| tracked.source.upstream().is_some());
         upstreams.map(|tracked| tracked.traits.label.clone()).collect()
     }
 
     /// The names of the sources, in their order.
-    pub(crate) fn labels(&self) -> impl Iterator<Item = &str> {
-        self.sources.iter().map(|tracked| tracked.traits.label.as_str())
+    pub(crate) fn labels(&self) -> Vec<String> {
+        self.sources.load().iter().map(|tracked| tracked.traits.label.clone()).collect()
     }
 
     /// Gets a manifest from a source.
@@ -238,7 +250,7 @@ impl Mirror {
         let ask = move |request| SourceRequest { priority, ..request }.copy(wanted.clone()).boxed();
         let Won { content: size, source, .. } =
             self.ask(&self.copies, LookupKey::blob(context, digest), Arc::new(ask)).await?;
-        let source = self.sources[source].traits.label.as_str();
+        let source = self.sources()[source].traits.label.clone();
         tracing::info!(repository = %context.repository, %digest, size, %source, "copied a blob from a source");
         Ok(size)
     }
@@ -249,7 +261,7 @@ impl Mirror {
         key: LookupKey,
         ask: Ask<T>,
     ) -> Result<Won<T>, Error> {
-        look_up(running, &key, !self.private, || self.begin(&key, &ask)).await
+        look_up(running, &key, !self.is_private(), || self.begin(&key, &ask)).await
     }
 
     /// Begins a lookup that is not shared.
@@ -258,7 +270,7 @@ impl Mirror {
         key: &LookupKey,
         ask: &Ask<T>,
     ) -> BoxFuture<'static, Result<Won<T>, LookupError>> {
-        let (local, sources) = (self.local.clone(), self.sources.clone());
+        let (local, sources) = (self.local.clone(), self.sources());
         Box::pin(RunningLookup::run(local, self.downloads.clone(), sources, key.clone(), ask.clone()))
     }
 }

@@ -114,16 +114,19 @@ type Reason = Option<Arc<str>>;
 
 type InRepository<T> = (RepositoryName, T);
 
+/// With the [id](PolicyRule::id) of the rule that was applied.
+type UnderRule<T> = (RepositoryName, T, u64);
+
 /// The results for the signatures in a manifest, and until when they hold.
 type Verification = (Arc<[Checked]>, Duration);
 
 /// Caches of the policy. They only save work: a node without them reaches the same verdicts.
 pub(crate) struct PolicyCaches {
-    decisions: Lru<InRepository<(Digest, Wanted)>, Arc<Decision>>,
+    decisions: Lru<UnderRule<(Digest, Wanted)>, Arc<Decision>>,
     /// Why a blob is refused, with the newest command of the ledger then, and until when that holds.
-    refused_blobs: Lru<InRepository<Digest>, (PolicyViolation, u64, Duration)>,
+    refused_blobs: Lru<UnderRule<Digest>, (PolicyViolation, u64, Duration)>,
     /// By the image and the manifest of its signatures.
-    verifications: Lru<InRepository<(Digest, Digest)>, Verification>,
+    verifications: Lru<UnderRule<(Digest, Digest)>, Verification>,
     /// The manifest that is tried first for a blob or manifest that it references.
     parents: Lru<InRepository<Digest>, Digest>,
     /// Whether a blob is text.
@@ -131,9 +134,9 @@ pub(crate) struct PolicyCaches {
     /// Whether a manifest can run.
     runnable: Lru<InRepository<Digest>, bool>,
     /// What the scans of a manifest violate, with the newest command of the ledger then, and until when it holds.
-    scanned: Lru<InRepository<Digest>, (Reason, u64, Duration)>,
+    scanned: Lru<UnderRule<Digest>, (Reason, u64, Duration)>,
     /// What a list of vulnerabilities violates, and until when that holds.
-    tables: Lru<InRepository<Digest>, (Reason, Duration)>,
+    tables: Lru<UnderRule<Digest>, (Reason, Duration)>,
 }
 
 impl Default for PolicyCaches {
@@ -152,10 +155,15 @@ impl Default for PolicyCaches {
 }
 
 impl Registry {
-    /// The rule of the trust policy for a repository, unless it is off.
-    pub fn policy_rule(&self, repository: &RepositoryName) -> Option<&PolicyRule> {
-        let first = self.settings().policy.iter().find(|rule| rule.repositories.matches(repository.as_str()));
-        first.filter(|rule| rule.mode != PolicyMode::Off)
+    /// The rules of the trust policy that an image of a repository must meet, the enforced ones first.
+    pub fn policy_rules(&self, repository: &RepositoryName) -> Vec<Arc<PolicyRule>> {
+        let settings = self.local.current_settings.load();
+        let lists = settings.policy.chunk_by(|one, next| one.list == next.list);
+        let first =
+            lists.filter_map(|list| list.iter().find(|rule| rule.repositories.matches(repository.as_str())));
+        let mut rules: Vec<_> = first.filter(|rule| rule.mode != PolicyMode::Off).cloned().collect();
+        rules.sort_by_key(|rule| rule.mode != PolicyMode::Enforce);
+        rules
     }
 
     /// Applies a rule to the manifest `digest`, which a client asked for as `reference`. Returns the warning of a rule
@@ -188,14 +196,21 @@ impl Registry {
         context: &RequestContext,
         digest: &Digest,
     ) -> Result<Option<PolicyViolation>, Error> {
-        let Some(rule) =
-            self.policy_rule(&context.repository).filter(|rule| rule.mode == PolicyMode::Enforce)
-        else {
-            return Ok(None);
-        };
-        let decision = Box::pin(self.evaluate(rule, context, digest, Wanted::Digest, Reach::Sources)).await?;
-        let Finding::Violation(reason) = &decision.finding else { return Ok(None) };
-        Ok(Some(PolicyViolation::new(rule, &format!("{}@{digest}", context.repository), reason)))
+        for rule in self.policy_rules(&context.repository) {
+            if rule.mode != PolicyMode::Enforce {
+                break;
+            }
+            let decision =
+                Box::pin(self.evaluate(&rule, context, digest, Wanted::Digest, Reach::Sources)).await?;
+            if let Finding::Violation(reason) = &decision.finding {
+                return Ok(Some(PolicyViolation::new(
+                    &rule,
+                    &format!("{}@{digest}", context.repository),
+                    reason,
+                )));
+            }
+        }
+        Ok(None)
     }
 
     /// Refuses to store a manifest with a plain layer in `repository` if its rule requires encryption. `context` is where
@@ -244,7 +259,7 @@ impl Registry {
         let decision = self.decide(rule, context, digest, wanted, reach).await?;
         let policy = rule.scans.as_ref().filter(|_| !matches!(decision.finding, Finding::Violation(_)));
         let Some(policy) = policy else { return Ok(decision) };
-        Ok(match self.scan_violation(policy, context, digest).await? {
+        Ok(match self.scan_violation(rule.id, policy, context, digest).await? {
             Some(reason) => {
                 Arc::new(Decision { finding: Finding::Violation(reason.to_string()), ..*decision })
             }
@@ -262,7 +277,7 @@ impl Registry {
         reach: Reach,
     ) -> Result<Arc<Decision>, Error> {
         let (key, clock) =
-            ((context.repository.clone(), (digest.clone(), wanted)), &self.local.runtime.clock);
+            ((context.repository.clone(), (digest.clone(), wanted), rule.id), &self.local.runtime.clock);
         let ledger_index = {
             let view = self.local.view()?;
             if let Some(known) = self.policy.decisions.get(&key)
@@ -299,7 +314,9 @@ impl Registry {
     ) -> Result<Finding, Error> {
         let manifest = self.read_manifest(context, digest).await?;
         let layers = Layers::of(&manifest);
-        let finding = if self.is_attachment(context, &manifest, wanted).await? {
+        let finding = if let Some(reason) = &rule.unreadable {
+            Finding::Violation(reason.clone())
+        } else if self.is_attachment(context, &manifest, wanted).await? {
             Finding::Attachment
         } else if let Some(reason) = layers.plain_layer().filter(|_| rule.require_encryption) {
             Finding::Violation(reason)

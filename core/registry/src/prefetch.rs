@@ -181,7 +181,7 @@ impl Registry {
                 }
             }
             let needs_signatures =
-                self.policy_rule(&context.repository).is_some_and(|rule| !rule.trust.is_empty());
+                self.policy_rules(&context.repository).iter().any(|rule| !rule.trust.is_empty());
             if (selection.referrers || needs_signatures) && depth > 0 {
                 self.gather_referrers(&context.repository, &digest).await?;
                 let page = self.referrers(&context.repository, &digest, &[], None)?;

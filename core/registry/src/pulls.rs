@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{Clock, Lru, MetricRegistry, Runtime};
@@ -114,9 +115,10 @@ pub(crate) struct Pulls {
     latest: Mutex<VecDeque<(Pull, Arc<Progress>)>>,
     /// The tag by which a manifest was last looked up. Many clients do that before they pull by digest.
     pub(crate) lookups: Lru<(RepositoryName, Digest), Tag>,
-    memory: Place,
-    store: Place,
-    sources: Vec<Place>,
+    memory: Arc<Place>,
+    store: Arc<Place>,
+    sources: ArcSwap<Vec<Arc<Place>>>,
+    counters: [ByPlace; 2],
 }
 
 struct Place {
@@ -128,8 +130,16 @@ struct Place {
 /// Counters by origin: one for each source, one for the memory and one for the store.
 type ByPlace = Family<[(&'static str, String); 1], Counter>;
 
+impl Place {
+    fn new(label: &str, [pulls, bytes]: &[ByPlace; 2]) -> Arc<Self> {
+        let labels = [("source", label.to_owned())];
+        let (pulls, bytes) = (pulls.get_or_create(&labels).clone(), bytes.get_or_create(&labels).clone());
+        Arc::new(Self { label: label.into(), pulls, bytes })
+    }
+}
+
 impl Pulls {
-    pub(crate) fn new<'a>(sources: impl Iterator<Item = &'a str>, metrics: &MetricRegistry) -> Self {
+    pub(crate) fn new(sources: &[String], metrics: &MetricRegistry) -> Self {
         let (pulls, bytes) = (ByPlace::default(), ByPlace::default());
         metrics.register("pulls", "Manifests and blobs pulled, by where they came from", pulls.clone());
         metrics.register(
@@ -137,21 +147,21 @@ impl Pulls {
             "Bytes of manifests and blobs pulled, by where they came from",
             bytes.clone(),
         );
-        let place = |label: &str| {
-            let labels = [("source", label.to_owned())];
-            Place {
-                label: label.into(),
-                pulls: pulls.get_or_create(&labels).clone(),
-                bytes: bytes.get_or_create(&labels).clone(),
-            }
-        };
+        let counters = [pulls, bytes];
+        let place = |label: &str| Place::new(label, &counters);
         Self {
             latest: Mutex::new(VecDeque::with_capacity(PULLS_MAX)),
             lookups: Lru::new(LOOKUPS_MAX),
             memory: place("memory"),
             store: place("store"),
-            sources: sources.map(place).collect(),
+            sources: ArcSwap::from_pointee(sources.iter().map(|label| place(label)).collect()),
+            counters,
         }
+    }
+
+    /// Takes the names of all sources after some were appended.
+    pub(crate) fn add_sources(&self, sources: &[String]) {
+        self.sources.store(Arc::new(sources.iter().map(|label| Place::new(label, &self.counters)).collect()));
     }
 
     /// The latest pulls, newest first.
@@ -197,15 +207,15 @@ impl Pulls {
     }
 
     /// The label of an origin.
-    pub(crate) fn label(&self, origin: Origin) -> &str {
-        &self.place(origin).label
+    pub(crate) fn label(&self, origin: Origin) -> Arc<str> {
+        self.place(origin).label.clone()
     }
 
-    fn place(&self, origin: Origin) -> &Place {
+    fn place(&self, origin: Origin) -> Arc<Place> {
         match origin {
-            Origin::Memory => &self.memory,
-            Origin::Store => &self.store,
-            Origin::Source(source) => &self.sources[source],
+            Origin::Memory => self.memory.clone(),
+            Origin::Store => self.store.clone(),
+            Origin::Source(source) => self.sources.load()[source].clone(),
         }
     }
 

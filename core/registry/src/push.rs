@@ -1,5 +1,7 @@
 //! Pushes of manifests. A manifest and its tags are stored together or not at all.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use dockless_meta::command::{Command, PutManifest, Rejection, TagCondition};
 use dockless_meta::is_object_tag;
@@ -89,20 +91,20 @@ impl Registry {
                     Box::pin(self.put_cosign_signatures(context, tag, &request)).await
                 }
                 _ => {
-                    self.store_manifest(context, request, pushed_ms, self.policy_rule(&context.repository))
+                    self.store_manifest(context, request, pushed_ms, &self.policy_rules(&context.repository))
                         .await
                 }
             }
         })
     }
 
-    /// Stores a manifest exactly as requested, unless `rule` refuses it.
+    /// Stores a manifest exactly as requested, unless one of `rules` refuses it.
     pub(crate) async fn store_manifest(
         &self,
         context: &RequestContext,
         request: PutRequest,
         pushed_ms: Option<u64>,
-        rule: Option<&PolicyRule>,
+        rules: &[Arc<PolicyRule>],
     ) -> Result<PutDone, Error> {
         let repository = &context.repository;
         self.local.writable()?;
@@ -117,7 +119,7 @@ impl Registry {
             media_type: parsed.media_type.clone(),
             bytes: request.bytes.clone(),
         };
-        if let Some(rule) = rule {
+        for rule in rules {
             self.apply_to_push(rule, context, &manifest, repository, &request.reference).await?;
         }
         let is_new = self.local.view()?.manifest_head(repository, &digest)?.is_none();

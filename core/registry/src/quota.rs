@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_meta::{Usage, View};
@@ -36,7 +37,8 @@ pub struct QuotaUse {
 /// All quotas of a registry.
 pub(crate) struct Quotas {
     local: Arc<LocalStorage>,
-    rules: Vec<Quota>,
+    /// Replaced only under the lock of `state`, which refers to them by position.
+    rules: ArcSwap<Vec<Quota>>,
     state: Mutex<State>,
     pub(crate) volumes: OnceLock<Weak<dyn VolumeStorage>>,
 }
@@ -63,10 +65,19 @@ struct Sum {
 impl Quotas {
     pub(crate) fn new(local: Arc<LocalStorage>) -> Self {
         Self {
-            rules: local.settings.quotas.clone(),
+            rules: ArcSwap::from_pointee(local.settings.quotas.clone()),
             local,
             state: Mutex::default(),
             volumes: OnceLock::new(),
+        }
+    }
+
+    /// Applies other quotas. Open uploads are counted again before the next check.
+    pub(crate) fn replace(&self, rules: &[Quota]) {
+        let mut state = self.state();
+        if **self.rules.load() != rules {
+            *state = State::default();
+            self.rules.store(Arc::new(rules.to_vec()));
         }
     }
 
@@ -82,12 +93,12 @@ impl Quotas {
 
     /// Whether a quota applies to a repository.
     pub(crate) fn apply_to(&self, repository: &RepositoryName) -> bool {
-        self.rules.iter().any(|rule| rule.repositories.matches(repository.as_str()))
+        self.rules.load().iter().any(|rule| rule.repositories.matches(repository.as_str()))
     }
 
     /// Ends an upload. With `kept`, its bytes now belong to the repository.
     pub(crate) fn release(&self, id: &UploadId, kept: bool) {
-        if self.rules.is_empty() {
+        if self.rules.load().is_empty() {
             return;
         }
         let mut state = self.state();
@@ -102,7 +113,7 @@ impl Quotas {
 
     /// Adds bytes that a repository received without an upload.
     pub(crate) fn added(&self, repository: &RepositoryName, bytes: u64) {
-        if !self.rules.is_empty() {
+        if !self.rules.load().is_empty() {
             let mut state = self.state();
             self.pools(repository).iter().for_each(|pool| state.add(pool, bytes));
         }
@@ -114,8 +125,9 @@ impl Quotas {
     }
 
     fn pools(&self, repository: &RepositoryName) -> Vec<Pool> {
-        let rules = self.rules.iter().enumerate();
-        let matching = rules.filter(|(_, rule)| rule.repositories.matches(repository.as_str()));
+        let rules = self.rules.load();
+        let matching =
+            rules.iter().enumerate().filter(|(_, rule)| rule.repositories.matches(repository.as_str()));
         matching.map(|(number, rule)| (number, rule.each.then(|| repository.clone()))).collect()
     }
 
@@ -161,7 +173,7 @@ impl Quotas {
     pub(crate) fn uses(&self) -> Result<Vec<QuotaUse>, Error> {
         let view = self.local.view()?;
         let mut uses = Vec::new();
-        for (number, quota) in self.rules.iter().enumerate() {
+        for (number, quota) in self.rules.load().iter().enumerate() {
             let volumes = self.volume_sizes(quota);
             let in_volumes: u64 = volumes.values().sum();
             let (mut sum, mut largest) = (in_volumes, volumes.values().copied().max().unwrap_or(0));
@@ -191,6 +203,10 @@ impl Quotas {
         let mut state = self.state();
         if !std::mem::replace(&mut state.loaded, true) {
             for upload in uploads {
+                // A running upload has reserved its bytes since the quotas were replaced.
+                if state.uploads.contains_key(&upload.id) {
+                    continue;
+                }
                 for pool in self.pools(&upload.repository) {
                     *state.reserved.entry(pool).or_default() += upload.offset;
                 }
@@ -212,8 +228,9 @@ impl Quotas {
         let held = upload.and_then(|id| state.uploads.get(id)).map_or(0, |(_, held)| *held);
         let (more, stored) = (bytes.saturating_sub(held), stored.saturating_sub(held));
         let pools = self.pools(repository);
+        let rules = self.rules.load();
         for pool in &pools {
-            let quota = &self.rules[pool.0];
+            let quota = &rules[pool.0];
             let more = if is_all(quota) { stored } else { more };
             let volumes =
                 self.volume_sizes(quota).into_iter().filter(|(other, _)| !quota.each || other == repository);

@@ -108,7 +108,7 @@ impl Registry {
             Arc::new(LocalStorage::new(parts.ledger, parts.blobs, parts.runtime, parts.settings, statistics));
         let mirror =
             Arc::new(Mirror::new(local.clone(), NameSync(parts.names), parts.sources, parts.metrics));
-        let pulls = Arc::new(Pulls::new(mirror.labels(), parts.metrics));
+        let pulls = Arc::new(Pulls::new(&mirror.labels(), parts.metrics));
         let Settings { data_directory, index, .. } = local.settings.clone();
         let layers = Arc::new(Layers::new(local.runtime.clone(), data_directory, index));
         layers.register(parts.metrics);
@@ -159,7 +159,7 @@ impl Registry {
         // The other nodes count these lookups.
         let metrics = MetricRegistry::new();
         let mirror = Arc::new(self.mirror.with_sources(sources, &metrics));
-        let pulls = Arc::new(Pulls::new(mirror.labels(), &metrics));
+        let pulls = Arc::new(Pulls::new(&mirror.labels(), &metrics));
         // With fewer sources it may miss a signature, so it keeps its verdicts to itself.
         Self { mirror, pulls, policy: Arc::default(), ..self.clone() }
     }
@@ -175,8 +175,20 @@ impl Registry {
     }
 
     /// The settings in force.
-    pub fn settings(&self) -> &Settings {
-        &self.local.settings
+    pub fn settings(&self) -> Arc<Settings> {
+        self.local.settings()
+    }
+
+    /// Applies other immutable tags, retention rules, quotas and trust policies. The other fields must be unchanged.
+    pub fn replace_settings(&self, settings: Settings) {
+        self.quotas.replace(&settings.quotas);
+        self.local.current_settings.store(Arc::new(settings));
+    }
+
+    /// Mirrors these upstream registries from now on. One that it mirrors already keeps its health and caches; running
+    /// downloads finish.
+    pub fn replace_upstreams(&self, upstreams: &[Arc<dyn Source>]) {
+        self.mirror.replace_upstreams(upstreams, |labels| self.pulls.add_sources(labels));
     }
 
     /// Ends the background tasks, then the ledger. Submitted changes are completed, later ones are refused. Call it

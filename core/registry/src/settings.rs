@@ -33,8 +33,10 @@ pub struct Settings {
     pub gc_untagged_after: Option<Duration>,
     /// `gc.retention`: which tags are kept, by repository. Without a rule, all are.
     pub retention: Vec<Retention>,
-    /// `trust.policy`: what images must meet to be served; the first matching rule applies.
-    pub policy: Vec<PolicyRule>,
+    /// The retention rules in the ledger. Where one of them and one of `retention` match, a tag stays if either keeps it.
+    pub shared_retention: Vec<Retention>,
+    /// `trust.policy`: what images must meet to be served; of each list, the first matching rule applies.
+    pub policy: Vec<Arc<PolicyRule>>,
     /// `scan`: which scans the images of which repositories get.
     pub scans: Vec<ScanScope>,
     /// `trust.signature_api`: see [`Settings::announces_signature_api`].
@@ -65,6 +67,7 @@ impl Default for Settings {
             gc_untagged_after: Some(Duration::from_secs(30 * 24 * 3600)),
             scrub_every: Some(Duration::from_secs(30 * 24 * 3600)),
             retention: Vec::new(),
+            shared_retention: Vec::new(),
             policy: Vec::new(),
             scans: Vec::new(),
             signature_api: false,
@@ -121,11 +124,18 @@ impl Settings {
 
     /// The retention rule of a repository. A mirror follows only rules that name its upstream registry, and the
     /// snapshots of a volume only rules that name `volumes/`.
-    pub(crate) fn retention_of(&self, repository: &RepositoryName, is_mirrored: bool) -> Option<&Retention> {
-        self.retention.iter().find(|Retention { repositories, .. }| {
+    pub(crate) fn retention_of(&self, repository: &RepositoryName, is_mirrored: bool) -> Option<Retention> {
+        let applies = |Retention { repositories, .. }: &&Retention| {
             repositories.applies_to(repository.as_str(), RuleKind::Retention)
                 && (repositories.names_namespace() || !is_mirrored)
-        })
+        };
+        let first = [&self.retention, &self.shared_retention].map(|rules| rules.iter().find(applies));
+        first.into_iter().flatten().cloned().reduce(Retention::or)
+    }
+
+    /// All retention rules.
+    pub(crate) fn retention_rules(&self) -> impl Iterator<Item = &Retention> {
+        self.retention.iter().chain(&self.shared_retention)
     }
 }
 
@@ -160,6 +170,18 @@ pub struct Retention {
     pub keep: Keep,
 }
 
+impl Retention {
+    /// The rule that keeps what this one or `other` keeps.
+    fn or(mut self, other: Self) -> Self {
+        self.keep.newest = self.keep.newest.max(other.keep.newest);
+        self.keep.pushed_within = self.keep.pushed_within.max(other.keep.pushed_within);
+        self.keep.pulled_within = self.keep.pulled_within.max(other.keep.pulled_within);
+        self.keep.untagged_for = self.keep.untagged_for.max(other.keep.untagged_for);
+        self.keep.tags.extend(other.keep.tags);
+        self
+    }
+}
+
 /// Conditions for keeping a tag, one of which must be met. Immutable tags, tags of unknown age and objects of
 /// buckets are always kept, and signature tags as long as their image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -190,6 +212,12 @@ pub enum PolicyMode {
 /// What the images of some repositories must meet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyRule {
+    /// Verdicts are cached by this number, so no other rule of the process may have it. Not 0.
+    pub id: u64,
+    /// The list that it belongs to. The rules of a list are adjacent.
+    pub list: usize,
+    /// Why the rule cannot be read. It then refuses every image.
+    pub unreadable: Option<String>,
     /// The pattern for repositories.
     pub repositories: Pattern,
     /// What happens to other images.

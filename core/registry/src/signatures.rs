@@ -38,7 +38,7 @@ impl Registry {
         request: &PutRequest,
     ) -> Result<PutDone, Error> {
         let (repository, clock) = (&context.repository, &self.local.runtime.clock);
-        let rule = self.policy_rule(repository);
+        let rules = self.policy_rules(repository);
         for _ in 0..ATTEMPTS_MAX {
             self.mirror.names.before_change(repository, vec![request.reference.clone()], None).await?;
             let current = self.local.view()?.tag(repository, tag)?;
@@ -56,7 +56,7 @@ impl Registry {
                 Some(current.map_or(TagCondition::Absent, |digest| TagCondition::MatchOneOf(vec![digest])));
             let bytes = merged.clone().unwrap_or_else(|| request.bytes.clone());
             let done = match self
-                .store_manifest(context, PutRequest { if_match, bytes, ..request.clone() }, None, rule)
+                .store_manifest(context, PutRequest { if_match, bytes, ..request.clone() }, None, &rules)
                 .await
             {
                 Err(Error::TagChanged) => continue,
@@ -70,7 +70,7 @@ impl Registry {
                 reference: Reference::Digest(Digest::sha256(&request.bytes)),
                 ..request.clone()
             };
-            return self.store_manifest(context, own, None, rule).await;
+            return self.store_manifest(context, own, None, &rules).await;
         }
         Err(Error::Unavailable("too many signers sign this image at once: try again".to_owned()))
     }
@@ -136,7 +136,7 @@ impl Registry {
             context,
             PutRequest { if_match, bytes, ..own.clone() },
             None,
-            self.policy_rule(&context.repository),
+            &self.policy_rules(&context.repository),
         )
         .await
         .map(drop)

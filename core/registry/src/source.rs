@@ -215,6 +215,11 @@ pub trait Source: Send + Sync {
         true
     }
 
+    /// Whether it restricts access at present. Overridden where that can change.
+    fn is_private(&self) -> bool {
+        self.traits().private
+    }
+
     /// The upstream registry, if this source is one. It is asked only about its own repositories.
     fn upstream(&self) -> Option<&dyn Upstream> {
         None

@@ -12,5 +12,6 @@ pub mod nodes;
 pub mod prefetch;
 pub mod repositories;
 pub mod scans;
+pub mod settings;
 pub mod storage;
 pub mod volumes;

@@ -27,7 +27,7 @@ use crate::member_error::MemberError;
 use crate::message::{Answer, PROTOCOL, Request};
 use crate::node_ledger::NodeLedger;
 use crate::peers::Peers;
-use crate::profile::{Profile, Versions};
+use crate::profile::{Policy, Profile, Versions};
 use crate::roster::Exclusion;
 use crate::server;
 use crate::settings::Settings;
@@ -161,6 +161,8 @@ enum Begin {
 pub struct Cluster {
     pub(crate) runtime: Runtime,
     pub(crate) settings: Settings,
+    /// That of `settings`, until the configuration is read again.
+    pub(crate) policy: RwLock<Policy>,
     tables: dockless_meta::Settings,
     /// The directories of the ledger and of the raft.
     ledger_directory: PathBuf,
@@ -196,6 +198,7 @@ impl Cluster {
     ) -> Result<Arc<Self>, ClusterError> {
         let cluster = Arc::new(Self {
             runtime: runtime.clone(),
+            policy: RwLock::new(settings.policy.clone()),
             settings,
             tables,
             ledger_directory,
@@ -597,13 +600,14 @@ impl Cluster {
         let (runtime, directory) = (self.runtime.clone(), self.directory.clone());
         let (on_login_key, guests) = (self.on_login_key.clone(), self.guests.clone());
         let keyring = Keyring::new(runtime, directory, identity.clone(), secret, on_login_key, guests)?;
+        let policy = self.policy.read().unwrap_or_else(PoisonError::into_inner).clone();
         let parts = Parts {
             runtime: self.runtime.clone(),
             id: identity.id,
             node: self.node(identity),
             peers: Peers::new(self.runtime.clone(), self.node(identity).key, keyring.clone()),
             keyring,
-            profile: Profile::new(self.settings.policy.clone()),
+            profile: Profile::new(policy),
             seeds: seeds.unwrap_or_default(),
             replica,
             directory: self.directory.clone(),

@@ -32,6 +32,7 @@ mod recovery;
 mod rollback;
 mod roster;
 mod rotation;
+mod rules;
 mod server;
 mod settings;
 mod source;

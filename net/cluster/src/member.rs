@@ -136,7 +136,7 @@ pub(crate) struct Member {
     pub(crate) snapshots: PathBuf,
     pub(crate) content: Arc<OnceLock<Content>>,
     pub(crate) acknowledge: Acknowledge,
-    pub(crate) profile: Profile,
+    pub(crate) profile: Mutex<Arc<Profile>>,
     pub(crate) keyring: Arc<Keyring>,
     /// Blobs that this node still has to copy.
     pub(crate) missing: AtomicU64,
@@ -272,7 +272,7 @@ impl Member {
             snapshots,
             content,
             acknowledge,
-            profile,
+            profile: Mutex::new(Arc::new(profile)),
             keyring,
             roster,
             election_floor,

@@ -17,13 +17,17 @@ pub(crate) struct Versions {
     pub(crate) records: u8,
     /// Of the requests between members ([`Request::version`](crate::message::Request::version)).
     pub(crate) messages: u8,
+    /// Of the settings in the ledger; 0 if it ignores them.
+    #[serde(default)]
+    pub(crate) settings: u8,
 }
 
 impl Versions {
     /// This release.
-    pub(crate) const OWN: Self = Self { records: record::v5::VERSION, messages: 3 };
+    pub(crate) const OWN: Self =
+        Self { records: record::v5::VERSION, messages: 3, settings: dockless_rest::settings::LEVEL };
     /// Releases that announce nothing. Also assumed for a member that has not answered yet.
-    pub(crate) const BASELINE: Self = Self { records: 4, messages: 1 };
+    pub(crate) const BASELINE: Self = Self { records: 4, messages: 1, settings: 0 };
 }
 
 /// A member's release and settings.
@@ -62,6 +66,8 @@ pub struct Policy {
     /// Only compared, as are the quotas.
     pub(crate) retention: Vec<Value>,
     quotas: Vec<Value>,
+    /// A hash of all settings of the registry in the member's configuration; `None` if it has not told.
+    pub(crate) rules: Option<u64>,
 }
 
 impl From<&dockless_registry::Settings> for Policy {
@@ -88,6 +94,7 @@ impl From<&dockless_registry::Settings> for Policy {
             untagged_after: settings.gc_untagged_after,
             retention: retention.collect(),
             quotas: quotas.collect(),
+            rules: None,
         }
     }
 }

@@ -23,9 +23,10 @@ impl Member {
     /// The policies of other members that are not this node's; `None` for one that is unknown.
     fn other_policies(&self) -> Vec<Option<Policy>> {
         let (others, roster) = (self.others(), self.roster.get());
+        let own = self.profile();
         let policies = others.keys().map(|id| roster.profiles.get(id).map(|profile| &profile.policy));
         policies
-            .filter(|policy| *policy != Some(&self.profile.policy))
+            .filter(|policy| policy.is_none_or(|policy| !policy.differences(&own.policy).is_empty()))
             .map(|policy| policy.cloned())
             .collect()
     }
@@ -36,7 +37,8 @@ impl Member {
         if policies.is_empty() {
             return Ok(None);
         }
-        let (view, own) = (self.replica.view(), &self.profile.policy);
+        let profile = self.profile();
+        let (view, own) = (self.replica.view(), &profile.policy);
         let immutable_in = |repository: &RepositoryName| ImmutableTags::new(own, &policies, repository);
         match command {
             Command::SetTag { repository, tag, immutable, .. } => {
@@ -127,7 +129,7 @@ impl Membership for Cluster {
 
     fn shares_retention(&self) -> bool {
         let Some(member) = self.member() else { return true };
-        let own = &member.profile.policy;
+        let own = &member.profile().policy;
         let agrees = |other: Policy| other.retention == own.retention && other.immutable == own.immutable;
         member.other_policies().into_iter().all(|other| other.is_some_and(agrees))
     }

@@ -117,7 +117,10 @@ impl Member {
 
     pub(crate) fn announcement(&self) -> Box<Announcement> {
         let jobs = self.content.get().map(|content| (*content.registry.jobs().offers()).clone());
-        Box::new(Announcement { node: self.node.clone(), profile: Profile { jobs, ..self.profile.clone() } })
+        Box::new(Announcement {
+            node: self.node.clone(),
+            profile: Profile { jobs, ..Profile::clone(&self.profile()) },
+        })
     }
 
     /// The status and announcement of another node; `None` if it does not answer.
@@ -214,7 +217,7 @@ impl Member {
                 .get()
                 .profiles
                 .get(&id)
-                .map(|other| self.profile.policy.differences(&other.policy));
+                .map(|other| self.profile().policy.differences(&other.policy));
             match differences {
                 None => problems.push(format!(
                     "the settings of {} are unknown until it runs this release: meanwhile, this node lets no image expire",

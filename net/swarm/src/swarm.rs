@@ -4,10 +4,11 @@ mod accounts;
 mod guests;
 mod merge;
 mod names;
+mod rules;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -137,6 +138,10 @@ pub struct Swarm {
     has_left: AtomicBool,
     /// Whether the node is in a swarm, even while nothing runs because its secret or key changes.
     is_member: AtomicBool,
+    /// See [`Swarm::announce_rules`].
+    rules_hash: Arc<AtomicU64>,
+    /// The mirrored registries, as the other members were told.
+    upstreams: Mutex<Vec<String>>,
 }
 
 /// Whether a node knows that its swarm has no other members yet.
@@ -236,6 +241,8 @@ impl Swarm {
             changing: tokio::sync::Mutex::default(),
             has_left: AtomicBool::new(false),
             is_member: AtomicBool::new(false),
+            rules_hash: Arc::default(),
+            upstreams: Mutex::default(),
         })
     }
 
@@ -430,6 +437,7 @@ impl Swarm {
             upstreams: registry.upstream_names(),
             lookups: self.lookups.clone(),
         };
+        lock(&self.upstreams).clone_from(&settings.upstreams);
         let (discovery, mut incoming) = self.take_place(settings).await?;
         registry.set_member(Some(Identity { node: key.id(), accounts: announced.has_logins })).await?;
         let (stop, stopping) = shutdown();
@@ -455,7 +463,7 @@ impl Swarm {
             engines,
             departures: Departures::new(self.state.load("departed").await),
             clocks: Clocks::default(),
-            statuses: NodeStatuses::default(),
+            statuses: NodeStatuses::new(self.rules_hash.clone()),
             liveness: Liveness::default(),
             received: self.received.clone(),
         });

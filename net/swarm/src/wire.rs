@@ -85,6 +85,9 @@ pub(crate) struct NodeStatus {
     pub(crate) has_engines: bool,
     /// Whether it is short of space.
     pub(crate) is_crowded: bool,
+    /// A hash of the settings of the registry in its configuration. Earlier releases send none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) rules: Option<u64>,
 }
 
 /// How to reach a member.

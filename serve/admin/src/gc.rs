@@ -77,14 +77,15 @@ pub(super) async fn plan(registry: &Registry, query: &Query) -> Result<Response<
         goes_at_ms: planned.goes_at_ms,
         reason: planned.reason,
     });
-    let rule = registry.retention(&repository).map(|Retention { repositories, keep }| RetentionRule {
-        repositories: repositories.clone(),
-        keep_newest: keep.newest,
-        keep_pushed_within_ms: keep.pushed_within.map(whole_ms),
-        keep_pulled_within_ms: keep.pulled_within.map(whole_ms),
-        keep_tags: keep.tags.clone(),
-        untagged_after_ms: keep.untagged_for.map(whole_ms),
-    });
+    let rule =
+        registry.retention(&repository).as_ref().map(|Retention { repositories, keep }| RetentionRule {
+            repositories: repositories.clone(),
+            keep_newest: keep.newest,
+            keep_pushed_within_ms: keep.pushed_within.map(whole_ms),
+            keep_pulled_within_ms: keep.pulled_within.map(whole_ms),
+            keep_tags: keep.tags.clone(),
+            untagged_after_ms: keep.untagged_for.map(whole_ms),
+        });
     json(&Plan { rule, manifests: manifests.collect() })
 }
 

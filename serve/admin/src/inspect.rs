@@ -21,13 +21,13 @@ use crate::image_size::image_size;
 const ROWS_MAX: usize = 200;
 
 /// A manifest to report on.
-struct Shown<'a> {
+struct Shown {
     digest: Digest,
     media_type: String,
     bytes: Bytes,
     facts: ManifestFacts,
     /// The source that has it, if the node does not.
-    source: Option<&'a str>,
+    source: Option<String>,
 }
 
 /// `GET repositories/<name>/inspect/<reference>`
@@ -59,7 +59,7 @@ pub async fn details(
         audience: call.access.audience(&call.caller, repository).await,
         repository: repository.clone(),
         digest: shown.digest,
-        source: shown.source.map(str::to_owned),
+        source: shown.source,
         media_type: shown.media_type,
         artifact_type: shown.facts.artifact_type,
         size: shown.bytes.len(),
@@ -77,11 +77,7 @@ pub async fn details(
 }
 
 /// Reads a manifest from the node or from a source.
-async fn read<'a>(
-    call: &'a Call<'_>,
-    context: &RequestContext,
-    reference: &Reference,
-) -> Result<Shown<'a>, Error> {
+async fn read(call: &Call<'_>, context: &RequestContext, reference: &Reference) -> Result<Shown, Error> {
     let is_stored = {
         let view = call.registry.snapshot()?;
         let digest = match reference {
@@ -94,7 +90,13 @@ async fn read<'a>(
     let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
         .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
     let Manifest { digest, media_type, bytes } = manifest;
-    Ok(Shown { digest, media_type, bytes, facts: parsed.facts, source: (!is_stored).then_some(source) })
+    Ok(Shown {
+        digest,
+        media_type,
+        bytes,
+        facts: parsed.facts,
+        source: (!is_stored).then(|| source.to_string()),
+    })
 }
 
 fn referrer_row(descriptor: Descriptor, own: &ImageScans) -> ReferrerRow {

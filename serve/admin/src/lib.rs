@@ -20,6 +20,7 @@ mod prefetch;
 mod pulls;
 pub mod repositories;
 pub mod scans;
+pub mod settings;
 mod sources;
 mod status;
 pub mod volumes;
@@ -87,6 +88,8 @@ pub struct Node<'a> {
     pub swarm: Option<&'a SwarmParts>,
     /// The node's volumes.
     pub volumes: Option<&'a Arc<VolumeService>>,
+    /// The settings of the registry.
+    pub settings: Option<&'a Arc<dyn settings::SettingsApi>>,
 }
 
 /// The target of a path below `/admin/v1/`.
@@ -104,6 +107,7 @@ pub enum Place {
     Digest(Digest),
     Usage,
     Status,
+    Settings,
     Trust,
     Engines,
     Pulls,
@@ -187,6 +191,9 @@ pub async fn answer(
         (Place::Digest(digest), _) if reading => json(&digest::details(node, &digest).await?),
         (Place::Usage, _) if reading => repositories::usage(registry, &call.query),
         (Place::Status, _) if reading => status::status(node).await,
+        (Place::Settings, _) if reading => json(&settings::show(node, call).await?),
+        (Place::Settings, &Method::POST) => settings::post(node, call).await,
+        (Place::Settings, _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
         (Place::Trust, _) if reading => status::trust(node.tls),
         (Place::Engines, _) if reading => sources::engines(registry).await,
         (Place::Prefetch(step), &Method::POST) => prefetch::answer(registry, step, call.body).await,
@@ -226,6 +233,7 @@ fn place(path: &str) -> Result<Place, ApiError> {
         "usage" => return Ok(Place::Usage),
         "overview" => return Ok(Place::Overview),
         "status" => return Ok(Place::Status),
+        "settings" => return Ok(Place::Settings),
         "trust" => return Ok(Place::Trust),
         "engines" => return Ok(Place::Engines),
         "pulls" => return Ok(Place::Pulls),

@@ -9,7 +9,9 @@ use dockless_common::query::Query;
 use dockless_common::swarm::Group;
 use dockless_oci::{ErrorCode, RepositoryName};
 use dockless_registry::access::Action;
-use dockless_rest::{accounts, activity, images, node, nodes, repositories, scans, storage, volumes};
+use dockless_rest::{
+    accounts, activity, images, node, nodes, repositories, scans, settings, storage, volumes,
+};
 use dockless_tls::Trust;
 use http::{Method, StatusCode};
 
@@ -277,6 +279,24 @@ pub(super) static OPERATIONS: &[Operation] = &[
         query: &[],
         body: None,
         answer: Some(schema::<storage::DataUsage>),
+    },
+    Operation {
+        method: Method::GET,
+        path: "/settings",
+        summary: "Show the settings of the registry, without secrets",
+        requires: Requirement::Administrator,
+        query: &[],
+        body: None,
+        answer: Some(schema::<settings::StoredSettings>),
+    },
+    Operation {
+        method: Method::POST,
+        path: "/settings",
+        summary: "Replace the settings of the registry, or compare them with new ones",
+        requires: Requirement::Administrator,
+        query: &[],
+        body: Some(schema::<settings::NewSettings>),
+        answer: Some(schema::<settings::AppliedSettings>),
     },
     Operation {
         method: Method::GET,
@@ -649,6 +669,7 @@ impl Place {
             Self::Disk => "/disk",
             Self::Gc => "/gc",
             Self::Status => "/status",
+            Self::Settings => "/settings",
             Self::Trust => "/trust",
             Self::Engines => "/engines",
             Self::Pulls => "/pulls",

@@ -69,10 +69,13 @@ async fn report(
     });
     let end = skipped.saturating_add(n.max(1));
     let next = (found.len() > end).then(|| end.to_string());
-    let policy = call.registry.policy_rule(&context.repository).and_then(|rule| rule.scans.as_ref());
+    let rules = call.registry.policy_rules(&context.repository);
     let now_ms = call.runtime.clock.unix_ms();
     let row = |vulnerability| VulnerabilityRow {
-        refused: policy.is_some_and(|policy| policy.refuses(&vulnerability, now_ms)),
+        refused: rules
+            .iter()
+            .flat_map(|rule| &rule.scans)
+            .any(|policy| policy.refuses(&vulnerability, now_ms)),
         vulnerability,
     };
     let vulnerabilities = found.into_iter().take(end).skip(skipped).map(row).collect();

@@ -18,7 +18,10 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
     let reasons = health::reasons(node.registry, node.runtime, node.draining).await?;
     let reasons: Vec<String> = reasons.into_iter().map(|reason| reason.message).collect();
     let warnings = health::warnings(node.registry, health::problems(node.access, node.tls)).await;
-    let warnings: Vec<String> = warnings.into_iter().map(|warning| warning.message).collect();
+    let mut warnings: Vec<String> = warnings.into_iter().map(|warning| warning.message).collect();
+    if let Some(settings) = node.settings {
+        warnings.extend(settings.problems().await);
+    }
     let upstreams = node.registry.sources_within(SOURCES_MAX).await;
     let upstreams = upstreams.into_iter().filter(|report| report.traits.kind == SourceKind::Upstream);
     let upstreams = upstreams

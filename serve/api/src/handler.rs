@@ -9,6 +9,7 @@ mod legacy;
 mod member;
 mod objects;
 mod route;
+mod settings;
 mod trace;
 
 use std::path::PathBuf;
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_admin::NodeFacts;
+use dockless_admin::settings::SettingsApi;
 use dockless_common::body::BoxError;
 use dockless_common::body::request::RequestBody;
 use dockless_common::body::response::ResponseBody;
@@ -110,6 +112,7 @@ pub struct Handler {
     /// The volumes, and the directory of Dockyard's API for them.
     volumes: OnceLock<(Arc<VolumeService>, Option<PathBuf>)>,
     agent: OnceLock<agent::AgentRole>,
+    registry_settings: OnceLock<Arc<dyn SettingsApi>>,
 }
 
 impl std::fmt::Debug for Handler {
@@ -151,6 +154,7 @@ impl Handler {
             objects: OnceLock::new(),
             volumes: OnceLock::new(),
             agent: OnceLock::new(),
+            registry_settings: OnceLock::new(),
         }))
     }
 
@@ -188,8 +192,9 @@ impl Handler {
         let activity = connection.activity.clone().filter(|_| parts.version < Version::HTTP_2);
         let idle = self.settings.idle_timeout;
         let mut body = RequestBody::new(body, &parts.headers, activity.clone(), clock, idle, &self.metrics);
+        let current = self.await_settings(&parts, connection).await;
         let initiator = self.initiator(&parts, connection, &origin);
-        let mut response = match (self.await_accounts(&parts, connection).await, &connection.objects) {
+        let mut response = match (current, &connection.objects) {
             (Err(error), _) => error.into_response(),
             (_, Some(api)) if !connection.refuse_plain => {
                 // Object storage decides itself, because signed requests of other origins are legitimate.

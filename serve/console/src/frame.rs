@@ -69,6 +69,7 @@ fn places(visit: &Visit<'_>) -> Markup {
                 @if visit.node.volumes.is_some() { (link("/volumes", "Volumes")) }
                 (link("/disk", "Disk space"))
                 @if visit.call.may_see_state() { (link("/nodes", "Nodes")) }
+                @if visit.call.caller.is_administrator() { (link("/settings", "Settings")) }
             }
         }
     }

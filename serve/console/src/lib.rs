@@ -18,6 +18,7 @@ mod repository;
 mod retention;
 mod scans;
 mod session;
+mod settings;
 mod trust;
 mod users;
 mod volumes;
@@ -66,6 +67,7 @@ pub enum Page {
     Disk,
     Volumes,
     Nodes,
+    Settings,
     Login,
     Logout,
     BeginOpenId,
@@ -133,6 +135,7 @@ pub fn page(path: &str, parts: &Parts) -> Option<Page> {
         "/disk" => Page::Disk,
         "/volumes" => Page::Volumes,
         "/nodes" => Page::Nodes,
+        "/settings" => Page::Settings,
         "/login" => Page::Login,
         "/logout" => Page::Logout,
         "/login/openid" => Page::BeginOpenId,
@@ -195,7 +198,12 @@ impl Visit<'_> {
 
     /// The fields of a sent form.
     async fn form(&mut self) -> Result<Query, ApiError> {
-        let bytes = self.call.body.collect(FORM_BYTES_MAX).await?;
+        self.form_of(FORM_BYTES_MAX).await
+    }
+
+    /// The fields of a sent form of at most this size.
+    async fn form_of(&mut self, bytes_max: usize) -> Result<Query, ApiError> {
+        let bytes = self.call.body.collect(bytes_max).await?;
         let form = std::str::from_utf8(&bytes).ok().and_then(|text| Query::parse(text).ok());
         form.ok_or_else(|| ApiError::bad(dockless_oci::ErrorCode::Unsupported, "the body is not a form"))
     }
@@ -227,6 +235,7 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::Login if sent => login::send(visit).await,
         Page::Logout if sent => Ok(login::end(visit).await),
         Page::Retention if sent => retention::send(visit).await,
+        Page::Settings if sent => settings::send(visit).await,
         Page::Delete if sent => delete::send(visit).await,
         Page::Account if sent => account::send(visit).await,
         Page::Users if sent => users::send(visit).await,
@@ -243,6 +252,7 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::Activity => activity::show(visit).await,
         Page::Disk => disk::show(visit).await,
         Page::Volumes => volumes::show(visit).await,
+        Page::Settings => settings::show(visit).await,
         Page::Nodes => nodes::show(visit).await,
         Page::Repositories => repositories::show(visit).await,
         Page::Repository(name) => Box::pin(repository::show(visit, &name)).await,

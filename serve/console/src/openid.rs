@@ -92,7 +92,7 @@ async fn log_in(visit: &Visit<'_>, user: &ProvenUser) -> Result<Response<Respons
 
 /// Whether clients get repositories below `name` here: the node's own, those of engines and members, or mirrored ones.
 async fn has_repositories(visit: &Visit<'_>, name: &str) -> bool {
-    let mirrored = visit.access().upstreams().iter().map(|upstream| format!("{upstream}/{name}/"));
+    let mirrored = visit.access().upstreams().into_iter().map(|upstream| format!("{upstream}/{name}/"));
     let prefixes: Vec<_> = mirrored.chain([format!("{name}/")]).collect();
     for prefix in prefixes {
         // What cannot be read is not given away.

@@ -70,7 +70,8 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Response<Respo
     };
     let robots: Vec<_> =
         robots.into_iter().filter(|(_, token)| token.owner == name || reaches(token)).collect();
-    let issuers: Vec<_> = visit.access().issuers().map(|issuer| issuer.name.as_str()).collect();
+    let issuers: Vec<_> = visit.access().issuers().collect();
+    let issuers: Vec<_> = issuers.iter().map(|issuer| issuer.name.as_str()).collect();
     let has_provider = visit.access().provider().is_some();
     let content = html! {
         h1 { (name) }

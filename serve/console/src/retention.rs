@@ -84,7 +84,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     let content = html! {
         h1 { "Retention of " (name) }
         p { a href=(repository_path(&name)) { "The repository" } }
-        (rule(call.registry.retention(&name)))
+        (rule(call.registry.retention(&name).as_ref()))
         h2 { "Deleted by itself" }
         @if going.is_empty() {
             p { "Nothing, as things are. " (count(looked_at, "manifest")) @if looked_at == 1 { " stays." } @else { " stay." } }
@@ -112,7 +112,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
 /// The rule of the configuration in words.
 fn rule(rule: Option<&Retention>) -> Markup {
     let Some(Retention { repositories, keep }) = rule else {
-        return html! { p { "No rule of the configuration applies here: all tags stay." } };
+        return html! { p { "No retention rule applies here: all tags stay." } };
     };
     let days = |time: Duration| count(time.as_secs() / DAY.as_secs(), "day");
     let mut kept = Vec::new();

@@ -150,6 +150,10 @@ impl Source for Engine {
         &self.traits
     }
 
+    fn is_private(&self) -> bool {
+        self.access.has_rules()
+    }
+
     async fn manifest(
         &self,
         context: &RequestContext,

@@ -1,6 +1,6 @@
 //! NDN as a source of the registry: blobs that others serve. Manifests and tags come from other sources.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use crate::protocol::Name;
@@ -38,9 +38,6 @@ pub struct NdnSourceSettings {
     pub router: RouterSettings,
     /// Limits of fetching.
     pub limits: FetchLimits,
-    /// What the repositories of mirrored registries begin with on this node, such as `registry.lan_5000`. Only their blobs
-    /// are asked for, by the names that they have there.
-    pub registries: Vec<String>,
 }
 
 /// The blobs that others serve over NDN.
@@ -49,6 +46,7 @@ pub struct NdnSource {
     traits: SourceTraits,
     settings: NdnSourceSettings,
     router: Router,
+    registries: RwLock<Vec<String>>,
 }
 
 impl NdnSource {
@@ -62,7 +60,13 @@ impl NdnSource {
             private: false,
         };
         let router = Router::new(runtime.clone(), settings.router.clone());
-        Arc::new(Self { runtime, traits, settings, router })
+        Arc::new(Self { runtime, traits, settings, router, registries: RwLock::default() })
+    }
+
+    /// Sets what the repositories of mirrored registries begin with on this node, such as `registry.lan_5000`. Only their
+    /// blobs are asked for, by the names that they have there.
+    pub fn set_registries(&self, registries: Vec<String>) {
+        *self.registries.write().unwrap_or_else(PoisonError::into_inner) = registries;
     }
 }
 
@@ -95,9 +99,10 @@ impl Source for NdnSource {
         context: &RequestContext,
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
-        let there = self.settings.registries.iter().find_map(|registry| {
-            context.repository.as_str().strip_prefix(registry.as_str())?.strip_prefix('/')
-        });
+        let there =
+            self.registries.read().unwrap_or_else(PoisonError::into_inner).iter().find_map(|registry| {
+                context.repository.as_str().strip_prefix(registry.as_str())?.strip_prefix('/')
+            });
         let Some(repository) = there.filter(|_| digest.algorithm() == Algorithm::Sha256) else {
             return Ok(None);
         };

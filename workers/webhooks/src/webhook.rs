@@ -41,6 +41,22 @@ pub struct Settings {
     pub address: Option<String>,
 }
 
+impl Settings {
+    /// Validates the settings, and creates the client for them.
+    ///
+    /// # Errors
+    /// [`SettingsError`] if the address or a certificate cannot be used.
+    pub fn client(&self) -> Result<Client, SettingsError> {
+        if !Url::parse(&self.url).is_ok_and(|url| matches!(url.scheme(), "http" | "https")) {
+            return Err(SettingsError::Url(self.url.clone()));
+        }
+        if self.authorization.as_ref().is_some_and(|value| HeaderValue::from_str(&value.loaded()).is_err()) {
+            return Err(SettingsError::Authorization);
+        }
+        Ok(dockless_http::client(ClientOptions { ca: self.ca.as_deref(), ..Default::default() })?.build()?)
+    }
+}
+
 /// Why the settings cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
@@ -125,19 +141,7 @@ impl Webhook {
     /// # Errors
     /// [`SettingsError`] if the address or a certificate cannot be used.
     pub fn new(webhooks: &Arc<Webhooks>, settings: Settings) -> Result<Self, SettingsError> {
-        let url = Url::parse(&settings.url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
-        if url.is_none() {
-            return Err(SettingsError::Url(settings.url));
-        }
-        if settings
-            .authorization
-            .as_ref()
-            .is_some_and(|value| HeaderValue::from_str(&value.loaded()).is_err())
-        {
-            return Err(SettingsError::Authorization);
-        }
-        let http = dockless_http::client(ClientOptions { ca: settings.ca.as_deref(), ..Default::default() })?
-            .build()?;
+        let http = settings.client()?;
         let filter = Filter {
             repositories: settings.repositories.clone(),
             tags: settings.tags.iter().map(ToString::to_string).collect(),

@@ -52,12 +52,13 @@ pub struct Audience {
 impl Access {
     /// Who can pull from a repository, as far as the caller may know.
     pub async fn audience(&self, caller: &Caller, repository: &RepositoryName) -> Audience {
-        let Some(guard) = &self.guard else {
+        let Some(guard) = self.guard() else {
             return Audience { visibility: Visibility::Public, by_configuration: true, readers: None };
         };
         let (directory, name) = (guard.accounts.current().await, repository.as_str());
-        let by_configuration = guard.policy.allows(None, name, Action::Pull);
-        let for_users = if guard.passwords.is_some() { &guard.policy } else { &guard.account_policy };
+        let rules = self.rules.load();
+        let by_configuration = rules.policy.allows(None, name, Action::Pull);
+        let for_users = if guard.passwords.is_some() { &rules.policy } else { &rules.account_policy };
         let visibility = if by_configuration || directory.public.allows(name, Action::Pull) {
             Visibility::Public
         } else if for_users.allows(Some(AUTHENTICATED), name, Action::Pull) {
@@ -89,7 +90,8 @@ fn readers(guard: &Guard, directory: &Directory, repository: &str) -> Vec<Reader
             found.push((token.record.user(), "robot"));
         }
     }
-    let named = guard.account_policy.users(repository, Action::Pull);
+    let rules = guard.rules.load();
+    let named = rules.account_policy.users(repository, Action::Pull);
     found.extend(
         named.filter(|user| ![ANONYMOUS, AUTHENTICATED].contains(user)).map(|user| (user.to_owned(), "rule")),
     );

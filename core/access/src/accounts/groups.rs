@@ -48,13 +48,20 @@ impl Accounts {
     pub fn groups_of<'a>(&self, user: &'a User) -> &'a BTreeSet<String> {
         static NONE: BTreeSet<String> = BTreeSet::new();
         let age = || Duration::from_millis(self.now_ms().saturating_sub(user.groups_ms.unwrap_or(0)));
-        let counts = user.identity.is_some() && self.groups.valid_for.is_none_or(|limit| age() < limit);
+        let counts = user.identity.is_some()
+            && self.rules.load().settings.groups.valid_for.is_none_or(|limit| age() < limit);
         if counts { &user.groups } else { &NONE }
     }
 
     /// Whether one of the user's groups makes administrators.
     pub fn is_administrator_by_group(&self, user: &User) -> bool {
-        self.groups.administrators.iter().any(|group| self.groups_of(user).contains(group))
+        self.rules
+            .load()
+            .settings
+            .groups
+            .administrators
+            .iter()
+            .any(|group| self.groups_of(user).contains(group))
     }
 
     /// Whether a user can only log in at the provider, and is in no allowed group there.
@@ -62,6 +69,6 @@ impl Accounts {
         user.identity.is_some()
             && user.password.is_none()
             && !user.file_user
-            && !self.groups.admit(self.groups_of(user))
+            && !self.rules.load().settings.groups.admit(self.groups_of(user))
     }
 }

@@ -69,7 +69,7 @@ impl Access {
     ) -> Result<Caller> {
         let guard = self.guard_with_accounts()?;
         let is_known = self.linked(&*guard.accounts.current().await, &user.identity).is_some();
-        let is_admitted = self.settings.groups.admit(&user.groups);
+        let is_admitted = self.rules.load().settings.groups.admit(&user.groups);
         let excluded = || {
             let groups = Vec::from_iter(user.groups.iter().map(String::as_str)).join(", ");
             let groups = if groups.is_empty() {
@@ -131,7 +131,7 @@ impl Access {
                 return Err(AccountError::Exists(why));
             }
             let account = if links_file_user && directory.account(name).is_none() {
-                name::check_user(name, &self.settings.upstreams)?;
+                name::check_user(name, &self.rules.load().settings.upstreams)?;
                 check_free(directory, name)?;
                 User { created_ms: guard.accounts.now_ms(), ..User::default() }
             } else {
@@ -163,7 +163,7 @@ impl Access {
 
     fn identity(&self, subject: &str) -> Result<Identity> {
         let invalid = |why: &str| AccountError::Invalid(why.to_owned());
-        let issuer = self.settings.issuer.clone();
+        let issuer = self.rules.load().settings.issuer.clone();
         let issuer =
             issuer.ok_or_else(|| invalid("this node has no identity provider: set `openid.issuer`"))?;
         if subject.is_empty() || subject.len() > SUBJECT_BYTES_MAX || subject.trim() != subject {
@@ -176,7 +176,8 @@ impl Access {
 
     /// The account with this identity, or else with this subject at a former address of the provider.
     fn linked<'a>(&self, directory: &'a Directory, identity: &Identity) -> Option<(&'a String, &'a User)> {
-        std::iter::once(&identity.issuer).chain(&self.settings.former_issuers).find_map(|issuer| {
+        let rules = self.rules.load();
+        std::iter::once(&identity.issuer).chain(&rules.settings.former_issuers).find_map(|issuer| {
             let is_same = |known: &Identity| {
                 known.subject == identity.subject
                     && known.issuer.trim_end_matches('/') == issuer.trim_end_matches('/')
@@ -197,21 +198,25 @@ impl Access {
         if user.proof == NameProof::ForeignDomain {
             return Err(denied("you have no verified address in one of `openid.domains`"));
         }
-        let name = user.account_name();
+        let (name, rules) = (user.account_name(), self.rules.load());
         if let Some(account) = directory.account(&name) {
-            user.claim(&name, account, account.administrator || guard.administrators.contains(&name))?;
+            user.claim(
+                &name,
+                account,
+                account.administrator || rules.settings.administrators.contains(&name),
+            )?;
             return Ok((name, account.clone()));
         }
         check_free(directory, &name)
             .map_err(|error| AccountError::Exists(user.refusal(&error.to_string())))?;
-        if !self.settings.create_users {
+        if !rules.settings.create_users {
             return Err(denied(&format!("there is no account {name}")));
         }
         let public = format!("{PUBLIC}{name}/");
         let has_meaning = has_repositories
-            || name::check_user(&name, &self.settings.upstreams).is_err()
-            || guard.administrators.contains(&name)
-            || guard.account_policy.mentions(&name)
+            || name::check_user(&name, &rules.settings.upstreams).is_err()
+            || rules.settings.administrators.contains(&name)
+            || rules.account_policy.mentions(&name)
             || directory.rights(&name).is_some()
             || directory.rows.rows.keys().any(|key| key.starts_with(&public));
         if has_meaning {
@@ -221,7 +226,7 @@ impl Access {
     }
 
     fn guard_with_accounts(&self) -> Result<&Guard> {
-        let guard = self.guard.as_ref().filter(|_| self.settings.accounts);
+        let guard = self.guard().filter(|_| self.rules.load().settings.accounts);
         guard.ok_or_else(|| AccountError::Unavailable("this node has no accounts".to_owned()))
     }
 }

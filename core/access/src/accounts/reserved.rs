@@ -8,7 +8,7 @@ impl Access {
     /// Sentences for the operator: users with a reserved name, and wildcards that match one of `repositories` but do
     /// not apply to it.
     pub async fn namespace_warnings(&self, repositories: &[String]) -> Vec<String> {
-        let Some(guard) = &self.guard else { return Vec::new() };
+        let Some(guard) = self.guard() else { return Vec::new() };
         let directory = guard.accounts.current().await;
         let users = directory.users.keys().filter_map(|name| Some(about_user(name, Namespace::named(name)?)));
         let mut warnings: Vec<String> = users.collect();
@@ -25,7 +25,7 @@ impl Access {
                 )
             }));
         };
-        for (number, rule) in (1..).zip(guard.account_policy.rules()) {
+        for (number, rule) in (1..).zip(self.rules.load().account_policy.rules()) {
             for pattern in &rule.repositories {
                 check(format!("access rule {number}"), pattern, rule.kind());
             }

@@ -47,6 +47,12 @@ struct Fixture {
 }
 
 impl Fixture {
+    fn change(&self, change: impl FnOnce(&mut Settings)) {
+        let mut rules = crate::AccessRules::clone(&self.access.rules.load());
+        change(&mut rules.settings);
+        self.access.replace(rules);
+    }
+
     /// The users alice and bob, and the organisation acme of alice with bob as a member.
     fn new() -> Self {
         Self::with_rules(Vec::new())
@@ -316,7 +322,7 @@ fn a_user_of_a_provider_gets_an_account_of_the_same_name() {
         proof: NameProof::Verified,
         groups: Default::default(),
     };
-    let mut fixture = Fixture::new();
+    let fixture = Fixture::new();
     let log_in = |fixture: &Fixture, subject: &str, name: &str| {
         let user = proven(subject, name);
         let caller =
@@ -331,7 +337,7 @@ fn a_user_of_a_provider_gets_an_account_of_the_same_name() {
     for name in ["carol", "alice", "acme"] {
         assert!(matches!(log_in(&fixture, "2", name), Err(AccountError::Exists(_))), "{name}");
     }
-    fixture.access.settings.create_users = true;
+    fixture.change(|settings| settings.create_users = true);
     assert_eq!(log_in(&fixture, "3", "dave").unwrap(), "dave");
     assert!(matches!(log_in(&fixture, "4", "taken"), Err(AccountError::Denied(_))));
     assert_eq!(log_in(&fixture, "5", "Kim Lee").unwrap(), "kim-lee");

@@ -90,6 +90,7 @@ impl KeyCache {
             IssuerKeys::Discovered => check_encrypted(&settings.url)?,
             IssuerKeys::Url(url) => check_encrypted(url)?,
             IssuerKeys::File(path) => drop(read(runtime, path)?),
+            IssuerKeys::Text(text) => drop(parse(text)?),
         }
         let http = client(settings.ca.as_deref())?;
         Ok(Self {
@@ -147,6 +148,7 @@ impl KeyCache {
                 let keys = self.runtime.blocking("keys of an issuer", move || read(&runtime, &path)).await;
                 return keys?;
             }
+            IssuerKeys::Text(text) => return parse(text),
             IssuerKeys::Url(url) => url.clone(),
             IssuerKeys::Discovered => {
                 let url = format!("{}/.well-known/openid-configuration", settings.url.trim_end_matches('/'));
@@ -156,6 +158,11 @@ impl KeyCache {
         check_encrypted(&url)?;
         answer(get(&url)).await
     }
+}
+
+fn parse(text: &str) -> Result<KeySet, ProviderError> {
+    serde_json::from_str(text)
+        .map_err(|source| ProviderError::InvalidKeys { path: "keys_file".into(), source })
 }
 
 fn read(runtime: &Runtime, path: &std::path::Path) -> Result<KeySet, ProviderError> {

@@ -69,10 +69,10 @@ impl ImageCopy<'_> {
             let record = registry.local.view()?.manifest(from, &digest)?.ok_or(Error::ManifestUnknown)?;
             let reference = Reference::Digest(digest.clone());
             self.source.admit_manifest(self.from, &reference, &digest).await?;
-            if let Some(rule) = registry.policy_rule(repository) {
+            for rule in registry.policy_rules(repository) {
                 let (media_type, bytes) = (record.media_type.clone(), record.bytes.clone());
                 let manifest = Manifest { digest: digest.clone(), media_type, bytes };
-                registry.apply_to_push(rule, self.from, &manifest, repository, &reference).await?;
+                registry.apply_to_push(&rule, self.from, &manifest, repository, &reference).await?;
             }
             for (digest, kind) in registry.local.missing_references(repository, &record.facts).await? {
                 let copied = match kind {

@@ -37,7 +37,7 @@ pub(super) fn plan(
     limit: usize,
 ) -> Result<Vec<Planned>, Error> {
     let Pruner { local, uses, mirror } = pruner;
-    let (view, settings, now_ms) = (&local.view()?, &local.settings, local.runtime.clock.unix_ms());
+    let (view, settings, now_ms) = (&local.view()?, &*local.settings(), local.runtime.clock.unix_ms());
     let kept: HashMap<Tag, Option<&str>> =
         evaluated.into_iter().map(|evaluated| (evaluated.tag, evaluated.kept)).collect();
     let mut planner = Planner {

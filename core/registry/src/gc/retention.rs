@@ -102,7 +102,7 @@ impl Pruner {
         until: Option<Duration>,
         inquiry: &mut Inquiry,
     ) -> Result<u64, Error> {
-        if self.local.settings.retention.is_empty() {
+        if self.local.settings().retention_rules().next().is_none() {
             return Ok(0);
         }
         let (mut removed, ledger) = (0, &self.local.ledger);
@@ -137,8 +137,8 @@ impl Pruner {
         collected: HashSet<Digest>,
         inquiry: &mut Inquiry,
     ) -> Result<Vec<EvaluatedTag>, Error> {
-        let rule = self.local.settings.retention_of(repository, self.mirror.is_mirrored(repository));
-        let Some(Retention { keep, .. }) = rule else {
+        let rule = self.local.settings().retention_of(repository, self.mirror.is_mirrored(repository));
+        let Some(Retention { keep, .. }) = &rule else {
             return self.orphaned_signatures(repository, collected, inquiry).await;
         };
         let mut tags = self.evaluate(repository, keep.clone(), collected.clone(), u64::MAX).await?;
@@ -348,7 +348,7 @@ fn evaluate(
         Ok(Some(match (since_ms.map(|at_ms| at_ms.max(*changed_ms)), subject) {
             // Rules for images would delete the data of users.
             _ if is_object_tag(tag) => "an object of a bucket",
-            _ if local.settings.is_immutable(repository, tag) => "immutable",
+            _ if local.settings().is_immutable(repository, tag) => "immutable",
             _ if keep.tags.iter().any(|pattern| pattern.matches(tag.as_str())) => "kept by its name",
             (_, Some(image)) if exists(image)? => "stays as long as its image",
             (Some(at_ms), Some(image))

@@ -71,8 +71,7 @@ struct Table {
 impl UseLog {
     pub(crate) fn new(settings: &Settings) -> Self {
         let periods = settings
-            .retention
-            .iter()
+            .retention_rules()
             .flat_map(|rule| [rule.keep.pulled_within, rule.keep.untagged_for])
             .flatten();
         let shortest = periods.chain(settings.gc_untagged_after).fold(settings.gc_grace, Duration::min);

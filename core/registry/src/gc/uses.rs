@@ -237,7 +237,7 @@ impl UseTracker {
         digest: &Digest,
         is_mirrored: bool,
     ) -> Result<bool, Error> {
-        let rule = self.local.settings.retention_of(repository, is_mirrored);
+        let rule = self.local.settings().retention_of(repository, is_mirrored);
         if rule.is_some_and(|rule| rule.keep.pulled_within.is_some()) {
             return Ok(true);
         }

@@ -117,6 +117,6 @@ impl Registry {
             bytes,
             if_match: None,
         };
-        self.store_manifest(&context, request, None, None).await.map(drop)
+        self.store_manifest(&context, request, None, &[]).await.map(drop)
     }
 }

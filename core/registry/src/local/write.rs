@@ -88,7 +88,7 @@ impl LocalStorage {
     /// Submits a manifest to the ledger. With immutable tags, pushes by digest are checked as well, because the same
     /// bytes with another media type would change the manifest of a tag.
     pub(crate) async fn commit(self: &Arc<Self>, put: PutManifest, is_mirrored: bool) -> Result<(), Error> {
-        if self.settings.has_immutable(&put.repository) {
+        if self.settings().has_immutable(&put.repository) {
             return self.commit_immutable(put, is_mirrored).await;
         }
         self.submit(Command::PutManifest(put)).await??;
@@ -107,7 +107,7 @@ impl LocalStorage {
             {
                 return Err(Error::TagImmutable);
             }
-            for tag in tags.iter().filter(|tag| this.settings.is_immutable(&repository, tag)) {
+            for tag in tags.iter().filter(|tag| this.settings().is_immutable(&repository, tag)) {
                 if view.tag(&repository, tag)?.is_some_and(|current| current != digest) {
                     return Err(Error::TagImmutable);
                 }
@@ -147,7 +147,7 @@ impl LocalStorage {
     ) -> Result<bool, Error> {
         let tags = view.tags_of(repository, digest, TAGS_CHECKED_MAX)?;
         let full = tags.len() == TAGS_CHECKED_MAX;
-        Ok(full || (!is_mirrored && tags.iter().any(|tag| self.settings.is_immutable(repository, tag))))
+        Ok(full || (!is_mirrored && tags.iter().any(|tag| self.settings().is_immutable(repository, tag))))
     }
 
     /// Deletes a tag, and tells the other members.
@@ -161,7 +161,7 @@ impl LocalStorage {
     ) -> Result<(), Error> {
         self.writable()?;
         names.before_change(repository, vec![Reference::Tag(tag.clone())], None).await?;
-        if !is_mirrored && self.settings.is_immutable(repository, tag) {
+        if !is_mirrored && self.settings().is_immutable(repository, tag) {
             let exists = self.view()?.tag(repository, tag)?.is_some();
             return Err(if exists { Error::TagImmutable } else { Error::ManifestUnknown });
         }

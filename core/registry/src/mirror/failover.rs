@@ -37,7 +37,7 @@ impl Failover {
         let selection = Selection::of(&self.sources, &key, self.clock.monotonic());
         let sources = selection.candidates.iter().map(|candidate| candidate.source);
         let mut sources: Vec<usize> =
-            sources.filter(|source| !self.sources[*source].traits.private).collect();
+            sources.filter(|source| !self.sources[*source].source.is_private()).collect();
         // An exchange has asked the members already. Otherwise the order of the lookup spares the upstream.
         sources.sort_by_key(|source| is_exchange && *source == current);
         sources.into_iter().flat_map(|source| [source; SENDERS_TRIED]).collect()
@@ -59,7 +59,7 @@ impl Failover {
         let selection = Selection::of(&self.sources, &key, self.clock.monotonic());
         for source in selection.candidates.iter().map(|candidate| candidate.source) {
             if rank(source) > rank(failed)
-                && !self.sources[source].traits.private
+                && !self.sources[source].source.is_private()
                 && let Some(bytes) = self.resume(source, offset).await
             {
                 return Some((source, bytes));

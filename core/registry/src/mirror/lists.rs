@@ -60,7 +60,8 @@ impl Mirror {
         upstream.listed();
         let others =
             |tracked: &TrackedSource| tracked.source.is_present() && tracked.source.upstream().is_none();
-        let others = self.ask_all(others, |tracked| tracked.source.tags(context)).await;
+        let sources = self.sources();
+        let others = self.ask_all(&sources, others, |tracked| tracked.source.tags(context)).await;
         let lists: Vec<Vec<Tag>> = others.lists.into_iter().chain([listed]).flatten().collect();
         if lists.is_empty() { Err(Error::NameUnknown) } else { Ok(lists.concat()) }
     }
@@ -89,7 +90,8 @@ impl Mirror {
     /// [`Error::NameUnknown`] if no source has the repository, [`Error::Unavailable`] if no source answered.
     pub(crate) async fn available_tags(&self, context: &RequestContext) -> Result<Vec<Tag>, Error> {
         let about = |tracked: &TrackedSource| tracked.is_asked_about(&context.repository);
-        let collected = self.ask_all(about, |tracked| tracked.source.tags(context)).await;
+        let sources = self.sources();
+        let collected = self.ask_all(&sources, about, |tracked| tracked.source.tags(context)).await;
         let answered = !collected.lists.is_empty() || collected.problems.is_empty();
         let known: Vec<Vec<Tag>> = collected.lists.into_iter().flatten().collect();
         match known.is_empty() {
@@ -102,7 +104,8 @@ impl Mirror {
     /// The tags that container engines have for a repository. Those that fail or take long are left out.
     pub(crate) async fn tags_of_engines(&self, context: &RequestContext) -> Vec<Tag> {
         let clock = &*self.local.runtime.clock;
-        let engines = self.sources.iter().filter(|tracked| tracked.traits.kind == SourceKind::Engine);
+        let sources = self.sources();
+        let engines = sources.iter().filter(|tracked| tracked.traits.kind == SourceKind::Engine);
         let ask = |tracked: &Arc<TrackedSource>| {
             let tracked = tracked.clone();
             async move { timeout(clock, LIST_MAX, tracked.source.tags(context)).await }
@@ -114,7 +117,9 @@ impl Mirror {
     /// The repositories that sources offer to a user, unsorted and possibly with duplicates. Sources that fail are left
     /// out.
     pub(crate) async fn repositories(&self, principal: &Principal) -> Vec<RepositoryName> {
-        let collected = self.ask_all(|_| true, |tracked| tracked.source.repositories(principal)).await;
+        let sources = self.sources();
+        let collected =
+            self.ask_all(&sources, |_| true, |tracked| tracked.source.repositories(principal)).await;
         collected.lists.into_iter().flatten().collect()
     }
 
@@ -122,14 +127,14 @@ impl Mirror {
     pub(crate) async fn catalogs(
         &self,
         prefix: &str,
-    ) -> Vec<(&str, Result<Vec<RepositoryName>, SourceError>)> {
+    ) -> Vec<(String, Result<Vec<RepositoryName>, SourceError>)> {
         let mut catalogs = Vec::new();
-        for tracked in self.sources.iter() {
+        for tracked in self.sources().iter() {
             let (label, own) = (tracked.traits.label.as_str(), format!("{}/", tracked.traits.label));
             if let Some(upstream) = tracked.source.upstream()
                 && (own.starts_with(prefix) || prefix.starts_with(&own))
             {
-                catalogs.push((label, upstream.catalog().await));
+                catalogs.push((label.to_owned(), upstream.catalog().await));
             }
         }
         catalogs
@@ -137,21 +142,24 @@ impl Mirror {
 
     /// The repositories that other members of the swarm offer to everybody.
     pub(crate) async fn repositories_of_members(&self) -> Vec<RepositoryName> {
+        let sources = self.sources();
         let members = |tracked: &TrackedSource| tracked.traits.kind == SourceKind::Member;
-        let collected =
-            self.ask_all(members, |tracked| tracked.source.repositories(&Principal::Anonymous)).await;
+        let collected = self
+            .ask_all(&sources, members, |tracked| tracked.source.repositories(&Principal::Anonymous))
+            .await;
         collected.lists.into_iter().flatten().collect()
     }
 
     /// The name of the first source that has a tag or manifest. Sources that do not answer in time are ignored.
-    pub(crate) async fn holder(&self, context: &RequestContext, reference: &Reference) -> Option<&str> {
+    pub(crate) async fn holder(&self, context: &RequestContext, reference: &Reference) -> Option<String> {
         let clock = &*self.local.runtime.clock;
         let now = clock.monotonic();
+        let sources = self.sources();
         let awake =
-            self.sources.iter().filter(|tracked| tracked.health().availability(now) != Availability::Paused);
+            sources.iter().filter(|tracked| tracked.health().availability(now) != Availability::Paused);
         let answers = awake.map(|tracked| async move {
             let held = timeout(clock, HOLDER_MAX, holds(tracked, context, reference)).await;
-            matches!(held, Ok(Ok(true))).then_some(tracked.traits.label.as_str())
+            matches!(held, Ok(Ok(true))).then(|| tracked.traits.label.clone())
         });
         join_all(answers).await.into_iter().flatten().next()
     }
@@ -159,13 +167,14 @@ impl Mirror {
     /// Asks these sources concurrently, except those that are paused after failures.
     async fn ask_all<'a, T: Send>(
         &'a self,
+        sources: &'a [Arc<TrackedSource>],
         among: impl Fn(&TrackedSource) -> bool,
         ask: impl Fn(&'a TrackedSource) -> BoxFuture<'a, Result<T, SourceError>>,
     ) -> Collected<T> {
         let clock = &*self.local.runtime.clock;
         let mut collected = Collected { lists: Vec::new(), problems: Vec::new() };
         let mut asked = Vec::new();
-        for tracked in self.sources.iter().filter(|tracked| among(tracked)) {
+        for tracked in sources.iter().filter(|tracked| among(tracked)) {
             let began = clock.monotonic();
             let (availability, probe) = tracked.admit(began);
             if availability == Availability::Paused || tracked.is_left_out_of_lists(began) {

@@ -93,7 +93,7 @@ impl Mirror {
     }
 
     fn opener(&self, context: &RequestContext, digest: &Digest) -> Open {
-        let (local, downloads, sources) = (self.local.clone(), self.downloads.clone(), self.sources.clone());
+        let (local, downloads, sources) = (self.local.clone(), self.downloads.clone(), self.sources());
         let (context, digest) = (context.clone(), digest.clone());
         Box::new(move |offset| {
             tracing::info!(repository = %context.repository, %digest, "the disk has no room for a blob; passing it through to the client");

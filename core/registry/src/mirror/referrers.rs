@@ -39,7 +39,8 @@ impl Mirror {
         repository: &RepositoryName,
         subject: &Digest,
     ) -> Result<(), Error> {
-        let Some(tracked) = self.sources.iter().find(|one| one.traits.kind == SourceKind::Beside) else {
+        let sources = self.sources();
+        let Some(tracked) = sources.iter().find(|one| one.traits.kind == SourceKind::Beside) else {
             return Ok(());
         };
         let clock = &*self.local.runtime.clock;

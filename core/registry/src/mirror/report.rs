@@ -33,7 +33,9 @@ pub struct SourceReport {
 impl Mirror {
     /// The status of all sources, in the configured order.
     pub(crate) async fn report(&self, limit: Duration) -> Vec<SourceReport> {
-        join_all(self.sources.iter().map(|tracked| self.of_one(tracked, limit))).await
+        let sources = self.sources();
+        let in_use = sources.iter().filter(|tracked| !tracked.is_removed());
+        join_all(in_use.map(|tracked| self.of_one(tracked, limit))).await
     }
 
     async fn of_one(&self, tracked: &TrackedSource, limit: Duration) -> SourceReport {

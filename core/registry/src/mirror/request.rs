@@ -91,7 +91,7 @@ impl SourceRequest {
             Err(error) => Response::Failed(error),
             Ok(Some(SourceBlob::InPlace(blob))) => self.in_place(blob, digest).await,
             Ok(Some(SourceBlob::Foreign { size, bytes })) => {
-                let link = !self.tracked.traits.private;
+                let link = !self.tracked.source.is_private();
                 promise_content(self.transfer(digest.clone(), link, size, bytes).run().boxed(), digest)
             }
             Ok(Some(SourceBlob::Streamed(blob))) => self.streamed(blob, digest).await,
@@ -206,7 +206,7 @@ impl SourceRequest {
             Ok(Some(SourceBlob::Foreign { size: Some(size), .. })) => Response::Good(size),
             Ok(Some(SourceBlob::Streamed(blob))) => Response::Good(blob.size),
             Ok(Some(SourceBlob::Foreign { size: None, bytes })) => {
-                let link = !self.tracked.traits.private;
+                let link = !self.tracked.source.is_private();
                 promise_size(self.transfer(digest, link, None, bytes).run().boxed())
             }
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use dockless_meta::command::{Command, Rejection};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::{Lru, timeout};
@@ -33,7 +34,7 @@ const REFERRERS_WITHIN: Duration = Duration::from_secs(5);
 
 /// The latest answers of upstream registries about tags.
 pub(super) struct TagChecks {
-    known: Lru<LookupKey, Check>,
+    known: ArcSwap<Lru<LookupKey, Check>>,
     under_way: SharedLookups<Outcome>,
 }
 
@@ -70,12 +71,16 @@ impl Outcome {
 }
 
 impl TagChecks {
+    pub(super) fn forget(&self) {
+        self.known.store(Arc::new(Lru::new(CHECKS_MAX)));
+    }
+
     pub(super) fn new() -> Self {
-        Self { known: Lru::new(CHECKS_MAX), under_way: SharedLookups::default() }
+        Self { known: ArcSwap::from_pointee(Lru::new(CHECKS_MAX)), under_way: SharedLookups::default() }
     }
 
     fn find(&self, key: &LookupKey, now: Duration) -> Option<Outcome> {
-        self.known.get(key).filter(|check| now < check.holds_until).map(|check| check.outcome)
+        self.known.load().get(key).filter(|check| now < check.holds_until).map(|check| check.outcome)
     }
 }
 
@@ -112,8 +117,8 @@ impl Mirror {
         subject: &Digest,
         pull: impl Fn(Reference) -> F,
     ) -> Result<(), Error> {
-        let Some(upstream) = self.upstream_of(repository).and_then(|tracked| tracked.source.upstream())
-        else {
+        let tracked = self.upstream_of(repository);
+        let Some(upstream) = tracked.as_ref().and_then(|tracked| tracked.source.upstream()) else {
             return Ok(());
         };
         let clock = &*self.local.runtime.clock;
@@ -155,6 +160,7 @@ impl Mirror {
                 };
                 self.tags
                     .known
+                    .load()
                     .insert(key, Check { outcome: outcome.clone(), holds_until: clock.monotonic() + holds });
                 outcome
             }
@@ -220,7 +226,7 @@ impl Mirror {
         if outcome != Outcome::Moving {
             self.successors.withdraw(repository, tag);
         }
-        self.tags.known.insert(key, Check { outcome: outcome.clone(), holds_until: now + holds });
+        self.tags.known.load().insert(key, Check { outcome: outcome.clone(), holds_until: now + holds });
         outcome
     }
 

@@ -217,6 +217,6 @@ impl TrackedSource {
     }
 
     fn cache_key(&self, key: &LookupKey) -> LookupKey {
-        if self.traits.private { key.clone() } else { key.without_user() }
+        if self.source.is_private() { key.clone() } else { key.without_user() }
     }
 }

@@ -6,13 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::{Lru, SingleFlight, timeout};
 use futures_util::FutureExt as _;
 use tokio::sync::Semaphore;
 
 use super::Mirror;
-use crate::source::Upstream;
+use crate::source::Source;
 
 /// The maximum number of remembered answers, about 150 bytes each.
 const REPOSITORIES_MAX: usize = 20_000;
@@ -28,7 +29,7 @@ const BACKGROUND_MAX: usize = 4;
 
 /// The answers of upstream registries to anonymous requests.
 pub(super) struct Visibilities {
-    known: Lru<RepositoryName, Visibility>,
+    known: ArcSwap<Lru<RepositoryName, Visibility>>,
     under_way: SingleFlight<RepositoryName, ()>,
     background: Arc<Semaphore>,
 }
@@ -41,13 +42,21 @@ struct Visibility {
 }
 
 impl Visibilities {
+    pub(super) fn forget(&self) {
+        self.known.store(Arc::new(Lru::new(REPOSITORIES_MAX)));
+    }
+
     pub(super) fn new() -> Self {
         let background = Arc::new(Semaphore::new(BACKGROUND_MAX));
-        Self { known: Lru::new(REPOSITORIES_MAX), under_way: SingleFlight::default(), background }
+        Self {
+            known: ArcSwap::from_pointee(Lru::new(REPOSITORIES_MAX)),
+            under_way: SingleFlight::default(),
+            background,
+        }
     }
 
     fn is_public(&self, repository: &RepositoryName) -> Option<bool> {
-        self.known.get(repository)?.is_public
+        self.known.load().get(repository)?.is_public
     }
 }
 
@@ -81,7 +90,8 @@ impl Mirror {
         let Some(manifest) = self.manifest_to_check(repository, new) else { return };
         let (this, name) = (self.clone(), repository.clone());
         let check = async move {
-            let Some(upstream) = this.upstream_with_credentials(&name) else { return };
+            let Some(source) = this.upstream_with_credentials(&name) else { return };
+            let Some(upstream) = source.upstream() else { return };
             let (clock, visibilities) = (&*this.local.runtime.clock, &this.visibilities);
             let answer = timeout(clock, ANSWER_MAX, upstream.is_public(&name, &manifest)).await;
             let before = visibilities.is_public(&name);
@@ -89,7 +99,7 @@ impl Mirror {
             if is_public == Some(false) && before != is_public {
                 tracing::info!(repository = %name, "the upstream registry requires a login for this repository; the swarm treats it as private");
             }
-            visibilities.known.insert(name, Visibility { is_public, checked_at: clock.monotonic() });
+            visibilities.known.load().insert(name, Visibility { is_public, checked_at: clock.monotonic() });
         };
         self.visibilities.under_way.join(repository.clone(), || check.boxed()).await;
     }
@@ -97,7 +107,7 @@ impl Mirror {
     /// The manifest to request anonymously; `None` if no check is due.
     fn manifest_to_check(&self, repository: &RepositoryName, new: Option<&Digest>) -> Option<Digest> {
         self.upstream_with_credentials(repository)?;
-        if let Some(known) = self.visibilities.known.get(repository) {
+        if let Some(known) = self.visibilities.known.load().get(repository) {
             let is_recent = self.local.runtime.clock.monotonic() < known.checked_at + CHECK_HOLDS;
             if is_recent || (known.is_public.is_some() && new.is_none()) {
                 return None;
@@ -110,7 +120,8 @@ impl Mirror {
         new.cloned().or_else(tagged).or_else(|| view.manifests(repository, None, 1).ok()?.pop())
     }
 
-    fn upstream_with_credentials(&self, repository: &RepositoryName) -> Option<&dyn Upstream> {
-        self.upstream_of(repository)?.source.upstream().filter(|upstream| upstream.may_be_private())
+    fn upstream_with_credentials(&self, repository: &RepositoryName) -> Option<Arc<dyn Source>> {
+        let source = self.upstream_of(repository)?.source.clone();
+        source.upstream()?.may_be_private().then_some(source)
     }
 }

@@ -42,6 +42,7 @@ impl Registry {
             return Ok(None);
         }
         let ledger_index = self.local.view()?.index();
+        let key = (key.0, key.1, rule.id);
         let known = self.policy.refused_blobs.get(&key);
         if let Some((violation, ..)) =
             known.filter(|known| known.1 == ledger_index && clock.monotonic() < known.2)

@@ -82,7 +82,7 @@ impl Registry {
         };
         let mut search = Search::default();
         for image in candidates()? {
-            if let Some(proof) = self.held_proof(&rule.trust, context, &image, &mut search).await {
+            if let Some(proof) = self.held_proof(rule, context, &image, &mut search).await {
                 self.watch_for_withdrawal(repository, &proof);
                 // Only its use keeps the signature of an engine's image from garbage collection.
                 if self.local.view()?.manifest_head(repository, &image)?.is_none() {
@@ -116,7 +116,7 @@ impl Registry {
                     if search.failure.is_none() {
                         search.failure = self.gather_signatures(repository, &image).await.err();
                     }
-                    if let Some(proof) = self.held_proof(&rule.trust, context, &image, &mut search).await {
+                    if let Some(proof) = self.held_proof(rule, context, &image, &mut search).await {
                         return Ok(Ok(proof));
                     }
                 }
@@ -173,14 +173,14 @@ impl Registry {
     /// A trusted signature of `image` among those that the ledger lists.
     async fn held_proof(
         &self,
-        trust: &Trust,
+        rule: &PolicyRule,
         context: &RequestContext,
         image: &Digest,
         search: &mut Search,
     ) -> Option<Proof> {
         let holders = self.signature_holders(&context.repository, image);
         for holder in holders.map_err(|error| search.failure.get_or_insert(error).clone()).ok()? {
-            match self.verify_holder(trust, context, image, &holder.0).await {
+            match self.verify_holder(Some(rule), context, image, &holder.0).await {
                 Ok((checked, holds_until)) if checked.iter().any(Checked::is_valid) => {
                     return Some(Proof { image: image.clone(), holder, holds_until });
                 }
@@ -212,13 +212,15 @@ impl Registry {
     /// Verifies the signatures in the manifest `holder`. Reading them from a source stores them on this node.
     pub(super) async fn verify_holder(
         &self,
-        trust: &Trust,
+        rule: Option<&PolicyRule>,
         context: &RequestContext,
         image: &Digest,
         holder: &Digest,
     ) -> Result<Verification, Error> {
-        let (runtime, key) =
-            (&self.local.runtime, (context.repository.clone(), (image.clone(), holder.clone())));
+        let (runtime, key) = (
+            &self.local.runtime,
+            (context.repository.clone(), (image.clone(), holder.clone()), rule.map_or(0, |rule| rule.id)),
+        );
         if let Some(known) =
             self.policy.verifications.get(&key).filter(|known| runtime.clock.monotonic() < known.1)
         {
@@ -234,7 +236,8 @@ impl Registry {
             checked.push(
                 match self.mirror.read_blob(context, &layer.descriptor.digest, SIGNATURE_BYTES_MAX).await {
                     Ok(Some(content)) => {
-                        let (trust, image) = (trust.clone(), image.clone());
+                        let (trust, image) =
+                            (rule.map_or_else(Trust::default, |rule| rule.trust.clone()), image.clone());
                         runtime
                             .blocking("signature check", move || trust.check(&layer, &content, &image, now))
                             .await?

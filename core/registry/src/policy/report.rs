@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use dockless_oci::{Digest, Reference};
 use dockless_runtime::BoxFuture;
-use dockless_trust::signatures::{Format, Trust};
+use dockless_trust::signatures::Format;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::attachments::{Layers, key_schemes};
-use super::{Finding, PolicyMode, Reach, Wanted};
+use super::{Finding, PolicyMode, PolicyRule, Reach, Wanted};
 use crate::error::Error;
 use crate::registry::Registry;
 use crate::source::RequestContext;
@@ -83,36 +83,41 @@ impl Registry {
         digest: &'a Digest,
     ) -> BoxFuture<'a, Result<TrustReport, Error>> {
         Box::pin(async move {
-            let (repository, nobody) = (&context.repository, Trust::default());
-            let rule = self.policy_rule(repository);
+            let repository = &context.repository;
+            let rules = self.policy_rules(repository);
             let mut images = vec![digest.clone()];
-            let (verdict, reason) = match rule {
-                None => (Verdict::Unchecked, None),
-                Some(rule) => {
-                    match self
-                        .evaluate(rule, context, digest, Wanted::Digest, Reach::Sources)
-                        .await
-                        .map(|one| one.finding.clone())
-                    {
-                        Ok(Finding::Attachment | Finding::Exempt) => (Verdict::Allowed, None),
-                        Ok(Finding::Signed(proof)) => {
-                            images.extend((proof.image != *digest).then_some(proof.image));
-                            (Verdict::Allowed, None)
+            let (mut verdict, mut reason, mut rule) = (Verdict::Unchecked, None, None);
+            // The report is about the first rule that is not met, or else about one with signers.
+            for next in &rules {
+                let next: &PolicyRule = next;
+                let decision = self.evaluate(next, context, digest, Wanted::Digest, Reach::Sources).await;
+                (verdict, reason) = match decision.map(|one| one.finding.clone()) {
+                    Ok(Finding::Attachment | Finding::Exempt) => (Verdict::Allowed, None),
+                    Ok(Finding::Signed(proof)) => {
+                        if !images.contains(&proof.image) {
+                            images.push(proof.image);
                         }
-                        Ok(Finding::Violation(reason)) if rule.mode == PolicyMode::Warn => {
-                            (Verdict::Warned, Some(reason))
-                        }
-                        Ok(Finding::Violation(reason)) => (Verdict::Refused, Some(reason)),
-                        Err(error) => (Verdict::Unknown, Some(error.to_string())),
+                        (Verdict::Allowed, None)
                     }
+                    Ok(Finding::Violation(reason)) if next.mode == PolicyMode::Warn => {
+                        (Verdict::Warned, Some(reason))
+                    }
+                    Ok(Finding::Violation(reason)) => (Verdict::Refused, Some(reason)),
+                    Err(error) => (Verdict::Unknown, Some(error.to_string())),
+                };
+                if reason.is_some() || rule.is_none() || !next.trust.is_empty() {
+                    rule = Some(next);
                 }
-            };
-            let trust = rule.map_or(&nobody, |rule| &rule.trust);
+                if reason.is_some() {
+                    break;
+                }
+            }
+            let has_signers = rule.is_some_and(|rule| !rule.trust.is_empty());
             let mut signatures = Vec::new();
             for image in &images {
                 for (holder, _) in self.signature_holders(repository, image)? {
                     // The verdict names a source that fails.
-                    let Ok((checked, _)) = self.verify_holder(trust, context, image, &holder).await else {
+                    let Ok((checked, _)) = self.verify_holder(rule, context, image, &holder).await else {
                         continue;
                     };
                     signatures.extend(checked.iter().map(|one| SignatureReport {
@@ -120,7 +125,7 @@ impl Registry {
                         format: one.format,
                         signer: one.signer.clone(),
                         trusted: one.is_valid(),
-                        problem: one.problem.clone().filter(|_| !trust.is_empty()),
+                        problem: one.problem.clone().filter(|_| has_signers),
                     }));
                 }
             }

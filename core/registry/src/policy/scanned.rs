@@ -34,24 +34,27 @@ impl Registry {
     /// Why the scans of a manifest do not meet the policy.
     pub(super) async fn scan_violation(
         &self,
+        rule_id: u64,
         policy: &ScanPolicy,
         context: &RequestContext,
         digest: &Digest,
     ) -> Result<Option<Arc<str>>, Error> {
-        let (key, now) = ((context.repository.clone(), digest.clone()), self.local.runtime.clock.monotonic());
+        let (key, now) =
+            ((context.repository.clone(), digest.clone(), rule_id), self.local.runtime.clock.monotonic());
         let index = self.local.view()?.index();
         if let Some((reason, ..)) =
             self.policy.scanned.get(&key).filter(|known| known.1 == index && now < known.2)
         {
             return Ok(reason);
         }
-        let reason = Box::pin(self.examine_scans(policy, context, digest)).await?.map(Arc::from);
+        let reason = Box::pin(self.examine_scans(rule_id, policy, context, digest)).await?.map(Arc::from);
         self.policy.scanned.insert(key, (reason.clone(), index, now + VALID_FOR));
         Ok(reason)
     }
 
     async fn examine_scans(
         &self,
+        rule_id: u64,
         policy: &ScanPolicy,
         context: &RequestContext,
         digest: &Digest,
@@ -72,7 +75,7 @@ impl Registry {
                     Some(format!("it failed the scan `{name}`{on}"))
                 }
                 (Some(result), _) => self
-                    .refused_vulnerabilities(policy, repository, result)
+                    .refused_vulnerabilities(rule_id, policy, repository, result)
                     .await?
                     .map(|text| format!("{text}{on}")),
                 // The platform is checked when it is pulled. A mirror learns of it only then.
@@ -101,6 +104,7 @@ impl Registry {
 
     async fn refused_vulnerabilities(
         &self,
+        rule_id: u64,
         policy: &ScanPolicy,
         repository: &RepositoryName,
         result: &ScanResult,
@@ -108,7 +112,7 @@ impl Registry {
         let worst = result.vulnerabilities.iter().flat_map(|counts| counts.keys()).max();
         let lowest = policy.refuse_severity.filter(|lowest| worst >= Some(lowest));
         let Some((lowest, table)) = lowest.zip(result.table.clone()) else { return Ok(None) };
-        let (key, clock) = ((repository.clone(), table), &self.local.runtime.clock);
+        let (key, clock) = ((repository.clone(), table, rule_id), &self.local.runtime.clock);
         if let Some((reason, _)) = self.policy.tables.get(&key).filter(|known| clock.monotonic() < known.1) {
             return Ok(reason);
         }

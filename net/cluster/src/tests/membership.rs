@@ -84,7 +84,7 @@ async fn a_record_is_used_only_when_all_members_understand_it() {
     // What a member announced stays in force while it is away.
     third.cluster.ledger().stop().await.unwrap();
     leader.survey().await;
-    let mut profile = older.profile.clone();
+    let mut profile = crate::profile::Profile::clone(&older.profile());
     profile.versions.records = 3;
     assert!(leader.check_joiner(profile.versions).is_err());
     leader.note_profile(older.id, Some(profile));

@@ -1,7 +1,8 @@
 //! The status that members report, and which of them have stopped responding.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dockless_meta::NodeId;
@@ -25,6 +26,8 @@ pub(crate) struct NodeStatuses {
     /// Connected members that have let a request time out, and have not been heard since.
     silent: Mutex<BTreeSet<NodeId>>,
     own: Mutex<Own>,
+    /// See [`NodeStatus::rules`].
+    rules: Arc<AtomicU64>,
 }
 
 #[derive(Default)]
@@ -36,17 +39,20 @@ struct Own {
     is_crowded: bool,
 }
 
-impl Default for NodeStatuses {
-    fn default() -> Self {
-        Self { others: Lru::new(REMEMBERED_MAX), silent: Mutex::default(), own: Mutex::default() }
-    }
-}
-
 impl NodeStatuses {
+    pub(crate) fn new(rules: Arc<AtomicU64>) -> Self {
+        Self { others: Lru::new(REMEMBERED_MAX), silent: Mutex::default(), own: Mutex::default(), rules }
+    }
+
     /// What a member has said in its current session. Earlier releases say nothing.
     pub(crate) fn of(&self, member: &Member) -> NodeStatus {
+        self.given(member).unwrap_or_default()
+    }
+
+    /// The same; `None` until it has answered.
+    pub(crate) fn given(&self, member: &Member) -> Option<NodeStatus> {
         let given = self.others.get(&member.node).filter(|(session_ms, _)| *session_ms == member.session_ms);
-        given.map(|(_, status)| status).unwrap_or_default()
+        given.map(|(_, status)| status)
     }
 
     pub(crate) fn note(&self, member: &Member, status: NodeStatus) {
@@ -103,6 +109,7 @@ impl Peers {
             is_registered: has_joined && own.registered_ms.is_some_and(|at_ms| at_ms > returned_ms),
             has_engines: !self.engines.is_empty(),
             is_crowded: own.is_crowded,
+            rules: Some(self.statuses.rules.load(Ordering::Relaxed)),
         }
     }
 }

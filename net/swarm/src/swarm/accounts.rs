@@ -201,7 +201,10 @@ impl Swarm {
     }
 
     fn is_misannounced(&self) -> bool {
-        lock(&self.announced).is_some_and(|announced| announced != self.to_announce())
+        let has_other_upstreams = self
+            .running()
+            .is_some_and(|running| running.peers.registry.upstream_names() != *lock(&self.upstreams));
+        has_other_upstreams || lock(&self.announced).is_some_and(|announced| announced != self.to_announce())
     }
 
     /// Starts the tasks that keep the shared rows current.

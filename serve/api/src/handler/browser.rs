@@ -38,7 +38,8 @@ impl Handler {
             Peer::Unix | Peer::Member(_) | Peer::Guest(_) => true,
         };
         // A browser has no credentials for a rebound name.
-        let changes_need_login = self.access.required() && !self.settings.anonymous_writes;
+        let changes_need_login =
+            self.access.required() && !self.settings.anonymous_writes && !self.access.has_anonymous_writes();
         let arrival = Arrival {
             any_host: connection.scheme == Scheme::Https || is_proxy || changes_need_login,
             outer_hosts: [origin.host.as_deref(), self.settings.public_host()],

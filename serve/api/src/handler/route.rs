@@ -323,6 +323,7 @@ impl Handler {
             draining: self.draining.load(Ordering::Relaxed),
             connections: self.metrics.connections.get(),
             swarm: self.swarm.as_ref(),
+            settings: self.registry_settings.get(),
             volumes: self.volumes.get().map(|(service, _)| service),
         }
     }

@@ -28,6 +28,13 @@ impl Details {
         Self(Map::from_iter([("keys".to_owned(), keys.into())]))
     }
 
+    /// What a request has changed in the settings of the registry, and their version afterwards.
+    #[must_use]
+    pub fn of_settings(version: &str, changes: Vec<String>) -> Self {
+        let changes = changes.into_iter().map(|change| shortened(change.into())).collect();
+        Self(Map::from_iter([("version".to_owned(), version.into()), ("changes".to_owned(), changes)]))
+    }
+
     /// Those of a JSON object.
     pub(super) fn of_json(body: &[u8]) -> Option<Self> {
         Self::of_fields(serde_json::from_slice::<Map<_, _>>(body).ok()?.into_iter().collect())

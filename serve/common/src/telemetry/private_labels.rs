@@ -16,9 +16,7 @@ pub fn hide(metrics: &str, access: &Access, caller: &Caller) -> String {
         if before.ends_with(QUOTA_LABEL) {
             return !may_pull(value);
         }
-        value != DOCKER_HUB
-            && access.upstreams().iter().any(|name| name == value)
-            && !may_pull(&format!("{value}/**"))
+        value != DOCKER_HUB && access.has_mirrored(value) && !may_pull(&format!("{value}/**"))
     };
     // Neither patterns nor the names of upstreams contain quotes.
     let (mut shown, mut before) = (String::with_capacity(metrics.len()), "");

@@ -122,11 +122,11 @@ fn an_administrator_links_and_unlinks_identities() {
 
 #[test]
 fn accounts_follow_a_provider_only_from_a_listed_issuer() {
-    let mut fixture = fixture();
+    let fixture = fixture();
     fixture.arrive_from("https://old.example/", "1", "carol", NameProof::Verified).unwrap();
     assert!(fixture.arrive("1", "carol").unwrap_err().to_string().contains("openid.former_issuers"));
     for former in [vec!["https://old.example".to_owned()], Vec::new()] {
-        fixture.access.settings.former_issuers = former;
+        fixture.change(|settings| settings.former_issuers = former);
         assert_eq!(fixture.arrive("1", "caroline").unwrap().subject(), "carol");
     }
 }

@@ -1,0 +1,71 @@
+//! The part of access control that can be replaced while the node runs.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+
+use crate::error::OpenError;
+use crate::openid::IdentityProvider;
+use crate::policy::{Action, Policy, Rule};
+use crate::settings::Settings;
+use crate::workload::WorkloadIssuer;
+
+/// The rules in force, shared by the parts of [`Access`](crate::Access).
+pub(crate) type CurrentRules = Arc<ArcSwap<AccessRules>>;
+
+/// Whether logins are needed, who can log in, and what the settings grant. See [`Access::replace`](crate::Access::replace).
+#[derive(Clone)]
+pub struct AccessRules {
+    pub(crate) required: bool,
+    pub(crate) settings: Settings,
+    /// The rules for the users of the password file.
+    pub(crate) policy: Arc<Policy>,
+    /// The rules for everybody else.
+    pub(crate) account_policy: Arc<Policy>,
+    pub(crate) has_anonymous_writes: bool,
+    pub(crate) issuers: Vec<Arc<WorkloadIssuer>>,
+    pub(crate) provider: Option<Arc<dyn IdentityProvider>>,
+}
+
+impl AccessRules {
+    /// Logins are needed. Without `rules`, every user of the password file may do everything.
+    pub fn new(rules: Vec<Rule>, settings: Settings) -> Result<Self, OpenError> {
+        let has_rules = !rules.is_empty();
+        let account_policy = Arc::new(Policy::new(rules)?);
+        let policy = if has_rules { account_policy.clone() } else { Arc::new(Policy::authenticated()) };
+        let has_anonymous_writes =
+            [Action::Push, Action::Delete].into_iter().any(|action| policy.allows_somewhere(None, action));
+        Ok(Self { required: true, settings, policy, account_policy, has_anonymous_writes, ..Self::open() })
+    }
+
+    /// Everybody may do everything, and credentials are ignored.
+    pub fn open() -> Self {
+        // A request that began under earlier rules must gain nothing.
+        let policy = Arc::new(Policy::of_rules(Vec::new()));
+        Self {
+            required: false,
+            settings: Settings::default(),
+            account_policy: policy.clone(),
+            policy,
+            has_anonymous_writes: false,
+            issuers: Vec::new(),
+            provider: None,
+        }
+    }
+
+    /// Lets users log in at a provider as well. Their accounts are made at the first login, if the settings allow that.
+    #[must_use]
+    pub fn with_provider(self, provider: Option<Arc<dyn IdentityProvider>>) -> Self {
+        Self { provider, ..self }
+    }
+
+    /// Lets robots trust the tokens of these issuers.
+    #[must_use]
+    pub fn with_issuers(self, issuers: Vec<Arc<WorkloadIssuer>>) -> Self {
+        Self { issuers, ..self }
+    }
+
+    pub(crate) fn issuer_names(&self) -> Vec<String> {
+        self.issuers.iter().map(|issuer| issuer.settings.name.clone()).collect()
+    }
+}

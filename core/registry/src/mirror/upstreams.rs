@@ -1,0 +1,91 @@
+//! Replaces the upstream registries of a running mirror.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+
+use super::Mirror;
+use super::tracked_source::TrackedSource;
+use crate::access::Principal;
+use crate::content::Manifest;
+use crate::source::{
+    RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus, SourceTraits,
+};
+
+impl Mirror {
+    /// See [`Registry::replace_upstreams`](crate::Registry::replace_upstreams). `announce` gets the names of all sources
+    /// before a new one can answer. Calls must not overlap.
+    pub(crate) fn replace_upstreams(&self, upstreams: &[Arc<dyn Source>], announce: impl FnOnce(&[String])) {
+        let track = |source: Arc<dyn Source>| TrackedSource::new(source, self.answers.clone());
+        let mut sources = self.sources().to_vec();
+        let mut is_changed = false;
+        for tracked in sources.iter_mut().filter(|tracked| tracked.source.upstream().is_some()) {
+            if !upstreams.iter().any(|upstream| Arc::ptr_eq(upstream, &tracked.source)) {
+                *tracked = track(Arc::new(Removed(tracked.traits.clone())));
+                is_changed = true;
+            }
+        }
+        for upstream in upstreams {
+            let label = &upstream.traits().label;
+            match sources
+                .iter()
+                .position(|one| one.traits.kind == SourceKind::Upstream && one.traits.label == *label)
+            {
+                Some(at) if sources[at].is_removed() => sources[at] = track(upstream.clone()),
+                Some(_) => continue,
+                None => sources.push(track(upstream.clone())),
+            }
+            is_changed = true;
+        }
+        if is_changed {
+            announce(&Vec::from_iter(sources.iter().map(|tracked| tracked.traits.label.clone())));
+            self.sources.store(Arc::new(sources.into()));
+            // They were given by another address, or to other credentials.
+            self.tags.forget();
+            self.visibilities.forget();
+        }
+    }
+}
+
+impl TrackedSource {
+    /// Whether it only keeps the position of an upstream registry that is no longer mirrored.
+    pub(super) fn is_removed(&self) -> bool {
+        self.traits.kind == SourceKind::Upstream
+            && self.source.upstream().is_none()
+            && !self.source.is_present()
+    }
+}
+
+struct Removed(SourceTraits);
+
+#[async_trait]
+impl Source for Removed {
+    fn traits(&self) -> &SourceTraits {
+        &self.0
+    }
+
+    fn is_present(&self) -> bool {
+        false
+    }
+
+    async fn manifest(&self, _: &RequestContext, _: &Reference) -> Result<Option<Manifest>, SourceError> {
+        Ok(None)
+    }
+
+    async fn blob(&self, _: &RequestContext, _: &Digest) -> Result<Option<SourceBlob>, SourceError> {
+        Ok(None)
+    }
+
+    async fn tags(&self, _: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {
+        Ok(None)
+    }
+
+    async fn repositories(&self, _: &Principal) -> Result<Vec<RepositoryName>, SourceError> {
+        Ok(Vec::new())
+    }
+
+    async fn status(&self) -> SourceStatus {
+        SourceStatus { description: self.0.label.clone(), images: None, problem: None, note: None }
+    }
+}

@@ -1,0 +1,46 @@
+//! The settings of the registry on the other members: whether they apply those in the ledger, and have the same files.
+
+use std::sync::{Arc, PoisonError};
+
+use crate::cluster::Cluster;
+use crate::member::Member;
+use crate::profile::{Policy, Profile, Versions};
+
+impl Member {
+    /// What this node announces.
+    pub(crate) fn profile(&self) -> Arc<Profile> {
+        self.profile.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+impl Cluster {
+    /// Announces the settings of this node's configuration from now on. `hash` is that of all its settings of the
+    /// registry.
+    pub fn announce_rules(&self, mut policy: Policy, hash: u64) {
+        policy.rules = Some(hash);
+        *self.policy.write().unwrap_or_else(PoisonError::into_inner) = policy.clone();
+        if let Some(member) = self.member() {
+            *member.profile.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(Profile::new(policy));
+        }
+    }
+
+    /// The members that are not known to apply the settings that this release can store.
+    #[must_use]
+    pub fn members_without_settings(&self) -> Vec<String> {
+        let Some(member) = self.member() else { return Vec::new() };
+        let is_outdated = |id: u64| member.versions_of(id).settings < Versions::OWN.settings;
+        member.others().iter().filter(|(id, _)| is_outdated(**id)).map(|(id, node)| node.label(*id)).collect()
+    }
+
+    /// The members whose configuration has other settings of the registry than this node's.
+    #[must_use]
+    pub fn members_with_other_rules(&self) -> Vec<String> {
+        let Some(member) = self.member() else { return Vec::new() };
+        let (own, roster) = (member.profile().policy.rules, member.roster.get());
+        let differs = |id: &u64| {
+            let other = roster.profiles.get(id).and_then(|profile| profile.policy.rules);
+            own.zip(other).is_some_and(|(own, other)| own != other)
+        };
+        member.others().iter().filter(|(id, _)| differs(id)).map(|(id, node)| node.label(*id)).collect()
+    }
+}
