@@ -47,6 +47,22 @@ async fn a_mirror_leaves_a_member_that_trickles_and_remembers_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_trickles_is_still_used_when_the_upstream_freezes() {
+    let layers =
+        [(1, LAYER_BYTES), (2, 70_000)].map(|(seed, size)| dockless_testkit::Content::random(seed, size));
+    let image = ImageBuilder::new(8).with_layers(layers.into()).build();
+    let (registry, _holder, puller) = mirrors(237, &image, TRICKLE).await;
+    let client = puller.client();
+    client.get(&format!("/v2/{MIRRORED}/manifests/v1")).send().await.expect(200);
+    for layer in &image.layers {
+        let answer =
+            in_time(&puller, client.get(&format!("/v2/{MIRRORED}/blobs/{}", layer.digest)).send()).await;
+        assert!(answer.body == layer.bytes, "{}", puller.process.stderr());
+        registry.signal(Signal::STOP);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_upstream_sends_the_rest_of_a_layer_whose_sender_freezes() {
     let image = ImageBuilder::new(2).layers(1, 4 * LAYER_BYTES).build();
     let (_registry, holder, puller) = mirrors(232, &image, (TRICKLE.0, "4MiB")).await;

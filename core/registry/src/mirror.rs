@@ -153,9 +153,10 @@ impl Mirror {
         self.upstream_of(repository).is_some()
     }
 
-    /// Whether the repository mirrors an upstream registry whose last request has not failed.
+    /// Whether the repository mirrors an upstream registry that has lately answered in time.
     pub(crate) fn has_working_upstream(&self, repository: &RepositoryName) -> bool {
-        self.upstream_of(repository).is_some_and(|tracked| tracked.health().failures() == 0)
+        let now = self.local.runtime.clock.monotonic();
+        self.upstream_of(repository).is_some_and(|tracked| tracked.health().is_reliable(now))
     }
 
     /// The repository of an upstream registry that a client may mean: by its host, or the default for names without

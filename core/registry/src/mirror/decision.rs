@@ -105,6 +105,20 @@ impl Decision {
         outputs
     }
 
+    /// Asks `source` once more if the source `later` fails, or has not answered in `alone_for`. Does nothing if
+    /// `later` was asked already.
+    pub(super) fn repeat_after(&mut self, source: usize, later: usize, alone_for: Duration) {
+        if let Some(later) = self.queue.iter_mut().find(|candidate| candidate.source == later) {
+            later.alone_for = alone_for;
+            self.queue.push_back(Candidate { source, alone_for });
+        }
+    }
+
+    /// Takes [`Decision::repeat_after`] back.
+    pub(super) fn skip(&mut self, source: usize) {
+        self.queue.retain(|candidate| candidate.source != source);
+    }
+
     fn answer(&mut self, now: Duration, source: usize, answer: Answer, outputs: &mut Vec<Output>) {
         let Some(at) = self.under_way.iter().position(|candidate| candidate.source == source) else { return };
         match answer {

@@ -37,6 +37,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// socket is cheap.
 const PAUSE_OF_ENGINE_MAX: Duration = Duration::from_secs(3);
 
+/// How long a source that was late is not relied on: the time of a lookup among members.
+const LATE_FOR: Duration = Duration::from_secs(10);
+
 /// The maximum length of a stored error message, in characters.
 const PROBLEM_CHARS_MAX: usize = 300;
 
@@ -50,6 +53,8 @@ pub(super) struct Health {
     failures: u32,
     paused_until: Option<Duration>,
     problem: Option<String>,
+    /// Until when it counts as late.
+    late_until: Duration,
     /// Whether a request is checking at present if the source is back.
     probed: bool,
 }
@@ -79,7 +84,15 @@ impl Health {
             }
         };
         let samples = VecDeque::new();
-        Self { pause_max, samples, failures: 0, paused_until: None, problem: None, probed: false }
+        Self {
+            pause_max,
+            samples,
+            failures: 0,
+            paused_until: None,
+            problem: None,
+            late_until: Duration::ZERO,
+            probed: false,
+        }
     }
 
     /// Whether the source is asked at `now`.
@@ -142,6 +155,16 @@ impl Health {
     /// Records that a request begins or ends that checks whether the source is back.
     pub(super) fn probe(&mut self, probed: bool) {
         self.probed = probed;
+    }
+
+    /// Records that a lookup has gone on without its answer.
+    pub(super) fn was_late(&mut self, now: Duration) {
+        self.late_until = now + LATE_FOR;
+    }
+
+    /// Whether its last request has not failed, and none was late recently.
+    pub(super) fn is_reliable(&self, now: Duration) -> bool {
+        self.failures == 0 && now >= self.late_until
     }
 
     /// The number of failures since the last answer.

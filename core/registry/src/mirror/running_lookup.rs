@@ -25,6 +25,9 @@ use crate::source::{SourceError, SourceKind};
 /// engine's export may wait ten minutes for a permit and 15 minutes for its first byte.
 const ANSWER_MAX: Duration = Duration::from_secs(2 * 3600);
 
+/// How long an upstream registry is asked alone, before the members that were passed over in its favour are asked.
+const UPSTREAM_ALONE_FOR: Duration = Duration::from_secs(3);
+
 /// Asks one source and verifies its answer.
 pub(super) type Ask<T> = Arc<dyn Fn(SourceRequest) -> BoxFuture<'static, Response<T>> + Send + Sync>;
 
@@ -40,6 +43,10 @@ pub(super) struct RunningLookup<T> {
     slots: Vec<Option<Slot<T>>>,
     problems: Vec<(String, SourceError)>,
     won: Option<T>,
+    /// The position of the upstream registry that the swarm relies on, so that it does not wait for slow members.
+    relied_on: Option<usize>,
+    /// The position of the swarm, once it has given up in favour of that registry.
+    hurried: Option<usize>,
     _probes: Vec<Probe>,
 }
 
@@ -61,6 +68,12 @@ impl<T: Send + 'static> RunningLookup<T> {
         ask: Ask<T>,
     ) -> Result<Won<T>, LookupError> {
         let selection = Selection::of(&sources, &key, local.runtime.clock.monotonic());
+        let is_relied_on = |tracked: &Arc<TrackedSource>| {
+            tracked.source.upstream().is_some_and(|upstream| upstream.owns(&key.context.repository))
+                && matches!(key.reference, Reference::Digest(_))
+                && tracked.health().is_reliable(local.runtime.clock.monotonic())
+        };
+        let relied_on = sources.iter().position(is_relied_on);
         let slots = sources.iter().map(|_| None).collect();
         let mut asking = Self {
             decision: Decision::new(selection.candidates, selection.absent),
@@ -69,6 +82,8 @@ impl<T: Send + 'static> RunningLookup<T> {
             slots,
             problems: selection.left_out,
             won: None,
+            relied_on,
+            hurried: None,
             _probes: selection.probes,
             local,
             downloads,
@@ -94,6 +109,9 @@ impl<T: Send + 'static> RunningLookup<T> {
     }
 
     fn start(&mut self, source: usize) {
+        if let Some(upstream) = self.relied_on.filter(|_| self.hurried == Some(source)) {
+            self.sources[upstream].health().was_late(self.now());
+        }
         let tracked = self.sources[source].clone();
         let clock = self.local.runtime.clock.clone();
         let context = self.key.context.clone();
@@ -155,6 +173,7 @@ impl<T: Send + 'static> RunningLookup<T> {
             .map_or((Duration::ZERO, false), |slot| (now.saturating_sub(slot.asked_at), slot.promised));
         let span = slot.map_or_else(Span::none, |slot| slot.span);
         span.record("answer", response.name());
+        self.plan_second_request(source, &response);
         match response {
             Response::Good(content) => {
                 if promised {
@@ -180,6 +199,22 @@ impl<T: Send + 'static> RunningLookup<T> {
                 Ok(Answer::Nothing)
             }
             Response::Broken(error) => Err(error),
+        }
+    }
+
+    /// Asks the swarm again, and then patiently, unless the upstream registry answers.
+    fn plan_second_request(&mut self, source: usize, response: &Response<T>) {
+        let Some(upstream) = self.relied_on else { return };
+        let is_swarm = self.sources[source].traits.kind == SourceKind::Member;
+        match (response, self.hurried) {
+            (Response::No | Response::Failed(SourceError::Unavailable(_)), None) if is_swarm => {
+                self.hurried = Some(source);
+                self.decision.repeat_after(source, upstream, UPSTREAM_ALONE_FOR);
+            }
+            (Response::No | Response::Failed(SourceError::Denied(_)), Some(swarm)) if source == upstream => {
+                self.decision.skip(swarm);
+            }
+            _ => {}
         }
     }
 
