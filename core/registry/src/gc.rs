@@ -216,7 +216,11 @@ impl GarbageCollector {
     ) -> Result<Collected, Error> {
         // A member that does not follow its cluster cannot know which of its files are in use.
         self.local.writable()?;
-        self.uses.note_pulls().await?;
+        match self.uses.note_pulls().await {
+            // The use log has them too, and this run may be what makes room.
+            Ok(()) | Err(Error::DiskFull) => {}
+            Err(error) => return Err(error),
+        }
         let mut inquiry = Inquiry::default();
         let tags = pruner.apply_retention(until, &mut inquiry).await?;
         let _alone = self.running.lock().await;

@@ -121,6 +121,12 @@ impl Registry {
         self.settings().retention_of(repository, self.is_mirrored(repository))
     }
 
+    /// How long a repository keeps a manifest without a tag; `None` means for ever.
+    #[must_use]
+    pub fn untagged_after(&self, repository: &RepositoryName) -> Option<Duration> {
+        self.settings().untagged_after(repository, self.is_mirrored(repository))
+    }
+
     /// Connects the other members. Only the first call has an effect.
     pub fn share_uses_with(&self, peers: &[Arc<dyn UsePeers>]) {
         self.gc.uses.share_with(peers);

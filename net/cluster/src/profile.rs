@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dockless_meta::record;
+use dockless_oci::RepositoryName;
 use dockless_registry::access::Pattern;
 use dockless_registry::jobs::Offers;
 use serde::{Deserialize, Serialize};
@@ -63,6 +64,9 @@ pub struct Policy {
     pub(crate) grace: Duration,
     /// `None` means never.
     pub(crate) untagged_after: Option<Duration>,
+    /// The repositories and `untagged_after` of each retention rule, if any of them has one.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    untagged_rules: Vec<(String, Option<Duration>)>,
     /// Only compared, as are the quotas.
     pub(crate) retention: Vec<Value>,
     quotas: Vec<Value>,
@@ -88,10 +92,15 @@ impl From<&dockless_registry::Settings> for Policy {
             }
         });
         let quotas = settings.quotas.iter().map(|quota| json!([quota.repositories, quota.bytes, quota.each]));
+        let has_untagged = settings.retention.iter().any(|rule| rule.keep.untagged_for.is_some());
+        let untagged_rules = settings.retention.iter().filter(|_| has_untagged);
+        let untagged_rules =
+            untagged_rules.map(|rule| (rule.repositories.to_string(), rule.keep.untagged_for));
         Self {
             immutable,
             grace: settings.gc_grace,
             untagged_after: settings.gc_untagged_after,
+            untagged_rules: untagged_rules.collect(),
             retention: retention.collect(),
             quotas: quotas.collect(),
             rules: None,
@@ -100,6 +109,15 @@ impl From<&dockless_registry::Settings> for Policy {
 }
 
 impl Policy {
+    /// How long it keeps a manifest without a tag.
+    pub(crate) fn untagged_for(&self, repository: &RepositoryName) -> Duration {
+        let matches =
+            |names: &str| Pattern::parse(names).is_ok_and(|names| names.matches(repository.as_str()));
+        let of_rule =
+            self.untagged_rules.iter().find(|(names, _)| matches(names)).and_then(|(_, time)| *time);
+        of_rule.or(self.untagged_after).unwrap_or(Duration::MAX)
+    }
+
     /// The configuration keys in which two policies differ.
     pub(crate) fn differences(&self, other: &Self) -> Vec<&'static str> {
         let keys = [

@@ -66,7 +66,7 @@ impl Member {
                 let Some(unused) = view.unused_since(*kind, repository, digest)? else { return Ok(None) };
                 let is_untagged = *kind == ReferenceKind::Manifest && unused.cause != UnusedCause::Released;
                 let kept_for = |policy: Option<&Policy>| match is_untagged {
-                    true => policy.and_then(|policy| policy.untagged_after).unwrap_or(Duration::MAX),
+                    true => policy.map_or(Duration::MAX, |policy| policy.untagged_for(repository)),
                     false => policy.unwrap_or(own).grace,
                 };
                 let longest =

@@ -132,7 +132,12 @@ impl From<UploadProblem> for StoreError {
             UploadProblem::Fenced => Self::Fenced,
             UploadProblem::Offset { held } => Self::OffsetMismatch { held },
             UploadProblem::TooLarge { limit } => Self::TooLarge { limit },
-            UploadProblem::DiskFull => Self::DiskFull,
+            // Not `DiskFull`, which would be blamed on this node.
+            UploadProblem::DiskFull => Self::Refused(
+                "the disk of the registry is full on the member where this upload began: `dockless du` there shows what \
+                 takes the space"
+                    .to_owned(),
+            ),
             UploadProblem::Other(why) => Self::Io(why),
         }
     }

@@ -75,6 +75,8 @@ impl Downloader {
         {
             match PieceDownload::begin(&self.pieces, repository, digest, size, &sender).await {
                 Ok(begun) => pieces = Some(Arc::new(begun)),
+                // Without a file there are no pieces; the registry passes the blob through.
+                Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {}
                 Err(error) => {
                     tracing::warn!(%digest, %error, "starting the piece exchange failed; downloading the blob from one member");
                 }

@@ -80,9 +80,8 @@ impl Replication {
         digest: &Digest,
         expires_in_ms: Option<u64>,
     ) {
-        let (Some(left_ms), Some(lifetime)) =
-            (expires_in_ms, self.peers.registry.settings().gc_untagged_after)
-        else {
+        let registry = &self.peers.registry;
+        let (Some(left_ms), Some(lifetime)) = (expires_in_ms, registry.untagged_after(repository)) else {
             return;
         };
         if Duration::from_millis(left_ms) + NEGLIGIBLE >= lifetime {
@@ -90,8 +89,12 @@ impl Replication {
         }
         let now_ms = self.peers.runtime.clock.unix_ms();
         let mut expiries = lock(&self.expiries);
-        expiries
-            .retain(|_, expiry| Duration::from_millis(now_ms.saturating_sub(expiry.copied_ms)) < lifetime);
+        // The rules of other repositories may keep their replicas for longer.
+        let longest = lifetime.max(registry.settings().gc_untagged_after.unwrap_or_default());
+        expiries.retain(|_, expiry| {
+            now_ms < expiry.until_ms
+                || Duration::from_millis(now_ms.saturating_sub(expiry.copied_ms)) < longest
+        });
         if expiries.len() < EXPIRIES_MAX {
             let expiry = Expiry { copied_ms: now_ms, until_ms: now_ms.saturating_add(left_ms) };
             expiries.insert(format!("{repository}@{digest}"), expiry);
