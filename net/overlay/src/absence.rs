@@ -18,9 +18,9 @@ pub struct Presence<'a> {
     pub is_lost: bool,
 }
 
-/// Whether the keepers of a repository were lost within `together_ms`, before others could replace them.
+/// Whether the replica holders of a repository were lost within `together_ms`, before others could replace them.
 #[must_use]
-pub fn keepers_lost_together(
+pub fn replica_holders_lost_together(
     key: Position,
     members: &[Presence<'_>],
     copies: usize,
@@ -37,7 +37,7 @@ pub fn keepers_lost_together(
         let is_in_group = |node: &_| group.iter().any(|member| member.candidate.node == *node);
         let there = members.iter().filter(|member| (member.met_ms..=member.seen_ms).contains(&at_ms));
         let there: Vec<Candidate<'_>> = there.map(|member| member.candidate).collect();
-        // One keeper is the writer, which may be any member. Earlier releases ignore zones.
+        // One replica holder is the writer, which may be any member. Earlier releases ignore zones.
         let plain = there.iter().map(|candidate| Candidate { zone: "", ..*candidate }).collect();
         if rank(key, None, plain).nodes.iter().take(copies - 1).all(is_in_group) {
             return true;
@@ -68,18 +68,18 @@ mod tests {
             seen_ms: lost_ms.unwrap_or(1_000),
             is_lost: lost_ms.is_some(),
         });
-        keepers_lost_together(Position(0), &members.collect::<Vec<_>>(), 3, 10)
+        replica_holders_lost_together(Position(0), &members.collect::<Vec<_>>(), 3, 10)
     }
 
     #[test]
-    fn only_keepers_that_were_lost_together_cast_doubt() {
+    fn only_replica_holders_that_were_lost_together_cast_doubt() {
         assert!(is_doubtful(&[("", Some(1)), ("", Some(2)), ("", None), ("", Some(3))]));
         assert!(!is_doubtful(&[("", Some(1)), ("", None), ("", Some(2)), ("", Some(3))]));
         assert!(!is_doubtful(&[("", Some(1)), ("", Some(2)), ("", None), ("", Some(30))]));
     }
 
     #[test]
-    fn keepers_in_different_zones_need_not_be_the_closest() {
+    fn replica_holders_in_different_zones_need_not_be_the_closest() {
         assert!(is_doubtful(&[("a", None), ("a", Some(1)), ("b", Some(1)), ("c", Some(1))]));
         assert!(!is_doubtful(&[("a", Some(1)), ("b", None), ("a", Some(1)), ("c", None), ("a", Some(1))]));
     }

@@ -50,9 +50,9 @@ pub enum Claim {
     Engine,
     /// A part of the blobs of a spread repository.
     Part,
-    /// The repository as its keeper.
+    /// The repository as its replica holder.
     Replica,
-    /// Changes of its own that the keepers may lack, or that it keeps.
+    /// Changes of its own that the replica holders may lack, or that it keeps.
     Original,
 }
 
@@ -251,8 +251,8 @@ impl<K: Ord + Clone> Directory<K> {
         self.entries.iter().take_while(move |((distance, _), _)| *distance <= radius)
     }
 
-    /// The keepers of the repositories in the neighbourhood, whose loss this member must notice.
-    pub fn keepers(&self, neighbours: &[Neighbour]) -> impl Iterator<Item = NodeId> {
+    /// The replica holders of the repositories in the neighbourhood, whose loss this member must notice.
+    pub fn replica_holders(&self, neighbours: &[Neighbour]) -> impl Iterator<Item = NodeId> {
         let holders = self.near(neighbours).flat_map(|(_, entry)| &entry.holders);
         holders.filter(|(_, (claim, _))| *claim >= Claim::Replica).map(|(node, _)| *node)
     }
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn many_copies_do_not_displace_a_keeper() {
+    fn many_copies_do_not_displace_a_replica_holder() {
         let mut directory = Directory::new(Position(0));
         ask(&mut directory, 0, Query { claim: Some(Claim::Replica), ..READ }, 0);
         for number in 1..=200 {

@@ -1,11 +1,11 @@
 //! Leases on hot tags. A member that many others ask about a tag holds a lease on it, and answers them in place of the
-//! keepers for the time that is left. A push of a hot repository returns only when earlier leases have ended.
+//! replica holders for the time that is left. A push of a hot repository returns only when earlier leases have ended.
 
 use std::time::Duration;
 
 use dockless_meta::NodeId;
 
-/// How long a lease holds, from the start of the lookup that got it from the keepers.
+/// How long a lease holds, from the start of the lookup that got it from the replica holders.
 pub const LEASE: Duration = Duration::from_secs(2);
 
 /// The minimum time between two renewals.
@@ -24,12 +24,12 @@ pub struct Lease {
 /// What a read does about leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leasing {
-    /// It asks the keepers.
+    /// It asks the replica holders.
     Never,
     /// It ends with any lease.
     Takes,
-    /// It gets a lease for other members: from the keepers, or a long one from a member that is closer than this
-    /// distance.
+    /// It gets a lease for other members: from the replica holders, or a long one from a member that is closer than
+    /// this distance.
     Renews(u64),
 }
 

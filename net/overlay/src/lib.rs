@@ -1,9 +1,9 @@
 //! Decides which members of a swarm a node knows, asks and gives replicas to. No I/O and no clock.
 //!
 //! Members and repositories have a [`Position`]. The storage members closest to a repository keep its [`Directory`]
-//! entry, which a [`Lookup`] finds, and [`placement`] chooses its keepers near them, among which [`spread`] divides
-//! a large repository. [`table`] bounds what a node remembers of other members, and [`absence`] decides when lost
-//! members may have had the only copies.
+//! entry, which a [`Lookup`] finds, and [`placement`] chooses its replica holders near them, among which [`spread`]
+//! divides a large repository. [`table`] bounds what a node remembers of other members, and [`absence`] decides when
+//! lost members may have had the only copies.
 
 pub mod absence;
 mod directory;

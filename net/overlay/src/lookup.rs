@@ -1,7 +1,7 @@
 //! Chooses the members to ask about a repository.
 //!
 //! A lookup asks the closest storage members that the node knows. They name closer ones, as in Kademlia, until those
-//! with the directory entry have answered. It also asks the keepers and writers that these name.
+//! with the directory entry have answered. It also asks the replica holders and writers that these name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub const ASKED_MAX: usize = 32;
 /// The number of members that a lookup asks on its way: eight steps of three, and as many that cannot answer.
 const STEPS_MAX: usize = 48;
 
-/// The number of members with pulled copies that are asked for names when no keeper answers.
+/// The number of members with pulled copies that are asked for names when no replica holder answers.
 const COPIES_ASKED: usize = 8;
 
 /// The number of late members that are replaced. If more are late, this node is probably slow itself.
@@ -65,9 +65,9 @@ pub struct Findings {
     pub answered: BTreeSet<NodeId>,
     /// The members that were needed and did not answer.
     pub silent: BTreeSet<NodeId>,
-    /// The number of keepers that are away or silent; 0 if another one answered.
-    pub keepers_away: usize,
-    /// Whether a keeper or a writer is away or silent.
+    /// The number of replica holders that are away or silent; 0 if another one answered.
+    pub replica_holders_away: usize,
+    /// Whether a replica holder or a writer is away or silent.
     pub lacks_holder: bool,
     /// The distance of the farthest directory member; `None` if too few answers counted.
     pub horizon: Option<u64>,
@@ -105,7 +105,7 @@ pub struct Lookup {
     first: Option<NodeId>,
     steps: usize,
     away: BTreeSet<NodeId>,
-    has_keeper: bool,
+    has_replica_holder: bool,
     is_all_hot: bool,
     found: Findings,
 }
@@ -135,7 +135,7 @@ impl Lookup {
             first: None,
             steps: 0,
             away: BTreeSet::new(),
-            has_keeper: false,
+            has_replica_holder: false,
             is_all_hot: true,
             found: Findings::default(),
         };
@@ -175,7 +175,7 @@ impl Lookup {
         due.append(&mut self.extra);
         let reads_names = matches!(self.purpose, Purpose::Read | Purpose::Change);
         if reads_names {
-            due.extend(self.keepers());
+            due.extend(self.replica_holders());
         }
         due.retain(|node| {
             !self.states.contains_key(node) && self.states.insert(*node, State::Asked).is_none()
@@ -184,10 +184,10 @@ impl Lookup {
             return due;
         }
         let mut needed: Vec<NodeId> = self.found.writers.iter().copied().collect();
-        if !self.has_keeper && !self.has(State::Asked) {
+        if !self.has_replica_holder && !self.has(State::Asked) {
             let copies =
                 self.found.holders.iter().filter(|(_, claim)| matches!(claim, Claim::Copy | Claim::Part));
-            needed.extend(self.keepers().chain(copies.map(|(node, _)| *node).take(COPIES_ASKED)));
+            needed.extend(self.replica_holders().chain(copies.map(|(node, _)| *node).take(COPIES_ASKED)));
         }
         for node in needed {
             if matches!(self.states.get(&node), None | Some(State::Avoided)) {
@@ -224,7 +224,7 @@ impl Lookup {
         due
     }
 
-    fn keepers(&self) -> impl Iterator<Item = NodeId> {
+    fn replica_holders(&self) -> impl Iterator<Item = NodeId> {
         self.found.holders.iter().filter(|(_, claim)| **claim >= Claim::Replica).map(|(node, _)| *node)
     }
 
@@ -245,7 +245,7 @@ impl Lookup {
         self.ranked
             .extend(closer.into_iter().take(ASKED_MAX).map(|(node, at)| (self.key.distance(at), node)));
         self.away.extend(away.into_iter().take(ASKED_MAX));
-        self.has_keeper |= claim >= Some(Claim::Replica);
+        self.has_replica_holder |= claim >= Some(Claim::Replica);
         self.is_all_hot &= listing.is_hot;
         let found = &mut self.found;
         found.is_hot |= listing.is_hot;
@@ -289,8 +289,8 @@ impl Lookup {
         }
     }
 
-    /// Whether to wait for another answer. Late members are waited for only if they are writers, if no keeper has
-    /// answered, or if the caller `has_nothing` so far.
+    /// Whether to wait for another answer. Late members are waited for only if they are writers, if no replica holder
+    /// has answered, or if the caller `has_nothing` so far.
     #[must_use]
     pub fn waits(&self, has_nothing: bool) -> bool {
         if self.found.lease.is_some() {
@@ -299,7 +299,7 @@ impl Lookup {
         let is_late = |node: &NodeId| self.states.get(node) == Some(&State::Overdue);
         let needs_late = match self.purpose {
             Purpose::Read | Purpose::Change => {
-                has_nothing || !self.has_keeper || self.found.writers.iter().any(is_late)
+                has_nothing || !self.has_replica_holder || self.found.writers.iter().any(is_late)
             }
             Purpose::Locate => self.found.holders.is_empty(),
             Purpose::Register => false,
@@ -317,7 +317,7 @@ impl Lookup {
         let mut counted = answered.filter(|(_, node)| state(node) == Some(State::Answered { counts: true }));
         let horizon = counted.nth(DIRECTORY_MEMBERS - 1).map(|(distance, _)| *distance);
         let away: BTreeSet<NodeId> =
-            self.keepers().filter(is_silent).chain(self.away.iter().copied()).collect();
+            self.replica_holders().filter(is_silent).chain(self.away.iter().copied()).collect();
         let silent: BTreeSet<NodeId> = self
             .states
             .keys()
@@ -327,7 +327,7 @@ impl Lookup {
         let has_writers = self.found.writers.iter().all(|writer| self.found.answered.contains(writer));
         let is_leased = self.purpose == Purpose::Read && self.is_all_hot && horizon.is_some() && has_writers;
         Findings {
-            keepers_away: if self.has_keeper { 0 } else { away.len() },
+            replica_holders_away: if self.has_replica_holder { 0 } else { away.len() },
             lacks_holder: !away.is_empty() || !has_writers,
             lease: self.found.lease.or(is_leased.then_some((None, LEASE))),
             horizon,
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn closer_members_and_named_keepers_are_asked() {
+    fn closer_members_and_named_replica_holders_are_asked() {
         let mut lookup = read();
         assert_eq!(lookup.due(), [10, 11, 12].map(id));
         lookup.on_reply(id(10), Reply { closer: members(1..9), ..counting() });

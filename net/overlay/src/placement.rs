@@ -1,14 +1,14 @@
-//! Chooses the keepers of a repository.
+//! Chooses the replica holders of a repository.
 //!
-//! Nodes may know different members and so choose different keepers. That costs surplus copies and loses none, because
-//! a copy is only given up against new proofs of all keepers.
+//! Nodes may know different members and so choose different replica holders. That costs surplus copies and loses none,
+//! because a copy is only given up against new proofs of all replica holders.
 
 use dockless_meta::NodeId;
 
 use crate::Position;
 
-/// The number of closest members among which keepers in different zones are chosen. With three zones of equal size,
-/// one repository in 14 million finds no second zone.
+/// The number of closest members among which replica holders in different zones are chosen. With three zones of equal
+/// size, one repository in 14 million finds no second zone.
 pub const WINDOW: usize = 16;
 
 /// A storage member that may keep a repository.
@@ -24,10 +24,10 @@ pub struct Candidate<'a> {
     pub is_crowded: bool,
 }
 
-/// The order in which members become keepers.
+/// The order in which members become replica holders.
 #[derive(Debug)]
 pub struct Ranking {
-    /// The members, the first keeper first.
+    /// The members, the first replica holder first.
     pub nodes: Vec<NodeId>,
     /// The distance from the repository beyond which members come and go without changing the window.
     pub horizon: u64,
@@ -71,37 +71,37 @@ pub enum CopyState {
 /// The members that should have a copy.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// The other members that get offers: the keepers, and unavailable members that rank before one.
+    /// The other members that get offers: the replica holders, and unavailable members that rank before one.
     pub chosen: Vec<NodeId>,
-    /// Whether this node is a keeper.
-    pub is_keeper: bool,
-    /// Whether a keeper has yet to confirm its copy.
+    /// Whether this node is a replica holder.
+    pub is_replica_holder: bool,
+    /// Whether a replica holder has yet to confirm its copy.
     pub is_waiting: bool,
-    /// Whether enough keepers were found.
+    /// Whether enough replica holders were found.
     pub is_full: bool,
 }
 
 /// Takes members in the order of a ranking until `copies` of them have a copy or are expected to make one.
 pub fn plan(ranking: &[NodeId], copies: usize, mut state: impl FnMut(&NodeId) -> CopyState) -> Plan {
-    let (mut plan, mut keepers) = (Plan::default(), 0);
+    let (mut plan, mut replica_holders) = (Plan::default(), 0);
     for node in ranking {
-        if keepers == copies {
+        if replica_holders == copies {
             break;
         }
         let state = state(node);
-        keepers += usize::from(state != CopyState::Unavailable);
-        plan.is_keeper |= state == CopyState::Own;
+        replica_holders += usize::from(state != CopyState::Unavailable);
+        plan.is_replica_holder |= state == CopyState::Own;
         plan.is_waiting |= state == CopyState::Awaited;
         plan.chosen.extend((state != CopyState::Own).then_some(*node));
     }
-    plan.is_full = keepers == copies;
+    plan.is_full = replica_holders == copies;
     plan
 }
 
 /// The members that must all confirm their copies anew before a node removes its own; `None` if it must keep it.
 #[must_use]
 pub fn guarantors<'a>(ranking: &'a [NodeId], copies: usize, own: &NodeId) -> Option<&'a [NodeId]> {
-    ranking.get(..copies).filter(|keepers| !keepers.contains(own))
+    ranking.get(..copies).filter(|replica_holders| !replica_holders.contains(own))
 }
 
 #[cfg(test)]
@@ -139,11 +139,11 @@ mod tests {
         let states = [CopyState::Unavailable, CopyState::Own, CopyState::Awaited, CopyState::Proven];
         let plan = plan(&ranking, 2, |node| states[usize::from(node.0[0])]);
         assert_eq!(plan.chosen, [ranking[0], ranking[2]]);
-        assert!(plan.is_keeper && plan.is_waiting && plan.is_full);
+        assert!(plan.is_replica_holder && plan.is_waiting && plan.is_full);
     }
 
     #[test]
-    fn a_copy_stays_on_a_keeper_and_without_enough_others() {
+    fn a_copy_stays_on_a_replica_holder_and_without_enough_others() {
         let ranking = [0, 1, 2].map(|number| NodeId([number; 32]));
         assert_eq!(guarantors(&ranking, 2, &ranking[2]), Some(&ranking[..2]));
         assert_eq!(guarantors(&ranking, 2, &ranking[1]), None);

@@ -63,8 +63,8 @@ impl Not for Parts {
     }
 }
 
-/// For each part, the order in which members become its keepers: those of the window, in different zones as far as
-/// possible, then the others by distance.
+/// For each part, the order in which members become its replica holders: those of the window, in different zones as far
+/// as possible, then the others by distance.
 #[must_use]
 pub fn rank_parts(key: Position, mut candidates: Vec<Candidate<'_>>) -> Vec<(Parts, Vec<NodeId>)> {
     candidates.sort_unstable_by_key(|one| (one.is_crowded, key.distance(one.position), one.node));
@@ -94,8 +94,11 @@ mod tests {
 
     const ZONES: [&str; 3] = ["a", "b", "c"];
 
-    /// The three keepers of each part, among members whose distance is their number.
-    fn keepers(members: impl Iterator<Item = u8>, zone: impl Fn(u8) -> &'static str) -> Vec<BTreeSet<u8>> {
+    /// The three replica holders of each part, among members whose distance is their number.
+    fn replica_holders(
+        members: impl Iterator<Item = u8>,
+        zone: impl Fn(u8) -> &'static str,
+    ) -> Vec<BTreeSet<u8>> {
         let candidates = members.map(|number| Candidate {
             node: NodeId([number; 32]),
             position: Position(number.into()),
@@ -109,7 +112,7 @@ mod tests {
     #[test]
     fn the_closest_members_get_similar_shares() {
         let mut shares = BTreeMap::new();
-        for member in keepers(0..100, |_| "").into_iter().flatten() {
+        for member in replica_holders(0..100, |_| "").into_iter().flatten() {
             *shares.entry(member).or_insert(0) += 1;
         }
         assert!(shares.keys().copied().eq(0..16), "{shares:?}");
@@ -118,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_member_that_leaves_moves_only_its_own_parts() {
-        let (before, after) = (keepers(0..9, |_| ""), keepers(1..9, |_| ""));
+        let (before, after) = (replica_holders(0..9, |_| ""), replica_holders(1..9, |_| ""));
         for (before, after) in before.iter().zip(&after) {
             assert!(before.difference(after).all(|member| *member == 0));
         }
@@ -127,8 +130,8 @@ mod tests {
     #[test]
     fn each_part_is_in_all_zones_and_on_no_crowded_member() {
         let zone = |number| if number == 0 { "full" } else { ZONES[usize::from(number) % 3] };
-        for keepers in keepers(0..10, zone) {
-            assert_eq!(keepers.into_iter().map(zone).collect::<BTreeSet<_>>(), ZONES.into());
+        for replica_holders in replica_holders(0..10, zone) {
+            assert_eq!(replica_holders.into_iter().map(zone).collect::<BTreeSet<_>>(), ZONES.into());
         }
     }
 

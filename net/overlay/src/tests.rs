@@ -113,13 +113,13 @@ impl Network {
             let copies = network.copies();
             for (repository, zones) in copies.iter().enumerate() {
                 short_for[repository] = if zones.len() < COPIES { short_for[repository] + 1 } else { 0 };
-                // A second keeper may fail just before the first is replaced.
+                // A second replica holder may fail just before the first is replaced.
                 assert!(short_for[repository] <= 2 * REPAIRED_WITHIN, "{repository} is not repaired");
             }
             victims += count;
             for _ in 0..victims / 2_000 {
                 let (gone, restarted) = (network.any(), network.any());
-                // No design survives the loss of all keepers before the first is replaced.
+                // No design survives the loss of all replica holders before the first is replaced.
                 if network.copies_without(gone) {
                     network.nodes[gone].is_up = false;
                     network.add(ZONES[gone % ZONES.len()], network.nodes[gone].is_cache);
@@ -227,7 +227,7 @@ fn assert_scales(count: usize) {
     );
     assert!(costs.push <= 3 * log && costs.churn.0 <= 10 * log && costs.churn.1 <= 100 * log, "{costs:?}");
     assert!(costs.table <= MEMBERS_MAX && costs.links <= LINKS_MAX + 8, "{costs:?}");
-    // Each member that knows a keeper costs it a handshake and a request, and some of them renew leases.
+    // Each member that knows a replica holder costs it a handshake and a request, and some of them renew leases.
     assert!(costs.herd <= 300 * log, "{costs:?}");
 }
 

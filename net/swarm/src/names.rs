@@ -135,7 +135,8 @@ impl NameResolver {
         let coverage = Coverage {
             answered: if outcome.is_cut_short { 0 } else { found.answered.len() },
             silent: &found.silent | &self.peers.statuses.silent(),
-            holders_away: outcome.holders_away || found.keepers_away >= self.peers.sharing.settings.copies,
+            holders_away: outcome.holders_away
+                || found.replica_holders_away >= self.peers.sharing.settings.copies,
             swarm_size: if found.horizon.is_some() { 0 } else { outcome.swarm_size },
         };
         let is_passed_on = found.lease.is_some_and(|(giver, _)| giver.is_some());

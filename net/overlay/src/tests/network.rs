@@ -315,7 +315,9 @@ impl Network {
             }
         }
         if !own.is_cache {
-            own.watched.extend(own.directory.keepers(&after).map(|keeper| (index(keeper), true)));
+            own.watched.extend(
+                own.directory.replica_holders(&after).map(|replica_holder| (index(replica_holder), true)),
+            );
         }
         own.neighbours = after;
     }

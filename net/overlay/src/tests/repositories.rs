@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::network::{Network, id, index, millis};
 use super::{ABSENT_AFTER, COPIES, TICK};
-use crate::absence::{Presence, keepers_lost_together};
+use crate::absence::{Presence, replica_holders_lost_together};
 use crate::placement::{Candidate, CopyState, Ranking, WINDOW, guarantors, plan, rank};
 use crate::table::closest;
 use crate::{ANSWERS_REUSED_FOR, Claim, Findings, LEASE, Leasing, Lookup, Position, Purpose, Query, Reply};
@@ -22,7 +22,7 @@ pub(super) struct Held {
     /// The version and session of each proof.
     proofs: BTreeMap<usize, (u64, u64)>,
     pub(super) chosen: Vec<usize>,
-    is_keeper: bool,
+    is_replica_holder: bool,
     pub(super) is_handed_over: bool,
     /// The horizon of the last ranking; `None` if the copies must be checked.
     horizon: Option<u64>,
@@ -51,7 +51,7 @@ pub(super) fn key(repository: usize) -> Position {
 impl Network {
     fn claim(&self, node: usize, repository: usize) -> Option<Claim> {
         Some(match self.nodes[node].held.get(&repository)? {
-            Held { is_keeper: true, .. } => Claim::Replica,
+            Held { is_replica_holder: true, .. } => Claim::Replica,
             Held { is_handed_over: false, writer, .. } if *writer == node => Claim::Original,
             _ => Claim::Copy,
         })
@@ -192,7 +192,7 @@ impl Network {
         }
         let silent: BTreeSet<usize> = found.silent.iter().copied().map(index).collect();
         let is_doubtful = found.answered.is_empty()
-            || found.keepers_away >= COPIES
+            || found.replica_holders_away >= COPIES
             || self.doubts(node, repository, &silent)
             || found.answered.iter().any(|member| self.doubts(index(*member), repository, &BTreeSet::new()));
         if is_doubtful { Read::Unavailable } else { Read::Absent }
@@ -220,7 +220,12 @@ impl Network {
             seen_ms: lost_ms.unwrap_or(now_ms),
             is_lost: lost_ms.is_some(),
         });
-        keepers_lost_together(key(repository), &members.collect::<Vec<_>>(), COPIES, millis(ABSENT_AFTER))
+        replica_holders_lost_together(
+            key(repository),
+            &members.collect::<Vec<_>>(),
+            COPIES,
+            millis(ABSENT_AFTER),
+        )
     }
 
     pub(super) fn push(&mut self, node: usize, repository: usize) {
@@ -298,7 +303,8 @@ impl Network {
         let held = self.nodes[node].held.get_mut(&repository).unwrap();
         held.chosen = plan.chosen.into_iter().map(index).collect();
         held.proofs.retain(|member, _| held.chosen.contains(member));
-        (held.is_keeper, held.is_handed_over) = (plan.is_keeper, plan.is_full && !plan.is_keeper);
+        (held.is_replica_holder, held.is_handed_over) =
+            (plan.is_replica_holder, plan.is_full && !plan.is_replica_holder);
         held.horizon = Some(ranking.horizon);
     }
 
@@ -330,8 +336,8 @@ impl Network {
         }
     }
 
-    /// Each node removes the copies that the keepers confirm anew. That happens days after their last use, so each
-    /// holder has repeated its claims, and has met the closest members in doing so.
+    /// Each node removes the copies that the replica holders confirm anew. That happens days after their last use, so
+    /// each holder has repeated its claims, and has met the closest members in doing so.
     pub(super) fn drop_surplus(&mut self) {
         let held = self.nodes.iter_mut().flat_map(|node| node.held.values_mut());
         held.for_each(|held| held.registered = None);
@@ -339,8 +345,11 @@ impl Network {
         for node in 0..self.nodes.len() {
             for repository in self.nodes[node].held.keys().copied().collect::<Vec<_>>() {
                 let ranking = self.ranking(node, repository, &BTreeSet::new()).nodes;
-                let Some(keepers) = guarantors(&ranking, COPIES, &id(node)) else { continue };
-                if keepers.iter().all(|keeper| self.offer(node, index(*keeper), repository)) {
+                let Some(replica_holders) = guarantors(&ranking, COPIES, &id(node)) else { continue };
+                if replica_holders
+                    .iter()
+                    .all(|replica_holder| self.offer(node, index(*replica_holder), repository))
+                {
                     self.nodes[node].held.remove(&repository);
                     self.look_up(node, repository, Purpose::Register, Leasing::Never);
                 }

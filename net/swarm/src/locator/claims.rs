@@ -281,7 +281,7 @@ impl Locator {
             .map(|(node, is_probed)| (node, is_probed.then_some(every)))
             .collect();
         if !self.peers.is_cache() {
-            watched.extend(lock(&self.directory).keepers(neighbours).map(|node| (node, Some(every))));
+            watched.extend(lock(&self.directory).replica_holders(neighbours).map(|node| (node, Some(every))));
         }
         self.peers.discovery.watch(watched);
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::ASKED_MAX;
-use dockless_overlay::absence::{Presence, keepers_lost_together};
+use dockless_overlay::absence::{Presence, replica_holders_lost_together};
 use dockless_overlay::placement::Candidate;
 use dockless_registry::{Error, NamesError};
 use dockless_runtime::Lru;
@@ -220,6 +220,6 @@ impl NameResolver {
             is_lost: false,
         });
         let presences: Vec<_> = presences.chain(own).collect();
-        keepers_lost_together(position(repository), &presences, settings.copies, together_ms)
+        replica_holders_lost_together(position(repository), &presences, settings.copies, together_ms)
     }
 }

@@ -228,8 +228,8 @@ impl Tracked {
             });
             plan.chosen.iter().for_each(|node| *wanted.entry(*node).or_default() |= share);
             if share == whole.0 {
-                self.is_holder = plan.is_keeper;
-            } else if plan.is_keeper {
+                self.is_holder = plan.is_replica_holder;
+            } else if plan.is_replica_holder {
                 own |= share;
             }
             is_full &= plan.is_full;
