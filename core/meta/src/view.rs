@@ -67,11 +67,11 @@ impl View {
         Ok(value.map(|value| rows::decode_digest(&value)).transpose()?)
     }
 
-    /// A manifest that the repository holds.
+    /// A manifest that the repository holds, with its bytes. No trust policy applies, so it is not for clients.
     ///
     /// # Errors
     /// See [`View`].
-    pub fn manifest(
+    pub fn manifest_record(
         &self,
         repository: &RepositoryName,
         digest: &Digest,

@@ -345,7 +345,7 @@ impl GarbageCollector {
             return self.local.submit(mount).await?.map(drop).map_err(|_| Error::BlobUnknown);
         }
         if is_old(view.unused_since(ReferenceKind::Manifest, &repository, &digest)?)
-            && let Some(record) = view.manifest(&repository, &digest)?
+            && let Some(record) = view.manifest_record(&repository, &digest)?
         {
             let put = PutManifest {
                 repository,

@@ -141,7 +141,7 @@ impl Running {
             "manifest" if reading => {
                 let digest = request.get("digest").and_then(|digest| Digest::parse(digest).ok());
                 let (repository, digest) = readable.zip(digest).ok_or(Error::ManifestUnknown)?;
-                let record = self.peers.registry.snapshot()?.manifest(&repository, &digest)?;
+                let record = self.peers.registry.snapshot()?.manifest_record(&repository, &digest)?;
                 Ok(Response::Json(StatusCode::OK, record.ok_or(Error::ManifestUnknown)?.bytes.to_vec()))
             }
             "heartbeat" if request.method == Method::POST => {

@@ -75,7 +75,7 @@ fn manifests(
     repository: &RepositoryName,
     digest: &Digest,
 ) -> Result<(LoadManifest, Vec<LoadManifest>), Failed> {
-    let held = |digest: &Digest| view.manifest(repository, digest).map_err(broken);
+    let held = |digest: &Digest| view.manifest_record(repository, digest).map_err(broken);
     let target = loaded(held(digest)?.ok_or_else(|| Failed::Missing(digest.clone()))?);
     let (mut listed, mut seen) = (Vec::new(), HashSet::from([digest.clone()]));
     let (mut next, mut bytes) = (VecDeque::from(children(&target)), target.manifest.bytes.len());

@@ -85,6 +85,7 @@ const USES: &[(&str, &[&str], &str)] = &[
         &["core/", "net/", "workers/", "src/node"],
         "code that serves clients reads through a Gate",
     ),
+    ("manifest_record", &["core/", "net/", "src/node"], "code that serves clients reads through a Gate"),
     (
         "for_read_back",
         &["core/registry/", "serve/common/src/call.rs"],

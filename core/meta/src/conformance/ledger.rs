@@ -49,9 +49,13 @@ async fn what_was_submitted_is_seen(ledger: &dyn Ledger) {
     let view = ledger.view().expect("a view");
     assert_eq!((view.index(), *ledger.applied().borrow()), (1, 1));
     assert_eq!(view.tag(&name, &tag("v2")).expect("a tag"), Some(digest("one")));
-    let found = view.manifest(&name, &digest("one")).expect("a manifest").expect("it is there");
+    let found = view.manifest_record(&name, &digest("one")).expect("a manifest").expect("it is there");
     assert_eq!((&found.bytes[..], found.facts), (&b"one"[..], ManifestFacts::default()));
-    assert_eq!(view.manifest(&repository("a"), &digest("one")).expect("a manifest"), None, "elsewhere");
+    assert_eq!(
+        view.manifest_record(&repository("a"), &digest("one")).expect("a manifest"),
+        None,
+        "elsewhere"
+    );
     let usage = view.usage(&name).expect("usage");
     assert_eq!(usage, Usage { manifests: 1, tags: 2, blobs: 0, bytes: 3 });
     let again = done(ledger, put("a/b", "one", &["v1"])).await;
@@ -159,7 +163,7 @@ async fn a_deleted_manifest_takes_its_tags_along(ledger: &dyn Ledger) {
 async fn contents_are_kept_while_any_repository_holds_them(ledger: &dyn Ledger) {
     let read = |name: &str| {
         let view = ledger.view().expect("a view");
-        let found = view.manifest(&repository(name), &digest("one")).expect("a manifest");
+        let found = view.manifest_record(&repository(name), &digest("one")).expect("a manifest");
         (found.map(|found| found.bytes), view.totals().expect("totals").bytes)
     };
     done(ledger, put("a", "one", &[])).await;
@@ -272,7 +276,7 @@ async fn a_view_is_one_moment(ledger: &dyn Ledger) {
     done(ledger, put("r", "two", &["a"])).await;
     done(ledger, delete("r", "one")).await;
     assert_eq!(before.tag(&repository("r"), &tag("a")).expect("a tag"), Some(digest("one")));
-    assert!(before.manifest(&repository("r"), &digest("one")).expect("a manifest").is_some());
+    assert!(before.manifest_record(&repository("r"), &digest("one")).expect("a manifest").is_some());
     assert_eq!((before.index(), ledger.view().expect("a view").index()), (1, 3));
 }
 

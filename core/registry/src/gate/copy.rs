@@ -66,7 +66,8 @@ impl ImageCopy<'_> {
     fn copy(&self, digest: Digest, depth: usize) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let (registry, from, repository) = (self.source.registry, &self.from.repository, self.repository);
-            let record = registry.local.view()?.manifest(from, &digest)?.ok_or(Error::ManifestUnknown)?;
+            let record =
+                registry.local.view()?.manifest_record(from, &digest)?.ok_or(Error::ManifestUnknown)?;
             let reference = Reference::Digest(digest.clone());
             self.source.admit_manifest(self.from, &reference, &digest).await?;
             for rule in registry.policy_rules(repository) {

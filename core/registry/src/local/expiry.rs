@@ -122,7 +122,7 @@ impl LocalStorage {
             if self.view()?.tag(repository, &tag)?.is_some() {
                 continue;
             }
-            let Some(record) = self.view()?.manifest(repository, digest)? else { return Ok(()) };
+            let Some(record) = self.view()?.manifest_record(repository, digest)? else { return Ok(()) };
             let put = PutManifest {
                 repository: repository.clone(),
                 digest: digest.clone(),

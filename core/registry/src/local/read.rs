@@ -95,7 +95,7 @@ impl LocalStorage {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Bytes, Error> {
-        let record = view.manifest(repository, digest)?.ok_or(Error::ManifestUnknown)?;
+        let record = view.manifest_record(repository, digest)?.ok_or(Error::ManifestUnknown)?;
         let bytes = record.bytes;
         let verified = if bytes.len() <= ITEM_BYTES_MAX {
             Digest::of(digest.algorithm(), &bytes) == *digest

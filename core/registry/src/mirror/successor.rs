@@ -191,7 +191,9 @@ impl Mirror {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Vec<(Digest, Value)>, Error> {
-        let Some(record) = self.local.view()?.manifest(repository, digest)? else { return Ok(Vec::new()) };
+        let Some(record) = self.local.view()?.manifest_record(repository, digest)? else {
+            return Ok(Vec::new());
+        };
         let manifest: Value = serde_json::from_slice(&record.bytes).unwrap_or_default();
         let digest_of = |descriptor: &Value| Digest::parse(descriptor["digest"].as_str()?).ok();
         if let Some(entries) = manifest["manifests"].as_array() {

@@ -210,7 +210,7 @@ impl Replication {
         let needs_renewal = self.needs_renewal(repository, &offered)?;
         let OfferedManifest { digest, media_type, expires_in_ms } = offered;
         let is_intact = |bytes: &[u8]| Digest::of(digest.algorithm(), bytes) == digest;
-        let held = self.peers.registry.snapshot()?.manifest(repository, &digest)?;
+        let held = self.peers.registry.snapshot()?.manifest_record(repository, &digest)?;
         if needs_renewal || !held.is_some_and(|held| is_intact(&held.bytes)) {
             let path = format!("/peer/v1/manifest?repository={repository}&digest={digest}");
             let response = self.peers.client.get(&sender, &path, ANSWER_MAX).await?;

@@ -169,7 +169,7 @@ impl Replication {
                 let (view, name) = (self.peers.registry.snapshot()?, Reference::Digest(digest.clone()));
                 let Some(offered) = self.offer_of(&view, repository, digest)? else { continue };
                 add(&mut sums, &name, view.change(repository, &name)?.as_ref(), true);
-                let held = view.manifest(repository, digest)?;
+                let held = view.manifest_record(repository, digest)?;
                 let mut is_settled = offered.expires_in_ms.is_none()
                     && held.is_some_and(|held| Digest::of(digest.algorithm(), &held.bytes) == *digest);
                 let blobs = blobs_in(&view, repository, digest, parts)?;

@@ -234,7 +234,7 @@ impl Model {
         for bytes in MANIFESTS {
             let digest = digest(bytes);
             let held = self.manifests.get(&(name.to_owned(), digest.clone()));
-            let found = view.manifest(&repo, &digest).unwrap();
+            let found = view.manifest_record(&repo, &digest).unwrap();
             let found = found.map(|found| (found.media_type, found.bytes, found.facts));
             assert_eq!(found, held.map(|put| (put.media_type.clone(), put.bytes.clone(), put.facts.clone())));
             let head = view.manifest_head(&repo, &digest).unwrap();
