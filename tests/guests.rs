@@ -5,6 +5,7 @@ mod modified;
 use dockless_testkit::process::{Options, free_port};
 use dockless_testkit::{Client, Image, ImageBuilder, Process};
 use futures_util::future::join_all;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::cli::run_with;
@@ -221,6 +222,35 @@ async fn an_offline_guest_serves_each_user_what_they_have_pulled() {
     #[expect(clippy::disallowed_methods, reason = "a file of a real process")]
     let stored = std::fs::read_to_string(laptop.process.data().join("agent.json")).unwrap();
     assert!(!stored.contains(&alice));
+
+    // A week later.
+    let (file, mut stored) =
+        (laptop.process.data().join("agent.json"), serde_json::from_str::<Value>(&stored).unwrap());
+    for pull in stored["pulls"].as_array_mut().unwrap() {
+        pull[1] = (pull[1].as_u64().unwrap() - 7 * 24 * 3_600_000).into();
+    }
+    let directory = laptop.process.stop().1;
+    #[expect(clippy::disallowed_methods, reason = "a file of a real process")]
+    std::fs::write(file, stored.to_string()).unwrap();
+    let laptop = Process::start_in(directory, &options(laptop.port, ("DOCKLESS_SWARM_TOKEN", &token)));
+    laptop.client().with_basic("alice", &alice).get(&layer).send().await.expect(503);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_silent_member_does_not_make_a_guest_offline() {
+    let first = member(SECRET, None, &[ACCOUNTS], &[]);
+    let (alice, token) = (user(&first, &["alice"]), guest_token(&first));
+    // It goes on using the only member that there is at its start.
+    let laptop = guest(&token);
+    let (client, private) = (laptop.process.client().with_basic("alice", &alice), image(1));
+    client.push_image("alice/app", Some("1"), &private).await;
+    pull(&client, "alice/app", "1", &private).await;
+    let second = member(SECRET, Some(first.port), &[], &[]);
+    reaches(&laptop, 2, 0).await;
+    first.process.signal(Signal::STOP);
+    // The command waits for the silent member, but the change is made.
+    drop(second.run(&["user", "rm", "alice"]));
+    client.get(&paths("alice/app", &private)[1]).send().await.expect(401);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use dockless_agent::{Agent, Chunks, Location, Registries, SendError};
+use dockless_agent::{Agent, Chunks, Location, REVALIDATION_TIMEOUT, Registries, SendError};
 use dockless_api::BUCKETS_PREFIX;
 use dockless_oci::RepositoryName;
 use dockless_registry::{DECRYPTED_PREFIX, RequestContext, Source, SourceError, Upstream as _};
-use dockless_runtime::Runtime;
+use dockless_runtime::{Clock, Runtime, timeout};
 use dockless_swarm::Swarm;
 use dockless_upstream::{
     Account, CLUSTER, CallerCheck, Members, Servers, UpstreamMetrics, UpstreamRegistry, UpstreamSetupError,
@@ -27,6 +27,7 @@ pub(crate) const FILE: &str = "agent.json";
 pub(super) type Mirrored = (Arc<UpstreamRegistry>, dockless_upstream::Settings);
 
 struct AgentRegistries {
+    clock: Arc<dyn Clock>,
     servers: Option<Arc<Servers>>,
     /// Set if the agent is a guest.
     members: Option<Arc<Members>>,
@@ -75,7 +76,8 @@ pub(super) async fn open(
     let hosts =
         agent.servers.iter().filter_map(|server| Some(server.split_once("://")?.1.trim_end_matches('/')));
     let names = hosts.map(str::to_owned).chain(agent.names.iter().cloned()).collect();
-    let registries = Arc::new(AgentRegistries { servers, members, names, upstreams });
+    let registries =
+        Arc::new(AgentRegistries { clock: runtime.clock.clone(), servers, members, names, upstreams });
     Ok(Some(Agent::open(runtime.clone(), registries, data.join(FILE)).await))
 }
 
@@ -119,6 +121,17 @@ impl Registries for AgentRegistries {
     async fn send(&self, request: Request<Either<Bytes, Chunks>>) -> Result<Response<Chunks>, SendError> {
         let servers = self.servers.as_ref().ok_or(SendError::NoCluster)?;
         servers.forward(request).await.map_err(|error| SendError::Failed(error.into()))
+    }
+
+    async fn send_briefly(&self, request: Request<Bytes>) -> Result<Response<Chunks>, SendError> {
+        match &self.members {
+            Some(members) => members.forward(request).await.map_err(|error| SendError::Failed(error.into())),
+            None => {
+                let sending =
+                    timeout(&*self.clock, REVALIDATION_TIMEOUT, self.send(request.map(Either::Left)));
+                sending.await.unwrap_or(Err(SendError::TimedOut(REVALIDATION_TIMEOUT)))
+            }
+        }
     }
 
     async fn finds(

@@ -113,7 +113,9 @@ impl Peers {
 
     /// Counts bytes that were received from a member.
     pub(crate) fn received(&self, from: &Member, bytes: u64) {
-        self.received.get_or_create(&[("member", label(from))]).inc_by(bytes);
+        // Guests have a new id after each start.
+        let member = if self.guest.is_some() { "guests".to_owned() } else { label(from) };
+        self.received.get_or_create(&[("member", member)]).inc_by(bytes);
     }
 
     /// Like [`Peers::received`], by the id of the member.

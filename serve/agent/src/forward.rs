@@ -12,12 +12,11 @@ use dockless_common::error::ApiError;
 use dockless_common::reply;
 use dockless_registry::Error;
 use dockless_registry::access::TokenKey;
-use dockless_runtime::timeout;
 use futures_util::future::Either;
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderName, HeaderValue, Method, Request, Response, Uri, header};
 
-use crate::{Agent, Answer, Chunks, REVALIDATION_TIMEOUT, SendError};
+use crate::{Agent, Answer, Chunks, SendError};
 
 /// How long after a failure the cluster is not asked if the agent can do without it, so that a pull waits only once.
 const FAILURE_HOLDS_MS: u64 = 1_000;
@@ -76,10 +75,13 @@ impl Agent {
         {
             request.headers_mut().insert(header::AUTHORIZATION, authorization);
         }
-        let answer = if is_optional {
-            self.send_briefly(request).await?
-        } else {
-            self.registries.send(request).await?
+        // A guest can tell quickly whether any member is there.
+        let is_brief = is_optional || (self.logins.is_some() && request.method().is_safe());
+        let answer = match request.into_parts() {
+            (head, Either::Left(bytes)) if is_brief => {
+                self.send_briefly(Request::from_parts(head, bytes), is_optional).await?
+            }
+            (head, body) => self.registries.send(Request::from_parts(head, body)).await?,
         };
         let key = answer.headers().get(reply::TOKEN_KEY).and_then(|key| TokenKey::parse(key.to_str().ok()?));
         if let Some(key) = key {
@@ -90,16 +92,16 @@ impl Agent {
 
     async fn send_briefly(
         &self,
-        request: Request<Either<Bytes, Chunks>>,
+        request: Request<Bytes>,
+        is_optional: bool,
     ) -> Result<Response<Chunks>, SendError> {
         let clock = &*self.runtime.clock;
         let now_ms = || u64::try_from(clock.monotonic().as_millis()).unwrap_or(u64::MAX);
         let failed_ms = self.cluster_failed_ms.load(Ordering::Relaxed);
-        if failed_ms > 0 && now_ms().saturating_sub(failed_ms) < FAILURE_HOLDS_MS {
+        if is_optional && failed_ms > 0 && now_ms().saturating_sub(failed_ms) < FAILURE_HOLDS_MS {
             return Err(SendError::BackingOff);
         }
-        let answer = timeout(clock, REVALIDATION_TIMEOUT, self.registries.send(request)).await;
-        let answer = answer.unwrap_or(Err(SendError::TimedOut(REVALIDATION_TIMEOUT)));
+        let answer = self.registries.send_briefly(request).await;
         if answer.is_err() {
             self.cluster_failed_ms.store(now_ms(), Ordering::Relaxed);
         }

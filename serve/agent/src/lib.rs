@@ -40,7 +40,7 @@ use crate::offline::Logins;
 const CONSENT_HOLDS: Duration = Duration::from_secs(60);
 
 /// How long a registry may take to answer before the agent does without it, where it can.
-const REVALIDATION_TIMEOUT: Duration = Duration::from_secs(5);
+pub const REVALIDATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of remembered consents, about 100 bytes each.
 const CONSENTS_MAX: usize = 10_000;
@@ -87,6 +87,12 @@ pub trait Registries: Send + Sync {
     /// # Errors
     /// Why no server answered.
     async fn send(&self, request: Request<Either<Bytes, Chunks>>) -> Result<Response<Chunks>, SendError>;
+
+    /// As [`Registries::send`], but gives up after about [`REVALIDATION_TIMEOUT`]; a guest only if no member is there.
+    ///
+    /// # Errors
+    /// Why no server answered.
+    async fn send_briefly(&self, request: Request<Bytes>) -> Result<Response<Chunks>, SendError>;
 
     /// Whether the upstream registry of `copy` has `path`, such as `manifests/latest`, for a client with this user and
     /// password.

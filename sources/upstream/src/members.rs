@@ -1,6 +1,6 @@
 //! The members that a guest uses: it learns them from each other, and reads there with its clients' credentials.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -16,11 +16,11 @@ use dockless_rest::guests::{
 use dockless_runtime::disk::{read_file, write_file_durable};
 use dockless_runtime::{Lru, Runtime, timeout};
 use futures_util::FutureExt as _;
-use futures_util::future::{Either, join_all, select_ok};
-use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use futures_util::future::{Either, join_all, select, select_ok};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 
 use crate::error::{RequestError, UpstreamSetupError};
-use crate::servers::Servers;
+use crate::servers::{Chunks, Servers};
 use crate::upstream::CLUSTER;
 
 /// The number of members that a guest knows. A request is tried at each before it fails.
@@ -31,6 +31,9 @@ const WELCOME_MAX: Duration = Duration::from_secs(3);
 
 /// The delay before the next address of a member is tried in parallel (RFC 8305, section 5).
 const NEXT_AFTER: Duration = Duration::from_millis(250);
+
+/// How long a request may go unanswered before the guest checks which members are there.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// The time limit for a permit. Without one, the blob comes from a member.
 const PERMIT_MAX: Duration = Duration::from_secs(5);
@@ -52,10 +55,21 @@ pub struct Members {
     seeds: Vec<String>,
     file: PathBuf,
     status: Mutex<GuestStatus>,
-    /// The content of the file. Locked during a greeting.
-    saved: tokio::sync::Mutex<Vec<KnownMember>>,
+    /// Locked during a greeting.
+    greeted: tokio::sync::Mutex<Greeted>,
     /// The `Authorization` that a member last accepted for each repository, and when.
     logins: Lru<String, (HeaderValue, Duration)>,
+}
+
+/// What the last greeting has left.
+#[derive(Default)]
+struct Greeted {
+    /// Where this guest listens.
+    addresses: Vec<SocketAddr>,
+    /// When it ended.
+    at: Duration,
+    /// The content of the file.
+    saved: Vec<KnownMember>,
 }
 
 impl Members {
@@ -90,7 +104,7 @@ impl Members {
             seeds,
             file,
             status,
-            saved: known.into(),
+            greeted: Greeted { saved: known, ..Greeted::default() }.into(),
             logins: Lru::new(LOGINS_MAX),
         }))
     }
@@ -99,6 +113,36 @@ impl Members {
     #[must_use]
     pub fn servers(&self) -> Arc<Servers> {
         self.servers.clone()
+    }
+
+    /// As [`Servers::forward`], for a request that may be repeated. A member that was switched off does not refuse it,
+    /// and must not look like the loss of all: after a short silence, the request goes to one that answers a greeting.
+    ///
+    /// # Errors
+    /// Why no member answered.
+    pub async fn forward(&self, request: Request<Bytes>) -> Result<Response<Chunks>, RequestError> {
+        let clock = &self.runtime.clock;
+        let (begun, asked) = (clock.monotonic(), self.servers.preferred());
+        let send = || Box::pin(self.servers.forward(request.clone().map(Either::Left)));
+        let is_gone = async {
+            clock.sleep(SILENCE_MAX).await;
+            let mut greeted = self.greeted.lock().await;
+            // Concurrent requests share one greeting.
+            if greeted.at < begun + SILENCE_MAX {
+                Box::pin(self.greet_all(&mut greeted)).await;
+            }
+            drop(greeted);
+            let reached = reached(&self.status().members, true);
+            if reached.contains(&asked) {
+                std::future::pending::<()>().await;
+            }
+            reached
+        };
+        let reached = match select(send(), Box::pin(is_gone)).await {
+            Either::Left((answer, _)) => return answer,
+            Either::Right((reached, _)) => reached,
+        };
+        if reached.is_empty() { Err(RequestError::Timeout(SILENCE_MAX + WELCOME_MAX)) } else { send().await }
     }
 
     /// The result of the last greeting.
@@ -146,18 +190,24 @@ impl Members {
 
     /// Greets all known members and those that they name. Returns other guests; `None` if no member answers.
     pub async fn greet(&self, addresses: Vec<SocketAddr>) -> Option<Vec<KnownGuest>> {
-        let mut saved = self.saved.lock().await;
-        let body = Bytes::from(serde_json::to_vec(&Greeting { addresses }).ok()?);
+        let mut greeted = self.greeted.lock().await;
+        greeted.addresses = addresses;
+        self.greet_all(&mut greeted).await
+    }
+
+    async fn greet_all(&self, greeted: &mut Greeted) -> Option<Vec<KnownGuest>> {
+        let body = Bytes::from(serde_json::to_vec(&Greeting { addresses: greeted.addresses.clone() }).ok()?);
         let known: Vec<KnownMember> = self.status().members.into_iter().map(|one| one.member).collect();
         let places = known.iter().map(|member| &member.addresses).chain([&self.seeds]);
         let first = join_all(places.map(|addresses| self.greet_at(addresses, &body))).await;
-        let problem =
-            first.iter().rev().find_map(|answer| Some(format!("a member {}", answer.as_ref().err()?)));
+        let problems: BTreeSet<String> =
+            first.iter().filter_map(|answer| Some(format!("a member {}", answer.as_ref().err()?))).collect();
         let mut welcomes: Vec<Welcome> = first.into_iter().flatten().collect();
         if welcomes.is_empty() {
             let mut status = self.current();
             status.members.iter_mut().for_each(|member| member.reached = false);
-            status.problem = problem;
+            status.problem = Some(Vec::from_iter(problems).join("; "));
+            greeted.at = self.runtime.clock.monotonic();
             return None;
         }
         let mut new = merge(&welcomes);
@@ -165,15 +215,14 @@ impl Members {
         let second = join_all(new.iter().map(|one| self.greet_at(&one.member.addresses, &body))).await;
         welcomes.extend(second.into_iter().flatten());
         let members = merge(&welcomes);
-        let reached = members.iter().filter(|one| one.reached).filter_map(|one| one.member.addresses.first());
-        let others = members.iter().filter(|one| !one.reached).filter_map(|one| one.member.addresses.first());
-        self.servers.replace(origins(reached), origins(others));
+        self.servers.replace(reached(&members, true), reached(&members, false));
         let mut list: Vec<KnownMember> = members.iter().map(|one| one.member.clone()).collect();
         list.sort_by(|one, other| one.id.cmp(&other.id));
-        if list != *saved && self.save(&list).await {
-            *saved = list;
-        }
         *self.current() = GuestStatus { members, ..GuestStatus::default() };
+        greeted.at = self.runtime.clock.monotonic();
+        if list != greeted.saved && self.save(&list).await {
+            greeted.saved = list;
+        }
         let guests = welcomes.into_iter().flat_map(|welcome| welcome.guests);
         Some(
             guests.map(|guest| (guest.id.clone(), guest)).collect::<BTreeMap<_, _>>().into_values().collect(),
@@ -235,6 +284,13 @@ fn merge(welcomes: &[Welcome]) -> Vec<MemberOfGuest> {
         }
     }
     members
+}
+
+/// The origins of the members that were reached, or of the others.
+fn reached(members: &[MemberOfGuest], is_reached: bool) -> Vec<String> {
+    origins(
+        members.iter().filter(|one| one.reached == is_reached).filter_map(|one| one.member.addresses.first()),
+    )
 }
 
 fn origins<'a>(addresses: impl Iterator<Item = &'a String>) -> Vec<String> {

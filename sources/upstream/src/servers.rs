@@ -41,7 +41,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(10 * 60);
 /// The maximum pause in the body of a response.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
-type Chunks = BoxStream<'static, Result<Bytes, Box<dyn std::error::Error + Send + Sync>>>;
+pub(crate) type Chunks = BoxStream<'static, Result<Bytes, Box<dyn std::error::Error + Send + Sync>>>;
 
 /// The body of a forwarded response broke off.
 #[derive(Debug, thiserror::Error)]
@@ -68,8 +68,11 @@ struct Attempt<'a> {
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         let mut origins = self.servers.origins();
-        if let Some(position) = origins.iter().position(|origin| origin == self.origin) {
-            origins.rotate_left(position + usize::from(!self.is_answered));
+        match origins.iter().position(|origin| origin == self.origin) {
+            Some(position) if self.is_answered => origins.rotate_left(position),
+            Some(0) => origins.rotate_left(1),
+            // Another one is preferred already.
+            _ => {}
         }
     }
 }
@@ -148,6 +151,11 @@ impl Servers {
         if !reached.is_empty() {
             *origins = [reached, others].concat();
         }
+    }
+
+    /// The one that is asked first.
+    pub(crate) fn preferred(&self) -> String {
+        self.origins().first().cloned().unwrap_or_default()
     }
 
     /// The first in alphabetical order, for messages.
