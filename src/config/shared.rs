@@ -174,10 +174,10 @@ impl Document {
 }
 
 impl Settings {
-    /// Validates what [`Settings::combined_with`] hides of settings for the ledger, on a node with this `file`.
-    pub(crate) fn check_with(&self, file: &Self) -> Result<(), ConfigError> {
+    /// Validates what [`Settings::combined_with`] hides of settings for the ledger. `has_scans`: whether a member runs any.
+    pub(crate) fn check_shared(&self, has_scans: bool) -> Result<(), ConfigError> {
         upstream::Upstream::check(&self.upstream)?;
-        self.trust.check_scans(!file.scan.is_empty())
+        self.trust.check_scans(has_scans)
     }
 
     /// The keys of the registry that differ from their defaults, with secrets hidden.

@@ -67,7 +67,7 @@ impl ApiError {
 
     /// The error for a node without accounts.
     pub fn no_accounts() -> Self {
-        let message = "this node has no accounts: start it with `access.accounts = true`";
+        let message = "this node has no accounts: set `access.accounts = true` in its configuration, or with `dockless settings`";
         Self::new(StatusCode::NOT_FOUND, ErrorCode::Unsupported, message)
     }
 

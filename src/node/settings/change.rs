@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use dockless_api::{SettingsApi as _, SettingsRefusal};
 use dockless_meta::{ACCOUNT_CHANGES_MAX, AccountChange, Command, Rejection, WebhookCursor};
+use dockless_registry::scans::offered_scans;
 use dockless_rest::settings::{AppliedSettings, NewSettings};
 use dockless_runtime::entropy::hex_id;
 
@@ -97,7 +98,8 @@ fn validate(
         let why = "these settings would switch logins off: everybody could pull, push and delete all images";
         return Err(Failure::usage(why).hint("add `accounts = true` to `[access]`, or else `open = true`"));
     }
-    shared.check_with(file)?;
+    shared
+        .check_shared(!file.scan.is_empty() || !offered_scans(&live.registry.jobs().workers()).is_empty())?;
     let shared = Arc::new(live.loader.all(shared, 1, &current.shared)?);
     let in_force = InForce::new(&live.loader, current.file.clone(), shared, Some(current)).valid()?;
     if !file.s3.keys.is_empty() && !file.s3.listen.is_empty() && !in_force.settings.has_logins() {
