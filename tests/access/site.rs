@@ -213,11 +213,13 @@ impl Site {
     }
 
     pub(super) async fn openid_from(&self, link: &str, name: &str) -> Response {
-        let begun = self.next().node.client().get(link).send().await.expect(303);
+        // The cookie between the two steps belongs to one address.
+        let client = self.next().node.client();
+        let begun = client.get(link).send().await.expect(303);
         let [state, nonce] =
             ["state=", "nonce="].map(|key| between(begun.header("location").unwrap(), key, "&"));
         let callback = format!("/login/openid/callback?state={state}&code={nonce}-{name}");
-        self.next().node.client().get(&callback).header("cookie", cookie(&begun)).send().await
+        client.get(&callback).header("cookie", cookie(&begun)).send().await
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use dockless_meta::NodeId;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, RwLock};
 
 pub(crate) use self::exchange::{Exchange, ExchangeError};
 pub(crate) use self::freshness::Freshness;
@@ -30,13 +30,21 @@ pub(crate) struct SharedAccounts {
     pub(crate) freshness: Freshness,
     /// Wakes the task that keeps the rows current.
     pub(crate) wake: Notify,
+    /// Read while a change is sent to the members, so that a reconnect which it causes can wait for that.
+    pub(crate) spreading: RwLock<()>,
     differing: Mutex<BTreeSet<NodeId>>,
 }
 
 impl SharedAccounts {
     pub(crate) fn new(store: Store) -> Arc<Self> {
         let freshness = Freshness::new(store.runtime.clock.clone());
-        Arc::new(Self { store: Arc::new(store), freshness, wake: Notify::new(), differing: Mutex::default() })
+        Arc::new(Self {
+            store: Arc::new(store),
+            freshness,
+            wake: Notify::new(),
+            spreading: RwLock::new(()),
+            differing: Mutex::default(),
+        })
     }
 
     /// Takes the result of a comparison of checksums with a member.

@@ -48,11 +48,6 @@ pub fn is_of_accounts(key: &str) -> bool {
     [USER, ORGANISATION, TOKEN, PUBLIC, WITHHELD].iter().any(|prefix| key.starts_with(prefix))
 }
 
-/// Whether a row or record can change who may do what.
-pub fn is_protective(key: &str) -> bool {
-    !key.starts_with(JOB)
-}
-
 /// Whether a node with this row has accounts or settings of its own.
 pub fn is_own_state(key: &str) -> bool {
     is_of_accounts(key) || (key.starts_with(SETTINGS) && key != LOGINS_ROW)

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_meta::{LedgerError, NodeId};
-use dockless_registry::access::merge::{self, Record, Table};
+use dockless_registry::access::merge::{Record, Table};
 use dockless_runtime::timeout;
 use dockless_transport::Member;
 use futures_util::future::join_all;
@@ -262,7 +262,7 @@ impl Exchange {
         loop {
             let page: Page =
                 self.ask(node, PAGE_PATH, &asked, PAGE_WITHIN).await.map_err(ExchangeError::Interrupted)?;
-            changed.append(&mut self.merge(page.records).await?);
+            changed.append(&mut self.merge(page.records, page.next.is_some()).await?);
             match page.next {
                 Some(next) if next > asked.after => asked.after = next,
                 _ => return Ok(changed),
@@ -289,20 +289,34 @@ impl Exchange {
         }
     }
 
-    /// Stores the records of another member. Returns those that have changed.
-    async fn merge(&self, mut records: BTreeMap<String, Record>) -> Result<BTreeSet<String>, LedgerError> {
+    /// Stores the records of another member. Returns those that have changed. With `has_more`, further ones follow.
+    async fn merge(
+        &self,
+        mut records: BTreeMap<String, Record>,
+        has_more: bool,
+    ) -> Result<BTreeSet<String>, LedgerError> {
         let store = &self.accounts.store;
-        store.read(|table| records.retain(|key, record| table.lacks(key, record))).await;
         if records.is_empty() {
             return Ok(BTreeSet::new());
         }
-        let is_protective = records.keys().any(|key| merge::is_protective(key));
+        if store.read(|_| ()).await.is_none() {
+            // This reads the table again after a failed command. If it fails too, so does the next edit.
+            let _ = store.edit(|_, _| ()).await;
+        }
+        let may_restrict = store.read(|table| {
+            records.retain(|key, record| table.lacks(key, record));
+            records.iter().any(|(key, record)| table.may_restrict(key, record))
+        });
+        let may_restrict = may_restrict.await != Some(false) || has_more;
+        if records.is_empty() {
+            return Ok(BTreeSet::new());
+        }
         let merged = store.edit(move |table, now| {
             records.iter().for_each(|(key, record)| table.merge(key, record));
             table.forget_tombstones(now.time_ms);
         });
         merged.await.inspect_err(|error| {
-            if is_protective && !self.accounts.freshness.has_unstored.swap(true, SeqCst) {
+            if may_restrict && !self.accounts.freshness.has_unstored.swap(true, SeqCst) {
                 tracing::error!(%error, "storing a change of the swarm's accounts failed; a node with logins refuses clients until that works");
             }
         })
@@ -318,7 +332,7 @@ impl Exchange {
             if records.is_empty() && notice.checksum != checksum {
                 self.accounts.note_comparison(*node, true);
             }
-            self.merge(records).await.map_err(ExchangeError::from)
+            self.merge(records, false).await.map_err(ExchangeError::from)
         };
         match merged {
             Ok(changed) if changed.is_empty() => {}

@@ -115,11 +115,13 @@ impl Swarm {
         let until = clock.monotonic() + WAIT_MAX;
         // The node may reconnect meanwhile, even because of this change.
         while self.shares_accounts() {
+            let spreading = self.accounts.spreading.read().await;
             if let Some(exchange) = self.exchange()
                 && let Some(outcome) = exchange.peers.until_stopped(exchange.acknowledge(keys)).await
             {
                 return outcome;
             }
+            drop(spreading);
             if clock.monotonic() > until {
                 let why = "this node is reconnecting to its swarm; the change is made here, and reaches the others later";
                 return Err(LedgerError::Unavailable(why.to_owned()));
@@ -196,7 +198,9 @@ impl Swarm {
         }
         let token = running.token.clone();
         drop(running);
+        let spreading = self.accounts.spreading.write().await;
         self.stop();
+        drop(spreading);
         self.run(token, Entry::Joiner).await
     }
 

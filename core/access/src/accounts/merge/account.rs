@@ -118,6 +118,11 @@ pub(super) fn drop_removed(record: &mut Record) {
     record.fields.retain(|field, _| !is_removed(field));
 }
 
+/// Whether a field records a push to a repository.
+pub(super) fn is_claim(field: &str) -> bool {
+    field.split_once('/').is_some_and(|(_, rest)| rest.starts_with(REPOSITORY))
+}
+
 fn key(name: &str) -> String {
     format!("{ACCOUNT}{name}")
 }

@@ -15,6 +15,9 @@ use crate::accounts::store::RowError;
 use crate::namespace::RuleKind;
 use crate::pattern::Pattern;
 
+/// The row that changes with all other settings, and is none itself.
+const SETTINGS_REVISION: &str = "settings/revision";
+
 /// What a node has before it shares accounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnState {
@@ -120,14 +123,20 @@ impl Table {
     /// Whether a row that is no account is added.
     fn takes_row(&self, key: &str, text: &str, findings: &mut Findings) -> bool {
         let is_known = self.record(key).is_some();
-        if let Some(name) = key.strip_prefix(SETTINGS) {
+        if let Some(name) = key.strip_prefix(SETTINGS).filter(|_| key != SETTINGS_REVISION) {
             let value = |text: &str| fields::setting(&text.into());
+            // Other entries may hold secrets.
+            let what = match fields::list_of(key) {
+                Some(list @ ("access.administrators" | "access.rules")) => {
+                    format!("the entry {} of {list}", value(text))
+                }
+                Some(list) => format!("an entry of {list}"),
+                None => format!("the setting {name}"),
+            };
             if !is_known {
-                findings.additions.push(format!("the setting {name}"));
+                findings.additions.push(what);
             } else if self.row(key).is_none_or(|known| value(&known) != value(text)) {
-                findings
-                    .conflicts
-                    .push(format!("the setting {name} is dropped, because the swarm has changed it"));
+                findings.conflicts.push(format!("{what} is dropped, because the swarm has changed it"));
             }
             return !is_known;
         }

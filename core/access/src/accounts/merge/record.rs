@@ -167,7 +167,7 @@ impl Record {
         hash.finalize().iter().take(8).fold(0, |sum, byte| (sum << 8) | u64::from(*byte))
     }
 
-    fn has_seen(&self, stamp: Stamp) -> bool {
+    pub(super) fn has_seen(&self, stamp: Stamp) -> bool {
         self.seen.get(&stamp.writer).is_some_and(|time_ms| stamp.time_ms <= *time_ms)
     }
 

@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 use super::account::{self, Account, Kind, State};
 use super::fields::{self, Fields};
 use super::record::{Bindings, Record, Stamp, Version};
-use super::{ACCOUNT, JOB, LOGINS_ROW, LOGOUT, TOKEN_KEY_ROWS, is_shared};
+use super::{ACCOUNT, JOB, LOGINS_ROW, LOGOUT, SETTINGS, TOKEN_KEY_ROWS, is_shared};
 use crate::accounts::directory::{ORGANISATION, PUBLIC, TOKEN, USER};
 use crate::accounts::record::{Public, Token, decode};
 use crate::accounts::store::RowError;
@@ -115,6 +115,13 @@ impl Table {
     /// Whether [`Table::merge`] would add a version.
     pub fn lacks(&self, key: &str, record: &Record) -> bool {
         self.entries.get(key).is_none_or(|own| own.record.merge(record).checksum(key) != own.checksum)
+    }
+
+    /// Whether a record may take a permission away. New accounts and tokens, jobs and first pushes do not.
+    pub fn may_restrict(&self, key: &str, record: &Record) -> bool {
+        let Some(own) = self.record(key) else { return key.starts_with(SETTINGS) || key.starts_with(LOGOUT) };
+        let mut unseen = record.versions().filter(|(_, version)| !own.has_seen(version.stamp));
+        !key.starts_with(JOB) && unseen.any(|(field, _)| !account::is_claim(field))
     }
 
     /// Records that shared rows were written (`Some`) or deleted (`None`) on this node.

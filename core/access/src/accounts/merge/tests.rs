@@ -237,6 +237,22 @@ fn of_concurrent_settings_the_restrictive_or_else_the_later_one_wins() {
 }
 
 #[test]
+fn additions_and_pushes_restrict_nothing() {
+    let (mut writer, behind) = pair();
+    let restricts = |writer: &Member| {
+        let mut differing = writer.table.differing(behind.table.buckets(), "");
+        differing.any(|(key, record)| behind.table.may_restrict(key, record))
+    };
+    writer.add_user("bob", "his");
+    writer.add_token("new", "alice", None);
+    let now = writer.now();
+    writer.table.claim("alice/app", now);
+    assert!(!restricts(&writer));
+    writer.change_user("alice", |user| user.disabled = true);
+    assert!(restricts(&writer));
+}
+
+#[test]
 fn concurrent_logouts_all_count() {
     let (mut early, mut late) = pair();
     early.set("logout/alice", Some(r#"{"version":1,"sessions":[[5,"a"]],"before_s":3}"#.to_owned()));
