@@ -76,6 +76,13 @@ impl Group {
         }
     }
 
+    /// Replaces the shared settings.
+    fn apply(&self, settings: &str) {
+        let file = self.node(0).directory().path().join("settings.toml");
+        fs::write(&file, settings).unwrap();
+        on(&self.node(0).data(), &["settings", "apply", &file.display().to_string()]).expect(0);
+    }
+
     fn node(&self, number: usize) -> &Process {
         self.nodes[number].as_ref().unwrap()
     }

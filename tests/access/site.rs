@@ -59,9 +59,7 @@ impl Site {
         let issuer = provider(received.clone()).await;
         let member = || {
             let settings = format!("swarm.mdns = false\n{group}.listen = ['127.0.0.1:{}']", free_port());
-            // The members of a cluster need one key for object storage.
-            let key = (group == "cluster").then(|| ("DOCKLESS_ACCESS_TOKEN_KEY".to_owned(), "ab".repeat(32)));
-            Self::empty(&binary(), &issuer, received.clone(), &settings, key)
+            Self::empty(&binary(), &issuer, received.clone(), &settings, None)
         };
         let (first, others) = (member(), vec![member(), member()]);
         let token = first.run(&format!("{group} create"))["token"].as_str().unwrap().to_owned();

@@ -103,6 +103,13 @@ async fn a_swarm_with_the_webhook_in_every_file_sends_each_change_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_webhook_in_the_shared_settings_of_a_swarm_gets_each_change_once() {
+    let ((receiver, hook), group) = (Receiver::start().await, Group::start(Kind::Swarm, &["", "", ""]).await);
+    group.apply(&hook);
+    each_change_is_one_event(&group, &receiver).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_webhook_of_one_member_gets_the_changes_of_the_whole_swarm() {
     let ((receiver, hook), single) = (Receiver::start().await, "[swarm]\ncopies = 1\n");
     let group = Group::start(Kind::Swarm, &[single, &format!("{single}{hook}"), single]).await;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -176,6 +177,7 @@ impl Access {
     pub fn set_cluster_key(&self, key: Option<&[u8; KEY_BYTES]>) {
         if let Some(guard) = &self.prepared_guard {
             guard.signer.set_shared_keys(key.copied().as_slice(), true);
+            guard.accounts.stores_signing_secrets.store(key.is_some(), Ordering::Relaxed);
         }
     }
 
@@ -416,7 +418,7 @@ impl Access {
     }
 
     /// The secret with which the holder of a personal token or robot's token signs requests for object storage; `id` is that
-    /// of the token. Outside a swarm it is derived from the key of this node, so that it need not be stored.
+    /// of the token. Outside a swarm or cluster it is derived from the key of this node, so that it need not be stored.
     pub async fn signing_secret(&self, id: &str) -> Option<String> {
         let guard = self.guard()?;
         guard.signing_secret(id).await

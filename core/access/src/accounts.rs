@@ -15,6 +15,7 @@ mod tests;
 mod workload;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock, PoisonError, RwLock};
 
 use dockless_oci::RepositoryName;
@@ -44,6 +45,9 @@ pub const PUBLIC_PATTERNS_MAX: usize = 1_000;
 
 /// The most tokens of one user or organisation: more are a sign of a script that never deletes its own.
 pub const TOKENS_MAX: usize = 1_000;
+
+/// The random bytes of a secret for object storage: as many as a derived one has.
+const SIGNING_SECRET_BYTES: usize = 20;
 
 /// The shortest password that is accepted.
 pub const PASSWORD_CHARS_MIN: usize = 8;
@@ -134,11 +138,20 @@ pub struct Accounts {
     rules: CurrentRules,
     /// The password file, which takes precedence over the passwords of accounts.
     passwords: Option<Arc<Passwords>>,
+    /// Set in a cluster, whose members would each derive another secret for object storage from a token.
+    pub(crate) stores_signing_secrets: AtomicBool,
 }
 
 impl Accounts {
     pub(crate) fn new(runtime: Runtime, rules: CurrentRules, passwords: Option<Arc<Passwords>>) -> Self {
-        Self { runtime, store: OnceLock::new(), loaded: RwLock::default(), rules, passwords }
+        Self {
+            runtime,
+            store: OnceLock::new(),
+            loaded: RwLock::default(),
+            rules,
+            passwords,
+            stores_signing_secrets: false.into(),
+        }
     }
 
     /// Uses `store` from now on. Called once.
@@ -498,6 +511,8 @@ impl Accounts {
         let id = hex_id(entropy, secret::ID_BYTES);
         let (secret, hash) = secret::create(entropy, &id);
         let secret = if workload.is_some() { String::new() } else { secret };
+        let is_stored = workload.is_none() && self.stores_signing_secrets.load(Ordering::Relaxed);
+        let signing_secret = is_stored.then(|| hex_id(entropy, SIGNING_SECRET_BYTES));
         self.update(|directory| {
             require_owner(directory, caller, owner)?;
             if parent.as_ref().is_some_and(|parent| directory.lineage(parent).count() >= LINEAGE_MAX) {
@@ -534,7 +549,7 @@ impl Accounts {
                 expires_ms,
                 parent: parent.clone(),
                 workload: workload.clone(),
-                signing_secret: None,
+                signing_secret: signing_secret.clone(),
             };
             let made = NewToken { id: id.clone(), user: token.user(), secret: secret.clone(), expires_ms, parent: parent.clone() };
             Ok((vec![(format!("{TOKEN}{id}"), Some(encode(token)))], made))

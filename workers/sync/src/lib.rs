@@ -10,6 +10,9 @@ use dockless_runtime::Runtime;
 /// How often a member checks whether a rule has fallen to it.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
+/// How long it takes until a member knows which others have got a new rule too.
+const ANNOUNCED_WITHIN: Duration = Duration::from_secs(3);
+
 /// Fetches the images now, and again after each `pause`, unless another member with the same rule does. Never ends.
 pub async fn run(
     registry: Registry,
@@ -20,6 +23,9 @@ pub async fn run(
 ) {
     let job = job_name(&images, &selection, pause);
     let _offer = registry.jobs().offer(job.clone(), ().into());
+    if registry.jobs().workers().own.shares_state {
+        runtime.clock.sleep(ANNOUNCED_WITHIN).await;
+    }
     loop {
         if is_chosen(&registry.jobs().workers(), &job) {
             fetch(&registry, &images, &selection).await;

@@ -177,7 +177,7 @@ pub struct Token {
     /// The workloads that log in as this robot. Nobody has its secret then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workload: Option<Workload>,
-    /// The secret for object storage, if it cannot be derived, because the members of a swarm have different keys.
+    /// The secret for object storage, if it cannot be derived, because the members of a swarm or cluster have different keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signing_secret: Option<String>,
 }
