@@ -57,7 +57,7 @@ impl Member {
 }
 
 /// A member with accounts, and members that join it without any setting.
-async fn team<const N: usize>(secret: u8) -> [Member; N] {
+pub(super) async fn team<const N: usize>(secret: u8) -> [Member; N] {
     let mut first = None;
     let members = [(); N].map(|()| {
         let member = member(secret, first, if first.is_none() { &[ACCOUNTS] } else { &[] }, &[]);

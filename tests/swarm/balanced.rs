@@ -44,3 +44,30 @@ async fn a_member_without_logins_does_not_continue_the_upload_of_a_user() {
     let continued = at_b.patch(&location).body("bytes").send().await.expect(202);
     assert_eq!(continued.header("range"), Some("0-4"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_private_image_is_pushed_through_a_load_balancer() {
+    let [a, b, c] = accounts::team(148).await;
+    let (password, of_other) = (b.add_user("alice"), c.add_user("bob"));
+    // With its challenge and token, each request is three, so that three addresses would lead to one member.
+    let addresses = [&a, &b, &c, &b].map(|member| member.process.address());
+    let balanced = Client::balanced(dockless_testkit::Balancer::new(addresses.to_vec()));
+    let (alice, image) =
+        (balanced.with_login("alice", &password), ImageBuilder::new(1).layers(2, 200_000).build());
+    for blob in image.blobs() {
+        let location = alice.post("/v2/alice/app/blobs/uploads/").send().await.expect(202).location();
+        let location = alice.patch(&location).body(blob.bytes.clone()).send().await.expect(202).location();
+        let finish = dockless_testkit::push::with_parameter(&location, &format!("digest={}", blob.digest));
+        alice.put(&finish).send().await.expect(201);
+        alice.head(&format!("/v2/alice/app/blobs/{}", blob.digest)).send().await.expect(200);
+    }
+    for from in ["", "&from=alice/app"] {
+        let layer = &image.blobs().last().unwrap().digest;
+        let mount = format!("/v2/bob/app/blobs/uploads/?mount={layer}{from}");
+        for member in [&a, &b, &c] {
+            member.client().with_basic("bob", &of_other).post(&mount).send().await.expect(202);
+        }
+    }
+    alice.push_manifest("alice/app", "v1", &image.manifest).await;
+    pull(&alice, "alice/app", "v1", &image).await;
+}
