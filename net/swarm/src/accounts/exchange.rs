@@ -71,6 +71,9 @@ struct Receipt {
     checksum: u64,
     /// Whether the member has caught up itself.
     is_current: bool,
+    /// Whether it knows of a revocation that it cannot store.
+    #[serde(default)]
+    has_unstored: bool,
 }
 
 /// The body of `POST /peer/v1/accounts/page`: asks for the records in the buckets that differ, or for all.
@@ -247,17 +250,21 @@ impl Exchange {
             client.ask_over_libp2p(node, notice, NOTICED_WITHIN).await
         };
         let receipt: Receipt = answer.and_then(parsed).map_err(ExchangeError::Unreachable)?;
+        let is_saved = self.accounts.store.read(|_| ()).await.is_some();
         let is_equal = Some(receipt.checksum) == self.accounts.store.checksum();
         let changed = if is_equal { BTreeSet::new() } else { self.fetch(node).await? };
         if receipt.is_current {
             self.accounts.freshness.note_contact();
+        }
+        if is_saved && !receipt.has_unstored {
             self.accounts.freshness.has_unstored.store(false, SeqCst);
         }
         Ok((changed, receipt.is_current))
     }
 
     async fn fetch(&self, node: &NodeId) -> Result<BTreeSet<String>, ExchangeError> {
-        let buckets = self.accounts.store.read(|table| table.buckets().to_vec()).await.unwrap_or_default();
+        let store = &self.accounts.store;
+        let buckets = store.read_with_unsaved(|table| table.buckets().to_vec()).await.unwrap_or_default();
         let (mut asked, mut changed) = (PageRequest { buckets, after: String::new() }, BTreeSet::new());
         loop {
             let page: Page =
@@ -296,21 +303,16 @@ impl Exchange {
         has_more: bool,
     ) -> Result<BTreeSet<String>, LedgerError> {
         let store = &self.accounts.store;
+        store.read(|table| records.retain(|key, record| table.lacks(key, record))).await;
         if records.is_empty() {
             return Ok(BTreeSet::new());
         }
-        if store.read(|_| ()).await.is_none() {
-            // This reads the table again after a failed command. If it fails too, so does the next edit.
-            let _ = store.edit(|_, _| ()).await;
-        }
-        let may_restrict = store.read(|table| {
-            records.retain(|key, record| table.lacks(key, record));
-            records.iter().any(|(key, record)| table.may_restrict(key, record))
+        // Without a key for tokens, the table was never loaded.
+        let may_restrict = store.read_with_unsaved(|table| {
+            table.token_keys().is_empty()
+                || records.iter().any(|(key, record)| table.may_restrict(key, record))
         });
         let may_restrict = may_restrict.await != Some(false) || has_more;
-        if records.is_empty() {
-            return Ok(BTreeSet::new());
-        }
         let merged = store.edit(move |table, now| {
             records.iter().for_each(|(key, record)| table.merge(key, record));
             table.forget_tombstones(now.time_ms);
@@ -345,7 +347,8 @@ impl Exchange {
             Err(error) => return Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
         }
         let checksum = self.accounts.store.checksum().unwrap_or(checksum);
-        Response::json(&Receipt { checksum, is_current: self.is_current() })
+        let has_unstored = self.accounts.freshness.has_unstored.load(SeqCst);
+        Response::json(&Receipt { checksum, is_current: self.is_current(), has_unstored })
     }
 
     pub(crate) async fn on_page_request(&self, body: &[u8]) -> Response {

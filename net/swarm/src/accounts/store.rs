@@ -137,6 +137,11 @@ impl Store {
         self.state.read().await.as_ref().filter(|state| !state.is_stale).map(|state| read(&state.table))
     }
 
+    /// Reads the table, with the changes that could not be stored.
+    pub(super) async fn read_with_unsaved<T>(&self, read: impl FnOnce(&Table) -> T) -> Option<T> {
+        self.state.read().await.as_ref().map(|state| read(&state.table))
+    }
+
     /// Runs `work` unless the node shares its rows, and keeps it from beginning to meanwhile.
     pub(super) async fn unless_sharing<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let state = self.state.read().await;
