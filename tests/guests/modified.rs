@@ -23,6 +23,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::{ACCOUNTS, LAYER_BYTES, SECRET, guest, guest_token, image, paths, reaches, user};
 use crate::cluster::until;
+use crate::encryption::key;
 use crate::swarm::{Member, member, pull};
 
 /// What the members sign with. A guest does not have it.
@@ -313,6 +314,39 @@ async fn a_guest_that_claims_to_have_a_layer_gets_none_of_it_and_spoils_no_pull(
     assert!(!received.kinds.contains(&block) && !received.kinds.contains(&list), "{:?}", received.kinds);
     for secret in ["alice", "cluster/", "authorization", &alice] {
         assert!(!received.text.contains(secret), "{secret}: {}", received.text);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn neither_a_push_permission_nor_a_refused_image_opens_a_layer() {
+    let rules = "[{ users = ['bob'], repositories = ['alice/app'], actions = ['push'] }]";
+    let policy = format!("[{{ repositories = 'alice/signed', keys = ['{}'] }}]", key("keys/p256.pub"));
+    let settings = [ACCOUNTS, ("DOCKLESS_ACCESS_RULES", rules), ("DOCKLESS_TRUST_POLICY", &*policy)];
+    let (server, private) = (member(SECRET, None, &settings, &[]), image(1));
+    let (token, alice, bob) = (guest_token(&server), user(&server, &["alice"]), user(&server, &["bob"]));
+    let honest = guest(&token);
+    let (as_alice, as_bob) = (
+        honest.process.client().with_basic("alice", &alice),
+        honest.process.client().with_basic("bob", &bob),
+    );
+    for repository in ["alice/app", "alice/signed"] {
+        as_alice.push_image(repository, Some("1"), &private).await;
+    }
+    pull(&as_alice, "alice/app", "1", &private).await;
+    let ([_, manifest, layer], unsigned) = (paths("alice/app", &private), paths("alice/signed", &private));
+    as_bob.head(&manifest).send().await.expect(200);
+    as_bob.get(&layer).send().await.expect(403);
+    for path in &unsigned {
+        as_alice.get(path).send().await.expect(403);
+    }
+    let modified = ModifiedGuest::start(&token, &honest).await;
+    for (request, login) in [
+        (format!("HEAD {layer}"), ("bob", &*bob)),
+        (format!("GET {layer}"), ("bob", &*bob)),
+        (format!("HEAD {}", unsigned[2]), ("alice", &*alice)),
+        (format!("GET {}", unsigned[2]), ("alice", &*alice)),
+    ] {
+        assert_eq!(modified.ask_member(&request, Some(login)).await.1, None, "{request}");
     }
 }
 
