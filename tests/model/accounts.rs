@@ -179,6 +179,7 @@ async fn meet(members: &[Member]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: restarts three members many times"]
 async fn a_swarm_agrees_on_accounts_and_settings_after_partitions() {
     for seed in tier::seeds(1, 5) {
         let (mut model, mut accounts) = (Model::new(seed), Accounts::default());

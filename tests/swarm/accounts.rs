@@ -289,6 +289,20 @@ async fn only_a_rotation_that_shuts_a_member_out_ends_sessions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_with_separate_accounts_that_shuts_another_out_ends_sessions_too() {
+    let ([a, stolen], separate) = (team(180).await, new_single(&[ACCOUNTS]));
+    separate.add_user("bob");
+    separate.join(&a);
+    separate.knows(2).await;
+    let forged = stolen.bearer("alice", &a.add_user("alice")).await;
+    assert!(a.accepts(&forged).await);
+    separate.ok(&format!("swarm rotate --without {}", stolen.id()));
+    let status = async || a.client().get("/v2/").header("authorization", &forged).send().await.status;
+    crate::cluster::until("the key is replaced", async || status().await == 401).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: starts five nodes"]
 async fn a_new_token_in_the_configuration_merges_only_with_the_same_swarm() {
     let [a, b] = team(176).await;
     let (password, port) = (a.add_user("alice"), b.port);

@@ -22,7 +22,7 @@ const TOLD_MAX: usize = 256;
 pub(crate) async fn spread_rotation(peers: &Peers, rotation: Rotation) -> Vec<String> {
     let Rotation { token, mut members, gossip } = rotation;
     // An earlier release has told all members itself, and does not say which ones it has shut out.
-    let Some(Gossip { age_ms, without, told }) = gossip else { return members };
+    let Some(Gossip { age_ms, without, told, replaces_keys }) = gossip else { return members };
     without.iter().filter_map(|id| id.parse().ok()).for_each(|node| peers.note_departure(node));
     peers.forget_departed();
     // A member that is shut out could return under a new key while the rotation spreads.
@@ -38,7 +38,12 @@ pub(crate) async fn spread_rotation(peers: &Peers, rotation: Rotation) -> Vec<St
     let is_origin = told.is_empty();
     let now_told = known.iter().map(|member| member.node).chain([peers.discovery.id()]);
     let told = now_told.map(|node| node.to_string()).chain(told).take(TOLD_MAX).collect();
-    let gossip = Gossip { age_ms: age_ms.saturating_add(ROTATION_DELAY.as_millis() as u64), without, told };
+    let gossip = Gossip {
+        age_ms: age_ms.saturating_add(ROTATION_DELAY.as_millis() as u64),
+        without,
+        told,
+        replaces_keys,
+    };
     let passed = Rotation { token, members: vouched.clone(), gossip: Some(gossip) };
     let telling = known
         .iter()

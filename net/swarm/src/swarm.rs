@@ -587,7 +587,8 @@ impl Swarm {
         let token = Token::new(Secret(secret), addresses).to_string();
         drop(running);
         let shuts_out = !excluded.is_empty();
-        let gossip = Gossip { age_ms: 0, without: excluded, told: Vec::new() };
+        let gossip =
+            Gossip { age_ms: 0, without: excluded, told: Vec::new(), replaces_keys: self.shares_accounts() };
         self.follow(Rotation { token, members: Vec::new(), gossip: Some(gossip) }).await?;
         if shuts_out {
             self.replace_token_keys().await?;
@@ -603,6 +604,10 @@ impl Swarm {
         if running.token.secret == token.secret || self.state.is_replaced(&token).await? {
             return Ok(());
         }
+        let keys_are_exposed = rotation
+            .gossip
+            .as_ref()
+            .is_some_and(|gossip| !gossip.without.is_empty() && !gossip.replaces_keys);
         let members = spread_rotation(&running.peers, rotation).await;
         let until_ms = self.runtime.clock.unix_ms() + FORMER_KEPT.as_millis() as u64;
         // A node that crashes between the next steps needs a stored token, even if its own came from the configuration.
@@ -612,7 +617,11 @@ impl Swarm {
         self.state.keep_token(&token).await?;
         drop(running);
         self.stop();
-        self.run(token, Entry::Joiner).await
+        self.run(token, Entry::Joiner).await?;
+        if keys_are_exposed {
+            self.replace_token_keys().await?;
+        }
+        Ok(())
     }
 
     /// Reconnects with a new key, because another running node has the same one.

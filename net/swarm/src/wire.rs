@@ -297,6 +297,9 @@ pub(crate) struct Gossip {
     pub(crate) without: Vec<String>,
     /// Members that need not be told again.
     pub(crate) told: Vec<String>,
+    /// Whether the first sender shares the accounts, and so replaces the keys for tokens if it shuts members out.
+    #[serde(default)]
+    pub(crate) replaces_keys: bool,
 }
 
 #[cfg(test)]
