@@ -48,7 +48,7 @@ impl Site {
     pub(super) async fn start_with(binary: &Path, more_settings: &str) -> Self {
         let received = Arc::default();
         let issuer = provider(Arc::clone(&received)).await;
-        let site = Self::empty(binary, &issuer, received, more_settings, None);
+        let site = Self::empty(binary, &issuer, received, more_settings);
         site.fill().await;
         if binary == self::binary() { site.with_volume() } else { site }
     }
@@ -59,7 +59,7 @@ impl Site {
         let issuer = provider(received.clone()).await;
         let member = || {
             let settings = format!("swarm.mdns = false\n{group}.listen = ['127.0.0.1:{}']", free_port());
-            Self::empty(&binary(), &issuer, received.clone(), &settings, None)
+            Self::empty(&binary(), &issuer, received.clone(), &settings)
         };
         let (first, others) = (member(), vec![member(), member()]);
         let token = first.run(&format!("{group} create"))["token"].as_str().unwrap().to_owned();
@@ -86,13 +86,7 @@ impl Site {
         self.others.get(turn).unwrap_or(self)
     }
 
-    fn empty(
-        binary: &Path,
-        issuer: &str,
-        received: Arc<Mutex<String>>,
-        more_settings: &str,
-        variable: Option<(String, String)>,
-    ) -> Self {
+    fn empty(binary: &Path, issuer: &str, received: Arc<Mutex<String>>, more_settings: &str) -> Self {
         let (s3_port, ndn_port) = (free_port(), free_port());
         let settings = format!(
             "access = {{ accounts = true, htpasswd = 'users', administrators = ['setup'] }}
@@ -115,8 +109,7 @@ impl Site {
             write_file_durable(&RealDisk, &directory.path().join(name), text.as_bytes(), true).unwrap();
         }
         let arguments = vec!["--config".to_owned(), "node.toml".to_owned()];
-        let mut environment = vec![("DOCKLESS_VOLUMES_DOCKYARD".to_owned(), "/nonexistent".to_owned())];
-        environment.extend(variable);
+        let environment = vec![("DOCKLESS_VOLUMES_DOCKYARD".to_owned(), "/nonexistent".to_owned())];
         let options = Options { arguments, environment, port: Some(free_port()) };
         // An older release knows no volumes.
         let is_current = binary == self::binary();
