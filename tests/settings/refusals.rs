@@ -82,7 +82,11 @@ async fn bad_files_change_nothing_and_those_of_windows_work() {
         ("[[tags.imutable]]", 2, "tags.immutable"),
         ("listen = ['127.0.0.1:1']", 2, "`listen` is a setting of one node"),
         ("access.htpasswd = 'users'", 2, "`access.htpasswd` is a setting of one node"),
-        ("[[scan]]\nname = 'a'\ncommand = ['true']", 2, "`scan` is a setting of one node"),
+        (
+            "[[scan]]\nname = 'a'\nrepositories = '**'\ncommand = ['true']",
+            2,
+            "`scan` is a setting of one node",
+        ),
         ("[[upstream]]\naddress = 'http://127.0.0.1:1'\nauth_file = 'a'", 2, "`auth_file`"),
         ("[[trust.policy]]\nrepositories = '**'\nkeys = ['absent']", 2, "absent"),
         ("[[trust.policy]]\nrepositories = '**'\nkeys = ['{}']", 1, "trust.policy"),
