@@ -65,10 +65,11 @@ async fn one_prune_frees_a_build_cache_at_its_quota() {
     let (old, current, platform, unfinished) =
         (build(1), build(2), build(3), ImageBuilder::new(4).layers(1, 10).build());
     let (of_old, of_current) = (signature(5, &old), signature(6, &current));
-    for image in [&old, &current] {
+    for (image, signature) in [(&old, &of_old), (&current, &of_current)] {
         client.push_image("cache", Some("latest"), image).await;
+        client.push_image("cache", None, signature).await;
     }
-    for image in [&platform, &unfinished, &of_old, &of_current] {
+    for image in [&platform, &unfinished] {
         client.push_image("cache", None, image).await;
     }
     client
