@@ -123,9 +123,15 @@ impl Registries for AgentRegistries {
         servers.forward(request).await.map_err(|error| SendError::Failed(error.into()))
     }
 
-    async fn send_briefly(&self, request: Request<Bytes>) -> Result<Response<Chunks>, SendError> {
+    async fn send_briefly(
+        &self,
+        request: Request<Bytes>,
+        is_optional: bool,
+    ) -> Result<Response<Chunks>, SendError> {
         match &self.members {
-            Some(members) => members.forward(request).await.map_err(|error| SendError::Failed(error.into())),
+            Some(members) => {
+                members.forward(request, is_optional).await.map_err(|error| SendError::Failed(error.into()))
+            }
             None => {
                 let sending =
                     timeout(&*self.clock, REVALIDATION_TIMEOUT, self.send(request.map(Either::Left)));

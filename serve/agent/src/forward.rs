@@ -101,7 +101,7 @@ impl Agent {
         if is_optional && failed_ms > 0 && now_ms().saturating_sub(failed_ms) < FAILURE_HOLDS_MS {
             return Err(SendError::BackingOff);
         }
-        let answer = self.registries.send_briefly(request).await;
+        let answer = self.registries.send_briefly(request, is_optional).await;
         if answer.is_err() {
             self.cluster_failed_ms.store(now_ms(), Ordering::Relaxed);
         }

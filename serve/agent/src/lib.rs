@@ -89,10 +89,15 @@ pub trait Registries: Send + Sync {
     async fn send(&self, request: Request<Either<Bytes, Chunks>>) -> Result<Response<Chunks>, SendError>;
 
     /// As [`Registries::send`], but gives up after about [`REVALIDATION_TIMEOUT`]; a guest only if no member is there.
+    /// A guest also sends reads in this way that are not optional, and waits longer for them.
     ///
     /// # Errors
     /// Why no server answered.
-    async fn send_briefly(&self, request: Request<Bytes>) -> Result<Response<Chunks>, SendError>;
+    async fn send_briefly(
+        &self,
+        request: Request<Bytes>,
+        is_optional: bool,
+    ) -> Result<Response<Chunks>, SendError>;
 
     /// Whether the upstream registry of `copy` has `path`, such as `manifests/latest`, for a client with this user and
     /// password.

@@ -94,6 +94,9 @@ pub enum RequestError {
     /// The response of the token server has no usable token.
     #[error("returned no valid token")]
     InvalidToken,
+    /// No member answers the greeting of a guest, for these reasons.
+    #[error("has no member that answers: {0}")]
+    NoMember(String),
     /// The response of a member to the greeting of a guest cannot be read.
     #[error("sent an invalid list of members: {0}")]
     InvalidWelcome(#[source] serde_json::Error),

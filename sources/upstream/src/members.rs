@@ -117,23 +117,31 @@ impl Members {
 
     /// As [`Servers::forward`], for a request that may be repeated. A member that was switched off does not refuse it,
     /// and must not look like the loss of all: after a short silence, the request goes to one that answers a greeting.
+    /// If none does, it fails at once if it `is_optional`, or if none did before.
     ///
     /// # Errors
     /// Why no member answered.
-    pub async fn forward(&self, request: Request<Bytes>) -> Result<Response<Chunks>, RequestError> {
+    pub async fn forward(
+        &self,
+        request: Request<Bytes>,
+        is_optional: bool,
+    ) -> Result<Response<Chunks>, RequestError> {
         let clock = &self.runtime.clock;
         let (begun, asked) = (clock.monotonic(), self.servers.preferred());
         let send = || Box::pin(self.servers.forward(request.clone().map(Either::Left)));
+        let was_offline = self.current().problem.is_some();
+        let silence = if was_offline { Duration::ZERO } else { SILENCE_MAX };
         let is_gone = async {
-            clock.sleep(SILENCE_MAX).await;
+            clock.sleep(silence).await;
             let mut greeted = self.greeted.lock().await;
             // Concurrent requests share one greeting.
-            if greeted.at < begun + SILENCE_MAX {
+            if greeted.at < begun + silence {
                 Box::pin(self.greet_all(&mut greeted)).await;
             }
             drop(greeted);
             let reached = reached(&self.status().members, true);
-            if reached.contains(&asked) {
+            // On a congested link, the response may come although the greeting was late.
+            if reached.contains(&asked) || (reached.is_empty() && !is_optional && !was_offline) {
                 std::future::pending::<()>().await;
             }
             reached
@@ -142,7 +150,10 @@ impl Members {
             Either::Left((answer, _)) => return answer,
             Either::Right((reached, _)) => reached,
         };
-        if reached.is_empty() { Err(RequestError::Timeout(SILENCE_MAX + WELCOME_MAX)) } else { send().await }
+        if reached.is_empty() {
+            return Err(RequestError::NoMember(self.status().problem.unwrap_or_default()));
+        }
+        send().await
     }
 
     /// The result of the last greeting.
