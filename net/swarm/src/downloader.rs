@@ -21,7 +21,7 @@ use self::ranges::PartHolders;
 use crate::client::PeerError;
 use crate::locator::{Locator, Search};
 use crate::names::NameResolver;
-use crate::peers::{GONE_AFTER, Peers, SILENT_AFTER, label};
+use crate::peers::{Asked, GONE_AFTER, Peers, SILENT_AFTER, label};
 use crate::pieces::Pieces;
 
 /// The downloads of this node from other members.
@@ -58,7 +58,7 @@ impl Downloader {
         request: impl Future<Output = Result<T, PeerError>>,
     ) -> Result<T, PeerError> {
         let patience = if self.is_hurried(repository) { SILENT_AFTER } else { GONE_AFTER };
-        self.peers.unless_silent(&member.node, patience, Box::pin(request)).await
+        self.peers.unless_silent(&member.node, Asked::Content, patience, Box::pin(request)).await
     }
 
     /// Begins a search for content. During a push, any member may have received its layers.

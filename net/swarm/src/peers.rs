@@ -22,7 +22,7 @@ pub(crate) use self::changes::{ChangesQuery, MemberChanges};
 pub(crate) use self::clocks::{Clocks, check_clock};
 pub(crate) use self::departures::{DEPARTURES_MAX, Departures};
 pub(crate) use self::lists::ListGaps;
-pub(crate) use self::liveness::{GONE_AFTER, Liveness, SILENT_AFTER};
+pub(crate) use self::liveness::{Asked, GONE_AFTER, Liveness, SILENT_AFTER};
 pub(crate) use self::status::{JOINED_WITHIN, NodeStatuses};
 use crate::client::MemberClient;
 use crate::guest::Guest;

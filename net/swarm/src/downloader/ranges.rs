@@ -19,7 +19,7 @@ use http_body_util::BodyExt as _;
 use super::Downloader;
 use crate::client::{PeerError, post};
 use crate::message::Response;
-use crate::peers::{GONE_AFTER, label};
+use crate::peers::{Asked, GONE_AFTER, label};
 
 /// How long a member may take for the headers of its response, and between two parts of the body.
 const STALL_MAX: Duration = Duration::from_secs(5);
@@ -69,8 +69,10 @@ impl Downloader {
                     let limit = if is_index { BUILD_MAX } else { STALL_MAX };
                     let sending =
                         self.peers.client.send(&member.node, post("/peer/v1/layer-part", request), limit);
-                    let response =
-                        self.peers.unless_silent(&member.node, GONE_AFTER, Box::pin(sending)).await;
+                    let response = self
+                        .peers
+                        .unless_silent(&member.node, Asked::Content, GONE_AFTER, Box::pin(sending))
+                        .await;
                     receiving.fetch_add(1, Ordering::Relaxed);
                     let received = receive(clock, response).await;
                     receiving.fetch_sub(1, Ordering::Relaxed);

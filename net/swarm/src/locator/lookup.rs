@@ -19,7 +19,7 @@ use super::Locator;
 use super::directory::checksum;
 use super::positions::Positions;
 use crate::client::PeerError;
-use crate::peers::{ChangesQuery, GONE_AFTER, MemberChanges};
+use crate::peers::{Asked, ChangesQuery, GONE_AFTER, MemberChanges};
 use crate::wire::{Entry, Hint, position};
 use crate::{compat, ledger};
 
@@ -260,11 +260,14 @@ impl Locator {
             parameters: &format!("{parameters}{}", claim.unwrap_or_default()),
         };
         let is_reading = matches!(subject.purpose, Purpose::Read | Purpose::Locate);
-        let withholds = is_reading && self.peers.misses(&node) >= MISSES_MAX;
+        let withholds = is_reading && self.peers.misses(&node, Asked::Lookup) >= MISSES_MAX;
         let limit = if withholds { WITHHELD_ANSWER_MAX } else { ANSWER_MAX };
         let asking = Box::pin(self.peers.changes_of(&member, subject.repository, query, limit));
-        let answer =
-            if is_reading { self.peers.unless_silent(&node, GONE_AFTER, asking).await } else { asking.await };
+        let answer = if is_reading {
+            self.peers.unless_silent(&node, Asked::Lookup, GONE_AFTER, asking).await
+        } else {
+            asking.await
+        };
         match answer {
             Ok(answer) => Event::Answered(Box::new((member, answer))),
             Err(error) => Event::Failed(node, error),

@@ -38,6 +38,13 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 /// The number of members that are remembered: more than a node knows.
 const REMEMBERED_MAX: usize = 2_048;
 
+/// What a request is for. A member may answer one kind, and withhold the other.
+#[derive(Clone, Copy)]
+pub(crate) enum Asked {
+    Content,
+    Lookup,
+}
+
 /// What this node has lately heard of each member.
 pub(crate) struct Liveness(Lru<NodeId, Arc<Mutex<Contact>>>);
 
@@ -49,8 +56,8 @@ struct Contact {
     probed_since: Option<Duration>,
     /// When the last probe ended; `None` while it runs.
     probed_until: Option<Duration>,
-    /// The requests in a row that got no response in [`SILENT_AFTER`], and when the last one ended.
-    misses: (u32, Duration),
+    /// For each [`Asked`], the requests in a row that got no response in [`SILENT_AFTER`], and when the last one ended.
+    misses: [(u32, Duration); 2],
     is_probing: bool,
 }
 
@@ -91,8 +98,8 @@ impl Contact {
         }
     }
 
-    fn misses(&self, now: Duration) -> u32 {
-        let (count, at) = self.misses;
+    fn misses(&self, asked: Asked, now: Duration) -> u32 {
+        let (count, at) = self.misses[asked as usize];
         if now < at + REMEMBERED_FOR { count } else { 0 }
     }
 }
@@ -101,6 +108,7 @@ impl Contact {
 struct Waiting<'a> {
     contact: &'a Mutex<Contact>,
     clock: &'a dyn Clock,
+    asked: Asked,
     began: Duration,
     is_answered: bool,
 }
@@ -110,9 +118,10 @@ impl Drop for Waiting<'_> {
         let (now, mut contact) = (self.clock.monotonic(), lock(self.contact));
         if self.is_answered {
             contact.heard(now);
-            contact.misses.0 = 0;
+            contact.misses[self.asked as usize].0 = 0;
         } else if now >= self.began + SILENT_AFTER {
-            contact.misses = (contact.misses(now).saturating_add(1), now);
+            let misses = contact.misses(self.asked, now).saturating_add(1);
+            contact.misses[self.asked as usize] = (misses, now);
         }
     }
 }
@@ -133,8 +142,8 @@ impl Peers {
     }
 
     /// The latest requests in a row that a member has left unanswered, although it may answer probes.
-    pub(crate) fn misses(&self, node: &NodeId) -> u32 {
-        lock(&self.contact(node)).misses(self.runtime.clock.monotonic())
+    pub(crate) fn misses(&self, node: &NodeId, asked: Asked) -> u32 {
+        lock(&self.contact(node)).misses(asked, self.runtime.clock.monotonic())
     }
 
     /// Whether a member is silent or leaves requests unanswered. A silent one is probed, so that its return is noticed.
@@ -143,7 +152,7 @@ impl Peers {
         if is_silent {
             self.probe(node);
         }
-        is_silent || self.misses(node) > 0
+        is_silent || self.misses(node, Asked::Content) > 0
     }
 
     /// Finds out whether a member is there, unless it was just heard.
@@ -164,7 +173,7 @@ impl Peers {
             let mut contact = lock(&contact);
             if is_response(&answer) && contact.silence(clock.monotonic()) >= SILENT_AFTER {
                 // Its silence explains the requests that it has missed.
-                contact.misses.0 = 0;
+                contact.misses = Default::default();
             }
             contact.end_probe(clock.monotonic(), is_response(&answer));
         });
@@ -174,11 +183,13 @@ impl Peers {
     pub(crate) async fn unless_silent<T>(
         &self,
         node: &NodeId,
+        asked: Asked,
         patience: Duration,
         request: impl Future<Output = Result<T, PeerError>>,
     ) -> Result<T, PeerError> {
         let (contact, clock) = (self.contact(node), &*self.runtime.clock);
-        let mut waiting = Waiting { contact: &contact, clock, began: clock.monotonic(), is_answered: false };
+        let mut waiting =
+            Waiting { contact: &contact, clock, asked, began: clock.monotonic(), is_answered: false };
         let silence = async {
             clock.sleep(patience / GRACE_PART).await;
             while self.silence(node) < patience {

@@ -17,7 +17,7 @@ use super::{EXCHANGED_BYTES_MIN, Pieces};
 use crate::client::{PeerError, request};
 use crate::ledger;
 use crate::locator::ASKED_ALONE_FOR;
-use crate::peers::SILENT_AFTER;
+use crate::peers::{Asked, SILENT_AFTER};
 use crate::wire::FetchRequest;
 
 /// How long to wait for the answer of the member that should fetch a blob. It answers once the blob has begun.
@@ -71,7 +71,7 @@ impl Pieces {
             }
             let request = request(Method::POST, "/peer/v1/fetch", body.clone());
             let asking = self.peers.client.ask(node, request, ANSWER_MAX);
-            let mut asking = Box::pin(self.peers.unless_silent(node, SILENT_AFTER, asking));
+            let mut asking = Box::pin(self.peers.unless_silent(node, Asked::Content, SILENT_AFTER, asking));
             let answer = match timeout(&*self.peers.runtime.clock, ASKED_ALONE_FOR, &mut asking).await {
                 Ok(answer) => answer,
                 Err(_) => {
