@@ -213,7 +213,7 @@ impl Settings {
         }
         if !self.access.rules.is_empty() && !has_users {
             return contradiction(
-                "`access.rules` is set but `access.htpasswd` is not, so nobody could log in",
+                "`access.rules` is set but `access.htpasswd` is not, so nobody could log in; set it, or `access.accounts`",
             );
         }
         agent::Agent::check(self)?;

@@ -72,8 +72,9 @@ async fn the_status_names_members_whose_files_differ() {
 #[tokio::test]
 #[ignore = "long: needs the binary of commit c11e55f"]
 async fn settings_are_refused_until_the_last_member_is_upgraded() {
-    let mut machines = [Machine::new(), Machine { binary: old_binary(), ..Machine::new() }];
+    let mut machines = [Machine { binary: old_binary(), ..Machine::new() }, Machine::new()];
     form(&mut machines).await;
+    machines.reverse();
     try_apply(&machines[0], IMMUTABLE).expect(1).assert_stderr(&machines[1].own("id"));
     machines[1].stop();
     machines[1].binary = binary();

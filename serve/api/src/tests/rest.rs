@@ -305,8 +305,11 @@ fn every_described_operation_answers_as_described() {
                 .replace("{token}", token["id"].as_str().unwrap());
             let named = if method == "delete" { "name" } else { "repository" };
             let line = format!("{} /api/v1{filled}?{named}={repository}", method.to_uppercase());
-            // These nodes have no volumes, and the image has no file to download.
-            if path.starts_with("/volumes") {
+            // These nodes have no volumes and no settings in the ledger, and the image has no file to download.
+            if path == "/settings" {
+                node.send(&line, &headers[..1], r##"{"text":"# none"}"##).expect(404);
+                continue;
+            } else if path.starts_with("/volumes") {
                 node.send(&line, &headers[..1], "{}").expect_error(404, "UNSUPPORTED");
                 continue;
             } else if path.contains("/scans/") && method == "post" {
@@ -330,7 +333,7 @@ fn every_described_operation_answers_as_described() {
             answered += 1;
         }
     }
-    assert_eq!(answered, 42);
+    assert_eq!(answered, 43);
 }
 
 #[test]
