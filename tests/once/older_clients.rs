@@ -1,8 +1,8 @@
 //! The older protocols, with each request at another member.
 
 use dockless_legacy::formats::files::{fingerprint, verify};
-use dockless_oci::Digest;
-use dockless_testkit::{Client, Response};
+use dockless_oci::{Algorithm, Digest, media_type};
+use dockless_testkit::{Client, Content, Response};
 use dockless_trust::openpgp::{Keyring, SigningKey, Verifier};
 use serde_json::json;
 
@@ -67,15 +67,18 @@ async fn is_signed(client: &Client, keys: &str) -> bool {
     verifier.finish(&Keyring::read(keys).unwrap(), u32::MAX).is_ok()
 }
 
-/// Pushes `team/app:1` with a layer that is a real archive.
+/// Pushes `team/app:1` with an empty archive as its layer.
 async fn push_runnable(client: &Client) {
-    let layer = dockless_testkit::Content::new(
-        dockless_oci::Algorithm::Sha256,
-        dockless_oci::media_type::OCI_LAYER,
-        vec![0; 1024],
-    );
-    let image = dockless_testkit::ImageBuilder::new(1).with_layers(vec![layer]).build();
-    client.push_image("team/app", Some("1"), &image).await;
+    let layer = Content::new(Algorithm::Sha256, media_type::OCI_LAYER, vec![0; 1024]);
+    let config = json!({ "os": "linux", "architecture": "amd64", "rootfs": { "diff_ids": [layer.digest] } });
+    let config = Content::new(Algorithm::Sha256, media_type::OCI_CONFIG, config.to_string());
+    let describe =
+        |one: &Content| json!({ "mediaType": one.media_type, "digest": one.digest, "size": one.bytes.len() });
+    let manifest = json!({ "schemaVersion": 2, "config": describe(&config), "layers": [describe(&layer)] });
+    client.push_blob("team/app", &layer).await;
+    client.push_blob("team/app", &config).await;
+    let manifest = Content::new(Algorithm::Sha256, media_type::OCI_MANIFEST, manifest.to_string());
+    client.push_manifest("team/app", "1", &manifest).await;
 }
 
 async fn put_encrypted(client: &Client, repository: &str) {
