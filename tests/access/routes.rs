@@ -110,6 +110,9 @@ const LISTS: [(&str, &str, &str, &str, &str); 11] = [
 /// Members of a swarm have a port of their own, on which no credential of a user counts.
 const NOT_FOR_CLIENTS: &str = "member";
 
+/// Guests reach the registry API on that port, through the same handlers. `tests/guests` tries the rest.
+const FOR_GUESTS: &str = "guest";
+
 #[tokio::test]
 async fn the_matrix_knows_every_route() {
     let (routes, mut unknown) = (all(), BTreeSet::new());
@@ -119,7 +122,8 @@ async fn the_matrix_knows_every_route() {
         let names = items.filter_map(|item| {
             item.split(|one: char| !one.is_alphanumeric() && !"_/.-".contains(one)).next()
         });
-        let names: Vec<_> = names.filter(|name| !["", "///", NOT_FOR_CLIENTS].contains(name)).collect();
+        let names: Vec<_> =
+            names.filter(|name| !["", "///", NOT_FOR_CLIENTS, FOR_GUESTS].contains(name)).collect();
         assert!(names.len() > 2, "{file} no longer lists its routes after `{start}`");
         let of_protocol = routes.iter().filter(|route| protocol.is_empty() || route.protocol == protocol);
         let known: Vec<_> = of_protocol.flat_map(|route| route.names.split(' ')).collect();
