@@ -115,7 +115,7 @@ async fn ask(site: &Site, route: &Route, credential: &Credential, serial: u32) -
             header("authorization", format!("Bearer {secret}"))
         }
         Form::V1Token => header("authorization", secret.clone()),
-        Form::Session => header("cookie", secret.clone()),
+        Form::Session => header("cookie", site.own_cookie(secret)),
         Form::Signature | Form::PresignedUrl => {
             sign(&mut request, (name, secret), *form == Form::PresignedUrl)
         }

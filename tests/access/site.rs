@@ -86,6 +86,14 @@ impl Site {
         self.others.get(turn).unwrap_or(self)
     }
 
+    /// A session's cookie for this member. Its name has the port, which is the same behind a load balancer.
+    pub(super) fn own_cookie(&self, session: &str) -> String {
+        match session.split_once('=') {
+            Some((_, value)) => format!("dockless-{}={value}", self.node.address().port()),
+            None => session.to_owned(),
+        }
+    }
+
     fn empty(binary: &Path, issuer: &str, received: Arc<Mutex<String>>, more_settings: &str) -> Self {
         let (s3_port, ndn_port) = (free_port(), free_port());
         let settings = format!(
@@ -184,11 +192,11 @@ impl Site {
     }
 
     pub(super) async fn form(&self, session: &str, target: &str, form: &str) -> Response {
-        self.next()
-            .node
-            .client()
+        let member = self.next();
+        let client = member.node.client();
+        client
             .post(target)
-            .header("cookie", session)
+            .header("cookie", member.own_cookie(session))
             .body(form.replace('+', "%2B"))
             .send()
             .await
