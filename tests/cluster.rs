@@ -90,7 +90,7 @@ impl Node {
 }
 
 /// Pushes as docker does, which tries again after errors of the server.
-async fn push(client: &Client, repository: &str, tag: &str, image: &Image) {
+pub(crate) async fn push(client: &Client, repository: &str, tag: &str, image: &Image) {
     for blob in image.blobs() {
         let target = format!("/v2/{repository}/blobs/uploads/?digest={}", blob.digest);
         until("a blob is not taken", async || {
@@ -98,6 +98,10 @@ async fn push(client: &Client, repository: &str, tag: &str, image: &Image) {
         })
         .await;
     }
+    push_manifest(client, repository, tag, image).await;
+}
+
+pub(crate) async fn push_manifest(client: &Client, repository: &str, tag: &str, image: &Image) {
     until("a manifest is not taken", async || {
         client.put_manifest(repository, tag, &image.manifest).await.status == 201
     })

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::cli::on;
-use crate::cluster::until;
+use crate::cluster::{push, push_manifest, until};
 use crate::model::eventually;
 use crate::swarm::pull;
 
@@ -95,7 +95,7 @@ async fn members_that_are_never_on_together_do_not_stop_retention() {
     connect("swarm", &first, &[&one, &two]).await;
     push_tags(&first).await;
     two.client().head("/v2/app/manifests/used").send().await.expect(200);
-    let directory = two.kill();
+    let directory = two.stop().1;
     assert_eq!(tags_after_gc(&first, true).await, json!(["idle", "used"]));
     drop(one);
     // Only the member that is gone now could have pulled this.
@@ -152,20 +152,20 @@ async fn retention_spares_tags_that_are_being_pushed_again_on_another_member_of_
     const RECENT: &str = "[[gc.retention]]\nrepositories = '**'\nkeep_pushed_within = '1h'\n";
     let [first, second] = [(); 2].map(|()| member(&binary(), "cluster", RECENT));
     connect("cluster", &first, &[&second]).await;
-    first.client().push_image("app", Some("probe?pushed_ms=1000"), &ImageBuilder::new(2).build()).await;
+    push(&first.client(), "app", "probe?pushed_ms=1000", &ImageBuilder::new(2).build()).await;
     assert_eq!(tags_after_gc(&first, false).await, json!([]));
     let (client, image) = (second.client(), ImageBuilder::new(1).build());
     let tags: Vec<String> = (100..400).map(|number| format!("t{number}")).collect();
     for tags in tags.chunks(100) {
         let all = tags.join("&tag=");
-        client.push_image("app", Some(&format!("{}?pushed_ms=1000&tag={all}", tags[0])), &image).await;
+        push(&client, "app", &format!("{}?pushed_ms=1000&tag={all}", tags[0]), &image).await;
     }
     // The pushes begin at the other end, and meet the collection.
     let pushing = async {
         until("no tag expires", async || client.head("/v2/app/manifests/t100").send().await.status == 404)
             .await;
         for tags in tags.rchunks(20) {
-            join_all(tags.iter().map(|tag| client.push_manifest("app", tag, &image.manifest))).await;
+            join_all(tags.iter().map(|tag| push_manifest(&client, "app", tag, &image))).await;
         }
     };
     let (runtime, data) = (Runtime::real(), first.data());

@@ -32,11 +32,15 @@ async fn lists_say_that_a_member_is_silent_or_away() {
 async fn more_than_a_hundred_referrers_of_another_member_are_listed() {
     let [a, b] = swarm_of(145, &[("DOCKLESS_SWARM_COPIES", "1")]).await;
     let (image, client) = (ImageBuilder::new(1).build(), a.client());
-    let signatures: Vec<Image> = (2..107).map(|seed| signature(seed, &image)).collect();
-    join_all(
-        signatures.iter().map(|one| client.push_manifest("app", one.manifest.digest.as_str(), &one.manifest)),
-    )
-    .await;
+    let numbered = |number: u32| {
+        let builder = ImageBuilder::new(2).artifact("example/signature").subject(&image.manifest);
+        builder.member("annotations", serde_json::json!({ "number": number.to_string() })).build()
+    };
+    let signatures: Vec<Image> = (0..105).map(numbered).collect();
+    client.push_image("app", None, &signatures[0]).await;
+    for one in &signatures[1..] {
+        client.push_manifest("app", one.manifest.digest.as_str(), &one.manifest).await;
+    }
     // The answers about all tags say nothing about referrers.
     tags(&b.client(), "app").await;
     let path = format!("/v2/app/referrers/{}", image.manifest.digest);
