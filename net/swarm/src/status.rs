@@ -84,7 +84,7 @@ impl Swarm {
             }
             "merge" if writing => {
                 let Merge { plan } = serde_json::from_slice(&request.body).unwrap_or_default();
-                Response::json(&self.merge_accounts(plan.as_deref()).await?)
+                Response::json(&Box::pin(self.merge_accounts(plan.as_deref())).await?)
             }
             "resolve" if writing => {
                 let Ok(Resolve { names }) = serde_json::from_slice(&request.body) else { return Ok(None) };

@@ -250,7 +250,15 @@ impl World {
         };
         let identity = Identity::new(&runtime, Token { secret: SECRET, addresses: Vec::new() });
         let parts = Parts {
-            keyring: Keyring::new(runtime.clone(), "/raft".into(), identity, None, Arc::default()).unwrap(),
+            keyring: Keyring::new(
+                runtime.clone(),
+                "/raft".into(),
+                identity,
+                None,
+                Arc::default(),
+                Arc::default(),
+            )
+            .unwrap(),
             profile: Profile::new(Policy::default()),
             seeds: Vec::new(),
             id,
