@@ -216,6 +216,8 @@ async fn a_node_with_its_own_accounts_keeps_them_separate_until_it_is_merged() {
     assert_eq!(b.status_of(("alice", &of_b), "/v2/alice/app/manifests/1").await, 404);
     b.client().with_login("alice", &of_b).push_image("alice/app", Some("1"), &theirs).await;
     pull(&a.client().with_login("alice", &of_a), "alice/app", "1", &ours).await;
+    b.client().with_login("alice", &of_b).push_image("alice/app", Some("2"), &theirs).await;
+    assert_eq!(a.status_of(("alice", &of_a), "/v2/alice/app/manifests/2").await, 404);
     assert!(!a.admits("bob", &bob).await && !a.stores(&theirs) && !b.stores(&ours));
     assert!(a.run(&["swarm", "status"]).expect(0).stdout.contains("these members have separate accounts"));
     assert!(b.run(&["swarm", "status"]).expect(0).stdout.contains("this node has separate accounts"));

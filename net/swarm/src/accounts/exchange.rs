@@ -252,7 +252,13 @@ impl Exchange {
         let receipt: Receipt = answer.and_then(parsed).map_err(ExchangeError::Unreachable)?;
         let is_saved = self.accounts.store.read(|_| ()).await.is_some();
         let is_equal = Some(receipt.checksum) == self.accounts.store.checksum();
-        let changed = if is_equal { BTreeSet::new() } else { self.fetch(node).await? };
+        let changed = match if is_equal { Ok(BTreeSet::new()) } else { self.fetch(node).await } {
+            // A member with a full disk serves no records, and must not keep this one from its clients.
+            Err(ExchangeError::Interrupted(PeerError::Status(StatusCode::NOT_FOUND))) => {
+                return Ok((BTreeSet::new(), false));
+            }
+            fetched => fetched?,
+        };
         if receipt.is_current {
             self.accounts.freshness.note_contact();
         }

@@ -13,13 +13,19 @@ impl Peers {
             return Vec::new();
         }
         let mirrors = |member: &Member| mirrors(member, repository) && self.sharing.trusts_names_of(member);
-        self.discovery.select(|member| mirrors(member).then_some(member.node))
+        let members = self.discovery.select(|member| mirrors(member).then(|| member.clone()));
+        members
+            .iter()
+            .filter(|member| !self.sharing.excludes(member, repository))
+            .map(|member| member.node)
+            .collect()
     }
 
     /// Whether a member may resolve tags of a repository. For a mirrored one it must be a mirror too: at any other
     /// member the tag may have been pushed.
     pub(crate) fn may_resolve(&self, member: &Member, repository: &RepositoryName) -> bool {
         self.sharing.trusts_names_of(member)
+            && !self.sharing.excludes(member, repository)
             && (!self.registry.is_mirrored(repository) || mirrors(member, repository))
     }
 }

@@ -353,7 +353,9 @@ impl Swarm {
             if clock.monotonic() > begun + limit {
                 return outcome;
             }
-            clock.sleep(SEARCH_PAUSE).await;
+            if members.is_empty() || members.iter().any(|member| !asked.contains(&member.node)) {
+                clock.sleep(SEARCH_PAUSE).await;
+            }
         }
     }
 
