@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 use crate::internal::InternalRegistry;
 use crate::registry::Registry;
+use crate::source::RequestContext;
 
 /// The number of repositories that are named for a blob.
 const LINKS_MAX: usize = 100;
@@ -57,6 +58,32 @@ impl InternalRegistry {
                 .iter()
                 .filter_map(|repository| self.link(&view, repository, digest).transpose())
                 .collect()
+        })
+    }
+
+    /// Like [`Registry::replicate_blob`], for a blob of a manifest that this node has. A replica that is being made
+    /// while both are deleted must not bring the blob back.
+    pub fn replicate_layer<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let (repository, name) = (&context.repository, Reference::Digest(digest.clone()));
+            if self.local.view()?.referenced_by(repository, digest)?.is_none() {
+                return Err(Error::BlobUnknown);
+            }
+            let before = self.local.view()?.change(repository, &name)?;
+            self.replicate_blob(context, digest).await?;
+            let after = self.local.view()?.change(repository, &name)?;
+            if after != before && after.is_some_and(|change| change.target.is_none()) {
+                let unlink = Command::UnlinkBlob { repository: repository.clone(), digest: digest.clone() };
+                // It is refused if a manifest references the blob.
+                if self.local.submit(unlink).await?.is_ok() {
+                    return Err(Error::BlobUnknown);
+                }
+            }
+            Ok(())
         })
     }
 }

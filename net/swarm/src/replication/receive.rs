@@ -161,7 +161,7 @@ impl Replication {
         }
         let context = &RequestContext::by_owner(repository);
         let storing = blobs.into_iter().map(|blob| async move {
-            self.peers.registry.replicate_blob(context, &blob).await.map(|()| blob)
+            self.peers.registry.replicate_layer(context, &blob).await.map(|()| blob)
         });
         let mut storing = stream::iter(storing).buffer_unordered(AT_ONCE);
         while let Some(stored) = storing.next().await {
