@@ -1,7 +1,7 @@
 //! Spreads the requests of a [`Client`](crate::Client) over several nodes, as a load balancer does.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use http::HeaderValue;
 
@@ -12,6 +12,8 @@ use crate::response::Response;
 pub struct Balancer {
     addresses: Vec<SocketAddr>,
     next: AtomicUsize,
+    /// Whether a node has responded with 503.
+    pub(crate) was_unavailable: AtomicBool,
     /// A namespace as the test names it, and as the nodes know it.
     alias: Option<(String, String)>,
 }
@@ -20,7 +22,7 @@ impl Balancer {
     /// A balancer that begins with the first address.
     #[must_use]
     pub fn new(addresses: Vec<SocketAddr>) -> Self {
-        Self { addresses, next: AtomicUsize::new(0), alias: None }
+        Self { addresses, next: AtomicUsize::new(0), was_unavailable: AtomicBool::new(false), alias: None }
     }
 
     /// Stores the repositories below `namespace` under another one, so that tests with the same names can share nodes.
@@ -44,6 +46,7 @@ impl Balancer {
 
     /// A response as the test gets it. Of the bodies, only lists of tags have the name of their repository.
     pub(crate) fn response(&self, mut response: Response) -> Response {
+        self.was_unavailable.fetch_or(response.status == 503, Ordering::Relaxed);
         let Some((named, stored)) = &self.alias else { return response };
         let rename = |bytes: &[u8]| String::from_utf8_lossy(bytes).replace(stored, named);
         for value in response.headers.values_mut() {

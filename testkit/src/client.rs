@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -59,6 +60,12 @@ impl Client {
             credentials: Credentials::None,
             balancer: Some(Arc::new(balancer)),
         }
+    }
+
+    /// Whether a node behind the balancer has responded with 503.
+    #[must_use]
+    pub fn was_refused(&self) -> bool {
+        self.balancer.as_ref().is_some_and(|balancer| balancer.was_unavailable.load(Ordering::Relaxed))
     }
 
     /// The server's address.

@@ -2,7 +2,10 @@
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
+use std::time::Duration;
 
+use dockless_runtime::Clock as _;
+use dockless_runtime::clock::real::RealClock;
 use dockless_testkit::tier::count;
 use dockless_testkit::{Balancer, Client, ImageBuilder};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
@@ -11,7 +14,11 @@ use super::{Case, blobs, errors, steps, workflow};
 use crate::{cluster, swarm};
 
 /// Cases that run at the same time, each in its own repositories.
-const AT_ONCE: usize = 6;
+const AT_ONCE: usize = 3;
+
+/// On an overloaded machine, members miss their time limits and respond with 503. Only then is a case repeated.
+const ATTEMPTS: usize = 3;
+const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// The quick tier runs the cases with these words in their names.
 const QUICK: [&str; 7] = [
@@ -32,9 +39,19 @@ async fn run_cases(members: [SocketAddr; 3]) {
     let run = async |(number, (name, case)): (usize, Case)| {
         let mut addresses = members.to_vec();
         addresses.rotate_left(number % members.len());
-        let client =
-            Client::balanced(Balancer::new(addresses).with_alias("conformance", &format!("case{number}")));
-        AssertUnwindSafe(case(&client)).catch_unwind().await.err().map(|_| name)
+        for attempt in 0..ATTEMPTS {
+            let namespace = format!("case{number}-{attempt}");
+            let client =
+                Client::balanced(Balancer::new(addresses.clone()).with_alias("conformance", &namespace));
+            if AssertUnwindSafe(case(&client)).catch_unwind().await.is_ok() {
+                return None;
+            }
+            if !client.was_refused() {
+                break;
+            }
+            RealClock::new().sleep(RETRY_AFTER).await;
+        }
+        Some(name)
     };
     let results: Vec<_> = stream::iter(cases).enumerate().map(run).buffer_unordered(AT_ONCE).collect().await;
     let failed: Vec<_> = results.into_iter().flatten().collect();
