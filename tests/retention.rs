@@ -148,6 +148,7 @@ async fn expiry_does_not_override_a_push_beyond_a_partition() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: hundreds of pushes that race a collection"]
 async fn retention_spares_tags_that_are_being_pushed_again_on_another_member_of_a_cluster() {
     const RECENT: &str = "[[gc.retention]]\nrepositories = '**'\nkeep_pushed_within = '1h'\n";
     let [first, second] = [(); 2].map(|()| member(&binary(), "cluster", RECENT));

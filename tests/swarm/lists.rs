@@ -37,7 +37,7 @@ async fn more_than_a_hundred_referrers_of_another_member_are_listed() {
         builder.member("annotations", serde_json::json!({ "number": number.to_string() })).build()
     };
     let signatures: Vec<Image> = (0..105).map(numbered).collect();
-    client.push_image("app", None, &signatures[0]).await;
+    client.push_image("app", Some("first"), &signatures[0]).await;
     for one in &signatures[1..] {
         client.push_manifest("app", one.manifest.digest.as_str(), &one.manifest).await;
     }

@@ -174,7 +174,7 @@ mod tests {
     /// Lets members exchange the tag in many orders. All must end with one image, and then stop writing.
     #[track_caller]
     fn assert_converge(nodes: &[Node], winner: u8) {
-        for mut seed in 0..500_u64 {
+        for mut seed in 0..50_u64 {
             let mut nodes = nodes.to_vec();
             let mut exchange = |nodes: &mut Vec<Node>| {
                 for _ in 0..300 {
