@@ -193,6 +193,7 @@ impl Handler {
         let idle = self.settings.idle_timeout;
         let mut body = RequestBody::new(body, &parts.headers, activity.clone(), clock, idle, &self.metrics);
         let current = self.await_settings(&parts, connection).await;
+        let is_open_read = parts.method.is_safe() && !connection.admin && !self.access.required();
         let initiator = self.initiator(&parts, connection, &origin);
         let mut response = match (current, &connection.objects) {
             (Err(error), _) => error.into_response(),
@@ -228,6 +229,9 @@ impl Handler {
                 response
             }
         };
+        if is_open_read && let Some(refusal) = self.refusal_if_closed(&parts).await {
+            response = refusal.into_response();
+        }
         self.set_common_headers(&mut response, &parts, &record);
         if parts.version < Version::HTTP_2 {
             close::discard_body(&mut response, &parts, &mut body, connection, &*self.runtime.clock).await;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dockless_admin::settings::SettingsApi;
+use dockless_admin::settings::{SettingsApi, SettingsRefusal};
 use dockless_common::connection::Connection;
 use dockless_common::error::ApiError;
 use http::request::Parts;
@@ -34,5 +34,17 @@ impl Handler {
             Err(refusal) if !is_answered => Err(ApiError::from(refusal).again_later()),
             _ => Ok(()),
         }
+    }
+
+    /// Withholds the response to a read that began without logins if they are needed now. It may have content that
+    /// arrived together with the settings, as when the node joins a cluster.
+    pub(super) async fn refusal_if_closed(&self, parts: &Parts) -> Option<ApiError> {
+        let settings = self.registry_settings.get()?;
+        let is_known = settings.is_current() || settings.clone().refresh().await.is_ok();
+        if (is_known && !self.access.required()) || ALWAYS_ANSWERED.contains(&parts.uri.path()) {
+            return None;
+        }
+        let why = "the settings of the registry have changed during this request: try again";
+        Some(ApiError::from(SettingsRefusal::Unavailable(why.to_owned())).again_later())
     }
 }
