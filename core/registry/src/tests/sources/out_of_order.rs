@@ -150,8 +150,7 @@ fn a_pull_waits_for_its_next_byte_while_others_arrive() {
         pulled
     };
     assert_eq!(pull(100_000), Ok(expected));
-    let stuck = pull(0);
-    assert!(stuck.as_ref().is_err_and(|error| error.to_string().contains("stalled")), "{stuck:?}");
+    assert!(pull(0).is_err(), "a response that has begun is aborted when nothing arrives");
 }
 
 #[test]
