@@ -48,6 +48,12 @@ async fn secrets_are_written_but_never_read_and_follow_no_other_address() {
     assert_eq!(show(&node), shown);
     seen += &apply(&node, &shown.replace("password = \"(secret)\"", "password = 'hunter-5'"));
     assert_ne!(show(&node), shown, "the version changes");
+    let other_path = shown
+        .replace("private-path", "other-path")
+        .replace("authorization = \"(secret)\"", "authorization = 'hunter-4'");
+    let changed = apply(&node, &other_path);
+    assert!(changed.starts_with("~ webhook") && !changed.contains("-path"), "{changed}");
+    seen += &changed;
     seen += &String::from_utf8_lossy(&root.get("/api/v1/settings").send().await.expect(200).body);
     seen += &node.run(&["config"]).expect(0).stdout;
     seen += &node.process.as_ref().unwrap().stderr();

@@ -16,12 +16,8 @@ impl Document {
             let find = |entries: &[Entry], id: &str| entries.iter().position(|entry| entry.id == id);
             let mut note = |kind, before: Option<&Entry>, after: Option<&Entry>| {
                 let shown = |entry: &Entry| summary(key, &entry.value);
-                changes.push(Change {
-                    key: key.name.to_owned(),
-                    kind,
-                    before: before.map(shown),
-                    after: after.map(shown),
-                });
+                let (before, after) = (before.map(shown), after.map(shown));
+                add(&mut changes, Change { key: key.name.to_owned(), kind, before, after });
             };
             for entry in before.iter().filter(|entry| find(after, &entry.id).is_none()) {
                 note(ChangeKind::Removed, Some(entry), None);
@@ -42,6 +38,22 @@ impl Document {
             }
         }
         changes
+    }
+}
+
+/// Adds a change. An entry that replaces one with the same summary differs only in a hidden part, such as the path of a
+/// webhook, so the two are one change.
+fn add(changes: &mut Vec<Change>, change: Change) {
+    let replaced = changes.iter().position(|earlier| {
+        (earlier.kind, change.kind) == (ChangeKind::Removed, ChangeKind::Added)
+            && earlier.key == change.key
+            && earlier.before == change.after
+    });
+    match replaced {
+        Some(at) => {
+            changes[at] = Change { kind: ChangeKind::Changed, before: change.after.clone(), ..change }
+        }
+        None => changes.push(change),
     }
 }
 
