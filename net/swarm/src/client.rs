@@ -30,6 +30,9 @@ const UNUSED_MAX: Duration = Duration::from_secs(30);
 /// The maximum size of an answer that is read at once: a page of changes, or the largest manifest.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 
+/// The maximum size of a response whose error message is passed on.
+const ERROR_BYTES_MAX: usize = 16 << 10;
+
 /// Why a request to a member failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
@@ -49,6 +52,8 @@ pub(crate) enum PeerError {
     Timeout(Duration),
     #[error("it responded with {0}")]
     Status(StatusCode),
+    #[error("another member reports: {0}")]
+    Reported(String),
     #[error("guests do not send this request")]
     NotForGuests,
 }
@@ -216,6 +221,26 @@ impl MemberClient {
         timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::Timeout(limit)))
     }
 
+    /// Like [`MemberClient::ask`], for work that the member does for this node. Its 503 only says that the work failed,
+    /// so the error has the member's message instead.
+    pub(crate) async fn delegate(
+        &self,
+        node: &NodeId,
+        request: Request<Full<Bytes>>,
+        limit: Duration,
+    ) -> Result<Option<(Response<()>, Bytes)>, PeerError> {
+        let whole = async {
+            let response = self.send_on_any(node, request).await?;
+            if response.status() != StatusCode::SERVICE_UNAVAILABLE {
+                return read(response).await;
+            }
+            let body = Limited::new(response.into_body(), ERROR_BYTES_MAX).collect().await;
+            let message = body.ok().and_then(|body| error_message(&body.to_bytes()));
+            Err(message.map_or(PeerError::Status(StatusCode::SERVICE_UNAVAILABLE), PeerError::Reported))
+        };
+        timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::Timeout(limit)))
+    }
+
     /// Requests JSON.
     pub(crate) async fn json<T: DeserializeOwned>(
         &self,
@@ -239,6 +264,12 @@ async fn read(response: Response<Incoming>) -> Result<Option<(Response<()>, Byte
     let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
     let body = body.map_err(PeerError::Body)?;
     Ok(Some((Response::from_parts(parts, ()), body.to_bytes())))
+}
+
+/// The message in the body of an error response, on one line.
+fn error_message(body: &[u8]) -> Option<String> {
+    let body: serde_json::Value = serde_json::from_slice(body).ok()?;
+    Some(body.pointer("/errors/0/message")?.as_str()?.replace(char::is_control, " "))
 }
 
 /// A `POST` request with JSON.

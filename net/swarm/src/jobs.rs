@@ -225,7 +225,8 @@ impl JobPeers for Swarm {
         let node: NodeId = member.parse().map_err(JobError::failed)?;
         let JobRequest { kind, repository, body } = request;
         let request = post(&format!("/peer/v1/job?kind={kind}&repository={repository}"), &body);
-        let answer = running.peers.until_stopped(running.peers.client.ask(&node, request, REQUEST_MAX)).await;
+        let answer =
+            running.peers.until_stopped(running.peers.client.delegate(&node, request, REQUEST_MAX)).await;
         let answer = answer.ok_or_else(|| JobError::failed("this node is reconnecting to its swarm"))?;
         let (_, body) = answer.map_err(JobError::failed)?.ok_or(JobError::Refused)?;
         serde_json::from_slice(&body).map_err(JobError::failed)
