@@ -24,6 +24,9 @@ const OPEN: &str = "access.open";
 /// The line that records that the settings in the ledger make clients log in.
 const LOGINS_IN_LEDGER: &str = "settings/access.accounts";
 
+/// The line that records that the node is a guest.
+const GUEST: &str = "--swarm-token dlg1-…";
+
 /// A setting that protects content.
 struct Protection {
     key: &'static str,
@@ -49,9 +52,7 @@ const PROTECTIONS: [Protection; 8] = [
         is_login: true,
         is_set: |settings| settings.agent.is_on() && !settings.agent.is_guest(),
     },
-    Protection {
-        key: "--swarm-token dlg1-…", is_login: true, is_set: |settings| settings.agent.is_guest()
-    },
+    Protection { key: GUEST, is_login: true, is_set: |settings| settings.agent.is_guest() },
     Protection { key: "access.rules", is_login: false, is_set: |settings| !settings.access.rules.is_empty() },
     Protection {
         key: "tags.immutable",
@@ -108,6 +109,12 @@ impl Record {
         let is_opened =
             !has_logins && (file.access.open || was_set(OPEN) || (shared.access.open && !has_lost_logins));
         if !has_logins && !is_opened {
+            if was_set(GUEST) {
+                return Err(Failure::usage(
+                    "this data directory belongs to a guest, but no guest token is given: everybody could pull its cached images",
+                )
+                .hint("a guest needs its token at each start, in `--swarm-token`, `DOCKLESS_SWARM_TOKEN` or `swarm.token_file`; `dockless swarm token --guest` prints it on a member. To run without logins instead, add `--open`"));
+            }
             if has_lost_logins {
                 return Err(refusal(&format!("was last used with {lost_keys}")));
             }

@@ -96,6 +96,8 @@ impl Server {
                 data: data.clone(),
                 listeners: listening.urls.clone(),
                 names: listening.declared_names(settings),
+                is_agent: settings.agent.is_on(),
+                is_guest: settings.agent.is_guest(),
             },
             swarm: Some(joined),
             keys: Some(directory.keys()),

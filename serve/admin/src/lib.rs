@@ -64,6 +64,10 @@ pub struct NodeFacts {
     pub listeners: Vec<String>,
     /// Further `HOST:PORT` that the operator has declared to be this node's.
     pub names: Vec<String>,
+    /// Whether the node is an agent or a guest, which cannot have accounts.
+    pub is_agent: bool,
+    /// Whether it is a guest.
+    pub is_guest: bool,
 }
 
 /// What the admin API reports on.
@@ -212,6 +216,17 @@ pub async fn answer(
         (Place::Gc, _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
         (Place::Nodes(group, path), _) => {
             nodes::administer(node.swarm, group, method, &path, &call.query, call.body).await
+        }
+        (Place::Accounts(place), _) if node.facts.is_agent && place != AccountPlace::Own => {
+            let message = match node.facts.is_guest {
+                true => {
+                    "this node is a guest, and the members have the accounts: run that on a member, or name one with `--host`"
+                }
+                false => {
+                    "this node is an agent, and its cluster has the accounts: run that on a server, or name one with `--host`"
+                }
+            };
+            Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::Unsupported, message))
         }
         (Place::Accounts(place), _) => accounts::answer(call, place).await,
         (Place::Volumes, _) if reading => json(&volumes::list(node, call).await?),
