@@ -164,7 +164,9 @@ async fn secret_files_are_read_in_utf16_and_after_a_renewal() {
     site.write("input", &utf16("wort-\u{10a}-geheim"));
     let mut add = Command::new(binary());
     add.env_clear().args(["user", "add", "bob", "--password-stdin", "--data"]).arg(site.node.data());
-    assert!(add.stdin(std::fs::File::open(site.path("input")).unwrap()).output().unwrap().status.success());
+    let added = add.stdin(std::fs::File::open(site.path("input")).unwrap()).output().unwrap();
+    assert!(added.status.success());
+    assert_eq!(added.stdout, b"added bob\n");
     site.client("bob", "wort-\u{10a}-geheim").get("/v2/").send().await.expect(200);
 
     site.openid("olga").await.expect(303);

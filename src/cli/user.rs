@@ -150,8 +150,8 @@ fn password(from_input: bool) -> Result<NewPassword, Failure> {
     Ok(NewPassword { text: line.to_owned(), is_generated: false })
 }
 
-/// Prints a generated password, or that the password was set.
-fn tell(node: &NodeArgs, name: &str, password: &NewPassword) -> Result<(), Failure> {
+/// Prints a generated password, or else `done`.
+fn tell(node: &NodeArgs, name: &str, password: &NewPassword, done: &str) -> Result<(), Failure> {
     if node.json {
         let shown = password.is_generated.then_some(&password.text);
         return output::json(&json!({ "user": name, "password": shown }));
@@ -160,7 +160,7 @@ fn tell(node: &NodeArgs, name: &str, password: &NewPassword) -> Result<(), Failu
         output::note(&format!("the password of {name}, shown only now:"));
         return output::line(&password.text);
     }
-    output::line(&format!("{name} has the new password"))
+    output::line(done)
 }
 
 impl User {
@@ -183,13 +183,13 @@ impl User {
                     administrator: *administrator,
                 };
                 node.connect().await?.post::<Changed>("users", &body).await?;
-                tell(node, name, &password)
+                tell(node, name, &password, &format!("added {name}"))
             }
             Action::Password(Password { name, password_stdin, node }) => {
                 let password = password(*password_stdin)?;
                 let body = ChangedUser { password: Some(password.text.clone()), ..ChangedUser::default() };
                 node.connect().await?.post::<Changed>(&format!("users/{name}"), &body).await?;
-                tell(node, name, &password)
+                tell(node, name, &password, &format!("{name} has the new password"))
             }
             Action::Set(Set { name, administrator, disabled, node }) => {
                 if administrator.is_none() && disabled.is_none() {
