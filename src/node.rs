@@ -104,8 +104,11 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
         () = signals.stop() => return Err(Failure::failed("stopped before the node was in its cluster")),
     }
 
-    let _serving_ndn = ndn::serve(runtime, settings, registry, services.engines.clone(), access).await?;
+    let catch_up = ndn::CatchUp::new(services.swarm.clone(), live.clone());
+    let _serving_ndn =
+        ndn::serve(runtime, settings, registry, services.engines.clone(), access, catch_up.clone()).await?;
     let (server, served) = Server::start(&context, &services, sockets, members).await?;
+    catch_up.on_swarm_started();
     server.listening.announce(data, start.json);
     start.notifier.tell(State::Ready);
 

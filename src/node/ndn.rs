@@ -1,7 +1,9 @@
 //! Named Data Networking: the node as a server of blobs, and NDN as a source.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use dockless_api::SettingsApi as _;
 use dockless_ndn::protocol::{Name, Signer};
 use dockless_ndn::{
     DIRECTORY_DEFAULT, LIMITS_DEFAULT, MTU_DEFAULT, NdnSource, NdnSourceSettings, Node, NodeParts, Producer,
@@ -10,7 +12,9 @@ use dockless_ndn::{
 use dockless_registry::access::Access;
 use dockless_registry::{Principal, Registry, Source};
 use dockless_runtime::{Runtime, ShutdownTrigger, shutdown};
+use dockless_swarm::Swarm;
 
+use super::settings::LiveSettings;
 use crate::config::Settings;
 use crate::failure::Failure;
 
@@ -19,6 +23,35 @@ const STORE_BYTES: usize = 0;
 
 /// The parts of 4 MB that the producer caches instead. It checks permissions before it uses them.
 const PARTS_MAX: usize = 24;
+
+/// Tells whether the node has the accounts and settings of its swarm, which decide what is public.
+pub(super) struct CatchUp {
+    swarm: Arc<Swarm>,
+    live: Arc<LiveSettings>,
+    /// Before its start, the swarm does not know that it is behind.
+    has_started: AtomicBool,
+    was_done: AtomicBool,
+}
+
+impl CatchUp {
+    pub(super) fn new(swarm: Arc<Swarm>, live: Arc<LiveSettings>) -> Arc<Self> {
+        Arc::new(Self { swarm, live, has_started: AtomicBool::new(false), was_done: AtomicBool::new(false) })
+    }
+
+    pub(super) fn on_swarm_started(&self) {
+        self.has_started.store(true, Ordering::SeqCst);
+    }
+
+    /// The settings are checked only at the end of catching up. Otherwise each change of an account would interrupt the
+    /// running downloads.
+    fn is_done(&self) -> bool {
+        let is_done = self.has_started.load(Ordering::SeqCst)
+            && self.swarm.is_caught_up()
+            && (self.was_done.load(Ordering::SeqCst) || self.live.is_current());
+        self.was_done.store(is_done, Ordering::SeqCst);
+        is_done
+    }
+}
 
 /// The source for blobs that others serve; nothing is connected yet.
 pub(super) fn source(runtime: &Runtime, settings: &Settings) -> Option<Arc<NdnSource>> {
@@ -42,6 +75,7 @@ pub(super) async fn serve(
     registry: &Registry,
     engines: Vec<Arc<dyn Source>>,
     access: &Arc<Access>,
+    catch_up: Arc<CatchUp>,
 ) -> Result<ShutdownTrigger, Failure> {
     let (stop, stopping) = shutdown();
     let Some(prefix) = settings.ndn.prefix().filter(|_| !settings.ndn.serve.is_empty()) else {
@@ -50,6 +84,7 @@ pub(super) async fn serve(
     let (access, patterns) = (access.clone(), settings.ndn.serve.clone());
     let is_served = move |repository: &str| {
         patterns.iter().any(|pattern| pattern.matches(repository))
+            && catch_up.is_done()
             && access.may_pull(&Principal::Anonymous, repository)
     };
     let parts = NodeParts::new(runtime.clone(), registry.with_sources(engines), Box::new(is_served));
