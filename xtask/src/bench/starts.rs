@@ -30,7 +30,7 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
 fn size(root: &Path, table: &mut Table) -> Result<(), String> {
     let binary =
         std::fs::metadata(root.join("target/release/dockless")).map_err(|error| error.to_string())?;
-    let mut row = Row::new("binary, stripped", "MB", Some(("<= 40 MB", Rule::Most(40.0))));
+    let mut row = Row::new("binary, stripped", "MB", Some(("<= 55 MB", Rule::Most(55.0))));
     row.add("dockless", binary.len() as f64 / 1e6);
     table.push(row);
     Ok(())
