@@ -182,6 +182,7 @@ impl Registry {
     /// Applies other immutable tags, retention rules, quotas and trust policies. The other fields must be unchanged.
     pub fn replace_settings(&self, settings: Settings) {
         self.quotas.replace(&settings.quotas);
+        self.gc.uses.log.apply_settings(&settings, self.local.runtime.clock.unix_ms());
         self.local.current_settings.store(Arc::new(settings));
     }
 

@@ -50,7 +50,6 @@ pub fn mark_uses_unknown(disk: &dyn Disk, data: &Path) -> io::Result<()> {
 pub(crate) struct UseLog {
     /// `None` for a registry in memory.
     path: Option<PathBuf>,
-    resolution_ms: u64,
     table: Mutex<Table>,
     /// Held during [`UseLog::synchronize`].
     pub(super) writing: tokio::sync::Mutex<()>,
@@ -58,6 +57,10 @@ pub(crate) struct UseLog {
 
 #[derive(Default)]
 struct Table {
+    resolution_ms: u64,
+    /// The coarsest earlier resolution, and when the resolution last changed.
+    former_resolution_ms: u64,
+    resolution_changed_ms: u64,
     used_ms: HashMap<RepositoryName, HashMap<Digest, u64>>,
     count: usize,
     unknown_until_ms: u64,
@@ -70,17 +73,16 @@ struct Table {
 
 impl UseLog {
     pub(crate) fn new(settings: &Settings) -> Self {
-        let periods = settings
-            .retention_rules()
-            .flat_map(|rule| [rule.keep.pulled_within, rule.keep.untagged_for])
-            .flatten();
-        let shortest = periods.chain(settings.gc_untagged_after).fold(settings.gc_grace, Duration::min);
         Self {
             path: settings.data_directory.as_ref().map(|data| data.join(FILE)),
-            resolution_ms: millis((shortest / 24).clamp(RESOLUTION_MIN, RESOLUTION_MAX)),
-            table: Mutex::default(),
+            table: Mutex::new(Table { resolution_ms: resolution_ms(settings), ..Table::default() }),
             writing: tokio::sync::Mutex::default(),
         }
+    }
+
+    /// Adapts the resolution to other retention rules.
+    pub(crate) fn apply_settings(&self, settings: &Settings, now_ms: u64) {
+        self.table().set_resolution(resolution_ms(settings), now_ms);
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
@@ -90,7 +92,7 @@ impl UseLog {
     /// Records a use in memory; returns false if a recent one covers it.
     pub(super) fn note(&self, repository: &RepositoryName, digest: &Digest, now_ms: u64) -> bool {
         let mut table = self.table();
-        let is_new = table.get(repository, digest).is_none_or(|at_ms| at_ms + self.resolution_ms <= now_ms);
+        let is_new = table.get(repository, digest).is_none_or(|at_ms| at_ms + table.resolution_ms <= now_ms);
         if is_new {
             table.insert(repository, digest.clone(), now_ms);
         }
@@ -125,7 +127,7 @@ impl UseLog {
         image: &Digest,
     ) -> Result<u64, Error> {
         let last_ms = self.last_recorded(view, repository, image)?;
-        Ok(if last_ms == 0 { 0 } else { last_ms + self.resolution_ms })
+        Ok(if last_ms == 0 { 0 } else { self.table().covered_until(last_ms) })
     }
 
     /// The latest recorded use of an image or one of its platforms; 0 if there is none.
@@ -220,6 +222,19 @@ impl UseLog {
 }
 
 impl Table {
+    fn set_resolution(&mut self, resolution_ms: u64, now_ms: u64) {
+        if resolution_ms != self.resolution_ms {
+            self.former_resolution_ms = self.former_resolution_ms.max(self.resolution_ms);
+            (self.resolution_ms, self.resolution_changed_ms) = (resolution_ms, now_ms);
+        }
+    }
+
+    /// The time until which an entry may stand for later uses.
+    fn covered_until(&self, at_ms: u64) -> u64 {
+        let formerly_ms = (at_ms + self.former_resolution_ms).min(self.resolution_changed_ms);
+        formerly_ms.max(at_ms + self.resolution_ms)
+    }
+
     fn is_empty(&self) -> bool {
         self.count == 0 && self.unknown_until_ms == 0
     }
@@ -289,6 +304,16 @@ impl Table {
     }
 }
 
+/// The time within which further uses of a manifest are not recorded.
+fn resolution_ms(settings: &Settings) -> u64 {
+    let periods = settings
+        .retention_rules()
+        .flat_map(|rule| [rule.keep.pulled_within, rule.keep.untagged_for])
+        .flatten();
+    let shortest = periods.chain(settings.gc_untagged_after).fold(settings.gc_grace, Duration::min);
+    millis((shortest / 24).clamp(RESOLUTION_MIN, RESOLUTION_MAX))
+}
+
 fn line(repository: &RepositoryName, digest: &Digest, at_ms: u64) -> String {
     format!("{at_ms} {repository} {digest}\n")
 }
@@ -296,6 +321,13 @@ fn line(repository: &RepositoryName, digest: &Digest, at_ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_finer_resolution_forgets_no_earlier_use() {
+        let mut table = Table { resolution_ms: 1000, ..Table::default() };
+        table.set_resolution(100, 5000);
+        assert_eq!([2000, 4500, 6000].map(|at_ms| table.covered_until(at_ms)), [3000, 5000, 6100]);
+    }
 
     #[test]
     fn a_full_table_forgets_no_use() {
