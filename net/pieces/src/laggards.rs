@@ -60,9 +60,10 @@ impl<P: Copy + Ord> Laggards<P> {
         self.samples.push_front(took.as_nanos() * u128::from(PIECE_BYTES_MIN) / bytes);
     }
 
-    /// A node has sent a piece. It no longer lags if that was well in time.
+    /// A node has sent a piece. If that was in time, it counts as busy; if well in time, it no longer lags.
     pub fn received(&mut self, now: Duration, from: P, bytes: u64, took: Duration) {
-        if took * OVERDUE_FACTOR <= self.patience(bytes).unwrap_or(OVERDUE_MIN) {
+        let margin = if self.lags(now, from) { OVERDUE_FACTOR } else { 1 };
+        if took * margin <= self.patience(bytes).unwrap_or(OVERDUE_MIN) {
             self.nodes.insert(from, Record::Delivered(now));
         }
         self.transferred(bytes, took);
@@ -113,6 +114,13 @@ mod tests {
             [1, 2 * PIECE_BYTES_MIN].map(|bytes| slow.patience(bytes)),
             [8, 16].map(|n| Some(n * SECOND))
         );
+    }
+
+    #[test]
+    fn a_node_that_is_slower_than_most_but_delivers_does_not_lag() {
+        let mut laggards = after_pieces_of(SECOND / 2);
+        laggards.received(SECOND, 'a', PIECE_BYTES_MIN, SECOND);
+        assert!(!laggards.overdue(2 * SECOND, 'a', 2 * SECOND));
     }
 
     #[test]
