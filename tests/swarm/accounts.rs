@@ -147,6 +147,23 @@ async fn a_member_that_was_stopped_suspended_or_restored_accepts_no_revoked_logi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_starts_without_its_configured_token_still_follows_revocations() {
+    let [a, b] = team(199).await;
+    let password = a.add_user("alice");
+    assert!(b.admits("alice", &password).await);
+    b.remembers(1).await;
+    let (port, directory) = (b.port, b.process.kill());
+    a.ok("user disable alice");
+    let mut environment = environment(199, port, None, &[]);
+    environment.retain(|(name, _)| name != "DOCKLESS_SWARM_TOKEN");
+    let b = Member {
+        process: Process::start_in(directory, &Options { environment, ..Options::default() }),
+        port,
+    };
+    assert!(!b.admits("alice", &password).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::disallowed_methods, reason = "a file of a real process")]
 async fn a_member_that_has_been_alone_for_a_month_refuses_logins_until_the_others_are_forgotten() {
     let [a, b] = team(173).await;

@@ -284,10 +284,18 @@ impl Swarm {
             }
             None => self.state.token().await?,
         };
-        match token {
-            Some(token) => self.run(token, Entry::Joiner).await,
-            None => Ok(()),
+        let Some(token) = token else { return Ok(()) };
+        self.run(token.clone(), Entry::Joiner).await?;
+        // Started alone, without the configured token, this node would accept logins that the swarm has revoked.
+        let is_stored =
+            self.state.token().await.ok().flatten().is_some_and(|stored| stored.secret == token.secret);
+        if self.shares_accounts()
+            && !is_stored
+            && let Err(error) = self.state.keep_token(&token).await
+        {
+            tracing::warn!(%error, "storing the token of the swarm failed; keep it in the configuration");
         }
+        Ok(())
     }
 
     /// Creates a new swarm with this node as its first member, and returns the token for others.
