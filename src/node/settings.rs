@@ -3,6 +3,7 @@
 mod change;
 mod loaded;
 mod state;
+mod upstreams;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -202,22 +203,28 @@ impl LiveSettings {
     /// Takes the settings of the registry from a configuration that was read again.
     pub(super) async fn reload(self: Arc<Self>, settings: Settings) -> Result<(), Failure> {
         let (runtime, mut state) = (self.runtime.clone(), self.state.clone().lock_owned().await);
-        let reload = move || -> Result<(), Failure> {
-            let previous = &state.in_force;
+        let (this, previous) = (self.clone(), state.in_force.clone());
+        let load = move || -> Result<InForce, Failure> {
             let file = previous.file.settings.with_rules_of(&settings);
             file.check()?;
-            let file = Arc::new(self.loader.all(file, 0, &previous.file)?);
-            InForce::new(&self.loader, file.clone(), Arc::default(), Some(previous)).valid()?;
-            if self.is_agent && file.settings.upstream != previous.file.settings.upstream {
-                tracing::warn!("an agent takes changes of `upstream` at its next start");
-            }
-            state.in_force = InForce::new(&self.loader, file, previous.shared.clone(), Some(previous));
+            let file = Arc::new(this.loader.all(file, 0, &previous.file)?);
+            InForce::new(&this.loader, file.clone(), Arc::default(), Some(&previous)).valid()?;
+            Ok(InForce::new(&this.loader, file, previous.shared.clone(), Some(&previous)))
+        };
+        let in_force =
+            runtime.blocking("reload settings", load).await.map_err(failed("cannot load the settings"))??;
+        if !self.is_agent {
+            upstreams::check_names(&self, &state.in_force, &in_force).await?;
+        } else if in_force.file.settings.upstream != state.in_force.file.settings.upstream {
+            tracing::warn!("an agent takes changes of `upstream` at its next start");
+        }
+        let apply = move || {
+            state.in_force = in_force;
             self.swap(&mut state);
             let file = &state.in_force.file.settings;
             self.announce(file, file.rules_hash(&*self.runtime.disk));
-            Ok(())
         };
-        runtime.blocking("reload settings", reload).await.map_err(failed("cannot load the settings"))?
+        runtime.blocking("apply settings", apply).await.map_err(failed("cannot apply the settings"))
     }
 
     /// Reads the rows, and applies them if they have changed. Blocks.

@@ -160,6 +160,20 @@ async fn a_node_gets_its_first_upstream_and_syncs_from_it() {
 }
 
 #[tokio::test]
+async fn a_new_upstream_does_not_turn_pushed_images_into_its_cache() {
+    let (mut node, hub) = (node(""), Process::start(&Options::default()));
+    let upstream = |name: &str| format!("[[upstream]]\naddress = '{name}=http://{}'\n", hub.address());
+    push(&node.client(), "hub.example/app", "1", 1).await;
+    try_apply(&node, &upstream("hub.example")).expect(2).assert_stderr("hub.example/app");
+    node.configure(&upstream("hub.example"));
+    let process = node.process.as_ref().unwrap();
+    process.signal(Signal::HUP);
+    let _ = process.stderr_line("hub.example/app into a cache");
+    assert_eq!(pull(&node.client(), "hub.example/app", "1").await, 200);
+    apply(&node, &upstream("hub.ex"));
+}
+
+#[tokio::test]
 async fn a_webhook_gets_the_events_while_it_is_set_and_keeps_its_secret() {
     let (node, receiver) = (node(""), Receiver::start().await);
     let webhook = format!("[[webhook]]\nurl = '{}'\nauthorization = 'Bearer secret'\n", receiver.url);

@@ -10,7 +10,7 @@ use dockless_rest::settings::{AppliedSettings, NewSettings};
 use dockless_runtime::entropy::hex_id;
 
 use super::state::InForce;
-use super::{LiveSettings, named, unavailable};
+use super::{LiveSettings, named, unavailable, upstreams};
 use crate::config::shared::Document;
 use crate::config::shared::rows::Rows;
 use crate::failure::Failure;
@@ -47,6 +47,7 @@ pub(super) async fn apply(
         }
         let (within, after, current) =
             (live.clone(), document.clone(), live.state.lock().await.in_force.clone());
+        let before = current.clone();
         let validate = move || validate(&within, &after, &rows, &current);
         let in_force = live
             .runtime
@@ -54,6 +55,7 @@ pub(super) async fn apply(
             .await
             .map_err(unavailable)?
             .map_err(invalid)?;
+        upstreams::check_names(&live, &before, &in_force).await.map_err(invalid)?;
         // Removing a setting is right for a member that ignores it.
         let outdated = live.outdated_members();
         if !outdated.is_empty() && changes.iter().any(|change| change.after.is_some()) {
