@@ -284,7 +284,15 @@ impl OpenVolume {
         }
         let mut appended = self.write_record(log.clone(), blocks.clone(), data.clone(), None).await;
         if matches!(appended, Err(Error::Full(_))) {
-            appended = match self.allocate(&blocks).await {
+            let mut allocated = self.allocate(&blocks).await;
+            // A running compaction holds its space twice: allocated, and as new chunks.
+            if matches!(allocated, Err(Error::Full(_)))
+                && backlog > 0
+                && self.compacted(log.last()).await.is_ok()
+            {
+                allocated = self.allocate(&blocks).await;
+            }
+            appended = match allocated {
                 Ok(allocation) => self.write_record(log, blocks, data, Some(allocation)).await,
                 Err(error) => Err(error),
             };
