@@ -103,7 +103,9 @@ async fn ask(site: &Site, route: &Route, credential: &Credential, serial: u32) -
         template =
             placeholders.split(' ').fold(template, |text, placeholder| text.replace(placeholder, value));
     }
-    let (mut request, site) = (Request::parse(&template), site.next());
+    // In a swarm, each member has volumes of its own.
+    let site = if template.contains("/volumes | shows") { site } else { site.next() };
+    let mut request = Request::parse(&template);
     if route.protocol == "ndn" {
         return (sends_segment(site, &request.target).await, 0);
     }

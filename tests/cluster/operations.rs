@@ -293,7 +293,8 @@ async fn repair_after_a_power_cut_removes_no_file() {
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the files of real processes")]
 async fn removals_and_pushes_count_only_files_that_are_on_the_disks() {
-    let machines = three(|_| {}).await;
+    // A push would restore the file from the cache in memory.
+    let machines = three(|all| all.iter_mut().for_each(|one| one.set("LIMITS_CACHE_BYTES_MAX", "0"))).await;
     let image = image(1);
     let layer = image.blobs().last().unwrap();
     let file = |number: usize| blob_path(&machines[number].data().join("store"), &layer.digest);

@@ -61,7 +61,7 @@ async fn mirrors(secret: u8, image: &Image, setting: (&str, &str)) -> (Process, 
 async fn a_mirror_leaves_a_member_that_trickles_and_remembers_it() {
     let image = ImageBuilder::new(1).layers(3, LAYER_BYTES / 2).build();
     let (_registry, holder, puller) = mirrors(231, &image, LIMITED).await;
-    while_trickling(&holder, &puller, pull(&puller.client(), MIRRORED, "v1", &image)).await;
+    while_trickling(&holder, &puller, Box::pin(pull(&puller.client(), MIRRORED, "v1", &image))).await;
     assert!(overtaken(&puller).await < 3, "{}", puller.process.stderr());
 }
 
@@ -74,7 +74,7 @@ async fn a_member_that_trickles_is_still_used_when_the_upstream_freezes() {
     let client = puller.client();
     client.get(&format!("/v2/{MIRRORED}/manifests/v1")).send().await.expect(200);
     let [large, small] = [0, 1].map(|at| format!("/v2/{MIRRORED}/blobs/{}", image.layers[at].digest));
-    while_trickling(&holder, &puller, client.get(&large).send()).await.expect(200);
+    while_trickling(&holder, &puller, Box::pin(client.get(&large).send())).await.expect(200);
     registry.signal(Signal::STOP);
     let answer = in_time(&puller, client.get(&small).send()).await;
     assert!(answer.body == image.layers[1].bytes, "{}", puller.process.stderr());
@@ -127,7 +127,7 @@ async fn a_member_that_trickles_gives_way_to_the_first_holder() {
     let image = ImageBuilder::new(5).layers(2, LAYER_BYTES).build();
     source.client().push_image("app", Some("v1"), &image).await;
     pull(&relay.client(), "app", "v1", &image).await;
-    while_trickling(&relay, &puller, pull(&puller.client(), "app", "v1", &image)).await;
+    while_trickling(&relay, &puller, Box::pin(pull(&puller.client(), "app", "v1", &image))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
