@@ -164,7 +164,7 @@ async fn a_new_upstream_does_not_turn_pushed_images_into_its_cache() {
     let (mut node, hub) = (node(""), Process::start(&Options::default()));
     let upstream = |name: &str| format!("[[upstream]]\naddress = '{name}=http://{}'\n", hub.address());
     push(&node.client(), "hub.example/app", "1", 1).await;
-    try_apply(&node, &upstream("hub.example")).expect(2).assert_stderr("hub.example/app");
+    try_apply(&node, &upstream("hub.example")).expect(1).assert_stderr("hub.example/app");
     node.configure(&upstream("hub.example"));
     let process = node.process.as_ref().unwrap();
     process.signal(Signal::HUP);

@@ -153,7 +153,7 @@ async fn a_member_that_starts_without_its_configured_token_still_follows_revocat
     assert!(b.admits("alice", &password).await);
     b.remembers(1).await;
     let (port, directory) = (b.port, b.process.kill());
-    a.ok("user disable alice");
+    a.ok("user set alice --disabled true");
     let mut environment = environment(199, port, None, &[]);
     environment.retain(|(name, _)| name != "DOCKLESS_SWARM_TOKEN");
     let b = Member {
