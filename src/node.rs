@@ -41,6 +41,7 @@ use dockless_api::MemberStream;
 use dockless_cluster::{Cluster, ClusterSource};
 use dockless_registry::access::Access;
 use dockless_registry::{InternalRegistry, LedgerAccounts, Parts, Source};
+use dockless_runtime::budget::BudgetParts;
 use dockless_runtime::disk::CountedDisk;
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::metric::Counter;
@@ -148,7 +149,9 @@ impl<'a> Context<'a> {
         let metrics = Arc::new(MetricRegistry::new());
         let data = std::path::absolute(data)
             .map_err(|error| Failure::failed(format!("{}: {error}", data.display())))?;
-        let runtime = counting_runtime(&metrics).with_budget(&data, settings.reserve().0);
+        let parts = BudgetParts { blobs: data.join("store"), volumes: data.join("volumes") };
+        let runtime =
+            counting_runtime(&metrics).with_budget_of_parts(&data, Some(parts), settings.reserve().0);
         let directory = data::open(&runtime, &data).await?;
         Ok(Self { runtime, settings, metrics, data, directory })
     }

@@ -104,6 +104,24 @@ fn collect(data: &Path) {
 }
 
 #[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the files of a real process")]
+async fn the_reserve_holds_on_a_disk_that_only_the_blobs_are_on() {
+    let disk = SmallDisk::new("128m");
+    let environment = vec![("DOCKLESS_STORAGE_RESERVE".to_owned(), "100MiB".to_owned())];
+    let options = Options { environment, ..Options::default() };
+    let directory = Process::start(&options).kill();
+    let store = directory.path().join("data/store");
+    std::fs::remove_dir_all(&store).unwrap();
+    std::os::unix::fs::symlink(disk.0.path(), store).unwrap();
+    let node = Process::start_in(directory, &options);
+    let mut refused = Vec::new();
+    for seed in 0..5 {
+        refused.push(refusal(&node.client(), &image(seed)).await.map(|(status, _)| status));
+    }
+    assert_eq!([refused[0], refused[4]], [None, Some(413)]);
+}
+
+#[tokio::test]
 async fn a_full_disk_refuses_pushes_and_goes_on_when_there_is_room() {
     let disk = SmallDisk::new("256m");
     let environment = vec![("DOCKLESS_STORAGE_RESERVE".to_owned(), "100MiB".to_owned())];

@@ -48,7 +48,7 @@ pub struct DiskBudget {
     allocated: [AtomicU64; PRIORITIES],
     /// Held from measuring the free space until an allocation counts.
     deciding: Mutex<()>,
-    /// The latest measurement.
+    /// The latest measurement for a cache or a push.
     last_free: AtomicU64,
     caches: Mutex<Vec<Weak<dyn Evictable>>>,
     queue: tokio::sync::Mutex<EvictionQueue>,
@@ -57,7 +57,16 @@ pub struct DiskBudget {
 struct BudgetedDisk {
     runtime: Runtime,
     directory: PathBuf,
+    parts: Option<BudgetParts>,
     reserve: u64,
+}
+
+/// Directories within the data directory at which other disks may be mounted.
+pub struct BudgetParts {
+    /// Measured for pushes and caches.
+    pub blobs: PathBuf,
+    /// Measured for the writes and compactions of volumes.
+    pub volumes: PathBuf,
 }
 
 /// Space for bytes that are about to be written. Nobody of the same or a lower priority gets it until this is dropped.
@@ -72,8 +81,33 @@ impl Runtime {
     /// This runtime with a budget for the disk of `directory`, of which pushes leave `reserve` bytes free.
     #[must_use]
     pub fn with_budget(self, directory: impl Into<PathBuf>, reserve: u64) -> Self {
-        let disk = Some(BudgetedDisk { runtime: self.clone(), directory: directory.into(), reserve });
+        self.with_budget_of_parts(directory, None, reserve)
+    }
+
+    /// As [`Runtime::with_budget`], for a directory whose `parts` can be on disks of their own.
+    #[must_use]
+    pub fn with_budget_of_parts(
+        self,
+        directory: impl Into<PathBuf>,
+        parts: Option<BudgetParts>,
+        reserve: u64,
+    ) -> Self {
+        let disk = Some(BudgetedDisk { runtime: self.clone(), directory: directory.into(), parts, reserve });
         Self { budget: Arc::new(DiskBudget { disk, ..DiskBudget::default() }), ..self }
+    }
+}
+
+impl BudgetedDisk {
+    /// The free space where a priority writes. Blocks.
+    fn free_bytes(&self, priority: Priority) -> io::Result<u64> {
+        let part = self.parts.as_ref().and_then(|parts| match priority {
+            Priority::Cache | Priority::Push => Some(&parts.blobs),
+            Priority::Volume | Priority::Overwrite | Priority::Compaction => Some(&parts.volumes),
+            Priority::Ledger => None,
+        });
+        // A part does not exist until it is needed.
+        let disk = &self.runtime.disk;
+        part.and_then(|part| disk.free_bytes(part).ok()).map_or_else(|| disk.free_bytes(&self.directory), Ok)
     }
 }
 
@@ -96,20 +130,20 @@ impl DiskBudget {
         }
     }
 
-    /// The free space of the disk; `None` if there is no disk. Blocks.
+    /// The free space of the disk that takes pushes; `None` if there is no disk. Blocks.
     pub fn free_bytes(&self) -> Option<io::Result<u64>> {
-        self.disk.as_ref().map(|disk| disk.runtime.disk.free_bytes(&disk.directory))
+        self.disk.as_ref().map(|disk| disk.free_bytes(Priority::Push))
     }
 
     /// The bytes that a priority can get without an eviction. Blocks.
     pub fn available(&self, priority: Priority) -> u64 {
         let taken = self.taken(priority);
-        self.measure().saturating_sub(taken)
+        self.measure(priority).saturating_sub(taken)
     }
 
     /// Whether so little is free that caches store nothing, and give way. Blocks.
     pub fn is_short(&self) -> bool {
-        self.measure() < self.floor(Priority::Cache)
+        self.measure(Priority::Cache) < self.floor(Priority::Cache)
     }
 
     /// Allocates space that is free now. Blocks.
@@ -134,7 +168,7 @@ impl DiskBudget {
         let _alone = self.deciding.lock().unwrap_or_else(PoisonError::into_inner);
         // Before the measurement: a writer releases its allocation after its bytes have reached the disk.
         let needed = self.taken(priority).saturating_add(bytes);
-        match needed.saturating_sub(self.measure()) {
+        match needed.saturating_sub(self.measure(priority)) {
             0 => allocation.resize(bytes),
             lacking => return Err(lacking),
         }
@@ -148,9 +182,11 @@ impl DiskBudget {
     }
 
     /// A disk that does not report its free space is taken to have enough. Blocks.
-    fn measure(&self) -> u64 {
-        let free = self.free_bytes().and_then(Result::ok).unwrap_or(u64::MAX);
-        self.last_free.store(free, Ordering::Relaxed);
+    fn measure(&self, priority: Priority) -> u64 {
+        let free = self.disk.as_ref().and_then(|disk| disk.free_bytes(priority).ok()).unwrap_or(u64::MAX);
+        if priority <= Priority::Push {
+            self.last_free.store(free, Ordering::Relaxed);
+        }
         free
     }
 }

@@ -24,7 +24,9 @@ impl BudgetedDisk {
 impl DiskBudget {
     /// Frees the ballast if the disk is full. Call it before a deletion is recorded. Blocks.
     pub fn release_ballast(&self) {
-        let Some(disk) = self.disk.as_ref().filter(|disk| self.measure() < disk.ballast_bytes()) else {
+        let Some(disk) =
+            self.disk.as_ref().filter(|disk| self.measure(Priority::Ledger) < disk.ballast_bytes())
+        else {
             return;
         };
         if disk.runtime.disk.remove(&disk.directory.join(BALLAST_FILE)).is_ok() {
