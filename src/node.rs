@@ -149,7 +149,7 @@ impl<'a> Context<'a> {
         let metrics = Arc::new(MetricRegistry::new());
         let data = std::path::absolute(data)
             .map_err(|error| Failure::failed(format!("{}: {error}", data.display())))?;
-        let parts = BudgetParts { blobs: data.join("store"), volumes: data.join("volumes") };
+        let parts = BudgetParts { blobs: data.join("store"), volumes: data.join(dockless_volume::DIRECTORY) };
         let runtime =
             counting_runtime(&metrics).with_budget_of_parts(&data, Some(parts), settings.reserve().0);
         let directory = data::open(&runtime, &data).await?;
