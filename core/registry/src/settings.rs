@@ -130,7 +130,8 @@ impl Settings {
                 && (repositories.names_namespace() || !is_mirrored)
         };
         let first = [&self.retention, &self.shared_retention].map(|rules| rules.iter().find(applies));
-        first.into_iter().flatten().cloned().reduce(Retention::or)
+        let untagged_for = self.gc_untagged_after.unwrap_or(Duration::MAX);
+        first.into_iter().flatten().cloned().reduce(|one, other| one.or(other, untagged_for))
     }
 
     /// All retention rules.
@@ -171,12 +172,15 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// The rule that keeps what this one or `other` keeps.
-    fn or(mut self, other: Self) -> Self {
+    /// The rule that keeps what this one or `other` keeps. `untagged_for` is the time of a rule that names none.
+    fn or(mut self, other: Self, untagged_for: Duration) -> Self {
         self.keep.newest = self.keep.newest.max(other.keep.newest);
         self.keep.pushed_within = self.keep.pushed_within.max(other.keep.pushed_within);
         self.keep.pulled_within = self.keep.pulled_within.max(other.keep.pulled_within);
-        self.keep.untagged_for = self.keep.untagged_for.max(other.keep.untagged_for);
+        self.keep.untagged_for = match (self.keep.untagged_for, other.keep.untagged_for) {
+            (None, None) => None,
+            (one, other) => Some(one.unwrap_or(untagged_for).max(other.unwrap_or(untagged_for))),
+        };
         self.keep.tags.extend(other.keep.tags);
         self
     }

@@ -148,6 +148,25 @@ fn only_what_had_expired_at_the_last_report_of_an_absent_member_is_removed() {
 }
 
 #[test]
+fn of_two_rules_the_longer_untagged_time_applies_also_if_it_is_the_default() {
+    let rules = |untagged_for| rule(Keep { newest: 1, untagged_for, ..Keep::default() }).retention;
+    for (default, one, other, expected) in [
+        (None, None, Some(DAY), None),
+        (Some(2 * DAY), Some(DAY), None, Some(2 * DAY)),
+        (Some(DAY), None, Some(2 * DAY), Some(2 * DAY)),
+        (None, Some(DAY), Some(2 * DAY), Some(2 * DAY)),
+    ] {
+        let settings = Settings {
+            gc_untagged_after: default,
+            retention: rules(one),
+            shared_retention: rules(other),
+            ..Settings::default()
+        };
+        assert_eq!(settings.untagged_after(&name("a"), false), expected, "{default:?} {one:?} {other:?}");
+    }
+}
+
+#[test]
 fn signature_tags_stay_and_go_with_their_image() {
     let machine = Machine::memory(rule(Keep { newest: 1, ..Keep::default() }));
     let [old, new] = ["old", "new"].map(|text| {
