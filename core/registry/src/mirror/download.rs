@@ -86,6 +86,8 @@ struct State {
     recent: VecDeque<Bytes>,
     /// The number of bytes before them. They are in the upload, or in the file that `ahead` reads if there is no upload.
     recent_from: u64,
+    /// The most bytes that the arriving file has had. Clients may have read them, also if an upload began again at 0.
+    file_bytes: u64,
     /// Whether all bytes are in the store and have the right digest.
     is_verified: bool,
     end: Option<Result<Blob, TransferError>>,
@@ -241,7 +243,10 @@ impl Download {
 
     /// The first `held` bytes are in a file that `ahead` reads.
     pub(super) fn grew(&self, held: u64) {
-        self.state().recent_from = held;
+        let mut state = self.state();
+        state.recent_from = held;
+        state.file_bytes = state.file_bytes.max(held);
+        drop(state);
         self.changed.send_replace(());
     }
 
@@ -271,11 +276,14 @@ impl Download {
         self.changed.send_replace(());
     }
 
-    /// Sets [`Download::served`], unless the bytes cannot be read.
+    /// Sets [`Download::served`], unless some of the bytes that clients may have read cannot be read again.
     pub(super) async fn hash_served(self: &Arc<Self>, algorithm: Algorithm) {
         let (blob, mut hasher, mut offset) = (self.read(), Hasher::new(algorithm), 0);
         let bytes = {
             let state = self.state();
+            if state.received() < state.file_bytes {
+                return;
+            }
             state.received().min(self.open_until(&state))
         };
         while offset < bytes {
@@ -466,6 +474,32 @@ mod tests {
             assert!(reader.try_read(end, 9).is_none(), "the end is not verified yet");
             download.verified();
             assert_eq!(reader.read(size - 1, 9).await.unwrap(), &[7][..]);
+        });
+    }
+
+    #[test]
+    fn served_bytes_stay_unknown_until_a_restarted_download_has_caught_up() {
+        let simulation = Simulation::new(1);
+        let runtime = simulation.runtime();
+        let clock = runtime.clock.clone();
+        let part = Bytes::from(vec![7; 1_000]);
+        simulation.block_on(async move {
+            let blobs = MemoryStore::new(runtime, dockless_store::Settings::default());
+            let new = NewUpload {
+                repository: "app".parse().unwrap(),
+                subject: String::new(),
+                hint: None,
+                resumable: false,
+            };
+            let upload = blobs.begin(new).await.unwrap();
+            let download = Download::new(2 * HELD_BACK_BYTES, 0, "peer".into(), None, None, blobs, clock);
+            download.grew(2_000);
+            download.began(&upload);
+            for expected in [None, Some(2_000)] {
+                download.received(part.clone(), 0);
+                download.hash_served(Algorithm::Sha256).await;
+                assert_eq!(download.served.get().map(|served| served.bytes), expected);
+            }
         });
     }
 }
