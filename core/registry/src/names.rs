@@ -109,6 +109,10 @@ pub trait Names: Send + Sync {
     /// Asks the nodes that have a repository for the latest changes of some names, or of all. Has a timeout.
     async fn refresh(&self, repository: &RepositoryName, names: Option<&[Reference]>) -> Freshness;
 
+    /// Like [`Names::refresh`] for all names, without reusing an earlier answer. Returns whether every node that may
+    /// have changed one has answered.
+    async fn refresh_completely(&self, repository: &RepositoryName) -> bool;
+
     /// Like [`Names::refresh`], before this node changes the names, so that its change becomes the latest.
     ///
     /// # Errors
@@ -163,6 +167,11 @@ impl NameSync {
     ) -> Freshness {
         let Some(others) = &self.0 else { return Freshness::Current };
         others.refresh(repository, names).await
+    }
+
+    pub(crate) async fn refresh_completely(&self, repository: &RepositoryName) -> bool {
+        let Some(others) = &self.0 else { return true };
+        others.refresh_completely(repository).await
     }
 
     /// Gets the latest changes of some names from other nodes, so that a change here becomes the latest one.

@@ -84,6 +84,15 @@ impl NameResolver {
         answers.freshness
     }
 
+    /// See [`dockless_registry::Names::refresh_completely`].
+    pub(crate) async fn refresh_completely(&self, repository: &RepositoryName) -> bool {
+        let NameLookup { freshness, coverage, found, .. } = self.read_names(repository, None).await;
+        freshness == Freshness::Current
+            && found.silent.is_empty()
+            && !found.lacks_holder
+            && !coverage.holders_away
+    }
+
     /// See [`dockless_registry::Names::before_change`].
     pub(crate) async fn before_change(
         &self,

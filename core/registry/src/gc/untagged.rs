@@ -11,7 +11,6 @@ use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use super::{GarbageCollector, PAGE, Run, Wait, millis, push_pause};
 use crate::error::Error;
 use crate::mirror::Mirror;
-use crate::names::Freshness;
 use crate::page::scan;
 use crate::settings::is_bucket;
 
@@ -30,13 +29,18 @@ impl GarbageCollector {
             return Err(Error::NameUnknown);
         }
         let member = self.local.view()?.member()?.filter(|_| !mirror.is_mirrored(repository));
-        if member.is_some() {
-            self.require_all_tags(mirror, repository).await?;
-        }
         let _alone = self.running.lock().await;
         let mut run = Run::new(self, mirror, Wait::None, None).await?;
-        if !unused_for.is_zero() && run.inquiry.gather(&self.uses, repository).await.is_err() {
-            return Err(Error::Unavailable(run.inquiry.problem.unwrap_or_default()));
+        // In a swarm, a member that is away may have tagged a manifest, and would erase it when it returns.
+        if (member.is_some() || !unused_for.is_zero())
+            && let Err(error) = run.inquiry.gather(&self.uses, repository).await
+        {
+            return Err(Error::Unavailable(format!(
+                "{error}, so it is unknown which manifests it uses: start, upgrade or remove it"
+            )));
+        }
+        if member.is_some() {
+            self.require_all_tags(mirror, repository).await?;
         }
         let mut due = run.untagged(repository, unused_for)?;
         let mut listed: Vec<Digest> = due.iter().map(|unused| unused.digest.clone()).collect();
@@ -71,8 +75,8 @@ impl GarbageCollector {
 
     /// Refuses unless this member of a swarm knows everything that the tags of a repository keep.
     async fn require_all_tags(&self, mirror: &Mirror, repository: &RepositoryName) -> Result<(), Error> {
-        if mirror.names.refresh(repository, None).await != Freshness::Current {
-            let why = "no other member of the swarm answers, so it is unknown which manifests have a tag: try again";
+        if !mirror.names.refresh_completely(repository).await {
+            let why = "a member of the swarm does not answer, so it is unknown which manifests have a tag: try again";
             return Err(Error::Unavailable(why.to_owned()));
         }
         let view = self.local.view()?;

@@ -167,6 +167,25 @@ fn of_two_rules_the_longer_untagged_time_applies_also_if_it_is_the_default() {
 }
 
 #[test]
+fn untagged_manifests_are_not_pruned_while_a_member_of_the_swarm_is_away() {
+    let machine = Machine::memory(Settings::default());
+    machine
+        .run(machine.registry.set_member(Some(Member { node: NodeId([2; 32]), accounts: false })))
+        .unwrap();
+    let member = Arc::new(Unreachable::default());
+    machine.registry.share_uses_with(&[member.clone() as Arc<dyn UsePeers>]);
+    let [untagged, _] = ["1", "2"].map(|text| machine.put("a", "v", &image_of(text)).unwrap().digest);
+    machine.simulation.run_for(DAY / 2);
+    let repository = name("a");
+    let prune = || machine.run(machine.registry.prune_untagged(&repository, Duration::ZERO, false));
+    assert!(matches!(prune(), Err(Error::Unavailable(why)) if why.contains("the member b")));
+    assert!(machine.holds("a", &untagged));
+    member.is_back.store(true, Ordering::Relaxed);
+    prune().unwrap();
+    assert!(!machine.holds("a", &untagged));
+}
+
+#[test]
 fn signature_tags_stay_and_go_with_their_image() {
     let machine = Machine::memory(rule(Keep { newest: 1, ..Keep::default() }));
     let [old, new] = ["old", "new"].map(|text| {

@@ -21,6 +21,11 @@ impl Names for Swarm {
         running.names.refresh(repository, names).await
     }
 
+    async fn refresh_completely(&self, repository: &RepositoryName) -> bool {
+        let Some(running) = self.running() else { return !self.is_reconnecting() };
+        !running.peers.sharing.is_shared(repository) || running.names.refresh_completely(repository).await
+    }
+
     async fn before_change(
         &self,
         repository: &RepositoryName,
