@@ -1,5 +1,6 @@
 //! Applies the settings of the registry to the running node, whenever the ledger or the configuration file changes them.
 
+mod accepted;
 mod change;
 mod loaded;
 mod state;
@@ -21,6 +22,7 @@ use dockless_rest::settings::{AppliedSettings, NewSettings, StoredSettings};
 use dockless_runtime::{Runtime, timeout};
 use dockless_swarm::Swarm;
 
+use self::accepted::AcceptedUpstreams;
 use self::loaded::{Loaded, Loader};
 use self::state::{InForce, Stored};
 use super::access::UnsavedKey;
@@ -51,6 +53,7 @@ struct State {
     stored: Stored,
     in_force: InForce,
     record: Record,
+    accepted: AcceptedUpstreams,
     unsaved_key: Option<UnsavedKey>,
 }
 
@@ -85,15 +88,19 @@ impl Opened {
         let stored = read(ledger, settings).map_err(failed("cannot read the accounts"))?;
         let loader = Loader::new(runtime.clone(), metrics.clone(), via.to_owned(), settings);
         let (within, file, keys) = (runtime.clone(), Settings::clone(settings), directory.keys());
+        let view = ledger.view();
         let open = move || -> Result<Self, Failure> {
             let file = Arc::new(loader.all(file, 0, &Loaded::default())?);
             let alone = InForce::new(&loader, file.clone(), Arc::default(), None).valid()?;
             let shared = Arc::new(loader.usable(stored.rows.usable(), &Loaded::default()));
             let in_force = InForce::new(&loader, file, shared, Some(&alone));
-            let mut state =
-                State { stored, in_force, record: Record::read(&*within.disk, &keys)?, unsaved_key };
+            let record = Record::read(&*within.disk, &keys)?;
+            let accepted = AcceptedUpstreams::read(&*within.disk, &keys)?;
+            let mut state = State { stored, in_force, record, accepted, unsaved_key };
             state.check_protection(&within)?;
             state.save_protection(&within);
+            // Before the registry gets its upstreams. The first swap reports the problems.
+            state.accepted.update(&*within.disk, &view, &mut state.in_force);
             let rules_hash = state.in_force.file.settings.rules_hash(&*within.disk);
             Ok(Self { loader, state, rules_hash })
         };
@@ -260,6 +267,7 @@ impl LiveSettings {
                 "the settings in the ledger do not fit each other or this node's configuration: {mistake}"
             )
         }));
+        problems.extend(state.accepted.update(&*self.runtime.disk, &self.ledger.view(), &mut state.in_force));
         if state.check_protection(&self.runtime).is_err() {
             state.in_force.settings.access.accounts = true;
             problems.push(

@@ -70,6 +70,31 @@ async fn the_status_names_members_whose_files_differ() {
 }
 
 #[tokio::test]
+async fn a_swarm_member_leaves_out_an_upstream_that_would_take_its_pushed_images() {
+    let file = |more: &str| format!("[swarm]\nmdns = false\nlisten = ['{}']\n{more}", free_address());
+    // The first member does not see the repositories of the second, as if that one were away.
+    let (first, mut second, hub) = (node(&file("")), node(&file("share = ['team/**']")), node(""));
+    let address = hub.process.as_ref().unwrap().address();
+    let upstream = |name: &str| format!("[[upstream]]\naddress = '{name}=http://{address}'\n");
+    let both = format!("{}{}", upstream("hub.example"), upstream("other.example"));
+    push(&hub.client(), "base", "1", 1).await;
+    let token = first.run(&["swarm", "create", "--json"]).expect(0).json()["token"].take();
+    second.run(&["swarm", "join", token.as_str().unwrap()]).expect(0);
+    push(&second.client(), "hub.example/app", "1", 2).await;
+    until("the settings are refused", async || try_apply(&first, &both).code == Some(0)).await;
+    for restarts in [false, true] {
+        if restarts {
+            second.stop();
+            second.start();
+        }
+        warns(&second, "hub.example/app into a cache", true).await;
+        warns(&second, "`other.example`", false).await;
+        assert_eq!(pull(&second.client(), "hub.example/app", "1").await, 200);
+        assert_eq!(pull(&second.client(), "other.example/base", "1").await, 200);
+    }
+}
+
+#[tokio::test]
 #[ignore = "long: needs the binary of commit c11e55f"]
 async fn settings_are_refused_until_the_last_member_is_upgraded() {
     let mut machines = [Machine { binary: old_binary(), ..Machine::new() }, Machine::new()];

@@ -34,6 +34,8 @@ pub(super) struct InForce {
     provider: Option<Provider>,
     /// Why the combined settings are invalid as a whole. They were then restricted.
     pub(super) mistake: Option<String>,
+    /// The upstreams in the ledger that this node does not use, because it has pushed images below their names.
+    pub(super) left_out: Vec<String>,
 }
 
 impl InForce {
@@ -50,11 +52,12 @@ impl InForce {
             mistake = Some(error.to_string());
         }
         settings.restrict_until_valid();
+        let left_out = previous.map(|previous| previous.left_out.clone()).unwrap_or_default();
         let previous = previous.map(|previous| previous.provider.as_slice()).unwrap_or_default();
         let openid = if file.settings.openid.issuer.is_some() { &file.openid } else { &shared.openid };
         let provider = openid.as_ref().map(|openid| loader.provider(&settings.openid, openid, previous));
         let provider = provider.and_then(|made| made.map_err(|failure| mistake = Some(failure.message)).ok());
-        Self { file, shared, settings, provider, mistake }
+        Self { file, shared, settings, provider, mistake, left_out }
     }
 
     /// Fails with the mistake, if there is one.
@@ -87,7 +90,13 @@ impl InForce {
     }
 
     pub(super) fn upstreams(&self) -> Vec<Arc<dyn Source>> {
-        own_first(&self.file.upstreams, &self.shared.upstreams, |upstream| upstream.address.0.name())
+        let mut shared = self.shared.upstreams.clone();
+        shared.retain(|part| !self.is_left_out(part.entry.address.0.name()));
+        own_first(&self.file.upstreams, &shared, |upstream| upstream.address.0.name())
+    }
+
+    fn is_left_out(&self, upstream: &str) -> bool {
+        self.left_out.iter().any(|name| name == upstream)
     }
 
     /// The upstreams that need no login. The names of other ones' repositories must not be told to others.
@@ -96,6 +105,7 @@ impl InForce {
             .upstream
             .iter()
             .filter_map(|upstream| upstream.public_name())
+            .filter(|name| !self.is_left_out(name))
             .map(str::to_owned)
             .collect()
     }
