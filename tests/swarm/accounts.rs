@@ -291,6 +291,36 @@ async fn a_node_that_joins_by_command_needs_logins_at_once_and_after_it_leaves()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_manifest_of_an_upstream_gets_no_private_layer_from_a_member_in_a_zone() {
+    let registry = Process::start(&Options::default());
+    let upstream = format!("hub.example=http://{}", registry.address());
+    let holder = member(229, None, &[ACCOUNTS, ("DOCKLESS_SWARM_ZONE", "east")], &[]);
+    let mirror =
+        member(229, Some(holder.port), &[("DOCKLESS_SWARM_ROLE", "cache")], &["--upstream", &upstream]);
+    for member in [&holder, &mirror] {
+        member.client().get("/v2/").send().await.expect(401);
+        member.knows(1).await;
+    }
+    let password = holder.ok("user add root --administrator")["password"].as_str().unwrap().to_owned();
+    // The holder is asked to fetch a layer if its id is closer to the digest, so for about half of them.
+    let private = ImageBuilder::new(1).layers(8, 128 << 10).build();
+    holder.client().with_login("root", &password).push_image("alice/app", Some("1"), &private).await;
+    let mut foreign: Vec<Value> = private.layers.iter().map(dockless_testkit::Content::descriptor).collect();
+    for layer in &mut foreign {
+        layer["mediaType"] = json!(dockless_oci::media_type::OCI_LAYER_NONDISTRIBUTABLE);
+    }
+    let public = ImageBuilder::new(2).member("layers", json!(foreign)).build();
+    registry.client().push_image("team/app", Some("1"), &public).await;
+
+    let client = mirror.client().with_login("root", &password);
+    client.get("/v2/hub.example/team/app/manifests/1").send().await.expect(200);
+    for layer in &private.layers {
+        let path = format!("/v2/hub.example/team/app/blobs/{}", layer.digest);
+        assert_ne!(client.get(&path).send().await.status, 200, "{path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_rotation_that_shuts_a_member_out_ends_sessions() {
     let [a, b, stolen] = team(175).await;
     let password = a.add_user("alice");

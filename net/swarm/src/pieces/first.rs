@@ -111,13 +111,16 @@ impl Pieces {
     }
 
     /// Fetches a blob for a member, and returns whether the member can rely on that. It cannot if the upstream registry
-    /// refuses this node, is still spooling, or needed a login: then it must ask the registry itself.
+    /// refuses this node, is still spooling, or needed a login: then it must ask the registry itself. The member links the
+    /// blob into the repository, so a private blob of another repository does not count.
     pub(crate) async fn fetch_for(self: &Arc<Self>, member: Option<&Member>, asked: FetchRequest) -> bool {
         let (repository, digest) = (asked.repository.clone(), asked.digest.clone());
-        if !self.peers.registry.is_mirrored(&repository) {
+        if self.peers.registry.is_mirrored(&repository) {
+            self.peers.registry.check_visibility(&repository, Some(&asked.manifest)).await;
+        } else if !self.peers.sharing.shares_private() {
+            // Every blob that the member can get from here is public.
             return self.fetch(asked);
         }
-        self.peers.registry.check_visibility(&repository, Some(&asked.manifest)).await;
         if !self.peers.sharing.may_read(member, &repository) || !self.fetch(asked) {
             return false;
         }
