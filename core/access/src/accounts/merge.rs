@@ -34,6 +34,15 @@ const LOGOUT: &str = "logout/";
 const SETTINGS: &str = "settings/";
 const KEY: &str = "key/";
 const JOB: &str = "job/";
+const RULES: &str = "settings/access.rules/";
+
+/// An access rule that grants nothing. Its row exists while a merge has left no other rule, although no writer removed the
+/// last one: without any rule, the users of a password file may do everything.
+const FALLBACK_RULE: &str = "settings/access.rules/fallback";
+
+/// No user has a colon in the name.
+const FALLBACK_RULE_TEXT: &str =
+    r#"{"version":1,"value":{"users":[":"],"repositories":["none"],"actions":["pull"]}}"#;
 
 /// The prefixes of all rows that the members of a swarm share.
 pub const SHARED_ROWS: [&str; 8] = [USER, ORGANISATION, TOKEN, PUBLIC, LOGOUT, SETTINGS, KEY, JOB];

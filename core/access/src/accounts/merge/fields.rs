@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::{ACCOUNT, JOB, KEY, LOGINS_ROW, SETTINGS};
+use super::{ACCOUNT, FALLBACK_RULE, JOB, KEY, LOGINS_ROW, SETTINGS};
 use crate::accounts::directory::{PUBLIC, TOKEN};
 use crate::accounts::record::{Grant, Organisation, Permission, Team, User};
 use crate::pattern::Pattern;
@@ -154,6 +154,7 @@ pub(super) fn strictness(key: &str, field: &str, value: &Value) -> u8 {
     }
     match list_of(key) {
         _ if key == LOGINS_ROW => u8::from(setting(value) == true),
+        _ if key == FALLBACK_RULE => if_present,
         Some(list) if GRANTING_LISTS.contains(&list) => if_removed,
         Some(list) if RESTRICTING_LISTS.contains(&list) => if_present,
         _ if [TOKEN, PUBLIC, KEY].iter().any(|prefix| key.starts_with(prefix)) => if_removed,

@@ -9,7 +9,10 @@ use sha2::{Digest as _, Sha256};
 use super::account::{self, Account, Kind, State};
 use super::fields::{self, Fields};
 use super::record::{Bindings, Record, Stamp, Version};
-use super::{ACCOUNT, JOB, LOGINS_ROW, LOGOUT, SETTINGS, TOKEN_KEY_ROWS, is_shared};
+use super::{
+    ACCOUNT, FALLBACK_RULE, FALLBACK_RULE_TEXT, JOB, LOGINS_ROW, LOGOUT, RULES, SETTINGS, TOKEN_KEY_ROWS,
+    is_shared,
+};
 use crate::accounts::directory::{ORGANISATION, PUBLIC, TOKEN, USER};
 use crate::accounts::record::{Public, Token, decode};
 use crate::accounts::store::RowError;
@@ -151,12 +154,32 @@ impl Table {
                 );
             }
         }
+        if rows.iter().any(|(key, _)| key.starts_with(RULES)) {
+            let is_written = rows.iter().any(|(key, text)| key == FALLBACK_RULE && text.is_some());
+            self.set_fallback_rule(is_written || self.has_rules(), now);
+        }
         for (kind, name) in removed {
             if self.holder(name).is_some_and(|holder| holder.kind == kind) {
                 self.remove_account(name, now);
             }
         }
         Ok(())
+    }
+
+    /// Whether there is an access rule besides [`FALLBACK_RULE`].
+    fn has_rules(&self) -> bool {
+        self.keys(RULES).any(|key| key != FALLBACK_RULE && self.row(key).is_some())
+    }
+
+    /// Records whether a writer has left any access rule.
+    fn set_fallback_rule(&mut self, is_wanted: bool, now: Stamp) {
+        let is_set = self
+            .record(FALLBACK_RULE)
+            .is_some_and(|record| record.versions().any(|(_, version)| !version.value.is_null()));
+        if is_set != is_wanted {
+            let value = if is_wanted { Value::from(FALLBACK_RULE_TEXT) } else { Value::Null };
+            self.write_fields(FALLBACK_RULE, vec![(ROW.to_owned(), value)], now);
+        }
     }
 
     /// The rows that are derived from a record, with `None` for those that must not exist.
@@ -178,6 +201,9 @@ impl Table {
     /// The row of a record that is no account.
     pub fn row(&self, key: &str) -> Option<String> {
         let versions = self.record(key)?.fields.get(ROW)?;
+        if key == FALLBACK_RULE && self.has_rules() {
+            return None;
+        }
         if key.starts_with(LOGOUT) && versions.len() > 1 {
             return Some(logouts::union(versions.iter().filter_map(|version| version.value.as_str())));
         }
@@ -216,7 +242,10 @@ impl Table {
     /// The keys of the records that have changed since the last call, and of all whose rows may have.
     pub fn take_changed(&mut self) -> (BTreeSet<String>, BTreeSet<String>) {
         let (changed, affected) = (std::mem::take(&mut self.changed), std::mem::take(&mut self.affected));
-        let all = &changed | &affected;
+        let mut all = &changed | &affected;
+        if self.entries.contains_key(FALLBACK_RULE) && all.iter().any(|key| key.starts_with(RULES)) {
+            all.insert(FALLBACK_RULE.to_owned());
+        }
         (changed, all)
     }
 

@@ -237,6 +237,41 @@ fn of_concurrent_settings_the_restrictive_or_else_the_later_one_wins() {
 }
 
 #[test]
+fn concurrent_removals_of_all_rules_leave_one_that_grants_nothing() {
+    let (mut early, mut late) = pair();
+    for key in ["access.rules/1", "access.rules/2"] {
+        early.set_setting(key, json!({ "users": ["alice"] }));
+    }
+    heal(&mut early, &mut late);
+    early.set("settings/access.rules/1", None);
+    late.set("settings/access.rules/2", None);
+    assert_eq!(late.row(FALLBACK_RULE), None);
+    late.table.take_changed();
+    heal(&mut early, &mut late);
+    assert_eq!(late.row(FALLBACK_RULE).as_deref(), Some(FALLBACK_RULE_TEXT));
+    assert!(late.table.take_changed().1.contains(FALLBACK_RULE));
+
+    late.set_setting("access.rules/3", json!({ "users": ["alice"] }));
+    assert_eq!(late.row(FALLBACK_RULE), None);
+    late.set("settings/access.rules/3", None);
+    heal(&mut early, &mut late);
+    assert_eq!(early.row(FALLBACK_RULE), None, "the last rule was removed on purpose");
+}
+
+#[test]
+fn a_name_conflict_that_disables_the_last_rule_leaves_one_that_grants_nothing() {
+    let (mut early, mut late) = pair();
+    early.add_user("bob", "first");
+    late.add_user("bob", "second");
+    late.set_setting("access.rules/1", json!({ "users": ["bob"] }));
+    heal(&mut early, &mut late);
+    assert_eq!(late.row("settings/access.rules/1"), None);
+    assert_eq!(late.row(FALLBACK_RULE).as_deref(), Some(FALLBACK_RULE_TEXT));
+    late.set(FALLBACK_RULE, None);
+    assert_eq!(late.row(FALLBACK_RULE), None);
+}
+
+#[test]
 fn additions_and_pushes_restrict_nothing() {
     let (mut writer, behind) = pair();
     let restricts = |writer: &Member| {
