@@ -340,7 +340,10 @@ impl Table {
         } else if matches!(fields::list_of(key), Some("access.administrators" | "access.rules")) {
             let entry = fields::setting(value);
             let users = entry["users"].as_array().into_iter().flatten().chain([&entry]);
-            users.filter_map(Value::as_str).for_each(|name| bind(name, false));
+            for name in users.filter_map(Value::as_str) {
+                // A robot is named `OWNER+NAME`.
+                bind(name.split_once('+').map_or(name, |(owner, _)| owner), false);
+            }
         }
         bindings
     }

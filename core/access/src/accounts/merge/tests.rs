@@ -272,6 +272,17 @@ fn a_name_conflict_that_disables_the_last_rule_leaves_one_that_grants_nothing() 
 }
 
 #[test]
+fn a_rule_for_a_robot_is_disabled_when_its_owner_loses_the_name() {
+    let (mut early, mut late) = pair();
+    early.add_organisation("shop");
+    late.add_organisation("shop");
+    late.set_setting("access.rules/1", json!({ "users": ["shop+ci"] }));
+    late.set_setting("access.rules/2", json!({ "users": ["acme+ci"] }));
+    heal(&mut early, &mut late);
+    assert!(late.row("settings/access.rules/1").is_none() && late.row("settings/access.rules/2").is_some());
+}
+
+#[test]
 fn additions_and_pushes_restrict_nothing() {
     let (mut writer, behind) = pair();
     let restricts = |writer: &Member| {
