@@ -64,6 +64,21 @@ pub(super) struct Identity {
     pub(super) kind: Kind,
     pub(super) created_ms: u64,
     pub(super) state: State,
+    /// The stamp of its earliest removal.
+    #[serde(skip)]
+    removed_at: Option<Stamp>,
+}
+
+impl Identity {
+    /// Whether it was removed before `other` was created. That is so whenever the creator knew of the removal.
+    fn precedes(&self, other: &Self) -> bool {
+        self.removed_at.is_some_and(|stamp| id_at(stamp) < other.id)
+    }
+}
+
+/// The id of an account that is created at `stamp`. Ids are ordered as stamps are.
+fn id_at(stamp: Stamp) -> String {
+    format!("{:016x}{:016x}", stamp.time_ms, stamp.writer)
 }
 
 /// The content of the row of a user or organisation.
@@ -105,7 +120,11 @@ pub struct NameConflict {
 pub(super) fn identities(record: &Record) -> impl Iterator<Item = Identity> {
     record.below(ID).filter_map(|(id, versions)| {
         let read = versions.iter().filter_map(|version| fields::read::<Identity>(&version.value));
-        Some(Identity { id: id.to_owned(), ..read.max_by_key(|identity| identity.state)? })
+        let removals = versions.iter().filter(|version| {
+            fields::read::<Identity>(&version.value).is_some_and(|identity| identity.state == State::Removed)
+        });
+        let removed_at = removals.map(|version| version.stamp).min();
+        Some(Identity { id: id.to_owned(), removed_at, ..read.max_by_key(|identity| identity.state)? })
     })
 }
 
@@ -139,6 +158,17 @@ impl Table {
     /// The account that has a name.
     pub(super) fn holder(&self, name: &str) -> Option<Identity> {
         identities(self.record(&key(name))?).find(|identity| identity.state == State::Active)
+    }
+
+    /// Whether an account is removed, and no other one had its name at the same time, as across a partition.
+    pub(super) fn is_removed_without_namesake(&self, name: &str, id: &str) -> bool {
+        let all = self.identities(name);
+        let Some(removed) = all.iter().find(|one| one.id == id && one.state == State::Removed) else {
+            return false;
+        };
+        all.iter()
+            .filter(|other| other.id != id && matches!(other.state, State::Active | State::Removed))
+            .all(|other| removed.precedes(other) || other.precedes(removed))
     }
 
     fn losers(&self, name: &str) -> Vec<Identity> {
@@ -187,13 +217,18 @@ impl Table {
         }
         self.remove_account(name, now);
         let stamp = self.record(&key(name)).map_or(now, |record| record.next_stamp(now));
-        self.create_account(name, format!("{:016x}{:016x}", stamp.time_ms, stamp.writer), account, now);
+        self.create_account(name, id_at(stamp), account, now);
     }
 
     pub(super) fn create_account(&mut self, name: &str, id: String, account: Account, now: Stamp) {
         let prefix = format!("{id}/");
-        let identity =
-            Identity { id, kind: account.kind, created_ms: account.created_ms, state: State::Active };
+        let identity = Identity {
+            id,
+            kind: account.kind,
+            created_ms: account.created_ms,
+            state: State::Active,
+            removed_at: None,
+        };
         self.write_fields(&key(name), vec![field_of(&identity)], now);
         self.set_fields(&key(name), &prefix, account.fields, now);
         self.bind_dependents(name, now);

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use super::account::{self, Account, Kind, State};
+use super::account::{self, Account, Kind};
 use super::fields::{self, Fields};
 use super::record::{Bindings, Record, Stamp, Version};
 use super::{
@@ -273,11 +273,11 @@ impl Table {
     fn is_valid(&self, bindings: &Bindings) -> bool {
         let holds =
             |name: &str, id: &str| id.is_empty() || self.holder(name).is_some_and(|holder| holder.id == id);
-        let is_removed = |name: &str, id: &str| {
-            self.identities(name).iter().any(|one| one.id == id && one.state == State::Removed)
-        };
         bindings.owners.iter().all(|(name, id)| holds(name, id))
-            && bindings.mentions.iter().all(|(name, id)| holds(name, id) || is_removed(name, id))
+            && bindings
+                .mentions
+                .iter()
+                .all(|(name, id)| holds(name, id) || self.is_removed_without_namesake(name, id))
     }
 
     /// Writes the fields of an account that differ from `wanted`.

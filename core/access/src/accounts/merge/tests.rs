@@ -283,6 +283,33 @@ fn a_rule_for_a_robot_is_disabled_when_its_owner_loses_the_name() {
 }
 
 #[test]
+fn grants_of_a_removed_account_pass_only_to_one_that_is_created_afterwards() {
+    let grants = |member: &Member| {
+        ["public/bob/**", "settings/access.administrators/1"].map(|key| member.row(key).is_some())
+    };
+    // The other bob is created before the removed one, or during its life.
+    for created_ms in [1_500, 2_500] {
+        let (mut early, mut late) = pair();
+        early.now_ms = created_ms;
+        early.add_user("bob", "stays");
+        late.add_user("bob", "is removed");
+        late.set("public/bob/**", Some(r#"{"version":1}"#.to_owned()));
+        late.set_setting("access.administrators/1", json!("bob"));
+        late.now_ms = 3_000;
+        late.set("user/bob", None);
+        assert_eq!(grants(&late), [true; 2]);
+        let mut alone = late.clone();
+        alone.add_user("bob", "comes afterwards");
+        assert_eq!(grants(&alone), [true; 2]);
+
+        heal(&mut early, &mut late);
+        assert_eq!(grants(&late), [false; 2], "{created_ms}");
+        late.set("user/bob", None);
+        assert_eq!(grants(&late), [false; 2], "the repositories of the other bob stay private");
+    }
+}
+
+#[test]
 fn additions_and_pushes_restrict_nothing() {
     let (mut writer, behind) = pair();
     let restricts = |writer: &Member| {
