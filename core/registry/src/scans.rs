@@ -7,7 +7,10 @@ mod summary;
 mod vulnerability;
 
 pub use offer::{OfferedScan, SCAN_JOB, offered_scans};
-pub use record::{ImageScans, NewResult, REQUEST_TYPE, RESULT_TYPE, ScanResult, ScanState};
+pub use record::{
+    ImageScans, NewResult, REQUEST_TYPE, RESULT_TYPE, ScanResult, ScanState, replacement_key_id,
+    replacement_key_row,
+};
 pub use summary::{ScanRow, ScanSummary};
 pub use vulnerability::{Counts, Severity, Vulnerability};
 
@@ -16,3 +19,9 @@ pub(crate) const KEY_ROW: &str = "scan/key";
 
 /// The purpose of the shared keys of the seals.
 const KEY_PURPOSE: &str = "scan";
+
+/// The prefix of the rows with all shared keys of the seals.
+pub const SCAN_KEY_ROWS: &str = "key/scan/";
+
+/// The purpose of the keys that were made when a member was shut out. While there is one, no other key counts.
+const REPLACEMENT_PURPOSE: &str = "scan/replacement";

@@ -45,6 +45,12 @@ pub(crate) fn keys_in(view: &View, purpose: &str) -> Result<Vec<String>, Error> 
     Ok(keys.into_iter().map(|key| key.secret).collect())
 }
 
+/// The key and the value of the row for a secret.
+pub(crate) fn key_row(purpose: &str, secret: &str, created_ms: u64) -> (String, String) {
+    let value = json!(KeyRow { version: VERSION, created_ms, secret: secret.to_owned() });
+    (format!("key/{purpose}/{}", &Digest::sha256(secret.as_bytes()).hex()[..32]), value.to_string())
+}
+
 fn row(view: &View, key: &str) -> Result<Option<String>, Error> {
     Ok(view.accounts(key, None, 1)?.pop().filter(|(found, _)| found == key).map(|(_, value)| value))
 }
@@ -78,13 +84,10 @@ impl<'a> SharedKeys<'a> {
     /// Stores a key, unless the registry has it.
     pub fn add(self, purpose: &'a str, secret: &'a str) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let key = format!("key/{purpose}/{}", &Digest::sha256(secret.as_bytes()).hex()[..32]);
+            let (key, value) = key_row(purpose, secret, self.0.local.runtime.clock.unix_ms());
             if row(&self.0.local.view()?, &key)?.is_none() {
-                let created_ms = self.0.local.runtime.clock.unix_ms();
-                let value = json!(KeyRow { version: VERSION, created_ms, secret: secret.to_owned() });
                 // Refused only if another member has stored the same key.
-                change(self.0, vec![AccountChange { key, before: None, after: Some(value.to_string()) }])
-                    .await?;
+                change(self.0, vec![AccountChange { key, before: None, after: Some(value) }]).await?;
             }
             Ok(())
         })

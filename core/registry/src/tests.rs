@@ -11,6 +11,7 @@ mod manifests;
 mod model;
 mod mounts;
 mod retention;
+mod scans;
 mod sources;
 mod space;
 mod uploads;

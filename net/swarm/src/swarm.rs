@@ -599,7 +599,7 @@ impl Swarm {
             Gossip { age_ms: 0, without: excluded, told: Vec::new(), replaces_keys: self.shares_accounts() };
         self.follow(Rotation { token, members: Vec::new(), gossip: Some(gossip) }).await?;
         if shuts_out {
-            self.replace_token_keys().await?;
+            self.replace_exposed_keys().await?;
         }
         self.token()
     }
@@ -627,7 +627,7 @@ impl Swarm {
         self.stop();
         self.run(token, Entry::Joiner).await?;
         if keys_are_exposed {
-            self.replace_token_keys().await?;
+            self.replace_exposed_keys().await?;
         }
         Ok(())
     }

@@ -19,7 +19,9 @@ use dockless_meta::event::Event;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName};
 use dockless_registry::access::Pattern;
 use dockless_registry::jobs::{JobHandler, Offer, Topology};
-use dockless_registry::scans::{ImageScans, NewResult, OfferedScan, REQUEST_TYPE, RESULT_TYPE, ScanState};
+use dockless_registry::scans::{
+    ImageScans, NewResult, OfferedScan, REQUEST_TYPE, RESULT_TYPE, ScanState, replacement_key_id,
+};
 use dockless_registry::{Error, InternalRegistry, Manifest, RequestContext};
 use dockless_runtime::{Lru, Runtime};
 
@@ -120,7 +122,7 @@ impl Scanner {
     pub async fn run(self) {
         let clock = &self.runtime.clock;
         let (mut seen, mut sweep, mut sweep_at) = (None, Sweep::default(), Duration::ZERO);
-        let (mut scanners, mut has_shared_key) = (Vec::new(), false);
+        let (mut scanners, mut has_shared_key, mut key_id) = (Vec::new(), false, None);
         loop {
             let plan = self.plan();
             has_shared_key = has_shared_key || self.registry.share_scan_key().await.is_ok();
@@ -136,7 +138,9 @@ impl Scanner {
                 let is_complete = self.follow(&plan, &mut seen).await?;
                 // The work of a lost member is found by a sweep.
                 let before = std::mem::replace(&mut scanners, plan.scanners());
-                if !is_complete || before != scanners {
+                let current = replacement_key_id(&self.registry.snapshot()?)?;
+                let key_id_before = std::mem::replace(&mut key_id, current);
+                if !is_complete || before != scanners || key_id_before != key_id {
                     (sweep, sweep_at) = (Sweep::default(), Duration::ZERO);
                 }
                 let mut is_busy = self.work_off_queue().await;

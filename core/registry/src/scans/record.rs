@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dockless_meta::{AccountChange, Command, View};
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, media_type};
-use dockless_runtime::BoxFuture;
 use dockless_runtime::entropy::hex_id;
+use dockless_runtime::{BoxFuture, Runtime};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::vulnerability::{Counts, Vulnerability};
-use super::{KEY_PURPOSE, KEY_ROW};
+use super::{KEY_PURPOSE, KEY_ROW, REPLACEMENT_PURPOSE};
 use crate::access::{Caller, seal};
 use crate::error::Error;
 use crate::push::PutRequest;
 use crate::registry::Registry;
-use crate::shared_rows::{SharedKeys, keys_in};
+use crate::shared_rows::{SharedKeys, key_row, keys_in};
 use crate::source::RequestContext;
 
 /// The artifact type of results.
@@ -154,7 +154,22 @@ fn key(view: &View) -> Result<Option<String>, Error> {
 
 /// The keys whose seals count. The first one makes new seals.
 pub(super) fn keys(view: &View) -> Result<Vec<String>, Error> {
+    let replacements = keys_in(view, REPLACEMENT_PURPOSE)?;
+    if !replacements.is_empty() {
+        return Ok(replacements);
+    }
     Ok(key(view)?.into_iter().chain(keys_in(view, KEY_PURPOSE)?).collect())
+}
+
+/// The row of a new key for seals. It also ends the key that each member has of its own, which the others know.
+#[must_use]
+pub fn replacement_key_row(runtime: &Runtime) -> (String, String) {
+    key_row(REPLACEMENT_PURPOSE, &hex_id(&*runtime.entropy, KEY_BYTES), runtime.clock.unix_ms())
+}
+
+/// Changes whenever the keys for seals are replaced, after which all images need new scans.
+pub fn replacement_key_id(view: &View) -> Result<Option<String>, Error> {
+    Ok(view.accounts(&format!("key/{REPLACEMENT_PURPOSE}/"), None, 1)?.pop().map(|(name, _)| name))
 }
 
 /// The result in a referrer of `image`, if it has the seal.
@@ -347,7 +362,8 @@ impl Registry {
     pub fn share_scan_key(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let key = key(&self.local.view()?)?;
-            match key {
+            let is_replaced = replacement_key_id(&self.local.view()?)?.is_some();
+            match key.filter(|_| !is_replaced) {
                 Some(key) => SharedKeys::of(self).add(KEY_PURPOSE, &key).await,
                 None => Ok(()),
             }

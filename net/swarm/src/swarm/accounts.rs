@@ -9,6 +9,7 @@ use dockless_meta::{LedgerError, NodeId};
 use dockless_oci::hex;
 use dockless_registry::access::merge::{LOGINS_ROW, Stamp, TOKEN_KEY_ROWS, Table};
 use dockless_registry::access::token_key_row;
+use dockless_registry::scans::{SCAN_KEY_ROWS, replacement_key_row};
 use dockless_runtime::{Lru, timeout};
 use dockless_transport::Member;
 use futures_util::StreamExt as _;
@@ -171,15 +172,16 @@ impl Swarm {
         Ok(())
     }
 
-    /// Replaces the keys that sign tokens, because a member that knows them was shut out.
-    pub(super) async fn replace_token_keys(&self) -> Result<(), LedgerError> {
+    /// Replaces the keys that sign tokens and seal scan results, because a member that knows them was shut out.
+    pub(super) async fn replace_exposed_keys(&self) -> Result<(), LedgerError> {
         if !self.shares_accounts() {
             return Ok(());
         }
-        let new = token_key_row(&self.runtime);
+        let new = [token_key_row(&self.runtime), replacement_key_row(&self.runtime)];
         let keys = self.accounts.store.edit(|table, now| {
-            let mut rows: Vec<_> = table.token_keys().into_iter().map(|(key, _)| (key, None)).collect();
-            rows.push((new.0, Some(new.1)));
+            let old = table.keys(TOKEN_KEY_ROWS).chain(table.keys(SCAN_KEY_ROWS));
+            let mut rows: Vec<_> = old.map(|key| (key.clone(), None)).collect();
+            rows.extend(new.map(|(key, text)| (key, Some(text))));
             write_own(table, &rows, now);
         });
         let keys = keys.await?;
