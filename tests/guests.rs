@@ -239,6 +239,25 @@ async fn an_offline_guest_serves_each_user_what_they_have_pulled() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rejected_credentials_end_offline_access_to_all_repositories() {
+    let server = member(SECRET, None, &[ACCOUNTS], &[]);
+    let logins = ["alice", "bob"].map(|name| (name, user(&server, &[name])));
+    let (laptop, private) = (guest(&guest_token(&server)), ImageBuilder::new(1).build());
+    let [alice, bob] = logins.each_ref().map(|(name, token)| laptop.process.client().with_basic(name, token));
+    for (client, repository) in [(&alice, "alice/app"), (&bob, "bob/app")] {
+        client.push_image(repository, Some("1"), &private).await;
+        pull(client, repository, "1", &private).await;
+    }
+    server.run(&["user", "rm", "bob"]).expect(0);
+    bob.get("/v2/bob/other/manifests/1").send().await.expect(401);
+    assert_ne!(alice.get("/v2/bob/other/manifests/1").send().await.status, 200);
+
+    drop(server.process.kill());
+    alice.get(&paths("alice/app", &private)[1]).send().await.expect(200);
+    bob.get(&paths("bob/app", &private)[1]).send().await.expect(503);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_member_does_not_make_a_guest_offline() {
     let first = member(SECRET, None, &[ACCOUNTS], &[]);
     let (alice, token) = (user(&first, &["alice"]), guest_token(&first));

@@ -16,7 +16,7 @@ use futures_util::future::Either;
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderName, HeaderValue, Method, Request, Response, Uri, header};
 
-use crate::{Agent, Answer, Chunks, SendError};
+use crate::{Agent, Answer, Chunks, SendError, offline};
 
 /// How long after a failure the cluster is not asked if the agent can do without it, so that a pull waits only once.
 const FAILURE_HOLDS_MS: u64 = 1_000;
@@ -75,6 +75,7 @@ impl Agent {
         {
             request.headers_mut().insert(header::AUTHORIZATION, authorization);
         }
+        let secret = self.logins.as_ref().and_then(|_| offline::secret_of_headers(request.headers()));
         // A guest can tell quickly whether any member is there.
         let is_brief = is_optional || (self.logins.is_some() && request.method().is_safe());
         let answer = match request.into_parts() {
@@ -86,6 +87,10 @@ impl Agent {
         let key = answer.headers().get(reply::TOKEN_KEY).and_then(|key| TokenKey::parse(key.to_str().ok()?));
         if let Some(key) = key {
             self.memory.note_key(key);
+        }
+        let is_rejected = offline::rejects_credentials(answer.status(), answer.headers());
+        if is_rejected && let Some(secret) = secret {
+            self.forget_login(&secret).await;
         }
         Ok(answer)
     }

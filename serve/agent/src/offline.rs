@@ -226,6 +226,13 @@ impl Agent {
         }
     }
 
+    /// Forgets all pulls of credentials that a member has rejected.
+    pub(crate) async fn forget_login(&self, secret: &str) {
+        if let Some(login) = self.hash(secret).await {
+            self.memory.forget_pulls(&key(&login, None, None)).await;
+        }
+    }
+
     fn knows(&self, login: &Login) -> bool {
         *login == Login::anonymous() || self.memory.has_pull(&key(login, None, None))
     }
@@ -292,6 +299,23 @@ fn key(login: &Login, copy: Option<&RepositoryName>, digest: Option<&Digest>) ->
 
 fn basic(user: &str, password: &str) -> String {
     format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
+}
+
+/// The password or personal token of a request, in the form of an `Authorization`. `None` for a registry token, which
+/// expires while its login stays valid.
+pub(crate) fn secret_of_headers(headers: &HeaderMap) -> Option<String> {
+    match credentials(headers).ok()? {
+        Credentials::Basic { user, password } => Some(basic(&user, &password)),
+        Credentials::Bearer(token) => token.starts_with(PERSONAL_PREFIX).then(|| format!("Bearer {token}")),
+        Credentials::None => None,
+    }
+}
+
+/// Whether a response says that credentials are invalid, and not only that they lack a permission.
+pub(crate) fn rejects_credentials(status: StatusCode, headers: &HeaderMap) -> bool {
+    let challenge = headers.get(header::WWW_AUTHENTICATE).and_then(|value| value.to_str().ok());
+    status == StatusCode::UNAUTHORIZED
+        && challenge.is_some_and(|text| text.contains("error=\"invalid_token\""))
 }
 
 /// The credentials of a request by OAuth2, in the form of an `Authorization`.
