@@ -168,7 +168,8 @@ async fn guests_share_a_layer_act_as_their_users_and_end_with_a_rotation() {
     for command in
         ["swarm token", "swarm token --guest", "swarm rotate", "swarm create", "cluster create", "user ls"]
     {
-        guests[0].run(&command.split(' ').collect::<Vec<_>>()).expect(3).assert_stderr("is a guest");
+        let code = if command.starts_with("user") { 3 } else { 1 };
+        guests[0].run(&command.split(' ').collect::<Vec<_>>()).expect(code).assert_stderr("is a guest");
     }
     server.run(&["swarm", "join", &token]).assert_stderr("dockless serve --swarm-token");
 
