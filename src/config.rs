@@ -7,26 +7,28 @@ pub(crate) mod decryption;
 pub(crate) mod engine;
 mod environment;
 mod file;
+mod file_or_text;
 mod index;
-mod issuer;
+pub(crate) mod issuer;
 mod keys;
 mod ndn;
-mod openid;
+pub(crate) mod openid;
 mod parts;
 pub(crate) mod reference;
 mod s3;
 pub(crate) mod scan;
 mod secret;
 pub(crate) mod settings;
+pub(crate) mod shared;
 mod swarm;
 pub(crate) mod sync;
 mod telemetry;
 mod token;
 mod trust;
 pub(crate) mod units;
-mod upstream;
+pub(crate) mod upstream;
 mod volumes;
-mod webhook;
+pub(crate) mod webhook;
 
 #[cfg(test)]
 mod tests;
@@ -41,6 +43,7 @@ use toml::{Table, Value};
 
 pub(crate) use agent::AgentToken;
 pub(crate) use environment::CONFIG_VARIABLE;
+pub(crate) use file_or_text::FileOrText;
 pub(crate) use settings::Settings;
 pub(crate) use trust::{Signers, read_key_file};
 use units::{Period, Size};
@@ -123,22 +126,21 @@ impl Settings {
         merge(&mut merged, environment::parse(sources.environment)?);
         merge(&mut merged, sources.flags);
         environment::check_empty(sources.environment, &merged, sources.file.is_some())?;
-        let settings: Self = merged
+        let mut settings: Self = merged
             .try_into()
             .map_err(|error: toml::de::Error| ConfigError::Contradiction(error.to_string()))?;
+        settings.adopt_guest_token(disk);
         settings.check()?;
         Ok(settings)
     }
 
-    /// Whether `other` differs in nothing but the logs, which change while a node runs.
-    pub(crate) fn same_but_logs(&self, other: &Self) -> bool {
-        let mut other = other.clone();
-        other.log = self.log.clone();
-        *self == other
+    /// Whether `other` differs only in what changes while a node runs: the logs and the settings of the registry.
+    pub(crate) fn needs_no_restart_for(&self, other: &Self) -> bool {
+        Self { log: other.log.clone(), ..self.with_rules_of(other) } == *other
     }
 
     /// Validates all sections.
-    fn check(&self) -> Result<(), ConfigError> {
+    pub(crate) fn check(&self) -> Result<(), ConfigError> {
         self.check_limits()?;
         self.check_pairs()
     }
@@ -169,10 +171,12 @@ impl Settings {
         if self.limits.connections_max == Some(0) {
             return contradiction("`limits.connections_max` is 0, so nobody could connect".to_owned());
         }
-        if let Some(rule) = self.gc.retention.iter().find(|rule| !rule.keeps_something()) {
+        if let Some(rule) =
+            self.gc.retention.iter().find(|rule| !rule.keeps_something() && rule.untagged_after.is_none())
+        {
             return contradiction(format!(
                 "the rule of `gc.retention` for `{}` keeps nothing, so it would delete every tag there; set `keep_newest`, \
-                 `keep_pushed_within`, `keep_pulled_within` or `keep_tags`",
+                 `keep_pushed_within`, `keep_pulled_within`, `keep_tags` or `untagged_after`",
                 rule.repositories.as_str()
             ));
         }
@@ -209,7 +213,7 @@ impl Settings {
         }
         if !self.access.rules.is_empty() && !has_users {
             return contradiction(
-                "`access.rules` is set but `access.htpasswd` is not, so nobody could log in",
+                "`access.rules` is set but `access.htpasswd` is not, so nobody could log in; set it, or `access.accounts`",
             );
         }
         agent::Agent::check(self)?;
@@ -239,6 +243,11 @@ impl Settings {
 #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once, and handed on")]
 pub(crate) fn environment() -> Result<Vec<(String, String)>, ConfigError> {
     texts(std::env::vars_os())
+}
+
+/// The keys that these environment variables set.
+pub(crate) fn keys_in_environment(variables: &[(String, String)]) -> Result<Table, ConfigError> {
+    environment::parse(variables)
 }
 
 fn texts(

@@ -17,6 +17,8 @@ mod encryption;
 #[cfg(test)]
 mod formats;
 #[cfg(test)]
+mod guests;
+#[cfg(test)]
 mod kill;
 #[cfg(test)]
 mod lazy;
@@ -29,6 +31,8 @@ mod ndn;
 #[cfg(test)]
 mod objects;
 #[cfg(test)]
+mod once;
+#[cfg(test)]
 mod overview;
 #[cfg(test)]
 mod pieces;
@@ -36,6 +40,8 @@ mod pieces;
 mod retention;
 #[cfg(test)]
 mod scans;
+#[cfg(test)]
+mod settings;
 #[cfg(test)]
 mod signing;
 #[cfg(test)]

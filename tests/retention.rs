@@ -3,12 +3,15 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use dockless_runtime::Runtime;
 use dockless_runtime::disk::{RealDisk, write_file_durable};
 use dockless_testkit::process::{Options, binary, free_port, old_binary};
 use dockless_testkit::{ImageBuilder, Process};
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::cli::on;
+use crate::cluster::{push, push_manifest, until};
 use crate::model::eventually;
 use crate::swarm::pull;
 
@@ -87,6 +90,25 @@ async fn retention_waits_for_the_uses_of_an_absent_member() {
 }
 
 #[tokio::test]
+async fn members_that_are_never_on_together_do_not_stop_retention() {
+    let [first, one, two] = [BY_USE, "", ""].map(|rules| member(&binary(), "swarm", rules));
+    connect("swarm", &first, &[&one, &two]).await;
+    push_tags(&first).await;
+    two.client().head("/v2/app/manifests/used").send().await.expect(200);
+    let directory = two.stop().1;
+    assert_eq!(tags_after_gc(&first, true).await, json!(["idle", "used"]));
+    drop(one);
+    // Only the member that is gone now could have pulled this.
+    first.client().push_image("app", Some("new"), &ImageBuilder::new(3).build()).await;
+    let _two = Process::start_in(directory, &options());
+    eventually(async || {
+        let tags = tags_after_gc(&first, true).await;
+        if tags == json!(["new", "used"]) { Ok(()) } else { Err(tags.to_string()) }
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn uses_on_a_member_without_the_rule_count_also_after_it_left() {
     for leaves in [false, true] {
         let [first, second] = [BY_USE, ""].map(|rules| member(&binary(), "swarm", rules));
@@ -123,6 +145,34 @@ async fn expiry_does_not_override_a_push_beyond_a_partition() {
         })
         .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: hundreds of pushes that race a collection"]
+async fn retention_spares_tags_that_are_being_pushed_again_on_another_member_of_a_cluster() {
+    const RECENT: &str = "[[gc.retention]]\nrepositories = '**'\nkeep_pushed_within = '1h'\n";
+    let [first, second] = [(); 2].map(|()| member(&binary(), "cluster", RECENT));
+    connect("cluster", &first, &[&second]).await;
+    push(&first.client(), "app", "probe?pushed_ms=1000", &ImageBuilder::new(2).build()).await;
+    assert_eq!(tags_after_gc(&first, false).await, json!([]));
+    let (client, image) = (second.client(), ImageBuilder::new(1).build());
+    let tags: Vec<String> = (100..400).map(|number| format!("t{number}")).collect();
+    for tags in tags.chunks(100) {
+        let all = tags.join("&tag=");
+        push(&client, "app", &format!("{}?pushed_ms=1000&tag={all}", tags[0]), &image).await;
+    }
+    // The pushes begin at the other end, and meet the collection.
+    let pushing = async {
+        until("no tag expires", async || client.head("/v2/app/manifests/t100").send().await.status == 404)
+            .await;
+        for tags in tags.rchunks(20) {
+            join_all(tags.iter().map(|tag| push_manifest(&client, "app", tag, &image))).await;
+        }
+    };
+    let (runtime, data) = (Runtime::real(), first.data());
+    let collecting = runtime.blocking("collect", move || on(&data, &["gc"]).expect(0).stdout);
+    tokio::join!(pushing, collecting).1.unwrap();
+    assert_eq!(client.get("/v2/app/tags/list").send().await.json()["tags"], json!(tags));
 }
 
 #[tokio::test]

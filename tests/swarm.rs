@@ -1,8 +1,13 @@
 //! Swarms of the real binary: nodes that find each other and work as one registry.
 
 mod absence;
+mod accounts;
+mod bad_peers;
+mod balanced;
 mod beside;
 mod convergence;
+mod immutable;
+mod lists;
 mod malicious_member;
 mod replicas;
 mod rollouts;
@@ -56,7 +61,7 @@ pub(crate) fn member(
 }
 
 /// Starts members that are connected to each other.
-async fn swarm_of<const N: usize>(secret: u8, settings: &[(&str, &str)]) -> [Member; N] {
+pub(crate) async fn swarm_of<const N: usize>(secret: u8, settings: &[(&str, &str)]) -> [Member; N] {
     let mut first = None;
     let members = [(); N].map(|()| {
         let member = member(secret, first, settings, &[]);
@@ -141,7 +146,7 @@ impl Member {
 
     /// Waits until the node has saved this many members, which it does shortly after they connect.
     #[expect(clippy::disallowed_methods, reason = "a file of a real process")]
-    async fn remembers(&self, others: usize) {
+    pub(crate) async fn remembers(&self, others: usize) {
         let file = self.process.data().join("swarm/members");
         self.wait_for("the others are remembered", |_| {
             std::fs::read_to_string(&file).is_ok_and(|text| text.lines().count() == others)

@@ -1,5 +1,6 @@
 //! `dockless swarm`: nodes that serve each other's images.
 
+mod accounts;
 mod top;
 
 use std::time::Duration;
@@ -28,7 +29,8 @@ Two machines that serve each other's images:
   b$ docker pull 127.0.0.1:5000/you/app:1
 
 A node that is started with --swarm-token, DOCKLESS_SWARM_TOKEN or
-`swarm.token_file` joins automatically. Anyone with the token can join.")]
+`swarm.token_file` joins automatically. Anyone with the token can join, and read
+and change everything: give laptops the token of `dockless swarm token --guest`.")]
 pub(crate) struct Swarm {
     #[command(subcommand)]
     action: Action,
@@ -43,13 +45,17 @@ enum Action {
     /// Show the members and the under-replicated repositories
     Status(Plain),
     /// Print the command with which other nodes join
-    Token(Plain),
+    Token(Token),
     /// Replace the secret: all members learn the new one, except those that you name
     Rotate(Rotate),
     /// Hand this node's images over to other members, then leave the swarm
     Leave(Leave),
     /// Remove a permanently lost member from all member lists
     Forget(Forget),
+    /// Make members with separate accounts and settings share them, after showing the conflicts
+    Merge(accounts::Merge),
+    /// Remove an account that has lost its name, and give its repositories to the one that has the name
+    Resolve(accounts::Resolve),
     /// Show which members have a repository, or a manifest or blob by its digest
     Lookup(Lookup),
     /// Show running transfers of large layers, with their rates, senders and receivers
@@ -58,6 +64,15 @@ enum Action {
 
 #[derive(Args)]
 struct Plain {
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+#[derive(Args)]
+struct Token {
+    /// Print the command for guests instead: laptops and build machines, which may do only what their users may
+    #[arg(long)]
+    guest: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -112,12 +127,15 @@ impl Swarm {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         match &self.action {
             Action::Top(top) => top.run().await,
+            Action::Merge(merge) => merge.run().await,
+            Action::Resolve(resolve) => resolve.run().await,
             Action::Join(join) => join.run().await,
             Action::Lookup(lookup) => lookup.run().await,
             Action::Create(Plain { node }) => {
                 print_token(node, &node.connect().await?.post("swarm/create", &NoArguments {}).await?)
             }
-            Action::Token(Plain { node }) => {
+            Action::Token(Token { guest: true, node }) => print_guest_token(node).await,
+            Action::Token(Token { node, .. }) => {
                 print_token(node, &node.connect().await?.get("swarm/token").await?)
             }
             Action::Rotate(Rotate { without, node }) => {
@@ -149,6 +167,12 @@ fn print(node: &NodeArgs, answer: &impl Serialize, text: &str) -> Result<(), Fai
 
 fn print_token(node: &NodeArgs, answer: &JoinToken) -> Result<(), Failure> {
     print(node, answer, &format!("dockless swarm join {}\n", answer.token))
+}
+
+/// Prints the command with which a guest of the node's swarm or cluster starts.
+pub(super) async fn print_guest_token(node: &NodeArgs) -> Result<(), Failure> {
+    let answer: JoinToken = node.connect().await?.get("swarm/guest-token").await?;
+    print(node, &answer, &format!("dockless serve --swarm-token {}\n", answer.token))
 }
 
 impl Lookup {
@@ -196,19 +220,23 @@ impl Join {
     }
 }
 
-/// The state of the swarm, once the node has reached another member.
+/// The state of the swarm, once the node has reached another member and has its accounts.
 async fn wait_for_member(client: &mut AdminClient) -> Result<Option<Received<SwarmStatus>>, Failure> {
     let clock = Runtime::real().clock;
     let until = clock.monotonic() + JOIN_MAX;
+    let mut reached = None;
     while clock.monotonic() < until {
         let answer: Received<SwarmStatus> = client.get("swarm").await?;
         let is_reached = |member: &SwarmMember| member.connected || member.idle;
-        if answer.membership.as_ref().is_some_and(|swarm| swarm.members.iter().any(is_reached)) {
-            return Ok(Some(answer));
+        if let Some(swarm) = answer.membership.as_ref().filter(|swarm| swarm.members.iter().any(is_reached)) {
+            if !swarm.catching_up {
+                return Ok(Some(answer));
+            }
+            reached = Some(answer);
         }
         clock.sleep(POLL_EVERY).await;
     }
-    Ok(None)
+    Ok(reached)
 }
 
 /// The state of the swarm as text.
@@ -220,6 +248,12 @@ fn status(answer: &SwarmStatus) -> String {
         }
         None => return "this node is in no swarm; `dockless swarm create` creates one\n".to_owned(),
     };
+    if swarm.role == "guest" {
+        let others = members(swarm.members.iter().cloned().map(Provider::Member));
+        return format!(
+            "this node is a guest; `dockless status` shows its members, and these are other guests:\n\n{others}"
+        );
+    }
     let mut text = format!("this node is {} {:.8} at {}\n", swarm.name, swarm.id, swarm.addresses.join(" "));
     if swarm.members.is_empty() {
         text.push_str("no other member yet; `dockless swarm token` prints the command for others\n");
@@ -227,6 +261,7 @@ fn status(answer: &SwarmStatus) -> String {
         text.push('\n');
         text.push_str(&members(swarm.members.iter().cloned().map(Provider::Member)));
     }
+    text.push_str(&accounts::status(swarm));
     if !swarm.repositories.is_empty() {
         text.push_str(&format!(
             "\n{} repositories have fewer than {} replicas:\n",
@@ -239,6 +274,15 @@ fn status(answer: &SwarmStatus) -> String {
     }
     if let count @ 1.. = swarm.copies_away {
         text.push_str(&format!("\n{count} repositories rely on replicas on members that are away\n"));
+    }
+    if !swarm.tag_conflicts.is_empty() {
+        text.push_str("\nimmutable tags that another member has changed:\n");
+    }
+    for one in &swarm.tag_conflicts {
+        text.push_str(&format!("  {}:{} stays {}\n", one.repository, one.tag, one.kept));
+        for image in &one.rejected {
+            text.push_str(&format!("    a later push has no tag: {}@{image}\n", one.repository));
+        }
     }
     text + &unshared(swarm.unshared)
 }

@@ -1,10 +1,11 @@
 //! Converts the configuration into the settings of each crate.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use dockless_engines::{EngineSettings, Share};
 use dockless_oci::hex;
-use dockless_registry::access::{GroupRules, KEY_BYTES};
+use dockless_registry::access::{GroupRules, KEY_BYTES, Pattern};
 use dockless_registry::gc::retention::{Keep, Retention};
 use dockless_registry::{Action, ScanScope};
 use dockless_runtime::disk::Disk;
@@ -24,7 +25,6 @@ impl Settings {
         dockless_store::Settings {
             upload_bytes_max: self.uploads.bytes_max.0,
             uploads_max: self.uploads.open_max,
-            free_bytes_min: self.reserve().0,
         }
     }
 
@@ -35,11 +35,9 @@ impl Settings {
 
     /// The settings of the ledger.
     pub(crate) fn ledger(&self) -> dockless_meta::Settings {
-        let defaults = dockless_meta::Settings::default();
         dockless_meta::Settings {
             cache_bytes: in_memory(self.limits.ledger_cache_bytes_max),
-            reserve_bytes: defaults.reserve_bytes.min(self.reserve().0),
-            ..defaults
+            ..dockless_meta::Settings::default()
         }
     }
 
@@ -62,6 +60,7 @@ impl Settings {
             decryption: Vec::new(),
             index: self.index.parts(),
             retention: self.gc.retention.iter().map(retention_of).collect(),
+            shared_retention: Vec::new(),
             signature_api: self.trust.signature_api,
             policy: Vec::new(),
             scans: self
@@ -71,7 +70,6 @@ impl Settings {
                 .collect(),
             cache_bytes_max: in_memory(self.limits.cache_bytes_max),
             data_directory: Some(data.to_owned()),
-            disk_free_min: self.reserve().0,
         }
     }
 
@@ -125,17 +123,13 @@ impl Settings {
 
     /// The settings of the HTTP server.
     pub(crate) fn http(&self) -> dockless_api::Settings {
-        let anonymous_writes = self.rules().iter().any(|rule| {
-            rule.users.iter().any(|user| user == "anonymous")
-                && rule.actions.iter().any(|action| matches!(action, Action::Push | Action::Delete))
-        });
         // Invalid ones are reported with the certificate, under their own key.
         let tls_names = self.tls.names.iter().filter(|name| dockless_tls::is_dns_name(name));
         dockless_api::Settings {
             allowed_origins: self.http.allowed_origins.clone(),
             allowed_hosts: self.http.allowed_hosts.iter().chain(tls_names).cloned().collect(),
             // An agent does not know whether its cluster needs logins.
-            anonymous_writes: anonymous_writes || self.agent.is_on(),
+            anonymous_writes: self.agent.is_on(),
             public_url: self.http.public_url.clone(),
             trusted_proxies: self.http.trusted_proxies.clone(),
             header_timeout: self.http.header_timeout.0,
@@ -181,7 +175,11 @@ fn retention_of(rule: &super::settings::Retention) -> Retention {
         newest: rule.keep_newest,
         pushed_within: rule.keep_pushed_within.map(|period| period.0),
         pulled_within: rule.keep_pulled_within.map(|period| period.0),
-        tags: rule.keep_tags.clone(),
+        tags: match rule.keeps_something() {
+            true => rule.keep_tags.clone(),
+            false => Pattern::parse_tags("*").into_iter().collect(),
+        },
+        untagged_for: rule.untagged_after.map(|time| time.0.unwrap_or(Duration::MAX)),
     };
     Retention { repositories: rule.repositories.clone(), keep }
 }
@@ -222,10 +220,8 @@ mod tests {
     }
 
     #[test]
-    fn the_ledger_reserves_no_more_of_the_disk_than_is_to_stay_free() {
-        let reserve =
-            |text: &str| settings(&format!("limits.disk_free_min = '{text}'")).ledger().reserve_bytes;
-        assert_eq!((reserve("0"), reserve("5MiB"), reserve("10GiB")), (0, 5 << 20, 64 << 20));
+    fn the_reserve_can_be_set_under_its_older_name() {
+        assert_eq!(settings("limits.disk_free_min = '5MiB'").reserve().0, 5 << 20);
     }
 
     #[test]

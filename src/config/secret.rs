@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::ConfigError;
 
 /// Printed instead of a secret.
-const REDACTED: &str = "(secret)";
+pub(super) const REDACTED: &str = "(secret)";
 
 /// A secret given in the settings; `Debug` and `Serialize` write `(secret)`.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
@@ -23,6 +23,12 @@ impl Secret {
     /// The secret itself, for the one place that uses it.
     pub(crate) fn reveal(&self) -> &str {
         &self.0
+    }
+}
+
+impl From<String> for Secret {
+    fn from(text: String) -> Self {
+        Self(text)
     }
 }
 

@@ -325,8 +325,8 @@ pub(crate) struct Storage {
     pub(crate) azure: bucket::Azure,
     /// The bucket for the driver `google`.
     pub(crate) google: bucket::Google,
-    /// Pushes are refused when less than this would stay free on the disk of the data directory; deletes still work. If not
-    /// set: `limits.disk_free_min`, its older name.
+    /// Pushes leave this much of the data directory's disk free, caches twice as much, and volumes half of it. Pulls and
+    /// deletes always work. If not set: `limits.disk_free_min`, its older name.
     pub(crate) reserve: Option<Size>,
     /// Quotas. Every quota that matches a repository applies. Uploaded bytes count at once, so concurrent pushes cannot
     /// exceed a quota together.
@@ -386,10 +386,13 @@ pub(crate) struct Retention {
     #[schemars(with = "Vec<String>")]
     #[serde(default, deserialize_with = "tag_patterns")]
     pub(crate) keep_tags: Vec<Pattern>,
+    /// Replaces `gc.untagged_after` in these repositories. A rule with only this key keeps all tags.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) untagged_after: Option<PeriodOrNever>,
 }
 
 impl Retention {
-    /// Whether it keeps anything at all.
+    /// Whether it has a condition for keeping tags.
     pub(crate) fn keeps_something(&self) -> bool {
         self.keep_newest > 0
             || self.keep_pushed_within.is_some()
@@ -427,8 +430,8 @@ pub(crate) struct Limits {
     /// The maximum number of open connections. At the limit, new connections wait until one ends. If not set: 95 % of
     /// the open files that the system allows the process.
     pub(crate) connections_max: Option<usize>,
-    /// Disk space for the cache of mirrored registries. The least recently pulled images are evicted beyond it, and while
-    /// less than twice `storage.reserve` is free.
+    /// Disk space for the cache of mirrored registries. The least recently pulled images are evicted beyond it. If not
+    /// set, the cache takes what nothing else needs.
     pub(crate) copies_bytes_max: Option<Size>,
     /// Memory for the cache of manifests and small blobs; 0 disables it.
     pub(crate) cache_bytes_max: Size,
@@ -548,7 +551,7 @@ impl Default for Limits {
             copies_bytes_max: None,
             cache_bytes_max: Size(dockless_registry::Settings::default().cache_bytes_max as u64),
             ledger_cache_bytes_max: Size(dockless_meta::Settings::default().cache_bytes as u64),
-            disk_free_min: Size(dockless_store::Settings::default().free_bytes_min),
+            disk_free_min: Size(dockless_runtime::budget::RESERVE_BYTES),
         }
     }
 }

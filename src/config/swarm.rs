@@ -34,7 +34,7 @@ const ZONE_BYTES_MAX: usize = 64;
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Swarm {
     /// The token of the swarm to join, as printed by `dockless swarm create`, or 64 hexadecimal digits. Everybody who has
-    /// it can join.
+    /// it can join. With the token of `dockless swarm token --guest`, the node is a guest; see `docs/guests.md`.
     pub(crate) token: Option<Secret>,
     /// A file with the value of `swarm.token`.
     pub(crate) token_file: Option<PathBuf>,
@@ -68,8 +68,8 @@ pub(crate) struct Swarm {
     /// Patterns of the repositories that other members may read.
     #[schemars(with = "Vec<String>")]
     pub(crate) share: Vec<Pattern>,
-    /// Which members may pull repositories that require a login on this node: `nobody`, or `members` for those
-    /// members that also require logins.
+    /// Which members may pull repositories that require a login on this node: `shared` for those that share their
+    /// accounts with it, `members` for all that require logins, or `nobody`.
     pub(crate) private: Private,
     /// Patterns of the images of container engines that other members may pull; `**` matches all. None by default,
     /// because a developer's docker may have images that are not meant for others.
@@ -109,8 +109,10 @@ pub(crate) enum Role {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Private {
-    /// Nobody.
+    /// Members with the same accounts.
     #[default]
+    Shared,
+    /// Nobody.
     Nobody,
     /// Members whose users log in.
     Members,
@@ -234,14 +236,18 @@ impl Settings {
             absent_after: swarm.absent_after.0,
             surplus_after: swarm.surplus_after.0,
             spread_above: swarm.spread_above.0,
-            share: swarm.share.clone(),
+            // Guests share blobs by their permits, and no repository.
+            share: if self.agent.is_guest() { Vec::new() } else { swarm.share.clone() },
             private: match swarm.private {
                 // Only agents are in the swarm of agents, and each checks its own clients.
                 Private::Nobody if !self.agent.is_on() => dockless_swarm::Private::Nobody,
-                Private::Nobody | Private::Members => dockless_swarm::Private::Members,
+                Private::Shared if !self.agent.is_on() => dockless_swarm::Private::Shared,
+                Private::Shared | Private::Nobody | Private::Members => dockless_swarm::Private::Members,
             },
             upload_limit: swarm.upload_limit.map(|limit| limit.0),
             writers: swarm.writers.clone(),
+            is_agent: self.agent.is_on(),
+            has_token_key: self.access.token_key.is_some() || self.access.token_key_file.is_some(),
         }
     }
 
@@ -266,6 +272,9 @@ impl Settings {
     /// # Errors
     /// The file cannot be read, or the token is invalid. The error does not quote it.
     pub(crate) fn swarm_token(&self, disk: &dyn Disk) -> Result<Option<Token>, ConfigError> {
+        if let Some(guest) = self.agent.guest_token()? {
+            return Ok(Some(Token::new(guest.secret, Vec::new())));
+        }
         if let Some(agent) = self.own_agent_token(disk)? {
             return Ok(Some(Token::new(agent.swarm(), Vec::new())));
         }

@@ -1,9 +1,11 @@
 //! Accounts in the ledger: users, organisations with teams, tokens and robots, and public repositories.
 
+mod administrators;
 mod audience;
 mod directory;
 mod groups;
 mod identity;
+pub mod merge;
 mod name;
 mod record;
 mod reserved;
@@ -13,7 +15,8 @@ mod tests;
 mod workload;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock, OnceLock, PoisonError, RwLock};
 
 use dockless_oci::RepositoryName;
 use dockless_runtime::Runtime;
@@ -23,12 +26,12 @@ use crate::caller::Caller;
 use crate::namespace::RuleKind;
 use crate::passwords::Passwords;
 use crate::pattern::Pattern;
+use crate::rules::CurrentRules;
 use crate::secret;
-use crate::settings::Settings;
 
 pub use audience::{Audience, Reader, Visibility};
-pub(crate) use directory::{Directory, ReadToken};
-use directory::{LINEAGE_MAX, ORGANISATION, PUBLIC, TOKEN, USER};
+pub(crate) use directory::{Directory, ReadToken, TOKEN};
+use directory::{LINEAGE_MAX, ORGANISATION, PUBLIC, USER};
 pub use groups::GroupRules;
 pub use record::{Grant, Identity, Organisation, Permission, Role, Team, Token, User, Workload};
 pub(crate) use record::{decode, encode};
@@ -42,6 +45,9 @@ pub const PUBLIC_PATTERNS_MAX: usize = 1_000;
 
 /// The most tokens of one user or organisation: more are a sign of a script that never deletes its own.
 pub const TOKENS_MAX: usize = 1_000;
+
+/// The random bytes of a secret for object storage: as many as a derived one has.
+const SIGNING_SECRET_BYTES: usize = 20;
 
 /// The shortest password that is accepted.
 pub const PASSWORD_CHARS_MIN: usize = 8;
@@ -129,25 +135,22 @@ pub struct Accounts {
     /// Set when the ledger is open.
     store: OnceLock<Arc<dyn AccountStore>>,
     loaded: RwLock<Arc<Directory>>,
-    /// The names of mirrored registries, which no user may have.
-    upstreams: Vec<String>,
-    groups: GroupRules,
+    rules: CurrentRules,
     /// The password file, which takes precedence over the passwords of accounts.
     passwords: Option<Arc<Passwords>>,
-    /// The names of the issuers of workloads' tokens.
-    pub(crate) issuers: Vec<String>,
+    /// Set in a cluster, whose members would each derive another secret for object storage from a token.
+    pub(crate) stores_signing_secrets: AtomicBool,
 }
 
 impl Accounts {
-    pub(crate) fn new(runtime: Runtime, settings: &Settings, passwords: Option<Arc<Passwords>>) -> Self {
+    pub(crate) fn new(runtime: Runtime, rules: CurrentRules, passwords: Option<Arc<Passwords>>) -> Self {
         Self {
             runtime,
             store: OnceLock::new(),
             loaded: RwLock::default(),
-            upstreams: settings.upstreams.clone(),
-            groups: settings.groups.clone(),
+            rules,
             passwords,
-            issuers: Vec::new(),
+            stores_signing_secrets: false.into(),
         }
     }
 
@@ -158,6 +161,10 @@ impl Accounts {
 
     /// The accounts as they were when a request last needed them.
     fn loaded(&self) -> Arc<Directory> {
+        static NONE: LazyLock<Arc<Directory>> = LazyLock::new(Arc::default);
+        if !self.rules.load().settings.accounts {
+            return NONE.clone();
+        }
         // Replaced as a whole, so a poisoned lock holds a valid value.
         self.loaded.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -170,7 +177,7 @@ impl Accounts {
     /// As [`Accounts::current`], for code that cannot wait. Only the first call after a change reads the rows.
     pub(crate) fn current_blocking(&self) -> Arc<Directory> {
         let current = self.changed_store().and_then(|store| match store {
-            Some(store) => Ok(self.keep(Directory::read(store.rows()?)?)),
+            Some(store) => Ok(self.keep(Directory::load(&*store)?)),
             None => Ok(self.loaded()),
         });
         current.unwrap_or_else(|problem| self.last_known(&problem))
@@ -183,14 +190,15 @@ impl Accounts {
 
     async fn try_current(&self) -> Result<Arc<Directory>> {
         let Some(store) = self.changed_store()? else { return Ok(self.loaded()) };
-        let read = self.runtime.blocking("accounts", move || Directory::read(store.rows()?)).await;
+        let read = self.runtime.blocking("accounts", move || Directory::load(&*store)).await;
         Ok(self.keep(read.map_err(RowError::store)??))
     }
 
     /// The store, if its rows are not the loaded ones.
     fn changed_store(&self) -> std::result::Result<Option<Arc<dyn AccountStore>>, RowError> {
-        let Some(store) = self.store.get() else { return Ok(None) };
-        Ok((store.revision()? != self.loaded().rows.revision).then(|| store.clone()))
+        let store = self.store.get().filter(|_| self.rules.load().settings.accounts);
+        let Some(store) = store else { return Ok(None) };
+        Ok((store.accounts_revision()? != self.loaded().rows.revision).then(|| store.clone()))
     }
 
     /// If this replaces rows that another request read later, the next request notices the revision and reads again.
@@ -242,7 +250,7 @@ impl Accounts {
     ) -> Result<()> {
         require_administrator(caller)?;
         require_lasting(caller, name)?;
-        name::check_user(name, &self.upstreams)?;
+        name::check_user(name, &self.rules.load().settings.upstreams)?;
         let password = match password {
             Some(password) => Some(self.hash(password).await?),
             None => None,
@@ -478,7 +486,7 @@ impl Accounts {
                     "only a robot can log in with the token of an issuer".into(),
                 ));
             }
-            workload.check(&self.issuers)?;
+            workload.check(&self.rules.load().issuer_names())?;
         }
         if *robot {
             name::check(name)?;
@@ -503,6 +511,8 @@ impl Accounts {
         let id = hex_id(entropy, secret::ID_BYTES);
         let (secret, hash) = secret::create(entropy, &id);
         let secret = if workload.is_some() { String::new() } else { secret };
+        let is_stored = workload.is_none() && self.stores_signing_secrets.load(Ordering::Relaxed);
+        let signing_secret = is_stored.then(|| hex_id(entropy, SIGNING_SECRET_BYTES));
         self.update(|directory| {
             require_owner(directory, caller, owner)?;
             if parent.as_ref().is_some_and(|parent| directory.lineage(parent).count() >= LINEAGE_MAX) {
@@ -539,6 +549,7 @@ impl Accounts {
                 expires_ms,
                 parent: parent.clone(),
                 workload: workload.clone(),
+                signing_secret: signing_secret.clone(),
             };
             let made = NewToken { id: id.clone(), user: token.user(), secret: secret.clone(), expires_ms, parent: parent.clone() };
             Ok((vec![(format!("{TOKEN}{id}"), Some(encode(token)))], made))

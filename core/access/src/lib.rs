@@ -21,11 +21,13 @@ mod passwords;
 mod pattern;
 mod policy;
 mod public;
+mod rules;
 mod scope;
 pub mod seal;
 mod secret;
 mod secret_file;
 mod settings;
+mod swarm_keys;
 #[cfg(test)]
 mod tests;
 mod throttle;
@@ -33,6 +35,7 @@ mod token;
 mod workload;
 
 pub use access::{Access, Credentials, IssuedToken, LINK_LIFETIME};
+pub use accounts::merge;
 pub use accounts::{
     AccountError, AccountStore, Accounts, Audience, Grant, GroupRules, Identity, NewToken, Organisation,
     PASSWORD_CHARS_MIN, PUBLIC_PATTERNS_MAX, Permission, Reader, Role, RowChange, RowError, Rows, TOKENS_MAX,
@@ -49,8 +52,10 @@ pub use namespace::{Namespace, RuleKind};
 pub use openid::{BegunLogin, IdentityProvider, NameProof, ProvenUser, ProviderError};
 pub use pattern::{PATTERN_BYTES_MAX, Pattern, PatternError};
 pub use policy::{ANONYMOUS, AUTHENTICATED, Action, Policy, PolicyError, RULES_MAX, Rule};
+pub use rules::AccessRules;
 pub use scope::{Actions, Resource, SCOPES_MAX, Scope, ScopeError};
 pub use secret_file::{NotText, SecretSource, decode_text, read_secret_file};
 pub use settings::{Settings, TOKEN_LIFETIME_MIN};
+pub use swarm_keys::token_key_row;
 pub use token::{KEY_BYTES, TOKEN_BYTES_MAX};
 pub use workload::{IssuerKeys, IssuerSettings, WorkloadIssuer};

@@ -4,11 +4,13 @@
 //! through both lists, and the ledger checks each entry again when it is removed. Content that a client was told to
 //! exist ([`want`](crate::Registry::want)) is kept until its push had time to finish.
 
-mod eviction;
+mod cached_image;
+pub(crate) mod eviction;
 pub mod forecast;
 pub mod plan;
 mod pulled;
 pub mod retention;
+mod untagged;
 mod use_log;
 pub mod uses;
 mod wanted;
@@ -24,6 +26,7 @@ use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::{Runtime, Shutdown, timeout};
 use futures_util::future::join_all;
+use tokio::sync::RwLockWriteGuard;
 
 use self::forecast::{Forecast, Space};
 use self::plan::Planned;
@@ -213,11 +216,15 @@ impl GarbageCollector {
     ) -> Result<Collected, Error> {
         // A member that does not follow its cluster cannot know which of its files are in use.
         self.local.writable()?;
-        self.uses.note_pulls().await?;
+        match self.uses.note_pulls().await {
+            // The use log has them too, and this run may be what makes room.
+            Ok(()) | Err(Error::DiskFull) => {}
+            Err(error) => return Err(error),
+        }
         let mut inquiry = Inquiry::default();
         let tags = pruner.apply_retention(until, &mut inquiry).await?;
         let _alone = self.running.lock().await;
-        let mut run = Run { inquiry, ..Run::new(self, wait, until).await? };
+        let mut run = Run { inquiry, ..Run::new(self, &pruner.mirror, wait, until).await? };
         run.done.tags = tags;
         let grace_ms = if wait == Wait::Full { millis(self.local.settings.gc_grace) } else { 0 };
         let due: Vec<_> = {
@@ -256,15 +263,14 @@ impl GarbageCollector {
         let pruner = self.pruner(mirror);
         let tags = pruner.evaluate_rule(repository, HashSet::new(), &mut Inquiry::default()).await?;
         let (repository, after) = (repository.clone(), after.cloned());
-        let work =
-            move || plan::plan(&pruner.local, &pruner.uses.log, &repository, tags, after.as_ref(), limit);
+        let work = move || plan::plan(&pruner, &repository, tags, after.as_ref(), limit);
         self.local.runtime.blocking("plan", work).await?
     }
 
-    pub(crate) async fn space(self: &Arc<Self>) -> Result<Space, Error> {
+    pub(crate) async fn space(self: &Arc<Self>, mirror: Arc<Mirror>) -> Result<Space, Error> {
         self.uses.synchronize().await?;
         let (view, this) = (self.local.view()?, self.clone());
-        let work = move || Forecast::new(&view, &this.local.settings, &this.uses.log).space();
+        let work = move || Forecast::new(&view, &this.local.settings(), &mirror, &this.uses.log).space();
         let (mut space, loose) = self.local.runtime.blocking("forecast", work).await??;
         for OrphanBlob { digest, since_ms, .. } in loose {
             if let Ok(Some(blob)) = self.local.blobs.open(&digest).await {
@@ -274,7 +280,11 @@ impl GarbageCollector {
         Ok(space)
     }
 
-    pub(crate) async fn recent_space(self: &Arc<Self>, wait: Duration) -> Result<Option<Space>, Error> {
+    pub(crate) async fn recent_space(
+        self: &Arc<Self>,
+        mirror: Arc<Mirror>,
+        wait: Duration,
+    ) -> Result<Option<Space>, Error> {
         let clock = self.local.runtime.clock.clone();
         let known = self.known_space.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some((at, space)) = &known
@@ -286,13 +296,40 @@ impl GarbageCollector {
         let calculating = self.local.detached("forecast", async move {
             // One at a time: the others wait for the next request.
             let Ok(_alone) = this.forecasting.try_lock() else { return Ok(None) };
-            let space = this.space().await?;
+            let space = this.space(mirror).await?;
             let known = Some((this.local.runtime.clock.monotonic(), space.clone()));
             *this.known_space.lock().unwrap_or_else(PoisonError::into_inner) = known;
             Ok(Some(space))
         });
         let new = timeout(&*clock, wait, calculating).await.unwrap_or(Ok(None))?;
         Ok(new.or(known.map(|(_, space)| space)))
+    }
+
+    /// Deletes those files of a locked group that are orphans and due; returns their number and their bytes.
+    async fn delete_files(
+        &self,
+        _alone: RwLockWriteGuard<'_, ()>,
+        digests: &[Digest],
+        is_due: impl Fn(&OrphanBlob) -> bool,
+    ) -> Result<(u64, u64), Error> {
+        let view = self.local.view()?;
+        let mut loose = Vec::new();
+        for digest in digests {
+            if view.orphan(digest)?.is_some_and(|entry| is_due(&entry)) {
+                loose.push(digest.clone());
+            }
+        }
+        drop(view);
+        let bytes = self.local.blobs.delete(&loose).await?;
+        self.layers.forget(&loose).await?;
+        let forgetting = loose.iter().map(|digest| {
+            self.local.note_present(digest);
+            self.local.submit(Command::ForgetBlob { digest: digest.clone() })
+        });
+        for forgotten in join_all(forgetting).await {
+            forgotten??;
+        }
+        Ok((loose.len() as u64, bytes))
     }
 
     /// Lists unused content again, so that removals that were decided before have no effect.
@@ -308,7 +345,7 @@ impl GarbageCollector {
             return self.local.submit(mount).await?.map(drop).map_err(|_| Error::BlobUnknown);
         }
         if is_old(view.unused_since(ReferenceKind::Manifest, &repository, &digest)?)
-            && let Some(record) = view.manifest(&repository, &digest)?
+            && let Some(record) = view.manifest_record(&repository, &digest)?
         {
             let put = PutManifest {
                 repository,
@@ -349,6 +386,7 @@ impl GarbageCollector {
 struct Run<'a> {
     gc: &'a GarbageCollector,
     local: &'a LocalStorage,
+    mirror: &'a Mirror,
     wait: Wait,
     until: Option<Duration>,
     now_ms: u64,
@@ -361,7 +399,12 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    async fn new(gc: &'a GarbageCollector, wait: Wait, until: Option<Duration>) -> Result<Self, Error> {
+    async fn new(
+        gc: &'a GarbageCollector,
+        mirror: &'a Mirror,
+        wait: Wait,
+        until: Option<Duration>,
+    ) -> Result<Self, Error> {
         gc.uses.synchronize().await?;
         let local = &*gc.local;
         let now_ms = local.runtime.clock.unix_ms();
@@ -374,7 +417,7 @@ impl<'a> Run<'a> {
             }
         }
         let (inquiry, signed, done) = (Inquiry::default(), BTreeMap::new(), Collected::default());
-        Ok(Self { gc, local, wait, until, now_ms, uploads, inquiry, signed, done })
+        Ok(Self { gc, local, mirror, wait, until, now_ms, uploads, inquiry, signed, done })
     }
 
     fn is_over(&self) -> bool {
@@ -424,7 +467,10 @@ impl<'a> Run<'a> {
         if was_deleted || local.view()?.keeper(repository, digest)?.is_some() {
             return Ok(true);
         }
-        Ok(self.inquiry.gather(uses, repository).await && self.is_due(unused, last_use()?))
+        let known_until_ms = self.inquiry.known_until_ms(uses, repository).await;
+        let used_ms = last_use()?;
+        Ok(self.is_due(unused, used_ms)
+            && due_ms(&local.settings(), self.mirror, unused, used_ms) <= Some(known_until_ms))
     }
 
     fn note_removed(&mut self, repository: RepositoryName, digest: Digest) -> Result<(), Error> {
@@ -437,9 +483,9 @@ impl<'a> Run<'a> {
 
     /// Whether the grace period is over and no push can rely on it.
     fn is_due(&self, unused: &Unused, pulled_ms: u64) -> bool {
-        let settings = &self.local.settings;
+        let settings = &*self.local.settings();
         let pause_ms = millis(push_pause(settings));
-        let Some(due_ms) = due_ms(settings, unused, pulled_ms) else { return false };
+        let Some(due_ms) = due_ms(settings, self.mirror, unused, pulled_ms) else { return false };
         let graceful = unused.kind == ReferenceKind::Blob || unused.cause == UnusedCause::Released;
         let wanted_ms = self.gc.wanted.last(&unused.repository, &unused.digest);
         let pushed_ms = if unused.cause == UnusedCause::Pushed { unused.since_ms } else { 0 };
@@ -530,32 +576,17 @@ impl<'a> Run<'a> {
             Wait::Full => self.local.settings.gc_grace,
             // It may be content of a source that restricts access, which a client is still reading.
             Wait::None if loose.expected => push_pause(&self.local.settings),
-            Wait::None => Duration::ZERO,
+            Wait::None => return true,
         };
         loose.since_ms + millis(wait) <= self.now_ms
     }
 
     /// Deletes files of one group that are still orphans.
     async fn remove_group(&mut self, digests: &[Digest]) -> Result<(), Error> {
-        let _alone = self.local.file_lock(&digests[0]).write().await;
-        let view = self.local.view()?;
-        let mut loose = Vec::new();
-        for digest in digests {
-            if view.orphan(digest)?.is_some_and(|entry| self.is_loose(&entry)) {
-                loose.push(digest.clone());
-            }
-        }
-        drop(view);
-        self.done.bytes += self.local.blobs.delete(&loose).await?;
-        self.gc.layers.forget(&loose).await?;
-        let forgetting = loose.iter().map(|digest| {
-            self.local.note_present(digest);
-            self.local.submit(Command::ForgetBlob { digest: digest.clone() })
-        });
-        for forgotten in join_all(forgetting).await {
-            forgotten??;
-            self.done.files += 1;
-        }
+        let alone = self.local.file_lock(&digests[0]).write().await;
+        let (files, bytes) = self.gc.delete_files(alone, digests, |orphan| self.is_loose(orphan)).await?;
+        self.done.files += files;
+        self.done.bytes += bytes;
         Ok(())
     }
 }
@@ -570,11 +601,11 @@ fn has_signature_tag(view: &View, repository: &RepositoryName, image: &Digest) -
 }
 
 /// When unused content is removed, in milliseconds since 1970; `None` if never.
-pub(crate) fn due_ms(settings: &Settings, unused: &Unused, pulled_ms: u64) -> Option<u64> {
+pub(crate) fn due_ms(settings: &Settings, mirror: &Mirror, unused: &Unused, pulled_ms: u64) -> Option<u64> {
     let wait = match (unused.kind, unused.cause) {
         (ReferenceKind::Blob, _) | (_, UnusedCause::Released) => settings.gc_grace,
         (ReferenceKind::Manifest, UnusedCause::Pushed | UnusedCause::TagMoved) => {
-            settings.gc_untagged_after?
+            settings.untagged_after(&unused.repository, mirror.is_mirrored(&unused.repository))?
         }
     };
     Some(unused.since_ms.max(pulled_ms) + millis(wait))

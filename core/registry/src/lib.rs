@@ -23,6 +23,7 @@ mod error;
 mod gate;
 pub mod gc;
 mod internal;
+pub mod jobs;
 mod layers;
 mod layout;
 mod local;
@@ -47,6 +48,7 @@ mod replica;
 pub mod scans;
 mod scrub;
 mod settings;
+mod shared_rows;
 mod signature_tag;
 mod signatures;
 mod source;
@@ -57,6 +59,7 @@ mod tag_order;
 #[cfg(test)]
 mod tests;
 mod upload;
+mod usage;
 mod volumes;
 
 pub use accounts::LedgerAccounts;
@@ -68,6 +71,7 @@ pub use decryption::{DECRYPTED_PREFIX, Decrypted};
 pub use delete::Removed;
 pub use error::Error;
 pub use gate::{Gate, MemberRegistry, ReadBack};
+pub use gc::eviction::ReplicaHolders;
 pub use internal::InternalRegistry;
 pub use layout::LayoutFile;
 pub use local::Membership;
@@ -86,17 +90,22 @@ pub use readiness::{DiskSpace, Reason};
 pub use referrers::{REFERRERS_PAGE_BYTES_MAX, ReferrersPage};
 pub use registry::{Parts, Registry};
 pub use replica::copies::Lifetime;
+pub use replica::immutable::conflicts::TagConflict;
+pub use replica::immutable::{Attestation, ReceivedChange, TagGuard};
+pub use replica::links::BlobLink;
 pub use scrub::ScrubStatus;
 pub use settings::{
     DecryptionRule, ImmutableTags, PolicyMode, PolicyRule, Quota, ScanException, ScanPolicy, ScanScope,
     Settings,
 };
+pub use shared_rows::{Session, SharedKeys};
 pub use signature_tag::signature_subject;
 pub use source::{
-    ArrivingFile, BlobStream, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind,
-    SourceStatus, SourceTraits, StreamedBlob, Upstream, UpstreamName,
+    ArrivingFile, BlobSender, BlobStream, Principal, RequestContext, Source, SourceBlob, SourceError,
+    SourceKind, SourceStatus, SourceTraits, StreamedBlob, Upstream, UpstreamName, fits_unconfirmed,
 };
 pub use upload::SMALL_BYTES_MAX;
+pub use usage::{DiskContent, DiskUsage};
 pub use volumes::{FrozenVolumes, VolumeStorage};
 
 pub use dockless_access::{

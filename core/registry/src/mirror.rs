@@ -3,7 +3,7 @@
 //! A lookup asks one source after the other: [`selection`] orders them, [`decision`] decides when the next one is asked,
 //! and [`request`] sends the requests. [`lookup`] lets concurrent requests for the same content share a lookup.
 //! [`verify`] and [`transfer`] check what comes back; [`health`] and [`absence`] remember failures and missing content.
-//! If a download breaks off, [`failover`] resumes it from the next source.
+//! If a download breaks off or is slow, [`race`] continues it at a source that [`failover`] chooses.
 
 mod absence;
 mod adopt;
@@ -15,6 +15,9 @@ mod health;
 mod in_place;
 mod lists;
 mod lookup;
+mod pace;
+mod pass_through;
+mod race;
 mod read_ahead;
 mod referrers;
 pub(crate) mod report;
@@ -25,13 +28,15 @@ mod successor;
 mod tags;
 mod tracked_source;
 mod transfer;
+mod upstreams;
 mod verify;
 mod visibility;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use arc_swap::ArcSwap;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_runtime::{BoxFuture, MetricRegistry};
+use dockless_runtime::{BoxFuture, MetricRegistry, Priority};
 use futures_util::FutureExt as _;
 
 use self::download::Downloads;
@@ -45,7 +50,7 @@ use self::successor::Successors;
 use self::tags::TagChecks;
 use self::tracked_source::{Answers, TrackedSource};
 use self::visibility::Visibilities;
-use crate::content::{BlobBody, BlobContent, Manifest};
+use crate::content::{BlobContent, Manifest};
 use crate::error::Error;
 use crate::local::LocalStorage;
 use crate::names::NameSync;
@@ -57,10 +62,9 @@ pub(crate) struct Mirror {
     pub(crate) names: NameSync,
     /// Shared with the mirrors made by [`Mirror::with_sources`].
     pub(crate) downloads: Arc<Downloads>,
-    /// In the configured order. Other code refers to a source by its position here.
-    sources: Arc<[Arc<TrackedSource>]>,
-    /// Whether a source restricts access. Then users do not share lookups.
-    pub(crate) private: bool,
+    /// In the configured order. Other code refers to a source by its position here, so a name keeps its position.
+    sources: ArcSwap<Arc<[Arc<TrackedSource>]>>,
+    answers: Answers,
     manifests: SharedLookups<Won<Manifest>>,
     blobs: SharedLookups<Won<Found>>,
     sizes: SharedLookups<Won<u64>>,
@@ -88,8 +92,8 @@ impl Mirror {
             local,
             names,
             downloads: Arc::default(),
-            private: sources.iter().any(|tracked| tracked.traits.private),
-            sources,
+            sources: ArcSwap::from_pointee(sources),
+            answers,
             manifests: SharedLookups::default(),
             blobs: SharedLookups::default(),
             sizes: SharedLookups::default(),
@@ -109,30 +113,39 @@ impl Mirror {
         Self { downloads: self.downloads.clone(), ..other }
     }
 
+    fn sources(&self) -> Arc<[Arc<TrackedSource>]> {
+        Arc::clone(&**self.sources.load())
+    }
+
+    /// Whether a source restricts access. Then users do not share lookups.
+    pub(crate) fn is_private(&self) -> bool {
+        self.sources.load().iter().any(|tracked| tracked.source.is_private())
+    }
+
     /// Whether there are no sources.
     pub(crate) fn is_empty(&self) -> bool {
-        !self.sources.iter().any(|tracked| tracked.source.is_present())
+        !self.sources.load().iter().any(|tracked| tracked.source.is_present())
     }
 
     /// The sources that may have content of a repository, in the order of their kinds.
     pub(crate) fn sources_of(&self, repository: &RepositoryName) -> Vec<Arc<dyn Source>> {
-        let mut sources: Vec<_> =
-            self.sources.iter().filter(|tracked| tracked.is_asked_about(repository)).collect();
+        let all = self.sources();
+        let mut sources: Vec<_> = all.iter().filter(|tracked| tracked.is_asked_about(repository)).collect();
         sources.sort_by_key(|tracked| tracked.traits.kind);
         sources.into_iter().map(|tracked| tracked.source.clone()).collect()
     }
 
     /// Whether a source stands for the other nodes of a swarm.
     pub(crate) fn is_member(&self, source: usize) -> bool {
-        self.sources[source].traits.kind == SourceKind::Member
+        self.sources.load()[source].traits.kind == SourceKind::Member
     }
 
     /// The upstream registry that this repository mirrors.
-    fn upstream_of(&self, repository: &RepositoryName) -> Option<&Arc<TrackedSource>> {
+    fn upstream_of(&self, repository: &RepositoryName) -> Option<Arc<TrackedSource>> {
         let owns = |tracked: &&Arc<TrackedSource>| {
             tracked.source.upstream().is_some_and(|upstream| upstream.owns(repository))
         };
-        self.sources.iter().find(owns)
+        self.sources.load().iter().find(owns).cloned()
     }
 
     /// Whether the repository mirrors an upstream registry.
@@ -140,23 +153,31 @@ impl Mirror {
         self.upstream_of(repository).is_some()
     }
 
+    /// Whether the repository mirrors an upstream registry that has lately answered in time.
+    pub(crate) fn has_working_upstream(&self, repository: &RepositoryName) -> bool {
+        let now = self.local.runtime.clock.monotonic();
+        self.upstream_of(repository).is_some_and(|tracked| tracked.health().is_reliable(now))
+    }
+
     /// The repository of an upstream registry that a client may mean: by its host, or the default for names without
     /// one.
     pub(crate) fn upstream_name(&self, context: &RequestContext) -> Option<UpstreamName> {
-        let upstreams = self.sources.iter().filter_map(|tracked| tracked.source.upstream());
+        let sources = self.sources.load();
+        let upstreams = sources.iter().filter_map(|tracked| tracked.source.upstream());
         let mut names: Vec<UpstreamName> = upstreams.filter_map(|upstream| upstream.named(context)).collect();
         names.sort_by_key(|name| !name.explicit);
         names.into_iter().next()
     }
 
     pub(crate) fn upstream_names(&self) -> Vec<String> {
-        let upstreams = self.sources.iter().filter(|tracked| tracked.source.upstream().is_some());
+        let sources = self.sources.load();
+        let upstreams = sources.iter().filter(|tracked| tracked.source.upstream().is_some());
         upstreams.map(|tracked| tracked.traits.label.clone()).collect()
     }
 
     /// The names of the sources, in their order.
-    pub(crate) fn labels(&self) -> impl Iterator<Item = &str> {
-        self.sources.iter().map(|tracked| tracked.traits.label.as_str())
+    pub(crate) fn labels(&self) -> Vec<String> {
+        self.sources.load().iter().map(|tracked| tracked.traits.label.clone()).collect()
     }
 
     /// Gets a manifest from a source.
@@ -179,28 +200,36 @@ impl Mirror {
         }
     }
 
-    /// Gets a blob from a source. It is verified, or is verified while it is read. The errors are those of
-    /// [`Mirror::manifest`].
+    /// Gets a blob from a source, also if the disk has no room for it. It is verified, or is verified while it is read.
+    /// The errors are those of [`Mirror::manifest`].
     pub(crate) async fn blob(
         &self,
         context: &RequestContext,
         digest: &Digest,
     ) -> Result<Won<BlobContent>, Error> {
         if let Some(download) = self.downloads.find(&context.repository, digest) {
-            let blob = download.read();
-            let content = BlobContent { size: blob.size, body: BlobBody::File(blob) };
-            return Ok(Won { content, source: download.source, from: Some(download.from.clone()) });
+            return Ok(self.follow(context, digest, &download));
         }
         let wanted = digest.clone();
         let ask: Ask<Found> = Arc::new(move |request: SourceRequest| request.blob(wanted.clone()).boxed());
         let key = LookupKey::blob(context, digest);
-        let Won { content: found, source, .. } = self.ask(&self.blobs, key.clone(), ask.clone()).await?;
-        if let Some((content, from)) = found.take() {
-            return Ok(Won { content, source, from });
+        let mut asked = self.ask(&self.blobs, key.clone(), ask.clone()).await;
+        loop {
+            let Won { content: found, source, .. } = match asked {
+                Err(Error::DiskFull) => return Box::pin(self.pass_through(context, digest)).await,
+                asked => asked?,
+            };
+            let content = match found {
+                Found::Arriving(download) => return Ok(self.follow(context, digest, &download)),
+                Found::Shared(content) => Some(content),
+                Found::Once(content) => lock(&content).take(),
+            };
+            if let Some(content) = content {
+                return Ok(Won { content, source, from: None });
+            }
+            // An unshared lookup keeps its result.
+            asked = self.begin(&key, &ask).await.map_err(|refused| refused.error);
         }
-        let own = self.begin(&key, &ask).await.map_err(|refused| refused.error)?;
-        let (content, from) = own.content.take().expect("an unshared lookup keeps its result");
-        Ok(Won { content, source: own.source, from })
     }
 
     /// The size of a blob according to a source. Only if the source does not know it, the blob is copied.
@@ -218,10 +247,11 @@ impl Mirror {
             return Ok(size);
         }
         let wanted = digest.clone();
-        let ask = move |request: SourceRequest| request.copy(wanted.clone()).boxed();
+        let priority = if self.is_mirrored(&context.repository) { Priority::Cache } else { Priority::Push };
+        let ask = move |request| SourceRequest { priority, ..request }.copy(wanted.clone()).boxed();
         let Won { content: size, source, .. } =
             self.ask(&self.copies, LookupKey::blob(context, digest), Arc::new(ask)).await?;
-        let source = self.sources[source].traits.label.as_str();
+        let source = self.sources()[source].traits.label.clone();
         tracing::info!(repository = %context.repository, %digest, size, %source, "copied a blob from a source");
         Ok(size)
     }
@@ -232,7 +262,7 @@ impl Mirror {
         key: LookupKey,
         ask: Ask<T>,
     ) -> Result<Won<T>, Error> {
-        look_up(running, &key, !self.private, || self.begin(&key, &ask)).await
+        look_up(running, &key, !self.is_private(), || self.begin(&key, &ask)).await
     }
 
     /// Begins a lookup that is not shared.
@@ -241,7 +271,7 @@ impl Mirror {
         key: &LookupKey,
         ask: &Ask<T>,
     ) -> BoxFuture<'static, Result<Won<T>, LookupError>> {
-        let (local, sources) = (self.local.clone(), self.sources.clone());
+        let (local, sources) = (self.local.clone(), self.sources());
         Box::pin(RunningLookup::run(local, self.downloads.clone(), sources, key.clone(), ask.clone()))
     }
 }

@@ -1,12 +1,14 @@
 //! The trait [`Names`]: other nodes that may know newer changes of tags.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use dockless_meta::{LedgerError, NodeId};
 use dockless_oci::{Digest, Reference, RepositoryName};
 
 use crate::error::Error;
+use crate::replica::links::BlobLink;
 
 /// Whether a tag in the ledger is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,8 +62,8 @@ pub enum NamesError {
     NoSwarm(usize),
     /// A change needs replicas, and its repository is not shared.
     #[error(
-        "`swarm.acknowledge` requires {required} replicas, but {repository} needs a login and is not replicated: set \
-         `swarm.private = \"members\"` on all members, or leave it out of `swarm.share`"
+        "`swarm.acknowledge` requires {required} replicas, but {repository} needs a login and is not replicated: run \
+         `dockless swarm merge`, set `swarm.private` to `shared` or `members`, or leave it out of `swarm.share`"
     )]
     PrivateNotReplicated {
         /// The number of nodes that must have the change.
@@ -107,6 +109,10 @@ pub trait Names: Send + Sync {
     /// Asks the nodes that have a repository for the latest changes of some names, or of all. Has a timeout.
     async fn refresh(&self, repository: &RepositoryName, names: Option<&[Reference]>) -> Freshness;
 
+    /// Like [`Names::refresh`] for all names, without reusing an earlier answer. Returns whether every node that may
+    /// have changed one has answered.
+    async fn refresh_completely(&self, repository: &RepositoryName) -> bool;
+
     /// Like [`Names::refresh`], before this node changes the names, so that its change becomes the latest.
     ///
     /// # Errors
@@ -132,13 +138,19 @@ pub trait Names: Send + Sync {
         name: Option<&Reference>,
     ) -> Result<(), NamesError>;
 
+    /// See [`Registry::is_list_complete`](crate::Registry::is_list_complete).
+    fn is_list_complete(&self, repository: Option<&RepositoryName>, begun: Duration) -> bool;
+
+    /// The links of a blob on the nodes that respond: in one repository, or in any.
+    async fn links(&self, digest: &Digest, repository: Option<&RepositoryName>) -> Vec<BlobLink>;
+
     /// The other nodes that mirror the upstream registry of a repository, and whose tags this node trusts.
     fn mirrors_of(&self, repository: &RepositoryName) -> Vec<NodeId>;
 
     /// Copies the referrers of `subject` from other nodes.
     ///
     /// # Errors
-    /// One that a node lists could not be copied.
+    /// One that a node lists could not be copied, or a node that may be the only one with some did not respond.
     async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest)
     -> Result<(), NamesError>;
 }
@@ -155,6 +167,11 @@ impl NameSync {
     ) -> Freshness {
         let Some(others) = &self.0 else { return Freshness::Current };
         others.refresh(repository, names).await
+    }
+
+    pub(crate) async fn refresh_completely(&self, repository: &RepositoryName) -> bool {
+        let Some(others) = &self.0 else { return true };
+        others.refresh_completely(repository).await
     }
 
     /// Gets the latest changes of some names from other nodes, so that a change here becomes the latest one.

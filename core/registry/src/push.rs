@@ -1,5 +1,7 @@
 //! Pushes of manifests. A manifest and its tags are stored together or not at all.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use dockless_meta::command::{Command, PutManifest, Rejection, TagCondition};
 use dockless_meta::is_object_tag;
@@ -89,20 +91,20 @@ impl Registry {
                     Box::pin(self.put_cosign_signatures(context, tag, &request)).await
                 }
                 _ => {
-                    self.store_manifest(context, request, pushed_ms, self.policy_rule(&context.repository))
+                    self.store_manifest(context, request, pushed_ms, &self.policy_rules(&context.repository))
                         .await
                 }
             }
         })
     }
 
-    /// Stores a manifest exactly as requested, unless `rule` refuses it.
+    /// Stores a manifest exactly as requested, unless one of `rules` refuses it.
     pub(crate) async fn store_manifest(
         &self,
         context: &RequestContext,
         request: PutRequest,
         pushed_ms: Option<u64>,
-        rule: Option<&PolicyRule>,
+        rules: &[Arc<PolicyRule>],
     ) -> Result<PutDone, Error> {
         let repository = &context.repository;
         self.local.writable()?;
@@ -117,7 +119,7 @@ impl Registry {
             media_type: parsed.media_type.clone(),
             bytes: request.bytes.clone(),
         };
-        if let Some(rule) = rule {
+        for rule in rules {
             self.apply_to_push(rule, context, &manifest, repository, &request.reference).await?;
         }
         let is_new = self.local.view()?.manifest_head(repository, &digest)?.is_none();
@@ -131,13 +133,17 @@ impl Registry {
         let missing = self.count_missing(repository, &digest, &parsed.facts).await?;
         let subject = parsed.facts.subject.clone();
         let used: Vec<Digest> = parsed.facts.references.iter().map(|used| used.digest.clone()).collect();
+        self.local.restore_lost(&used).await?;
+        let is_change =
+            |tag: &&Tag| request.if_match.is_some() || !self.is_immutably_tagged(repository, tag, &digest);
+        let changed_tags = tags.iter().filter(is_change).cloned().collect();
         let put = PutManifest {
             repository: repository.clone(),
             digest: digest.clone(),
             media_type: parsed.media_type,
             bytes: request.bytes,
             facts: parsed.facts,
-            tags: tags.clone(),
+            tags: changed_tags,
             only_if: request.if_match,
             immutable_tags: tags.iter().all(|tag| self.settings().is_immutable(repository, tag)),
             require_references: self.settings().require_blobs,
@@ -147,6 +153,8 @@ impl Registry {
             self.note_use(repository, &request.reference, &digest).await;
         }
         let is_mutable_object = |tag| is_object_tag(tag) && !self.settings().is_immutable(repository, tag);
+        let repeated =
+            self.local.repeated_tags(repository, &digest, if pushed_ms.is_none() { &tags } else { &[] })?;
         let not_expiring = if is_new { None } else { Some(self.local.expiry.read().await) };
         match pushed_ms {
             Some(pushed_ms) => Box::pin(self.commit_imported(put, pushed_ms)).await?,
@@ -157,6 +165,7 @@ impl Registry {
             None => self.commit(put).await?,
         }
         drop(not_expiring);
+        Box::pin(self.local.outlast_expiry(repository, &digest, repeated)).await?;
         self.quotas.added(repository, size);
         self.gc.wanted.used(repository, &used, &digest);
         for _ in &tags {

@@ -12,7 +12,9 @@ use dockless_store::BlobStore;
 use crate::decryption::DecryptionCache;
 use crate::error::Error;
 use crate::gate::RecentPushes;
+use crate::gc::eviction::Evictor;
 use crate::gc::{self, GarbageCollector};
+use crate::jobs::Jobs;
 use crate::layers::Layers;
 use crate::local::LocalStorage;
 use crate::mirror::Mirror;
@@ -29,6 +31,7 @@ use crate::source::Source;
 use crate::statistics::{Statistics, TotalsCollector};
 use crate::sweep;
 use crate::tag_order::TagOrders;
+use crate::usage::RecentUsage;
 
 /// The number of promised blobs that are remembered: those of about a thousand pushes.
 const PROMISED_MAX: usize = 20_000;
@@ -72,6 +75,8 @@ pub struct Registry {
     pub(crate) name_cache: Arc<NameCache>,
     pub(crate) tag_orders: Arc<TagOrders>,
     pub(crate) gc: Arc<GarbageCollector>,
+    pub(crate) evictor: Arc<Evictor>,
+    pub(crate) usage: Arc<RecentUsage>,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) scrubber: Arc<Scrubber>,
     pub(crate) layers: Arc<Layers>,
@@ -84,6 +89,7 @@ pub struct Registry {
     pub(crate) pulled_from_sources: Arc<Lru<(RepositoryName, Digest), ()>>,
     pub(crate) policy: Arc<PolicyCaches>,
     pub(crate) recent_pushes: Arc<RecentPushes>,
+    pub(crate) jobs: Arc<Jobs>,
 }
 
 impl std::fmt::Debug for Registry {
@@ -102,11 +108,14 @@ impl Registry {
             Arc::new(LocalStorage::new(parts.ledger, parts.blobs, parts.runtime, parts.settings, statistics));
         let mirror =
             Arc::new(Mirror::new(local.clone(), NameSync(parts.names), parts.sources, parts.metrics));
-        let pulls = Arc::new(Pulls::new(mirror.labels(), parts.metrics));
-        let Settings { data_directory, index, disk_free_min, .. } = local.settings.clone();
-        let layers = Arc::new(Layers::new(local.runtime.clone(), data_directory, index, disk_free_min));
+        let pulls = Arc::new(Pulls::new(&mirror.labels(), parts.metrics));
+        let Settings { data_directory, index, .. } = local.settings.clone();
+        let layers = Arc::new(Layers::new(local.runtime.clone(), data_directory, index));
         layers.register(parts.metrics);
         let gc = Arc::new(GarbageCollector::new(local.clone(), layers.clone()));
+        let evictor = Arc::new(Evictor::new(local.clone(), gc.clone(), mirror.clone()));
+        local.runtime.budget.register(Arc::<Evictor>::downgrade(&evictor));
+        local.runtime.budget.register(Arc::<Layers>::downgrade(&layers));
         let quotas = Arc::new(Quotas::new(local.clone()));
         let scrubber = Arc::new(Scrubber::new(local.clone()));
         parts.metrics.register_collector(Box::new(SpaceCollector(Arc::downgrade(&quotas))));
@@ -128,6 +137,8 @@ impl Registry {
             name_cache: Arc::default(),
             tag_orders: Arc::default(),
             gc,
+            evictor,
+            usage: Arc::default(),
             quotas,
             scrubber,
             layers,
@@ -137,6 +148,7 @@ impl Registry {
             pulled_from_sources: Arc::new(Lru::new(PULLED_MAX)),
             policy: Arc::default(),
             recent_pushes: Arc::default(),
+            jobs: Arc::default(),
         }
     }
 
@@ -147,7 +159,7 @@ impl Registry {
         // The other nodes count these lookups.
         let metrics = MetricRegistry::new();
         let mirror = Arc::new(self.mirror.with_sources(sources, &metrics));
-        let pulls = Arc::new(Pulls::new(mirror.labels(), &metrics));
+        let pulls = Arc::new(Pulls::new(&mirror.labels(), &metrics));
         // With fewer sources it may miss a signature, so it keeps its verdicts to itself.
         Self { mirror, pulls, policy: Arc::default(), ..self.clone() }
     }
@@ -157,9 +169,27 @@ impl Registry {
         self.local.view()
     }
 
+    /// The work that one member does for all.
+    pub fn jobs(&self) -> &Arc<Jobs> {
+        &self.jobs
+    }
+
     /// The settings in force.
-    pub fn settings(&self) -> &Settings {
-        &self.local.settings
+    pub fn settings(&self) -> Arc<Settings> {
+        self.local.settings()
+    }
+
+    /// Applies other immutable tags, retention rules, quotas and trust policies. The other fields must be unchanged.
+    pub fn replace_settings(&self, settings: Settings) {
+        self.quotas.replace(&settings.quotas);
+        self.gc.uses.log.apply_settings(&settings, self.local.runtime.clock.unix_ms());
+        self.local.current_settings.store(Arc::new(settings));
+    }
+
+    /// Mirrors these upstream registries from now on. One that it mirrors already keeps its health and caches; running
+    /// downloads finish.
+    pub fn replace_upstreams(&self, upstreams: &[Arc<dyn Source>]) {
+        self.mirror.replace_upstreams(upstreams, |labels| self.pulls.add_sources(labels));
     }
 
     /// Ends the background tasks, then the ledger. Submitted changes are completed, later ones are refused. Call it

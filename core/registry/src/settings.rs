@@ -33,8 +33,10 @@ pub struct Settings {
     pub gc_untagged_after: Option<Duration>,
     /// `gc.retention`: which tags are kept, by repository. Without a rule, all are.
     pub retention: Vec<Retention>,
-    /// `trust.policy`: what images must meet to be served; the first matching rule applies.
-    pub policy: Vec<PolicyRule>,
+    /// The retention rules in the ledger. Where one of them and one of `retention` match, a tag stays if either keeps it.
+    pub shared_retention: Vec<Retention>,
+    /// `trust.policy`: what images must meet to be served; of each list, the first matching rule applies.
+    pub policy: Vec<Arc<PolicyRule>>,
     /// `scan`: which scans the images of which repositories get.
     pub scans: Vec<ScanScope>,
     /// `trust.signature_api`: see [`Settings::announces_signature_api`].
@@ -49,10 +51,8 @@ pub struct Settings {
     pub scrub_every: Option<Duration>,
     /// `limits.cache_bytes_max`: the size of the cache for manifests and small blobs; 0 disables it.
     pub cache_bytes_max: usize,
-    /// The data directory, whose free space is part of the readiness; `None` for a registry in memory.
+    /// The data directory; `None` for a registry in memory.
     pub data_directory: Option<std::path::PathBuf>,
-    /// The node is not ready while the disk has fewer free bytes.
-    pub disk_free_min: u64,
 }
 
 impl Default for Settings {
@@ -67,6 +67,7 @@ impl Default for Settings {
             gc_untagged_after: Some(Duration::from_secs(30 * 24 * 3600)),
             scrub_every: Some(Duration::from_secs(30 * 24 * 3600)),
             retention: Vec::new(),
+            shared_retention: Vec::new(),
             policy: Vec::new(),
             scans: Vec::new(),
             signature_api: false,
@@ -75,7 +76,6 @@ impl Default for Settings {
             index: IndexSettings::default(),
             cache_bytes_max: 64 << 20,
             data_directory: None,
-            disk_free_min: dockless_store::Settings::default().free_bytes_min,
         }
     }
 }
@@ -101,6 +101,12 @@ impl Settings {
         scans.map(|scan| scan.name.as_str())
     }
 
+    /// How long a repository keeps a manifest without a tag; `None` means for ever.
+    pub(crate) fn untagged_after(&self, repository: &RepositoryName, is_mirrored: bool) -> Option<Duration> {
+        let of_rule = self.retention_of(repository, is_mirrored).and_then(|rule| rule.keep.untagged_for);
+        of_rule.or(self.gc_untagged_after).filter(|time| *time != Duration::MAX)
+    }
+
     /// Whether the repository can have immutable tags.
     pub(crate) fn has_immutable(&self, repository: &RepositoryName) -> bool {
         self.immutable_tags.iter().any(|rule| rule.repositories.matches(repository.as_str()))
@@ -118,11 +124,19 @@ impl Settings {
 
     /// The retention rule of a repository. A mirror follows only rules that name its upstream registry, and the
     /// snapshots of a volume only rules that name `volumes/`.
-    pub(crate) fn retention_of(&self, repository: &RepositoryName, is_mirrored: bool) -> Option<&Retention> {
-        self.retention.iter().find(|Retention { repositories, .. }| {
+    pub(crate) fn retention_of(&self, repository: &RepositoryName, is_mirrored: bool) -> Option<Retention> {
+        let applies = |Retention { repositories, .. }: &&Retention| {
             repositories.applies_to(repository.as_str(), RuleKind::Retention)
                 && (repositories.names_namespace() || !is_mirrored)
-        })
+        };
+        let first = [&self.retention, &self.shared_retention].map(|rules| rules.iter().find(applies));
+        let untagged_for = self.gc_untagged_after.unwrap_or(Duration::MAX);
+        first.into_iter().flatten().cloned().reduce(|one, other| one.or(other, untagged_for))
+    }
+
+    /// All retention rules.
+    pub(crate) fn retention_rules(&self) -> impl Iterator<Item = &Retention> {
+        self.retention.iter().chain(&self.shared_retention)
     }
 }
 
@@ -157,6 +171,21 @@ pub struct Retention {
     pub keep: Keep,
 }
 
+impl Retention {
+    /// The rule that keeps what this one or `other` keeps. `untagged_for` is the time of a rule that names none.
+    fn or(mut self, other: Self, untagged_for: Duration) -> Self {
+        self.keep.newest = self.keep.newest.max(other.keep.newest);
+        self.keep.pushed_within = self.keep.pushed_within.max(other.keep.pushed_within);
+        self.keep.pulled_within = self.keep.pulled_within.max(other.keep.pulled_within);
+        self.keep.untagged_for = match (self.keep.untagged_for, other.keep.untagged_for) {
+            (None, None) => None,
+            (one, other) => Some(one.unwrap_or(untagged_for).max(other.unwrap_or(untagged_for))),
+        };
+        self.keep.tags.extend(other.keep.tags);
+        self
+    }
+}
+
 /// Conditions for keeping a tag, one of which must be met. Immutable tags, tags of unknown age and objects of
 /// buckets are always kept, and signature tags as long as their image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -169,6 +198,8 @@ pub struct Keep {
     pub pulled_within: Option<Duration>,
     /// Keep tags that match one of these patterns ([`Pattern::parse_tags`]).
     pub tags: Vec<Pattern>,
+    /// How long manifests without a tag are kept, instead of `gc.untagged_after`; [`Duration::MAX`] means for ever.
+    pub untagged_for: Option<Duration>,
 }
 
 /// What happens to an image that does not meet a rule.
@@ -185,6 +216,12 @@ pub enum PolicyMode {
 /// What the images of some repositories must meet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyRule {
+    /// Verdicts are cached by this number, so no other rule of the process may have it. Not 0.
+    pub id: u64,
+    /// The list that it belongs to. The rules of a list are adjacent.
+    pub list: usize,
+    /// Why the rule cannot be read. It then refuses every image.
+    pub unreadable: Option<String>,
     /// The pattern for repositories.
     pub repositories: Pattern,
     /// What happens to other images.

@@ -5,11 +5,13 @@
 
 pub mod accounts;
 pub mod activity;
+pub mod guests;
 pub mod images;
 pub mod node;
 pub mod nodes;
 pub mod prefetch;
 pub mod repositories;
 pub mod scans;
+pub mod settings;
 pub mod storage;
 pub mod volumes;

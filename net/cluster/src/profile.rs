@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use dockless_meta::record;
+use dockless_oci::RepositoryName;
 use dockless_registry::access::Pattern;
+use dockless_registry::jobs::Offers;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -16,13 +18,17 @@ pub(crate) struct Versions {
     pub(crate) records: u8,
     /// Of the requests between members ([`Request::version`](crate::message::Request::version)).
     pub(crate) messages: u8,
+    /// Of the settings in the ledger; 0 if it ignores them.
+    #[serde(default)]
+    pub(crate) settings: u8,
 }
 
 impl Versions {
     /// This release.
-    pub(crate) const OWN: Self = Self { records: record::v5::VERSION, messages: 3 };
+    pub(crate) const OWN: Self =
+        Self { records: record::v5::VERSION, messages: 3, settings: dockless_rest::settings::LEVEL };
     /// Releases that announce nothing. Also assumed for a member that has not answered yet.
-    pub(crate) const BASELINE: Self = Self { records: 4, messages: 1 };
+    pub(crate) const BASELINE: Self = Self { records: 4, messages: 1, settings: 0 };
 }
 
 /// A member's release and settings.
@@ -31,11 +37,14 @@ pub(crate) struct Profile {
     pub(crate) release: String,
     pub(crate) versions: Versions,
     pub(crate) policy: Policy,
+    /// `None` from earlier releases, and while the member starts.
+    #[serde(default)]
+    pub(crate) jobs: Option<Offers>,
 }
 
 impl Profile {
     pub(crate) fn new(policy: Policy) -> Self {
-        Self { release: env!("CARGO_PKG_VERSION").to_owned(), versions: Versions::OWN, policy }
+        Self { release: env!("CARGO_PKG_VERSION").to_owned(), versions: Versions::OWN, policy, jobs: None }
     }
 }
 
@@ -55,9 +64,14 @@ pub struct Policy {
     pub(crate) grace: Duration,
     /// `None` means never.
     pub(crate) untagged_after: Option<Duration>,
+    /// The repositories and `untagged_after` of each retention rule, if any of them has one.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    untagged_rules: Vec<(String, Option<Duration>)>,
     /// Only compared, as are the quotas.
     pub(crate) retention: Vec<Value>,
     quotas: Vec<Value>,
+    /// A hash of all settings of the registry in the member's configuration; `None` if it has not told.
+    pub(crate) rules: Option<u64>,
 }
 
 impl From<&dockless_registry::Settings> for Policy {
@@ -70,20 +84,40 @@ impl From<&dockless_registry::Settings> for Policy {
             let keep = &rule.keep;
             let mut tags: Vec<_> = keep.tags.iter().map(Pattern::as_str).collect();
             tags.sort_unstable();
-            json!([rule.repositories, keep.newest, keep.pushed_within, keep.pulled_within, tags])
+            let rule = json!([rule.repositories, keep.newest, keep.pushed_within, keep.pulled_within, tags]);
+            // Without it, a rule is described as by earlier releases.
+            match keep.untagged_for {
+                Some(time) => json!([rule, time]),
+                None => rule,
+            }
         });
         let quotas = settings.quotas.iter().map(|quota| json!([quota.repositories, quota.bytes, quota.each]));
+        let has_untagged = settings.retention.iter().any(|rule| rule.keep.untagged_for.is_some());
+        let untagged_rules = settings.retention.iter().filter(|_| has_untagged);
+        let untagged_rules =
+            untagged_rules.map(|rule| (rule.repositories.to_string(), rule.keep.untagged_for));
         Self {
             immutable,
             grace: settings.gc_grace,
             untagged_after: settings.gc_untagged_after,
+            untagged_rules: untagged_rules.collect(),
             retention: retention.collect(),
             quotas: quotas.collect(),
+            rules: None,
         }
     }
 }
 
 impl Policy {
+    /// How long it keeps a manifest without a tag.
+    pub(crate) fn untagged_for(&self, repository: &RepositoryName) -> Duration {
+        let matches =
+            |names: &str| Pattern::parse(names).is_ok_and(|names| names.matches(repository.as_str()));
+        let of_rule =
+            self.untagged_rules.iter().find(|(names, _)| matches(names)).and_then(|(_, time)| *time);
+        of_rule.or(self.untagged_after).unwrap_or(Duration::MAX)
+    }
+
     /// The configuration keys in which two policies differ.
     pub(crate) fn differences(&self, other: &Self) -> Vec<&'static str> {
         let keys = [

@@ -4,6 +4,7 @@ mod changes;
 mod clocks;
 mod departures;
 mod lists;
+mod liveness;
 mod ownership;
 mod status;
 
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_overlay::Position;
-use dockless_registry::{InternalRegistry, Source};
+use dockless_registry::{InternalRegistry, Source, TagGuard};
 use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{Runtime, Shutdown};
 use dockless_transport::{Discovery, Member, NodeKey};
@@ -20,16 +21,19 @@ use dockless_transport::{Discovery, Member, NodeKey};
 pub(crate) use self::changes::{ChangesQuery, MemberChanges};
 pub(crate) use self::clocks::{Clocks, check_clock};
 pub(crate) use self::departures::{DEPARTURES_MAX, Departures};
+pub(crate) use self::lists::ListGaps;
+pub(crate) use self::liveness::{Asked, GONE_AFTER, Liveness, SILENT_AFTER};
 pub(crate) use self::status::{JOINED_WITHIN, NodeStatuses};
 use crate::client::MemberClient;
+use crate::guest::Guest;
 use crate::settings::Role;
 use crate::sharing::Sharing;
 
 /// Bytes that were received from other members, by the member's name.
 pub(crate) type Received = Family<[(&'static str, String); 1], Counter>;
 
-/// What all parts of a member share. The state that changes is private to [`Departures`], [`Clocks`] and
-/// [`NodeStatuses`].
+/// What all parts of a member share. The state that changes is private to [`Departures`], [`Clocks`],
+/// [`NodeStatuses`] and [`Liveness`].
 pub(crate) struct Peers {
     pub(crate) runtime: Runtime,
     pub(crate) key: NodeKey,
@@ -41,12 +45,17 @@ pub(crate) struct Peers {
     pub(crate) discovery: Discovery,
     pub(crate) client: MemberClient,
     pub(crate) sharing: Sharing,
+    /// Set if this node and all that it knows are guests.
+    pub(crate) guest: Option<Arc<Guest>>,
     pub(crate) registry: InternalRegistry,
+    pub(crate) tags: Arc<TagGuard>,
+    pub(crate) gaps: ListGaps,
     /// Engines of this machine whose images other members may pull, and the registry beside this node.
     pub(crate) engines: Vec<Arc<dyn Source>>,
     pub(crate) departures: Departures,
     pub(crate) clocks: Clocks,
     pub(crate) statuses: NodeStatuses,
+    pub(crate) liveness: Liveness,
     pub(crate) received: Received,
 }
 
@@ -104,7 +113,9 @@ impl Peers {
 
     /// Counts bytes that were received from a member.
     pub(crate) fn received(&self, from: &Member, bytes: u64) {
-        self.received.get_or_create(&[("member", label(from))]).inc_by(bytes);
+        // Guests have a new id after each start.
+        let member = if self.guest.is_some() { "guests".to_owned() } else { label(from) };
+        self.received.get_or_create(&[("member", member)]).inc_by(bytes);
     }
 
     /// Like [`Peers::received`], by the id of the member.

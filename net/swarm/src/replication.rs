@@ -11,6 +11,7 @@ mod release;
 mod spread;
 mod state;
 mod summary;
+mod surplus;
 mod tracker;
 
 use std::sync::{Arc, Mutex};
@@ -120,6 +121,7 @@ impl Replication {
             is_pure_cache,
             offered,
         });
+        replication.peers.registry.set_replica_holders(Arc::<Self>::downgrade(&replication));
         replication.peers.spawn("replication", replication.clone().maintain_replicas());
         replication.peers.spawn("surplus replicas", replication.clone().keep_evicting_surplus());
         replication.peers.spawn("state of replication", replication.clone().save_changes());
@@ -284,8 +286,12 @@ impl Replication {
     /// repositories that are not tracked.
     fn track_changes(&self, lists: bool) -> Result<(), Error> {
         let mut tracker = lock(&self.state.tracker);
+        let restored = self.peers.tags.take_restored();
         let view = self.peers.registry.snapshot()?;
         let at = self.peers.runtime.clock.monotonic() + PASSED_ON_AFTER;
+        for repository in restored.iter().filter(|name| self.needs_replicas(name)) {
+            tracker.note_change(repository, view.index(), Duration::ZERO);
+        }
         while let Some(read) = tracker.read.filter(|read| *read < view.index()) {
             let events = match view.events(read, PAGE) {
                 Err(LedgerError::Trimmed { .. }) => {

@@ -18,6 +18,9 @@ use crate::wire::{FetchRequest, Names, PAGE_MAX};
 impl Swarm {
     /// Handles a request of another member.
     pub async fn answer(self: &Arc<Self>, node: &NodeId, request: Request) -> Response {
+        if let Some(response) = self.answer_guest(node, &request).await {
+            return response;
+        }
         if request.path == "rotate" && request.method == Method::POST {
             let Ok(rotation) = serde_json::from_slice(&request.body) else { return Response::unknown() };
             let swarm = self.clone();
@@ -33,11 +36,20 @@ impl Swarm {
             return Response::refusal(StatusCode::SERVICE_UNAVAILABLE, "this node is in no swarm now");
         };
         running.peers.statuses.note_heard(node);
+        running.peers.heard(node);
         running.peers.discovery.touch(node);
+        if let Some(path) = request.path.strip_prefix("accounts/").filter(|_| request.method == Method::POST)
+        {
+            drop(running);
+            return Box::pin(self.answer_accounts(node, path, &request)).await;
+        }
+        if request.path == "upload" && request.method == Method::GET {
+            return self.uploads.on_status_request(&running.peers, node, &request).await;
+        }
         let mut member = running.peers.discovery.member(node);
         // Without its description, private content would look absent to a member that has just connected.
         if running.peers.sharing.has_accounts()
-            && matches!(request.path.as_str(), "changes" | "replicas" | "summary")
+            && matches!(request.path.as_str(), "changes" | "deletions" | "links" | "replicas" | "summary")
             && member.as_ref().is_none_or(|member| member.protocol == 0)
         {
             member = running.peers.discovery.reach(node).await;
@@ -58,7 +70,9 @@ impl Swarm {
     /// Whether another member may read a repository.
     #[must_use]
     pub fn may_read(&self, node: &NodeId, repository: &RepositoryName) -> bool {
-        let Some(running) = self.running() else { return false };
+        let Some(running) = self.running().filter(|running| running.peers.guest.is_none()) else {
+            return false;
+        };
         running.peers.sharing.may_read(running.peers.discovery.member(node).as_ref(), repository)
     }
 }
@@ -96,6 +110,10 @@ impl Running {
                 None => Err(Error::NameUnknown),
             },
             "uses" if member.is_some() || readable.is_some() => self.answer_uses(readable, request).await,
+            "links" if reading => self.names.on_links_request(member, request).await,
+            "deletions" if request.method == Method::POST => {
+                self.names.on_deletions(node, &readable.ok_or(Error::NameUnknown)?, &request.body).await
+            }
             "engine-tags" if reading => match readable {
                 Some(repository) => self.engine_tags(&repository).await,
                 None => Err(Error::NameUnknown),
@@ -123,7 +141,7 @@ impl Running {
             "manifest" if reading => {
                 let digest = request.get("digest").and_then(|digest| Digest::parse(digest).ok());
                 let (repository, digest) = readable.zip(digest).ok_or(Error::ManifestUnknown)?;
-                let record = self.peers.registry.snapshot()?.manifest(&repository, &digest)?;
+                let record = self.peers.registry.snapshot()?.manifest_record(&repository, &digest)?;
                 Ok(Response::Json(StatusCode::OK, record.ok_or(Error::ManifestUnknown)?.bytes.to_vec()))
             }
             "heartbeat" if request.method == Method::POST => {
@@ -143,6 +161,9 @@ impl Running {
                 self.locator.inherit_claims(member, claims);
                 Ok(Response::json(&true))
             }
+            "jobs" | "job" if request.method == Method::POST => {
+                Ok(self.jobs.answer(member, readable, request).await)
+            }
             "leave" if request.method == Method::POST => {
                 self.peers.note_departure(*node);
                 Ok(Response::json(&true))
@@ -158,6 +179,9 @@ impl Running {
                 Ok(if begun { Response::json(&true) } else { Response::unknown() })
             }
             path if reading => match path.strip_prefix("blobs/").and_then(|text| Digest::parse(text).ok()) {
+                Some(digest) if request.get("linked").is_some() => {
+                    Ok(Response::Blob(readable.ok_or(Error::NameUnknown)?, digest))
+                }
                 // The member links the blob into the repository that it names, and serves it to the readers of that.
                 Some(digest) => {
                     self.blob(member.filter(|_| request.repository().is_none()), readable, digest)

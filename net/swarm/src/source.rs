@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    BlobStream, Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob, SourceError,
-    SourceKind, SourceStatus, SourceTraits,
+    BlobSender, BlobStream, Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob,
+    SourceError, SourceKind, SourceStatus, SourceTraits,
 };
 
 use crate::swarm::{Running, Swarm};
@@ -36,6 +36,12 @@ impl SwarmSource {
     /// The swarm, if the repository is shared with other members.
     fn about(&self, repository: &RepositoryName) -> Option<Arc<Running>> {
         self.swarm.running().filter(|running| running.peers.sharing.is_shared(repository))
+    }
+
+    /// As [`SwarmSource::about`], for blobs. Guests share no repository, but blobs by their permits.
+    fn about_blobs(&self, repository: &RepositoryName) -> Option<Arc<Running>> {
+        self.about(repository)
+            .or_else(|| self.swarm.running().filter(|running| running.peers.guest.is_some()))
     }
 }
 
@@ -65,7 +71,7 @@ impl Source for SwarmSource {
         context: &RequestContext,
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
-        let Some(running) = self.about(&context.repository) else { return Ok(None) };
+        let Some(running) = self.about_blobs(&context.repository) else { return Ok(None) };
         running.downloader.blob(&context.repository, digest).await
     }
 
@@ -75,8 +81,18 @@ impl Source for SwarmSource {
         digest: &Digest,
         rest: Range<u64>,
     ) -> Result<Option<BlobStream>, SourceError> {
-        let Some(running) = self.about(&context.repository) else { return Ok(None) };
-        running.downloader.resume_blob(&context.repository, digest, rest).await
+        Ok(self.other_sender(context, digest, rest, &[]).await?.map(|sender| sender.bytes))
+    }
+
+    async fn other_sender(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+        rest: Range<u64>,
+        tried: &[Arc<str>],
+    ) -> Result<Option<BlobSender>, SourceError> {
+        let Some(running) = self.about_blobs(&context.repository) else { return Ok(None) };
+        running.downloader.resume_blob(&context.repository, digest, rest, tried).await
     }
 
     async fn layer_part(
@@ -94,7 +110,7 @@ impl Source for SwarmSource {
         let mut members = running.locator.sources_of_names(&context.repository).await;
         members.retain(|member| running.peers.may_resolve(member, &context.repository));
         let path = format!("/peer/v1/engine-tags?repository={}", context.repository);
-        let lists = running.peers.lists(&members, &path).await;
+        let lists = running.peers.lists(&members, Some(&context.repository), &path).await;
         let tags: Vec<Tag> = lists.iter().filter_map(|name| Tag::parse(name).ok()).collect();
         Ok(if tags.is_empty() { None } else { Some(tags) })
     }

@@ -1,15 +1,19 @@
 //! The swarm membership of a node, and the tasks that run while it is a member.
 
+mod accounts;
+mod guests;
+mod merge;
 mod names;
+mod rules;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
-use dockless_meta::{Member as Identity, NodeId};
-use dockless_registry::{Access, InternalRegistry, Source};
+use dockless_meta::{LedgerError, Member as Identity, NodeId};
+use dockless_registry::{Access, InternalRegistry, Source, TagGuard};
 use dockless_runtime::metric::Counter;
 use dockless_runtime::{Backoff, MetricRegistry, Runtime, ShutdownTrigger, shutdown, timeout};
 use dockless_transport::{
@@ -17,21 +21,28 @@ use dockless_transport::{
 };
 use tokio::sync::mpsc;
 
+use self::accounts::Announced;
+pub use self::merge::MergeError;
+use crate::accounts::{SharedAccounts, Store};
 use crate::client::{MemberClient, Sent};
 use crate::downloader::Downloader;
 use crate::error::HandOverError;
+use crate::guest::Guest;
 use crate::heartbeats::{HEARTBEAT_EVERY, Heartbeats};
+use crate::jobs::JobOffers;
 use crate::locator::Locator;
 use crate::names::NameResolver;
-use crate::peers::{Clocks, Departures, NodeStatuses, Peers, Received};
+use crate::peers::{Clocks, Departures, ListGaps, Liveness, NodeStatuses, Peers, Received};
 use crate::pieces::Pieces;
 use crate::replication::{ReplicaState, Replication, ReplicationParts};
 use crate::rotation::spread_rotation;
 use crate::settings::{Role, Settings};
 use crate::sharing::Sharing;
 use crate::state::State;
+use crate::uploads::{self, Uploads};
+use crate::uses::UseReports;
 use crate::wire::{Gossip, Rotation};
-use crate::{Token, TokenError, compat};
+use crate::{Token, TokenError, compat, lock};
 
 /// How long nodes with a replaced secret can still get the new one.
 const FORMER_KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -88,6 +99,12 @@ pub enum SwarmError {
     /// Other members do not have everything that this node has.
     #[error("{0}: wait, or leave anyway with --force")]
     NotHandedOver(#[from] HandOverError),
+    /// The shared accounts cannot be read or changed.
+    #[error(transparent)]
+    Accounts(#[from] LedgerError),
+    /// Accounts cannot be merged.
+    #[error(transparent)]
+    Merge(#[from] MergeError),
 }
 
 /// The swarm membership of a node. It exists in every node, but does nothing until the node joins a swarm.
@@ -95,13 +112,24 @@ pub struct Swarm {
     pub(crate) runtime: Runtime,
     pub(crate) settings: Arc<Settings>,
     access: Arc<Access>,
+    pub(crate) accounts: Arc<SharedAccounts>,
+    /// `None` outside a swarm.
+    announced: Mutex<Option<Announced>>,
+    /// Whether the node has shared accounts under another secret, which may be one of the same swarm.
+    is_unconfirmed: AtomicBool,
     state: State,
     received: Received,
     sent: Sent,
     offered: Counter,
     lookups: LookupCounters,
+    pub(crate) uploads: Arc<Uploads>,
+    pub(crate) use_reports: UseReports,
     /// Receives the connections of other members.
     connections: mpsc::Sender<IncomingStream>,
+    /// Receives the connections of guests.
+    guests: OnceLock<mpsc::Sender<dockless_transport::GuestStream>>,
+    /// Set if this node is a guest itself.
+    guest: OnceLock<Arc<Guest>>,
     registry: OnceLock<(InternalRegistry, Vec<Arc<dyn Source>>)>,
     running: RwLock<Option<(Arc<Running>, ShutdownTrigger)>>,
     /// Held while the membership changes.
@@ -110,6 +138,10 @@ pub struct Swarm {
     has_left: AtomicBool,
     /// Whether the node is in a swarm, even while nothing runs because its secret or key changes.
     is_member: AtomicBool,
+    /// See [`Swarm::announce_rules`].
+    rules_hash: Arc<AtomicU64>,
+    /// The mirrored registries, as the other members were told.
+    upstreams: Mutex<Vec<String>>,
 }
 
 /// Whether a node knows that its swarm has no other members yet.
@@ -124,6 +156,7 @@ pub(crate) struct Running {
     token: Token,
     pub(crate) peers: Arc<Peers>,
     pub(crate) heartbeats: Heartbeats,
+    pub(crate) jobs: Arc<JobOffers>,
     pub(crate) locator: Arc<Locator>,
     pub(crate) names: Arc<NameResolver>,
     pub(crate) replication: Arc<Replication>,
@@ -184,6 +217,13 @@ impl Swarm {
         );
         Arc::new(Self {
             state: State::new(runtime.clone(), directory),
+            accounts: SharedAccounts::new(Store::new(
+                runtime.clone(),
+                access.clone(),
+                !settings.has_token_key,
+            )),
+            announced: Mutex::default(),
+            is_unconfirmed: AtomicBool::new(false),
             runtime,
             settings: Arc::new(settings),
             access,
@@ -191,12 +231,18 @@ impl Swarm {
             sent,
             offered,
             lookups,
+            uploads: Arc::default(),
+            use_reports: UseReports::default(),
             connections,
+            guests: OnceLock::new(),
+            guest: OnceLock::new(),
             registry: OnceLock::new(),
             running: RwLock::default(),
             changing: tokio::sync::Mutex::default(),
             has_left: AtomicBool::new(false),
             is_member: AtomicBool::new(false),
+            rules_hash: Arc::default(),
+            upstreams: Mutex::default(),
         })
     }
 
@@ -212,8 +258,13 @@ impl Swarm {
     /// # Errors
     /// [`SwarmError`]. It is not an error if no other member answers.
     pub async fn start(self: &Arc<Self>, token: Option<Token>) -> Result<(), SwarmError> {
+        // Other guests have no say in the secret or key of a guest.
+        if let (Some(_), Some(token)) = (self.guest.get(), &token) {
+            return self.run(token.clone(), Entry::Joiner).await;
+        }
         self.runtime.spawn("new secret of the swarm", self.clone().look_for_successor());
         self.runtime.spawn("heartbeats", self.clone().send_heartbeats());
+        self.start_accounts();
         let _changing = self.changing.lock().await;
         let token = match token {
             // The configuration may still have a secret that was replaced since.
@@ -233,10 +284,18 @@ impl Swarm {
             }
             None => self.state.token().await?,
         };
-        match token {
-            Some(token) => self.run(token, Entry::Joiner).await,
-            None => Ok(()),
+        let Some(token) = token else { return Ok(()) };
+        self.run(token.clone(), Entry::Joiner).await?;
+        // Started alone, without the configured token, this node would accept logins that the swarm has revoked.
+        let is_stored =
+            self.state.token().await.ok().flatten().is_some_and(|stored| stored.secret == token.secret);
+        if self.shares_accounts()
+            && !is_stored
+            && let Err(error) = self.state.keep_token(&token).await
+        {
+            tracing::warn!(%error, "storing the token of the swarm failed; keep it in the configuration");
         }
+        Ok(())
     }
 
     /// Creates a new swarm with this node as its first member, and returns the token for others.
@@ -264,7 +323,10 @@ impl Swarm {
             // Joining the same swarm again changes nothing.
             return if running.token.secret == token.secret { Ok(()) } else { Err(SwarmError::Joined) };
         }
-        self.run(token.clone(), entry).await?;
+        if let Err(error) = self.run(token.clone(), entry).await {
+            self.leave_accounts().await?;
+            return Err(error);
+        }
         self.state.keep_token(&token).await?;
         Ok(())
     }
@@ -283,7 +345,13 @@ impl Swarm {
             Some(running.replication.hand_over().await?)
         };
         running.hand_over_uses().await;
+        if self.shares_accounts()
+            && let Some(exchange) = self.exchange()
+        {
+            exchange.hand_over().await;
+        }
         running.heartbeats.announce_departure().await;
+        self.leave_accounts().await?;
         self.state.forget().await?;
         self.is_member.store(false, Ordering::SeqCst);
         self.stop();
@@ -346,10 +414,16 @@ impl Swarm {
             self.registry.get().cloned().ok_or_else(|| {
                 SwarmError::Start(StartError::Other("the node has no registry yet".to_owned()))
             })?;
-        let key = self.state.key().await?;
+        let guest = self.guest.get().cloned();
+        let key = if let Some(guest) = &guest { guest.key.clone() } else { self.state.key().await? };
         let (position, is_cache) = (position_of_node(&key.id()), self.settings.role == Role::Cache);
         let is_pure_cache = self.state.is_pure_cache(is_cache).await?;
+        let remembered = self.state.members().await;
+        let was_member = !remembered.is_empty() || registry.snapshot()?.member()?.is_some();
+        self.enter_accounts(&token, &entry, was_member).await?;
+        let announced = self.to_announce();
         let sharing = Sharing {
+            shares_accounts: announced.shares_accounts,
             settings: self.settings.clone(),
             access: self.access.clone(),
             registry: registry.for_clients(),
@@ -361,17 +435,19 @@ impl Swarm {
             listen: self.settings.listen.clone(),
             advertise: self.settings.advertise.clone(),
             bootstrap: token.addresses.iter().chain(&self.settings.bootstrap).cloned().collect(),
-            remembered: self.state.members().await,
+            remembered,
             mdns: self.settings.mdns,
             name: self.settings.name.clone(),
-            accounts: sharing.has_accounts(),
+            accounts: announced.has_logins,
+            shares_accounts: announced.shares_accounts,
             is_cache,
             zone: self.settings.zone.clone(),
             upstreams: registry.upstream_names(),
             lookups: self.lookups.clone(),
         };
+        lock(&self.upstreams).clone_from(&settings.upstreams);
         let (discovery, mut incoming) = self.take_place(settings).await?;
-        registry.set_member(Some(Identity { node: key.id(), accounts: sharing.has_accounts() })).await?;
+        registry.set_member(Some(Identity { node: key.id(), accounts: announced.has_logins })).await?;
         let (stop, stopping) = shutdown();
         let peers = Arc::new(Peers {
             runtime: self.runtime.clone(),
@@ -380,35 +456,54 @@ impl Swarm {
             position,
             joined_at: (entry == Entry::Joiner).then(|| self.runtime.clock.monotonic()),
             stopping,
-            client: MemberClient::new(self.runtime.clone(), discovery.clone(), self.sent.clone()),
+            client: MemberClient::new(
+                self.runtime.clone(),
+                discovery.clone(),
+                self.sent.clone(),
+                guest.is_some(),
+            ),
+            guest: guest.clone(),
             discovery,
             sharing,
+            tags: TagGuard::new(registry.clone(), is_cache)?,
+            gaps: ListGaps::default(),
             registry,
             engines,
             departures: Departures::new(self.state.load("departed").await),
             clocks: Clocks::default(),
-            statuses: NodeStatuses::default(),
+            statuses: NodeStatuses::new(self.rules_hash.clone()),
+            liveness: Liveness::default(),
             received: self.received.clone(),
         });
         let running = Arc::new(self.start_parts(token, peers, is_pure_cache).await);
+        self.pass_on_guests(&mut incoming);
         let (connections, runtime) = (self.connections.clone(), self.runtime.clone());
+        let uploads = self.uploads.clone();
         // Weak, because the port is in use until the last handle of the discovery is dropped.
         let accepting = Arc::downgrade(&running);
         self.runtime.spawn("connections of members", async move {
             while let Some(stream) = incoming.next().await {
                 let Some(running) = accepting.upgrade() else { return };
-                let connections = connections.clone();
+                let (connections, uploads) = (connections.clone(), uploads.clone());
                 runtime.spawn("connection of a member", async move {
-                    if let Some(stream) = running.pieces.accept(stream).await {
+                    let Some((stream, first)) = running.pieces.accept(stream).await else { return };
+                    if first == *uploads::INTRODUCTION {
+                        uploads.accept(&running.peers, stream).await;
+                    } else {
                         // The server may have been stopped.
                         let _ = connections.send(stream).await;
                     }
                 });
             }
         });
-        running.peers.spawn("members to remember", remember(running.clone(), self.state.clone()));
+        match guest {
+            Some(guest) => running.peers.spawn("greetings", running.clone().run_as_guest(guest)),
+            None => running.peers.spawn("members to remember", remember(running.clone(), self.state.clone())),
+        }
         self.is_member.store(true, Ordering::SeqCst);
         *self.running.write().unwrap_or_else(PoisonError::into_inner) = Some((running, stop));
+        *lock(&self.announced) = Some(announced);
+        self.accounts.wake.notify_one();
         Ok(())
     }
 
@@ -428,13 +523,16 @@ impl Swarm {
         })
         .await;
         let pieces = Pieces::new(peers.clone(), locator.clone(), self.state.pieces());
+        self.runtime.budget.register(Arc::<Pieces>::downgrade(&pieces));
         let downloader = Downloader::new(peers.clone(), locator.clone(), names.clone(), pieces.clone());
+        peers.spawn("review of exchanges", pieces.clone().keep_reviewing());
         peers.spawn("claims", locator.clone().keep_claims());
         peers.spawn("directory", locator.clone().keep_directory());
         peers.spawn("missed changes", names.clone().keep_names_current());
         peers.spawn("provider records", compat::provider_records::announce(peers.clone()));
-        let heartbeats = Heartbeats::new(peers.clone());
-        Running { token, peers, heartbeats, locator, names, replication, pieces, downloader }
+        let heartbeats = Heartbeats::new(peers.clone(), self.accounts.clone());
+        let jobs = JobOffers::start(peers.clone());
+        Running { token, peers, heartbeats, jobs, locator, names, replication, pieces, downloader }
     }
 
     /// Sends heartbeats while the node is in a swarm, and replaces its key if it is a clone.
@@ -496,8 +594,13 @@ impl Swarm {
         let addresses = running.peers.discovery.addresses().iter().map(ToString::to_string).collect();
         let token = Token::new(Secret(secret), addresses).to_string();
         drop(running);
-        let gossip = Gossip { age_ms: 0, without: excluded, told: Vec::new() };
+        let shuts_out = !excluded.is_empty();
+        let gossip =
+            Gossip { age_ms: 0, without: excluded, told: Vec::new(), replaces_keys: self.shares_accounts() };
         self.follow(Rotation { token, members: Vec::new(), gossip: Some(gossip) }).await?;
+        if shuts_out {
+            self.replace_exposed_keys().await?;
+        }
         self.token()
     }
 
@@ -509,6 +612,10 @@ impl Swarm {
         if running.token.secret == token.secret || self.state.is_replaced(&token).await? {
             return Ok(());
         }
+        let keys_are_exposed = rotation
+            .gossip
+            .as_ref()
+            .is_some_and(|gossip| !gossip.without.is_empty() && !gossip.replaces_keys);
         let members = spread_rotation(&running.peers, rotation).await;
         let until_ms = self.runtime.clock.unix_ms() + FORMER_KEPT.as_millis() as u64;
         // A node that crashes between the next steps needs a stored token, even if its own came from the configuration.
@@ -518,7 +625,11 @@ impl Swarm {
         self.state.keep_token(&token).await?;
         drop(running);
         self.stop();
-        self.run(token, Entry::Joiner).await
+        self.run(token, Entry::Joiner).await?;
+        if keys_are_exposed {
+            self.replace_exposed_keys().await?;
+        }
+        Ok(())
     }
 
     /// Reconnects with a new key, because another running node has the same one.
@@ -553,14 +664,18 @@ impl Swarm {
             let Some(running) = self.running() else { continue };
             let successor = running.peers.until_stopped(Box::pin(running.peers.discovery.successor())).await;
             if let Some(token) = successor.flatten() {
-                tracing::info!(
-                    "the secret of the swarm was rotated while this node was offline; switching to the new one"
-                );
                 drop(running);
-                if let Err(error) = self.follow(Rotation { token, members: Vec::new(), gossip: None }).await {
-                    tracing::warn!(%error, "switching to the new secret of the swarm failed; check `dockless swarm status`, and join with the current token");
-                }
+                self.follow_successor(token).await;
             }
+        }
+    }
+
+    async fn follow_successor(&self, token: String) {
+        tracing::info!(
+            "the secret of the swarm was rotated while this node was offline; switching to the new one"
+        );
+        if let Err(error) = self.follow(Rotation { token, members: Vec::new(), gossip: None }).await {
+            tracing::warn!(%error, "switching to the new secret of the swarm failed; check `dockless swarm status`, and join with the current token");
         }
     }
 }
@@ -587,6 +702,7 @@ async fn remember(running: Arc<Running>, state: State) {
                     one.idle,
                     one.is_cache,
                     one.zone,
+                    one.shares_accounts,
                     one.seen_ms / 3_600_000,
                 )
             })

@@ -7,6 +7,7 @@ use dockless_meta::{NameChange, SIGNATURE_BYTES, Stamp};
 use dockless_oci::{Digest, Reference, RepositoryName, hex};
 use dockless_overlay::spread::Parts;
 use dockless_overlay::{Claim, Position};
+use dockless_registry::Attestation;
 use dockless_transport::{Contact, Member, position_of};
 use serde::{Deserialize, Serialize};
 
@@ -84,6 +85,9 @@ pub(crate) struct NodeStatus {
     pub(crate) has_engines: bool,
     /// Whether it is short of space.
     pub(crate) is_crowded: bool,
+    /// A hash of the settings of the registry in its configuration. Earlier releases send none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) rules: Option<u64>,
 }
 
 /// How to reach a member.
@@ -130,6 +134,9 @@ pub(crate) struct Change {
     pub(crate) node: String,
     pub(crate) accounts: bool,
     pub(crate) signature: String,
+    /// Added by the sender, and not signed. Earlier releases have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) immutable: Option<Attestation>,
 }
 
 impl Change {
@@ -144,6 +151,7 @@ impl Change {
             node: change.stamp.node.to_string(),
             accounts: change.accounts,
             signature: hex::encode(&signature),
+            immutable: None,
         }
     }
 
@@ -233,6 +241,9 @@ pub(crate) struct Heartbeat {
     pub(crate) echo: u64,
     /// The checksum of the departures that the sender knows.
     pub(crate) departed: u64,
+    /// The checksum of the shared accounts and settings, if the sender has them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) rows: Option<u64>,
 }
 
 /// The response to a [`Heartbeat`].
@@ -245,6 +256,9 @@ pub(crate) struct HeartbeatReply {
     pub(crate) departed: BTreeMap<String, u64>,
     #[serde(default, rename = "standing")]
     pub(crate) status: NodeStatus,
+    /// Whether both nodes share the accounts and settings, and their checksums differ.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) rows_differ: bool,
 }
 
 /// The body of `POST /peer/v1/copies` in protocol 1: asks for a copy of this repository from the sender.
@@ -283,6 +297,9 @@ pub(crate) struct Gossip {
     pub(crate) without: Vec<String>,
     /// Members that need not be told again.
     pub(crate) told: Vec<String>,
+    /// Whether the first sender shares the accounts, and so replaces the keys for tokens if it shuts members out.
+    #[serde(default)]
+    pub(crate) replaces_keys: bool,
 }
 
 #[cfg(test)]

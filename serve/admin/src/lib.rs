@@ -20,6 +20,7 @@ mod prefetch;
 mod pulls;
 pub mod repositories;
 pub mod scans;
+pub mod settings;
 mod sources;
 mod status;
 pub mod volumes;
@@ -63,6 +64,10 @@ pub struct NodeFacts {
     pub listeners: Vec<String>,
     /// Further `HOST:PORT` that the operator has declared to be this node's.
     pub names: Vec<String>,
+    /// Whether the node is an agent or a guest, which cannot have accounts.
+    pub is_agent: bool,
+    /// Whether it is a guest.
+    pub is_guest: bool,
 }
 
 /// What the admin API reports on.
@@ -87,6 +92,8 @@ pub struct Node<'a> {
     pub swarm: Option<&'a SwarmParts>,
     /// The node's volumes.
     pub volumes: Option<&'a Arc<VolumeService>>,
+    /// The settings of the registry.
+    pub settings: Option<&'a Arc<dyn settings::SettingsApi>>,
 }
 
 /// The target of a path below `/admin/v1/`.
@@ -104,11 +111,13 @@ pub enum Place {
     Digest(Digest),
     Usage,
     Status,
+    Settings,
     Trust,
     Engines,
     Pulls,
     Changes,
     Gc,
+    Disk,
     Backup,
     /// Moving blobs to where new ones are kept.
     Settle,
@@ -186,6 +195,9 @@ pub async fn answer(
         (Place::Digest(digest), _) if reading => json(&digest::details(node, &digest).await?),
         (Place::Usage, _) if reading => repositories::usage(registry, &call.query),
         (Place::Status, _) if reading => status::status(node).await,
+        (Place::Settings, _) if reading => json(&settings::show(node, call).await?),
+        (Place::Settings, &Method::POST) => settings::post(node, call).await,
+        (Place::Settings, _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
         (Place::Trust, _) if reading => status::trust(node.tls),
         (Place::Engines, _) if reading => sources::engines(registry).await,
         (Place::Prefetch(step), &Method::POST) => prefetch::answer(registry, step, call.body).await,
@@ -195,6 +207,7 @@ pub async fn answer(
         (Place::Plan, _) if reading => gc::plan(registry, &call.query).await,
         (Place::Prune, &Method::POST) => gc::prune(call).await,
         (Place::Prune, _) => Err(ApiError::wrong_method("POST")),
+        (Place::Disk, _) if reading => gc::disk(registry).await,
         (Place::Gc, _) if reading => gc::outlook(registry).await,
         (Place::Gc, &Method::POST) => gc::collect(registry, call.body).await,
         (Place::Backup, &Method::POST) => status::backup(node).await,
@@ -203,6 +216,17 @@ pub async fn answer(
         (Place::Gc, _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
         (Place::Nodes(group, path), _) => {
             nodes::administer(node.swarm, group, method, &path, &call.query, call.body).await
+        }
+        (Place::Accounts(place), _) if node.facts.is_agent && place != AccountPlace::Own => {
+            let message = match node.facts.is_guest {
+                true => {
+                    "this node is a guest, and the members have the accounts: run that on a member, or name one with `--host`"
+                }
+                false => {
+                    "this node is an agent, and its cluster has the accounts: run that on a server, or name one with `--host`"
+                }
+            };
+            Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::Unsupported, message))
         }
         (Place::Accounts(place), _) => accounts::answer(call, place).await,
         (Place::Volumes, _) if reading => json(&volumes::list(node, call).await?),
@@ -224,12 +248,14 @@ fn place(path: &str) -> Result<Place, ApiError> {
         "usage" => return Ok(Place::Usage),
         "overview" => return Ok(Place::Overview),
         "status" => return Ok(Place::Status),
+        "settings" => return Ok(Place::Settings),
         "trust" => return Ok(Place::Trust),
         "engines" => return Ok(Place::Engines),
         "pulls" => return Ok(Place::Pulls),
         "changes" => return Ok(Place::Changes),
         "backup" => return Ok(Place::Backup),
         "storage/move" => return Ok(Place::Settle),
+        "disk" => return Ok(Place::Disk),
         "gc" => return Ok(Place::Gc),
         "prefetch/images" => return Ok(Place::Prefetch(prefetch::Step::Images)),
         "prefetch/plan" => return Ok(Place::Prefetch(prefetch::Step::Plan)),

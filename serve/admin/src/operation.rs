@@ -9,7 +9,9 @@ use dockless_common::query::Query;
 use dockless_common::swarm::Group;
 use dockless_oci::{ErrorCode, RepositoryName};
 use dockless_registry::access::Action;
-use dockless_rest::{accounts, activity, images, node, nodes, repositories, scans, storage, volumes};
+use dockless_rest::{
+    accounts, activity, images, node, nodes, repositories, scans, settings, storage, volumes,
+};
 use dockless_tls::Trust;
 use http::{Method, StatusCode};
 
@@ -263,11 +265,38 @@ pub(super) static OPERATIONS: &[Operation] = &[
     Operation {
         method: Method::POST,
         path: "/prune",
-        summary: "Delete old tags of a repository, or list them with `dry_run`",
+        summary: "Delete old tags and untagged manifests of a repository, or list them with `dry_run`",
         requires: Requirement::InBody(Action::Delete),
         query: &[],
         body: Some(schema::<storage::Prune>),
         answer: Some(schema::<storage::Pruned>),
+    },
+    Operation {
+        method: Method::GET,
+        path: "/disk",
+        summary: "Show what the files of the data directory take, by their kind",
+        requires: Requirement::State,
+        query: &[],
+        body: None,
+        answer: Some(schema::<storage::DataUsage>),
+    },
+    Operation {
+        method: Method::GET,
+        path: "/settings",
+        summary: "Show the settings of the registry, without secrets",
+        requires: Requirement::Administrator,
+        query: &[],
+        body: None,
+        answer: Some(schema::<settings::StoredSettings>),
+    },
+    Operation {
+        method: Method::POST,
+        path: "/settings",
+        summary: "Replace the settings of the registry, or compare them with new ones",
+        requires: Requirement::Administrator,
+        query: &[],
+        body: Some(schema::<settings::NewSettings>),
+        answer: Some(schema::<settings::AppliedSettings>),
     },
     Operation {
         method: Method::GET,
@@ -637,8 +666,10 @@ impl Place {
             Self::Usage => "/usage",
             Self::Plan => "/gc/plan",
             Self::Prune => "/prune",
+            Self::Disk => "/disk",
             Self::Gc => "/gc",
             Self::Status => "/status",
+            Self::Settings => "/settings",
             Self::Trust => "/trust",
             Self::Engines => "/engines",
             Self::Pulls => "/pulls",

@@ -2,6 +2,7 @@
 
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
+use dockless_common::swarm::Group;
 use dockless_oci::ErrorCode;
 use dockless_registry::{QuotaUse, ScrubStatus, SourceKind};
 use dockless_rest::node::{DiskStatus, QuotaStatus, ScrubProgress, Status, UpstreamStatus};
@@ -10,14 +11,17 @@ use dockless_tls::Certificates;
 use http::{Response, StatusCode};
 
 use super::health::{self, SOURCES_MAX};
-use super::{Node, json};
+use super::{Node, json, nodes};
 
 /// `GET status`
 pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let reasons = health::reasons(node.registry, node.runtime, node.draining).await?;
     let reasons: Vec<String> = reasons.into_iter().map(|reason| reason.message).collect();
     let warnings = health::warnings(node.registry, health::problems(node.access, node.tls)).await;
-    let warnings: Vec<String> = warnings.into_iter().map(|warning| warning.message).collect();
+    let mut warnings: Vec<String> = warnings.into_iter().map(|warning| warning.message).collect();
+    if let Some(settings) = node.settings {
+        warnings.extend(settings.problems().await);
+    }
     let upstreams = node.registry.sources_within(SOURCES_MAX).await;
     let upstreams = upstreams.into_iter().filter(|report| report.traits.kind == SourceKind::Upstream);
     let upstreams = upstreams
@@ -61,6 +65,7 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         disk: disk.map(|disk| DiskStatus { free: disk.free, reserve: disk.reserve }),
         quotas,
         scrub: ScrubProgress { began_ms, finished_ms, blobs, bytes, damaged },
+        guest: nodes::get(node, Group::Swarm, "guest").await,
     })
 }
 

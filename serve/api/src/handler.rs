@@ -3,11 +3,13 @@
 mod agent;
 mod browser;
 mod close;
+mod guest;
 mod head;
 mod legacy;
 mod member;
 mod objects;
 mod route;
+mod settings;
 mod trace;
 
 use std::path::PathBuf;
@@ -17,6 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_admin::NodeFacts;
+use dockless_admin::settings::SettingsApi;
 use dockless_common::body::BoxError;
 use dockless_common::body::request::RequestBody;
 use dockless_common::body::response::ResponseBody;
@@ -109,6 +112,7 @@ pub struct Handler {
     /// The volumes, and the directory of Dockyard's API for them.
     volumes: OnceLock<(Arc<VolumeService>, Option<PathBuf>)>,
     agent: OnceLock<agent::AgentRole>,
+    registry_settings: OnceLock<Arc<dyn SettingsApi>>,
 }
 
 impl std::fmt::Debug for Handler {
@@ -150,6 +154,7 @@ impl Handler {
             objects: OnceLock::new(),
             volumes: OnceLock::new(),
             agent: OnceLock::new(),
+            registry_settings: OnceLock::new(),
         }))
     }
 
@@ -176,6 +181,10 @@ impl Handler {
         B::Error: Into<BoxError>,
     {
         let (mut parts, body) = request.into_parts();
+        if matches!(connection.peer, Peer::Guest(_)) {
+            // Whatever a guest says, its requests are not those of a client on this machine.
+            parts.headers.insert(reply::AGENT, HeaderValue::from_static("1"));
+        }
         let origin = self.proxies.origin(connection, &parts.uri, &parts.headers);
         let mut record = self.record(&parts, connection, &origin);
         let clock = &self.runtime.clock;
@@ -183,9 +192,12 @@ impl Handler {
         let activity = connection.activity.clone().filter(|_| parts.version < Version::HTTP_2);
         let idle = self.settings.idle_timeout;
         let mut body = RequestBody::new(body, &parts.headers, activity.clone(), clock, idle, &self.metrics);
+        let current = self.await_settings(&parts, connection).await;
+        let is_open_read = parts.method.is_safe() && !connection.admin && !self.access.required();
         let initiator = self.initiator(&parts, connection, &origin);
-        let mut response = match &connection.objects {
-            Some(api) if !connection.refuse_plain => {
+        let mut response = match (current, &connection.objects) {
+            (Err(error), _) => error.into_response(),
+            (_, Some(api)) if !connection.refuse_plain => {
                 // Object storage decides itself, because signed requests of other origins are legitimate.
                 if initiator != Initiator::Direct {
                     parts.extensions.insert(initiator);
@@ -207,7 +219,8 @@ impl Handler {
                             origin: &origin,
                             record,
                         });
-                        answered.instrument(span).await.unwrap_or_else(ApiError::into_response)
+                        let refuse = |error: ApiError| error.naming_member(&self.registry).into_response();
+                        answered.instrument(span).await.unwrap_or_else(refuse)
                     }
                 };
                 if !self.settings.allowed_origins.is_empty() {
@@ -216,6 +229,9 @@ impl Handler {
                 response
             }
         };
+        if is_open_read && let Some(refusal) = self.refusal_if_closed(&parts).await {
+            response = refusal.into_response();
+        }
         self.set_common_headers(&mut response, &parts, &record);
         if parts.version < Version::HTTP_2 {
             close::discard_body(&mut response, &parts, &mut body, connection, &*self.runtime.clock).await;

@@ -1,8 +1,8 @@
 //! The only mapping from errors to status, error code and message. Internal details go to the log, never to the client.
 
 use dockless_oci::error_code::{ErrorBody, ErrorCode, ErrorEntry};
-use dockless_registry::Error;
 use dockless_registry::access::AccountError;
+use dockless_registry::{Error, Registry};
 use dockless_store::{StoreError, UploadStatus};
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 
@@ -43,6 +43,18 @@ impl ApiError {
         self
     }
 
+    /// Adds the name of this node to the refusal of a full disk: behind a load balancer nobody knows which member answered.
+    pub fn naming_member(mut self, registry: &Registry) -> Self {
+        if self.status == StatusCode::PAYLOAD_TOO_LARGE
+            && let Some(entry) = self.body.errors.first_mut()
+            && entry.message == Error::DiskFull.to_string()
+            && let Some(name) = registry.member_name()
+        {
+            entry.message = entry.message.replacen(':', &format!(" on the cluster member {name}:"), 1);
+        }
+        self
+    }
+
     /// `400`.
     pub fn bad(code: ErrorCode, message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, code, message)
@@ -55,7 +67,7 @@ impl ApiError {
 
     /// The error for a node without accounts.
     pub fn no_accounts() -> Self {
-        let message = "this node has no accounts: start it with `access.accounts = true`";
+        let message = "this node has no accounts: set `access.accounts = true` in its configuration, or with `dockless settings`";
         Self::new(StatusCode::NOT_FOUND, ErrorCode::Unsupported, message)
     }
 

@@ -10,6 +10,7 @@ use dockless_registry::MemberRegistry;
 use http::{Method, StatusCode};
 
 use crate::body::request::{RequestBody, RequestBodyError};
+use crate::connection::Guest;
 use crate::error::ApiError;
 use crate::query::Query;
 
@@ -67,6 +68,12 @@ pub trait SwarmApi: Send + Sync {
     /// Whether a bearer token is the one with which the agents of this node log in.
     fn is_agent(&self, token: &str) -> bool;
 
+    /// Whether the node has the latest accounts and settings of its swarm, as far as it can know.
+    fn is_caught_up(&self) -> bool;
+
+    /// Waits until it has them. The error says why clients cannot be answered.
+    async fn catch_up(&self) -> Result<(), dockless_registry::Error>;
+
     /// Answers a member's request below `/peer/v1/`.
     async fn answer(&self, member: &NodeId, request: SwarmRequest) -> SwarmAnswer;
 
@@ -77,10 +84,24 @@ pub trait SwarmApi: Send + Sync {
     async fn administer_cluster(&self, request: SwarmRequest) -> SwarmAnswer;
 }
 
+/// What a member does for guests besides answering their clients.
+pub trait GuestApi: Send + Sync {
+    /// Whether the token of a guest is still the current one.
+    fn admits(&self, guest: &Guest) -> bool;
+
+    /// The permit with which a guest gets a blob from other guests. The caller has checked its client's permission.
+    fn permit(&self, guest: &Guest, digest: Digest) -> Option<String>;
+
+    /// Answers the greeting of a guest with the addresses of members and of other guests.
+    fn welcome(&self, guest: &Guest, greeting: &[u8]) -> SwarmAnswer;
+}
+
 /// What the handler needs to answer members.
 pub struct SwarmParts {
     /// Answers requests about the swarm.
     pub api: Arc<dyn SwarmApi>,
+    /// Answers guests.
+    pub guests: Arc<dyn GuestApi>,
     /// The registry that members read. It never asks other members for content.
     pub registry: MemberRegistry,
 }

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::{
-    BlobStream, Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob, SourceError,
-    SourceKind, SourceStatus, SourceTraits, StreamedBlob, UpstreamName,
+    BlobSender, BlobStream, Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob,
+    SourceError, SourceKind, SourceStatus, SourceTraits, StreamedBlob, UpstreamName,
 };
 use dockless_runtime::Runtime;
 use dockless_runtime::metric::Family;
@@ -25,10 +25,11 @@ use serde_json::{Value, json};
 
 use crate::address::UpstreamAddress;
 use crate::blob::{self, Download};
-use crate::client::{CATALOG, Request, UpstreamClient, is_web_page};
+use crate::client::{CATALOG, ClusterLogin, Request, UpstreamClient, is_web_page};
 use crate::error::UpstreamSetupError;
 use crate::limits::Pulls;
 use crate::login::secret;
+use crate::members::Members;
 use crate::name;
 use crate::servers::Servers;
 use crate::settings::{Settings, UpstreamMetrics};
@@ -102,11 +103,34 @@ impl UpstreamRegistry {
         token: &str,
         metrics: &UpstreamMetrics,
     ) -> Result<Arc<Self>, UpstreamSetupError> {
-        let address = format!("{CLUSTER}={}", servers.first()).parse::<UpstreamAddress>();
+        let login = ClusterLogin::Agent(secret(&format!("Bearer {token}")).ok_or(UpstreamSetupError::Token)?);
+        Self::of_servers(runtime, &servers.first(), servers, login, metrics)
+    }
+
+    /// As [`UpstreamRegistry::cluster`], for the members of a guest.
+    ///
+    /// # Errors
+    /// If the settings of this machine are invalid.
+    pub fn members(
+        runtime: Runtime,
+        members: Arc<Members>,
+        metrics: &UpstreamMetrics,
+    ) -> Result<Arc<Self>, UpstreamSetupError> {
+        Self::of_servers(runtime, "https://member", members.servers(), ClusterLogin::Guest(members), metrics)
+    }
+
+    /// Messages call the servers by the host in `origin`.
+    fn of_servers(
+        runtime: Runtime,
+        origin: &str,
+        servers: Arc<Servers>,
+        login: ClusterLogin,
+        metrics: &UpstreamMetrics,
+    ) -> Result<Arc<Self>, UpstreamSetupError> {
+        let address = format!("{CLUSTER}={origin}").parse::<UpstreamAddress>();
         let settings = Settings::new(address?);
         let mut client = UpstreamClient::new(runtime, settings, metrics.clone())?;
-        client.cluster =
-            Some((servers, secret(&format!("Bearer {token}")).ok_or(UpstreamSetupError::Token)?));
+        client.cluster = Some((servers, login));
         let traits = SourceTraits {
             label: CLUSTER.to_owned(),
             kind: SourceKind::Upstream,
@@ -360,6 +384,16 @@ impl dockless_registry::Upstream for UpstreamRegistry {
     }
 }
 
+impl UpstreamRegistry {
+    /// The name of the machine that sends a response: a server of an agent's cluster, or else the registry.
+    fn sender_of(&self, response: &Response) -> Arc<str> {
+        match self.client.cluster {
+            Some(_) => response.url().origin().ascii_serialization().into(),
+            None => self.traits.label.as_str().into(),
+        }
+    }
+}
+
 #[async_trait]
 impl Source for UpstreamRegistry {
     fn traits(&self) -> &SourceTraits {
@@ -399,7 +433,7 @@ impl Source for UpstreamRegistry {
             return Ok(None);
         };
         if let Some(size) = answer.content_length() {
-            let from = self.traits.label.as_str().into();
+            let from = self.sender_of(&answer);
             let bytes = Download::begin(self.client.clone(), repository, digest.clone(), 0..size, answer);
             let verdict = Box::new(|_| {});
             return Ok(Some(SourceBlob::Streamed(StreamedBlob {
@@ -430,6 +464,25 @@ impl Source for UpstreamRegistry {
         let response = blob::request(&self.client, &repository, digest, rest.start).await?;
         Ok(response
             .map(|response| Download::begin(self.client.clone(), repository, digest.clone(), rest, response)))
+    }
+
+    async fn other_sender(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+        rest: Range<u64>,
+        tried: &[Arc<str>],
+    ) -> Result<Option<BlobSender>, SourceError> {
+        let has_other = match &self.client.cluster {
+            Some((servers, _)) => servers.prefer_other_than(tried),
+            None => tried.iter().all(|name| **name != *self.traits.label),
+        };
+        let Some(repository) = self.there(&context.repository).filter(|_| has_other) else { return Ok(None) };
+        let response = blob::request(&self.client, &repository, digest, rest.start).await?;
+        Ok(response.map(|response| BlobSender {
+            name: self.sender_of(&response),
+            bytes: Download::begin(self.client.clone(), repository, digest.clone(), rest, response),
+        }))
     }
 
     async fn layer_part(

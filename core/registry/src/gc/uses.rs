@@ -1,10 +1,10 @@
 //! Tracks the uses of images across all members, for everything that is deleted by its last use.
 //!
 //! A node records a use before it answers, and announces it so that it outlives the node. Before it deletes by last
-//! use, it asks all members, and deletes nothing if one of them does not answer.
+//! use, it asks all members. If one does not answer, it deletes only what had expired when that member last did.
 
 use std::cmp::Reverse;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use dockless_meta::command::PULLS_MAX;
 use dockless_meta::{Command, Keeper, is_object_tag};
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_runtime::timeout;
+use dockless_runtime::{Lru, timeout};
 use futures_util::future::join;
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +28,9 @@ const RECORDED_WITHIN: Duration = Duration::from_secs(1);
 
 /// The maximum number of manifests in a report, which keeps it below the 8 MiB of a response between members.
 const REPORTED_MAX: usize = 40_000;
+
+/// The number of manifests whose exact last use is remembered, about 2 MB.
+const LATEST_MAX: usize = 10_000;
 
 /// A member whose clock seems to be behind by more than this has a wrong clock, not a slow connection.
 const CLOCK_BEHIND_MAX_MS: u64 = 60_000;
@@ -50,11 +53,16 @@ pub trait UsePeers: Send + Sync {
     async fn announce(&self, repository: &RepositoryName, uses: &Uses);
 
     /// Asks every member for its [`uses`](crate::Registry::uses) and passes the responses to
-    /// [`merge_uses`](crate::Registry::merge_uses).
+    /// [`merge_uses`](crate::Registry::merge_uses). Members in `failed` are not asked, and those that fail now are added, so
+    /// that a collection waits for each of them only once.
     ///
     /// # Errors
     /// A member is unreachable or too old to answer.
-    async fn gather(&self, repository: &RepositoryName) -> Result<(), UsesUnavailable>;
+    async fn gather(
+        &self,
+        repository: &RepositoryName,
+        failed: &mut HashSet<String>,
+    ) -> Result<(), UsesUnavailable>;
 }
 
 /// A member has not reported its uses.
@@ -63,6 +71,18 @@ pub trait UsePeers: Send + Sync {
 pub struct UsesUnavailable {
     /// Its name.
     pub member: String,
+    /// The time until which all members have reported their uses; 0 if one never has.
+    pub known_until_ms: u64,
+    /// Whether all members that have not reported are caches, which hand over what is pushed to them.
+    pub are_caches: bool,
+}
+
+impl UsesUnavailable {
+    /// A member of which no earlier report is known.
+    #[must_use]
+    pub fn never_reported(member: String) -> Self {
+        Self { member, known_until_ms: 0, are_caches: false }
+    }
 }
 
 /// Records the uses of manifests, and exchanges them with the other members.
@@ -70,6 +90,8 @@ pub(crate) struct UseTracker {
     local: Arc<LocalStorage>,
     pub(crate) log: UseLog,
     recent_pulls: RecentPulls,
+    /// The exact times of the latest uses, which the log rounds, for the order of evictions.
+    pub(super) latest: Lru<Digest, u64>,
     /// Weak, because they own the registry.
     peers: OnceLock<Vec<Weak<dyn UsePeers>>>,
     /// Why the latest collection kept content that may have expired.
@@ -79,24 +101,37 @@ pub(crate) struct UseTracker {
 /// What one collection has asked the other members.
 #[derive(Default)]
 pub(super) struct Inquiry {
-    gathered: HashSet<RepositoryName>,
-    /// After the first failure nobody is asked, or each repository would wait for the same timeout.
+    gathered: HashMap<RepositoryName, Result<(), UsesUnavailable>>,
+    failed: HashSet<String>,
     pub(super) problem: Option<String>,
 }
 
 impl Inquiry {
-    /// Gathers the uses in a repository; returns whether those of all members are known now.
-    pub(super) async fn gather(&mut self, uses: &UseTracker, repository: &RepositoryName) -> bool {
-        if self.problem.is_none() && self.gathered.insert(repository.clone()) {
-            for peers in uses.peers() {
-                if let Err(error) = peers.gather(repository).await {
-                    self.problem = Some(format!(
-                        "nothing is deleted by its last use while {error}: start, upgrade or remove it"
-                    ));
-                }
-            }
+    /// Gathers the uses in a repository, once.
+    pub(super) async fn gather(
+        &mut self,
+        uses: &UseTracker,
+        repository: &RepositoryName,
+    ) -> Result<(), UsesUnavailable> {
+        if let Some(gathered) = self.gathered.get(repository) {
+            return gathered.clone();
         }
-        self.problem.is_none()
+        let mut gathered = Ok(());
+        for peers in uses.peers() {
+            gathered = gathered.and(peers.gather(repository, &mut self.failed).await);
+        }
+        if let Err(error) = &gathered {
+            self.problem.get_or_insert_with(|| {
+                format!("{error}, so images that it may have pulled are kept: start, upgrade or remove it")
+            });
+        }
+        self.gathered.insert(repository.clone(), gathered.clone());
+        gathered
+    }
+
+    /// Like [`Inquiry::gather`]. Returns the time until which the uses of all members are known.
+    pub(super) async fn known_until_ms(&mut self, uses: &UseTracker, repository: &RepositoryName) -> u64 {
+        self.gather(uses, repository).await.map_or_else(|error| error.known_until_ms, |()| u64::MAX)
     }
 
     /// Keeps the outcome for [`UseTracker::problem`].
@@ -112,7 +147,14 @@ impl Inquiry {
 impl UseTracker {
     pub(super) fn new(local: Arc<LocalStorage>) -> Self {
         let (log, recent_pulls) = (UseLog::new(&local.settings), RecentPulls::default());
-        Self { local, log, recent_pulls, peers: OnceLock::new(), paused: Mutex::default() }
+        Self {
+            local,
+            log,
+            recent_pulls,
+            latest: Lru::new(LATEST_MAX),
+            peers: OnceLock::new(),
+            paused: Mutex::default(),
+        }
     }
 
     fn peers(&self) -> Vec<Arc<dyn UsePeers>> {
@@ -164,6 +206,7 @@ impl UseTracker {
     ) {
         self.recent_pulls.note(repository, digest);
         let now_ms = self.local.runtime.clock.unix_ms();
+        self.latest.insert(digest.clone(), now_ms);
         let is_object = matches!(reference, Reference::Tag(tag) if is_object_tag(tag));
         if is_object || !self.log.note(repository, digest, now_ms) {
             return;
@@ -194,7 +237,7 @@ impl UseTracker {
         digest: &Digest,
         is_mirrored: bool,
     ) -> Result<bool, Error> {
-        let rule = self.local.settings.retention_of(repository, is_mirrored);
+        let rule = self.local.settings().retention_of(repository, is_mirrored);
         if rule.is_some_and(|rule| rule.keep.pulled_within.is_some()) {
             return Ok(true);
         }

@@ -70,10 +70,25 @@ impl LocalStorage {
         self.detached("blob", work).await
     }
 
+    /// Writes lost files of small blobs again from the cache in memory. It serves their pulls, so nothing else would notice
+    /// the loss, and clients would not upload them.
+    pub(crate) async fn restore_lost(&self, digests: &[Digest]) -> Result<(), Error> {
+        for digest in digests {
+            let Some(bytes) = self.cache.get(digest) else { continue };
+            let _staying = self.file_lock(digest).read().await;
+            let is_linked = !self.view()?.blob_holders(digest, None, 1)?.is_empty();
+            if is_linked && !self.has_file(digest).await? {
+                self.blobs.store(digest, bytes).await?;
+                self.note_present(digest);
+            }
+        }
+        Ok(())
+    }
+
     /// Submits a manifest to the ledger. With immutable tags, pushes by digest are checked as well, because the same
     /// bytes with another media type would change the manifest of a tag.
     pub(crate) async fn commit(self: &Arc<Self>, put: PutManifest, is_mirrored: bool) -> Result<(), Error> {
-        if self.settings.has_immutable(&put.repository) {
+        if self.settings().has_immutable(&put.repository) {
             return self.commit_immutable(put, is_mirrored).await;
         }
         self.submit(Command::PutManifest(put)).await??;
@@ -92,7 +107,7 @@ impl LocalStorage {
             {
                 return Err(Error::TagImmutable);
             }
-            for tag in tags.iter().filter(|tag| this.settings.is_immutable(&repository, tag)) {
+            for tag in tags.iter().filter(|tag| this.settings().is_immutable(&repository, tag)) {
                 if view.tag(&repository, tag)?.is_some_and(|current| current != digest) {
                     return Err(Error::TagImmutable);
                 }
@@ -132,7 +147,7 @@ impl LocalStorage {
     ) -> Result<bool, Error> {
         let tags = view.tags_of(repository, digest, TAGS_CHECKED_MAX)?;
         let full = tags.len() == TAGS_CHECKED_MAX;
-        Ok(full || (!is_mirrored && tags.iter().any(|tag| self.settings.is_immutable(repository, tag))))
+        Ok(full || (!is_mirrored && tags.iter().any(|tag| self.settings().is_immutable(repository, tag))))
     }
 
     /// Deletes a tag, and tells the other members.
@@ -146,7 +161,7 @@ impl LocalStorage {
     ) -> Result<(), Error> {
         self.writable()?;
         names.before_change(repository, vec![Reference::Tag(tag.clone())], None).await?;
-        if !is_mirrored && self.settings.is_immutable(repository, tag) {
+        if !is_mirrored && self.settings().is_immutable(repository, tag) {
             let exists = self.view()?.tag(repository, tag)?.is_some();
             return Err(if exists { Error::TagImmutable } else { Error::ManifestUnknown });
         }

@@ -11,13 +11,15 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use dockless_oci::{Digest, RepositoryName};
-use dockless_runtime::Clock;
+use dockless_oci::digest::Hasher;
+use dockless_oci::{Algorithm, Digest, RepositoryName};
+use dockless_runtime::{Clock, timeout};
 use dockless_store::{Blob, BlobRead, BlobStore, ChainList, Sent, StoreError, UploadId};
 use tokio::sync::watch;
 
 use super::lock;
 use super::lookup::TransferError;
+use super::pace::Pace;
 use crate::source::ArrivingFile;
 
 /// The number of bytes at the end of a blob that are held back until its digest is verified.
@@ -29,11 +31,21 @@ const UNREAD_MAX: Duration = Duration::from_secs(30);
 /// A reader whose offset is at least this far beyond the received bytes asks the source for that part directly.
 const AHEAD_BYTES_MIN: u64 = 1 << 20;
 
+/// How long a read of bytes that have arrived may take.
+const READ_WITHIN: Duration = Duration::from_secs(10);
+
 /// After wrong bytes for a digest, its blob is verified completely before it is served, for this long.
 const SUSPECTED_FOR: Duration = Duration::from_secs(600);
 
 /// The maximum number of such digests.
 const SUSPECTS_MAX: usize = 10_000;
+
+/// The beginning of a blob that clients may have read unverified.
+#[derive(Clone)]
+pub(super) struct Served {
+    pub(super) bytes: u64,
+    pub(super) digest: Digest,
+}
 
 type Key = (RepositoryName, Digest);
 
@@ -42,6 +54,7 @@ type Key = (RepositoryName, Digest);
 pub(crate) struct Downloads {
     under_way: Mutex<HashMap<Key, Weak<Download>>>,
     suspects: Mutex<HashMap<Digest, Duration>>,
+    pub(super) pace: Mutex<Pace>,
 }
 
 /// An in-flight download.
@@ -58,6 +71,8 @@ pub(crate) struct Download {
     arriving_file: Option<Arc<dyn BlobRead>>,
     /// The file of the upload, if the store has one. Readers that are slower than the source are served from it.
     pub(super) upload_file: OnceLock<Option<Arc<dyn BlobRead>>>,
+    /// Set before the transfer ends for lack of space.
+    pub(super) served: OnceLock<Served>,
     blobs: Arc<dyn BlobStore>,
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
@@ -71,6 +86,8 @@ struct State {
     recent: VecDeque<Bytes>,
     /// The number of bytes before them. They are in the upload, or in the file that `ahead` reads if there is no upload.
     recent_from: u64,
+    /// The most bytes that the arriving file has had. Clients may have read them, also if an upload began again at 0.
+    file_bytes: u64,
     /// Whether all bytes are in the store and have the right digest.
     is_verified: bool,
     end: Option<Result<Blob, TransferError>>,
@@ -103,6 +120,11 @@ impl Downloads {
         let mut same =
             under_way.iter().filter(|((repository, other), _)| other == digest && among(repository));
         same.find_map(|(_, download)| download.upgrade())
+    }
+
+    /// The blobs that are being received.
+    pub(crate) fn running(&self) -> Vec<Key> {
+        lock(&self.under_way).keys().cloned().collect()
     }
 
     /// How many bytes of a blob have been received for a repository.
@@ -158,6 +180,7 @@ impl Download {
             arriving: file.map(Arc::downgrade),
             arriving_file: file.and_then(|file| file.reader()),
             upload_file: OnceLock::new(),
+            served: OnceLock::new(),
             blobs,
             clock,
             state: Mutex::new(state),
@@ -169,6 +192,11 @@ impl Download {
     pub(crate) fn read(self: &Arc<Self>) -> Blob {
         self.state().readers += 1;
         Blob::new(self.size, Arc::new(Reader(self.clone())))
+    }
+
+    /// Waits until the transfer has completed or failed.
+    pub(crate) async fn wait_for_end(self: &Arc<Self>) {
+        drop(self.whole().await);
     }
 
     /// Waits until the blob is complete; returns its size, or why the transfer failed.
@@ -215,7 +243,10 @@ impl Download {
 
     /// The first `held` bytes are in a file that `ahead` reads.
     pub(super) fn grew(&self, held: u64) {
-        self.state().recent_from = held;
+        let mut state = self.state();
+        state.recent_from = held;
+        state.file_bytes = state.file_bytes.max(held);
+        drop(state);
         self.changed.send_replace(());
     }
 
@@ -243,6 +274,29 @@ impl Download {
         state.is_verified = true;
         drop(state);
         self.changed.send_replace(());
+    }
+
+    /// Sets [`Download::served`], unless some of the bytes that clients may have read cannot be read again.
+    pub(super) async fn hash_served(self: &Arc<Self>, algorithm: Algorithm) {
+        let (blob, mut hasher, mut offset) = (self.read(), Hasher::new(algorithm), 0);
+        let bytes = {
+            let state = self.state();
+            if state.received() < state.file_bytes {
+                return;
+            }
+            state.received().min(self.open_until(&state))
+        };
+        while offset < bytes {
+            let read = blob.read(offset, usize::try_from(bytes - offset).unwrap_or(usize::MAX));
+            match timeout(&*self.clock, READ_WITHIN, read).await {
+                Ok(Ok(part)) if !part.is_empty() => {
+                    hasher.update(&part);
+                    offset += part.len() as u64;
+                }
+                _ => return,
+            }
+        }
+        self.served.get_or_init(|| Served { bytes, digest: hasher.finish() });
     }
 
     /// Ends the transfer with the verified blob, or with the reason of its failure.
@@ -420,6 +474,32 @@ mod tests {
             assert!(reader.try_read(end, 9).is_none(), "the end is not verified yet");
             download.verified();
             assert_eq!(reader.read(size - 1, 9).await.unwrap(), &[7][..]);
+        });
+    }
+
+    #[test]
+    fn served_bytes_stay_unknown_until_a_restarted_download_has_caught_up() {
+        let simulation = Simulation::new(1);
+        let runtime = simulation.runtime();
+        let clock = runtime.clock.clone();
+        let part = Bytes::from(vec![7; 1_000]);
+        simulation.block_on(async move {
+            let blobs = MemoryStore::new(runtime, dockless_store::Settings::default());
+            let new = NewUpload {
+                repository: "app".parse().unwrap(),
+                subject: String::new(),
+                hint: None,
+                resumable: false,
+            };
+            let upload = blobs.begin(new).await.unwrap();
+            let download = Download::new(2 * HELD_BACK_BYTES, 0, "peer".into(), None, None, blobs, clock);
+            download.grew(2_000);
+            download.began(&upload);
+            for expected in [None, Some(2_000)] {
+                download.received(part.clone(), 0);
+                download.hash_served(Algorithm::Sha256).await;
+                assert_eq!(download.served.get().map(|served| served.bytes), expected);
+            }
         });
     }
 }

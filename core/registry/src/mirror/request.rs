@@ -1,10 +1,10 @@
 //! Requests to one source, with the verification of its responses.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use dockless_meta::Command;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_runtime::BoxFuture;
+use dockless_runtime::{BoxFuture, Priority};
 use dockless_store::Blob;
 use futures_util::FutureExt as _;
 
@@ -12,16 +12,21 @@ use super::download::{Download, Downloads, HELD_BACK_BYTES};
 use super::failover::Failover;
 use super::in_place::InPlace;
 use super::lookup::{LookupKey, Response, TransferError};
+use super::pass_through::SourceStream;
+use super::race::Race;
 use super::tracked_source::TrackedSource;
 use super::transfer::{
-    IN_PLACE_WITHIN, MEMBERS_WITHIN, PROGRESS_WITHIN, Transfer, UPSTREAM_WITHIN, bytes_of,
+    IN_PLACE_WITHIN, MEMBERS_WITHIN, PROGRESS_WITHIN, Transfer, UPSTREAM_WITHIN, bytes_of, is_disk_full,
 };
 use super::verify;
 use crate::cache::ITEM_BYTES_MAX;
 use crate::content::{BlobBody, BlobContent, Manifest};
 use crate::error::Error;
 use crate::local::LocalStorage;
-use crate::source::{BlobStream, RequestContext, SourceBlob, SourceError, SourceKind, StreamedBlob};
+use crate::source::{
+    BlobSender, BlobStream, RequestContext, SourceBlob, SourceError, SourceKind, StreamedBlob,
+    fits_unconfirmed,
+};
 
 /// Manifests up to this size are hashed and parsed without another thread: that takes less than 0.1 ms.
 const INLINE_BYTES_MAX: usize = 64 << 10;
@@ -40,24 +45,6 @@ pub(super) enum Found {
     Arriving(Arc<Download>),
 }
 
-impl Found {
-    /// The blob, unless only one request can use it and another one has it. Also returns the node that sends it, if the
-    /// source has several.
-    pub(super) fn take(self) -> Option<(BlobContent, Option<Arc<str>>)> {
-        match self {
-            Self::Shared(content) => Some((content, None)),
-            Self::Once(content) => {
-                Some((content.lock().unwrap_or_else(PoisonError::into_inner).take()?, None))
-            }
-            Self::Arriving(download) => {
-                let blob = download.read();
-                let content = BlobContent { size: blob.size, body: BlobBody::File(blob) };
-                Some((content, Some(download.from.clone())))
-            }
-        }
-    }
-}
-
 /// A request to one source.
 pub(super) struct SourceRequest {
     pub(super) local: Arc<LocalStorage>,
@@ -68,6 +55,8 @@ pub(super) struct SourceRequest {
     /// The position of the source.
     pub(super) source: usize,
     pub(super) context: RequestContext,
+    /// What a blob is stored for.
+    pub(super) priority: Priority,
 }
 
 impl SourceRequest {
@@ -102,15 +91,21 @@ impl SourceRequest {
             Err(error) => Response::Failed(error),
             Ok(Some(SourceBlob::InPlace(blob))) => self.in_place(blob, digest).await,
             Ok(Some(SourceBlob::Foreign { size, bytes })) => {
-                let link = !self.tracked.traits.private;
+                let link = !self.tracked.source.is_private();
                 promise_content(self.transfer(digest.clone(), link, size, bytes).run().boxed(), digest)
             }
-            Ok(Some(SourceBlob::Streamed(blob))) => self.streamed(blob, digest),
+            Ok(Some(SourceBlob::Streamed(blob))) => self.streamed(blob, digest).await,
         }
     }
 
     /// Receives a blob from another node. Clients can read it meanwhile, or after it was verified.
-    fn streamed(self, blob: StreamedBlob, digest: Digest) -> Response<Found> {
+    async fn streamed(self, blob: StreamedBlob, digest: Digest) -> Response<Found> {
+        if self.tracked.traits.kind == SourceKind::Member
+            && matches!(self.local.stated_size(&self.context.repository, &digest), Ok(None))
+            && !fits_unconfirmed(&self.local.runtime, blob.size).await
+        {
+            return Response::Broken(Error::DiskFull);
+        }
         match self.arrive(blob, digest.clone()) {
             Ok(Arriving::Readable(download)) => Response::Good(Found::Arriving(download)),
             Ok(Arriving::Unread(stored)) => promise_content(stored, digest),
@@ -118,8 +113,8 @@ impl SourceRequest {
         }
     }
 
-    /// Begins to receive a blob from another node. It can be read meanwhile if its size is known from a manifest, it is
-    /// not small, and no wrong bytes were received for its digest recently.
+    /// Begins to receive a blob from another node. It can be read meanwhile if it is not small, and no wrong bytes were
+    /// received for its digest recently.
     fn arrive(self, blob: StreamedBlob, digest: Digest) -> Result<Arriving, TransferError> {
         let StreamedBlob { size, from, bytes, arrived, ahead, file, verdict } = blob;
         let (local, repository, source) = (self.local.clone(), self.context.repository.clone(), self.source);
@@ -141,11 +136,12 @@ impl SourceRequest {
             digest: digest.clone(),
             size,
         };
-        let bytes = failover.begin(source, bytes);
+        let sender = BlobSender { name: from.clone(), bytes };
+        let (bytes, file) = Race::begin(failover, downloads.clone(), source, sender, arrived.clone(), file);
         let is_small = size <= (ITEM_BYTES_MAX as u64).max(HELD_BACK_BYTES);
         let mut transfer =
             Transfer { arrived, file, ..self.transfer(digest.clone(), true, Some(size), bytes) };
-        if stated.is_none() || is_small || downloads.is_suspect(&digest, clock.monotonic()) {
+        if is_small || downloads.is_suspect(&digest, clock.monotonic()) {
             if let Some(file) = &transfer.file {
                 file.awaited();
             }
@@ -185,6 +181,9 @@ impl SourceRequest {
             }
             downloads.remove(&repository, &digest);
             followed.ended(taken.inspect_err(|error| {
+                if is_disk_full(error) {
+                    return;
+                }
                 let from = &followed.from;
                 tracing::warn!(%repository, %digest, %from, %error, "downloading a blob failed; the pulls that read it are aborted");
             }));
@@ -207,7 +206,7 @@ impl SourceRequest {
             Ok(Some(SourceBlob::Foreign { size: Some(size), .. })) => Response::Good(size),
             Ok(Some(SourceBlob::Streamed(blob))) => Response::Good(blob.size),
             Ok(Some(SourceBlob::Foreign { size: None, bytes })) => {
-                let link = !self.tracked.traits.private;
+                let link = !self.tracked.source.is_private();
                 promise_size(self.transfer(digest, link, None, bytes).run().boxed())
             }
         }
@@ -239,6 +238,41 @@ impl SourceRequest {
         promise_size(transfer.run().boxed())
     }
 
+    /// Requests the bytes of a blob from `offset` on, or from its beginning. They are not stored.
+    pub(super) async fn stream(self, digest: Digest, offset: u64) -> Response<SourceStream> {
+        let (source, context) = (&self.tracked.source, &self.context);
+        let stated = self.local.stated_size(&context.repository, &digest).unwrap_or(None);
+        let mut name: Arc<str> = self.tracked.traits.label.as_str().into();
+        let (size, mut bytes, has_file, verdict) = match source.blob(context, &digest).await {
+            Ok(None) => return Response::No,
+            Err(error) => return Response::Failed(error),
+            Ok(Some(SourceBlob::InPlace(blob))) => {
+                (Some(blob.size), bytes_of(blob, digest.clone()), false, None)
+            }
+            Ok(Some(SourceBlob::Foreign { size, bytes })) => (size.or(stated), bytes, false, None),
+            Ok(Some(SourceBlob::Streamed(StreamedBlob { size, from, bytes, file, verdict, .. }))) => {
+                name = from;
+                (Some(size), bytes, file.is_some(), Some(verdict))
+            }
+        };
+        // A response needs its length.
+        let Some(size) = size else { return Response::Broken(Error::DiskFull) };
+        // Bytes that arrive in a file take space too.
+        if (offset > 0 || has_file)
+            && let Ok(Some(rest)) = source.resume_blob(context, &digest, offset..size).await
+        {
+            if offset > 0 {
+                return Response::Good(SourceStream { size, offset, bytes: rest, verdict: None });
+            }
+            bytes = rest;
+        }
+        let clock = self.local.runtime.clock.clone();
+        let failover = Failover { clock, sources: self.sources, context: self.context, digest, size };
+        let sender = BlobSender { name, bytes };
+        let (bytes, _) = Race::begin(failover, self.downloads, self.source, sender, None, None);
+        Response::Good(SourceStream { size, offset: 0, bytes, verdict })
+    }
+
     /// A blob that is read in place. Small ones are verified first, so that another source can be asked if they are
     /// damaged.
     async fn in_place(self, blob: Blob, digest: Digest) -> Response<Found> {
@@ -258,16 +292,20 @@ impl SourceRequest {
         let (local, tracked) = (self.local, self.tracked);
         let progress_within = match tracked.traits.kind {
             _ if tracked.source.upstream().is_some() => UPSTREAM_WITHIN,
-            SourceKind::Member => MEMBERS_WITHIN,
+            SourceKind::Member | SourceKind::Cluster => MEMBERS_WITHIN,
             _ => PROGRESS_WITHIN,
         };
         let link = link && tracked.traits.kind != SourceKind::Cluster;
+        // Every member of a cluster keeps every blob.
+        let priority =
+            if tracked.traits.kind == SourceKind::Cluster { Priority::Push } else { self.priority };
         Transfer {
             local,
             tracked,
             repository,
             digest,
             link,
+            priority,
             size,
             bytes,
             arrived: None,
@@ -321,6 +359,7 @@ fn size_once_whole(download: Arc<Download>) -> BoxFuture<'static, Response<u64>>
     async move {
         match download.whole().await {
             Ok(size) => Response::Good(size),
+            Err(why) if is_disk_full(&why) => why.into(),
             Err(why) => Response::Failed(SourceError::Refused(why.to_string())),
         }
     }

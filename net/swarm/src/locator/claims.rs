@@ -228,7 +228,7 @@ impl Locator {
 
     fn needs_registration(&self, repository: &RepositoryName, now: Duration) -> bool {
         let mut privileged = Member::new(self.peers.discovery.id());
-        privileged.accounts = true;
+        (privileged.accounts, privileged.shares_accounts) = (true, true);
         if !self.peers.sharing.may_read(Some(&privileged), repository) {
             lock(&self.claims.registered).remove(repository);
             return false;
@@ -281,7 +281,7 @@ impl Locator {
             .map(|(node, is_probed)| (node, is_probed.then_some(every)))
             .collect();
         if !self.peers.is_cache() {
-            watched.extend(lock(&self.directory).keepers(neighbours).map(|node| (node, Some(every))));
+            watched.extend(lock(&self.directory).replica_holders(neighbours).map(|node| (node, Some(every))));
         }
         self.peers.discovery.watch(watched);
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::ASKED_MAX;
-use dockless_overlay::absence::{Presence, keepers_lost_together};
+use dockless_overlay::absence::{Presence, replica_holders_lost_together};
 use dockless_overlay::placement::Candidate;
 use dockless_registry::{Error, NamesError};
 use dockless_runtime::Lru;
@@ -108,7 +108,11 @@ impl NameResolver {
         };
         let view = self.peers.registry.snapshot()?;
         let change = name.as_ref().map(|name| view.change(repository, name)).transpose()?.flatten();
-        if change.is_some_and(|change| change.target.is_none()) {
+        // A blob that was deleted and pushed again keeps its tombstone.
+        let is_layer = |digest| ledger::is_layer(&view, repository, digest);
+        if change.is_some_and(|change| change.target.is_none())
+            && !digest.as_ref().map_or(Ok(false), is_layer)?
+        {
             return Ok(());
         }
         // A node without connections lists what it has, as it serves the tags that it has.
@@ -216,6 +220,6 @@ impl NameResolver {
             is_lost: false,
         });
         let presences: Vec<_> = presences.chain(own).collect();
-        keepers_lost_together(position(repository), &presences, settings.copies, together_ms)
+        replica_holders_lost_together(position(repository), &presences, settings.copies, together_ms)
     }
 }

@@ -1,7 +1,8 @@
 //! The status that members report, and which of them have stopped responding.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dockless_meta::NodeId;
@@ -18,10 +19,6 @@ pub(crate) const JOINED_WITHIN: Duration = Duration::from_secs(10);
 /// The number of members whose status is remembered: more than a node knows.
 const REMEMBERED_MAX: usize = 2_048;
 
-/// A member is short of space if less than this multiple of `storage.reserve` is free. The rest is left for the
-/// repositories that it keeps already.
-const CROWDED_BELOW: u64 = 2;
-
 /// The status of other members and of this node.
 pub(crate) struct NodeStatuses {
     /// Each with the session in which it was given.
@@ -29,6 +26,8 @@ pub(crate) struct NodeStatuses {
     /// Connected members that have let a request time out, and have not been heard since.
     silent: Mutex<BTreeSet<NodeId>>,
     own: Mutex<Own>,
+    /// See [`NodeStatus::rules`].
+    rules: Arc<AtomicU64>,
 }
 
 #[derive(Default)]
@@ -40,17 +39,20 @@ struct Own {
     is_crowded: bool,
 }
 
-impl Default for NodeStatuses {
-    fn default() -> Self {
-        Self { others: Lru::new(REMEMBERED_MAX), silent: Mutex::default(), own: Mutex::default() }
-    }
-}
-
 impl NodeStatuses {
+    pub(crate) fn new(rules: Arc<AtomicU64>) -> Self {
+        Self { others: Lru::new(REMEMBERED_MAX), silent: Mutex::default(), own: Mutex::default(), rules }
+    }
+
     /// What a member has said in its current session. Earlier releases say nothing.
     pub(crate) fn of(&self, member: &Member) -> NodeStatus {
+        self.given(member).unwrap_or_default()
+    }
+
+    /// The same; `None` until it has answered.
+    pub(crate) fn given(&self, member: &Member) -> Option<NodeStatus> {
         let given = self.others.get(&member.node).filter(|(session_ms, _)| *session_ms == member.session_ms);
-        given.map(|(_, status)| status).unwrap_or_default()
+        given.map(|(_, status)| status)
     }
 
     pub(crate) fn note(&self, member: &Member, status: NodeStatus) {
@@ -84,14 +86,15 @@ impl Peers {
     /// Updates the status of this node.
     pub(crate) fn update_status(&self) {
         let has_others = !self.discovery.select(|member| member.is_reachable().then_some(())).is_empty();
-        let disk = self.registry.disk();
+        // What is left above the reserve is for the repositories that it keeps already.
+        let is_crowded = self.runtime.budget.is_short();
         let mut own = lock(&self.statuses.own);
         if has_others {
             own.joined_at.get_or_insert(self.runtime.clock.monotonic());
         } else {
             (own.joined_at, own.registered_ms) = (None, None);
         }
-        own.is_crowded = disk.is_some_and(|disk| disk.free < disk.reserve.saturating_mul(CROWDED_BELOW));
+        own.is_crowded = is_crowded;
     }
 
     /// The status of this node, as it tells a member.
@@ -106,6 +109,7 @@ impl Peers {
             is_registered: has_joined && own.registered_ms.is_some_and(|at_ms| at_ms > returned_ms),
             has_engines: !self.engines.is_empty(),
             is_crowded: own.is_crowded,
+            rules: Some(self.statuses.rules.load(Ordering::Relaxed)),
         }
     }
 }

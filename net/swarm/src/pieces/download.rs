@@ -1,6 +1,6 @@
 //! Receives a blob in pieces and returns its bytes in order.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -10,8 +10,8 @@ use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::ArrivingFile;
-use dockless_runtime::timeout;
-use dockless_store::{BlobRead, READ_BYTES_MAX, StoreError, VerifiedFile};
+use dockless_runtime::{Priority, timeout};
+use dockless_store::{BlobRead, READ_BYTES_MAX, StoreError, VerifiedFile, piece_bytes};
 use dockless_transport::Member;
 use tokio::sync::watch;
 
@@ -19,6 +19,7 @@ use super::Pieces;
 use super::file::PieceFile;
 use super::shared::SharedBlob;
 use crate::compat::pieces::WITHOUT_LINK_BYTES_MIN;
+use crate::peers::SILENT_AFTER;
 
 /// The number of members to connect to. More would not make an exchange faster.
 const NEIGHBOURS: usize = 16;
@@ -66,11 +67,8 @@ impl PieceDownload {
         size: u64,
         holder: &Member,
     ) -> io::Result<Self> {
-        // If some pieces do not arrive, the blob is copied, and needs its space twice for a moment.
-        if pieces.peers.registry.disk().is_some_and(|disk| disk.free < disk.reserve.saturating_add(size * 2))
-        {
-            return Err(ErrorKind::StorageFull.into());
-        }
+        // Only a check: the transfer of the registry allocates the space, or does without the file.
+        drop(pieces.peers.runtime.budget.allocate(Priority::Cache, size).await?);
         let directory = pieces.directory.clone();
         let opening = pieces.opening.lock().await;
         let blob = match pieces.find(digest) {
@@ -218,6 +216,24 @@ impl PieceDownload {
         self.blob.connections() == 0 && !self.blob.is_opening()
     }
 
+    /// The members on which the missing pieces depend.
+    fn suppliers(&self) -> Vec<NodeId> {
+        let suppliers = self.blob.review(|exchange| exchange.suppliers());
+        if suppliers.is_empty() {
+            self.nodes.last().copied().into_iter().collect()
+        } else {
+            suppliers.into_iter().collect()
+        }
+    }
+
+    /// Whether only silent members have the missing pieces, while an upstream registry could send them.
+    fn is_deserted(&self) -> bool {
+        let (peers, suppliers) = (&self.pieces.peers, self.suppliers());
+        suppliers.iter().for_each(|node| peers.probe(node));
+        peers.registry.has_working_upstream(&self.blob.repository)
+            && suppliers.iter().all(|node| peers.silence(node) >= SILENT_AFTER)
+    }
+
     /// Whether the holder refuses to exchange a small blob. Others may have pieces, but it arrives before they could say so.
     fn needs_http(&self) -> bool {
         self.is_refused.load(Ordering::Relaxed) && self.blob.size < WITHOUT_LINK_BYTES_MIN
@@ -251,6 +267,9 @@ impl PieceDownload {
             {
                 busy_at = waited;
             }
+            if self.is_deserted() {
+                return false;
+            }
             if self.is_steady(before, waited) {
                 continue;
             }
@@ -282,6 +301,17 @@ impl ArrivingFile for PieceDownload {
 
     fn awaited(&self) {
         self.blob.awaited();
+    }
+
+    fn received_by_neighbours(&self) -> u64 {
+        self.blob.review(|exchange| {
+            exchange.received_by_neighbours(piece_bytes(self.blob.size).min(self.blob.size))
+        })
+    }
+
+    fn overtaken(&self) {
+        self.suppliers().into_iter().for_each(|node| self.pieces.note_overdue(node, Duration::ZERO));
+        self.discard();
     }
 
     fn whole(&self) -> Option<VerifiedFile> {

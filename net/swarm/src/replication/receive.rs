@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_meta::{NameChange, NodeId};
+use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::spread::Parts;
-use dockless_registry::{Error, Manifest, RequestContext};
+use dockless_registry::{Error, Manifest, ReceivedChange, RequestContext};
 use dockless_runtime::{BoxFuture, timeout};
 use futures_util::stream::{self, StreamExt as _};
 use http::StatusCode;
@@ -79,6 +79,7 @@ impl Replication {
         let in_progress = || Response::Json(StatusCode::ACCEPTED, b"{}".to_vec());
         if !self.peers.sharing.is_shared(&repository)
             || !self.peers.sharing.trusts_names_of(&self.peers.member(&key.sender))
+            || self.peers.sharing.excludes(&self.peers.member(&key.sender), &repository)
             || self.peers.registry.settings().read_only
             || self.peers.is_cache()
             || self.state.is_giving_up(&repository, parts)
@@ -135,7 +136,7 @@ impl Replication {
             changes.iter().filter_map(|change| change.target.clone()).collect();
         digests.extend(manifests.iter().map(|manifest| manifest.digest.clone()));
         self.peers.note_clock(sender, now_ms);
-        let changes = self.accepted_in_offer(repository, changes)?;
+        let changes = self.accepted_in_offer(sender, repository, changes)?;
         if self.peers.registry.is_mirrored(repository) {
             // A mirror ignores and evicts what was pushed under the names of its upstream registry.
             let mut mirrors = self.peers.mirrors_of(repository);
@@ -144,7 +145,7 @@ impl Replication {
                 return Err(ReplicationError::Mirrored);
             }
         }
-        if !self.peers.merge(changes).await? {
+        if !self.peers.merge(repository, changes).await? {
             return Err(ReplicationError::FutureChange);
         }
         let (mut receipt, mut blobs) = (Receipt::default(), BTreeSet::new());
@@ -160,7 +161,7 @@ impl Replication {
         }
         let context = &RequestContext::by_owner(repository);
         let storing = blobs.into_iter().map(|blob| async move {
-            self.peers.registry.replicate_blob(context, &blob).await.map(|()| blob)
+            self.peers.registry.replicate_layer(context, &blob).await.map(|()| blob)
         });
         let mut storing = stream::iter(storing).buffer_unordered(AT_ONCE);
         while let Some(stored) = storing.next().await {
@@ -181,16 +182,17 @@ impl Replication {
     /// change that this node trusts.
     fn accepted_in_offer(
         &self,
+        sender: NodeId,
         repository: &RepositoryName,
         changes: Vec<Change>,
-    ) -> Result<Vec<NameChange>, ReplicationError> {
+    ) -> Result<Vec<ReceivedChange>, ReplicationError> {
         let (view, mut accepted) = (self.peers.registry.snapshot()?, Vec::new());
-        for change in changes.into_iter().filter_map(Change::verified) {
+        for change in self.peers.verified(&self.peers.member(&sender), repository, changes) {
             let is_unprotected = matches!(change.name, Reference::Tag(_))
                 && view
                     .change(repository, &change.name)?
                     .is_none_or(|known| !self.peers.sharing.accepts(&known));
-            if change.repository == *repository && (self.peers.sharing.accepts(&change) || is_unprotected) {
+            if self.peers.sharing.accepts(&change) || is_unprotected {
                 accepted.push(change);
             }
         }
@@ -208,7 +210,7 @@ impl Replication {
         let needs_renewal = self.needs_renewal(repository, &offered)?;
         let OfferedManifest { digest, media_type, expires_in_ms } = offered;
         let is_intact = |bytes: &[u8]| Digest::of(digest.algorithm(), bytes) == digest;
-        let held = self.peers.registry.snapshot()?.manifest(repository, &digest)?;
+        let held = self.peers.registry.snapshot()?.manifest_record(repository, &digest)?;
         if needs_renewal || !held.is_some_and(|held| is_intact(&held.bytes)) {
             let path = format!("/peer/v1/manifest?repository={repository}&digest={digest}");
             let response = self.peers.client.get(&sender, &path, ANSWER_MAX).await?;
