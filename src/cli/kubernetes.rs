@@ -1,5 +1,7 @@
 //! `dockless kubernetes`: what the Helm chart runs in its pods, whose image has no other program.
 
+mod switch;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +47,8 @@ enum Action {
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
     },
+    /// Install the snapshotter on the machine for all its pods, and restart containerd
+    Switch(switch::Switch),
     /// Do nothing until told to stop
     Pause,
 }
@@ -69,6 +73,7 @@ impl Kubernetes {
         match &self.action {
             Action::Wait(wait) => wait.run(&runtime).await,
             Action::Clean { root, data } => clean(&runtime, root, data).await,
+            Action::Switch(switch) => switch.run(),
             Action::Pause => {
                 Signals::catch()?.stop().await;
                 Ok(())

@@ -1,18 +1,24 @@
 //! `dockless snapshotter`: lets containerd start containers before their images have arrived.
 
-mod setup;
+pub(super) mod containerd;
+mod images;
+pub(super) mod setup;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use dockless_runtime::Runtime;
 use tokio::net::{UnixListener, UnixStream};
 
+use self::containerd::Config;
 use super::NodeArgs;
+use super::client_files::{Machine, refused};
 use crate::failure::Failure;
 use crate::node::signals::Signals;
 
 const SOCKET: &str = "/run/dockless-snapshotter/snapshotter.sock";
+/// The default directory of earlier releases.
+const EARLIER_ROOT: &str = "/var/lib/dockless-snapshotter";
 
 /// `dockless snapshotter`.
 #[derive(Args)]
@@ -34,9 +40,10 @@ pub(crate) struct Snapshotter {
     /// The socket for containerd
     #[arg(long, value_name = "PATH", default_value = SOCKET)]
     socket: PathBuf,
-    /// The directory for snapshots; not on overlayfs
-    #[arg(long, value_name = "DIR", default_value = "/var/lib/dockless-snapshotter")]
-    root: PathBuf,
+    /// The directory for snapshots; not on overlayfs. Otherwise it is in containerd's root, or is
+    /// /var/lib/dockless-snapshotter if that has snapshots
+    #[arg(long, value_name = "DIR")]
+    root: Option<PathBuf>,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -69,9 +76,10 @@ impl Snapshotter {
         } else {
             format.init()
         }
+        let root = self.root(&runtime)?;
         let snapshotter =
-            dockless_mount::snapshotter::Snapshotter::open(runtime.clone(), &self.root, data.clone())
-                .map_err(|error| Failure::failed(format!("cannot use `{}`: {error}", self.root.display())))?;
+            dockless_mount::snapshotter::Snapshotter::open(runtime.clone(), &root, data.clone())
+                .map_err(|error| Failure::failed(format!("cannot use `{}`: {error}", root.display())))?;
         let listener = self.listen(&runtime).await.map_err(|error| {
             Failure::failed(format!("cannot listen on `{}`: {error}", self.socket.display()))
         })?;
@@ -87,6 +95,27 @@ impl Snapshotter {
             served = snapshotter.serve(listener) => Ok(served?),
             () = signals.stop() => Ok(()),
         }
+    }
+
+    /// The directory for snapshots. kubelet measures the one that containerd names, and without it neither evicts pods nor
+    /// collects images. So that one is the default, or else becomes a link.
+    fn root(&self, runtime: &Runtime) -> Result<PathBuf, Failure> {
+        let machine = Machine { disk: &*runtime.disk, root: Path::new("/"), shared: true, user: None };
+        let config = Config::current(&machine)?;
+        let earlier =
+            || machine.exists(&Path::new(EARLIER_ROOT).join("snapshots")).then(|| EARLIER_ROOT.into());
+        let (named, own) = (config.snapshots(), self.root.clone().or_else(earlier));
+        let Some(own) = own else { return Ok(named) };
+        if config.plugin_socket() == Some(&self.socket) && !named.ends_with(&own) && !machine.exists(&named) {
+            let link = || -> std::io::Result<()> {
+                runtime.disk.create_dir_all(named.parent().unwrap_or(&named))?;
+                // A link to a directory that is gone.
+                let _: Result<(), _> = rustix::fs::unlink(&named);
+                Ok(rustix::fs::symlink(std::path::absolute(&own)?, &named)?)
+            };
+            link().map_err(|error| refused("create the link", &named, &error))?;
+        }
+        Ok(own)
     }
 
     async fn listen(&self, runtime: &Runtime) -> std::io::Result<UnixListener> {

@@ -30,12 +30,11 @@ impl Channel {
     /// Connects to a [`Listener`].
     ///
     /// # Errors
-    /// `NotFound` or `ConnectionRefused` if nothing listens there, or another error of the socket.
+    /// `NotFound` or `ConnectionRefused` if nothing listens there, `WouldBlock` if the listener has stopped accepting, or
+    /// another error of the socket.
     pub fn connect(path: &Path) -> io::Result<Self> {
-        let socket =
-            net::socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
+        let socket = net::socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, FLAGS, None)?;
         with_address(path, |address| net::connect(&socket, address))?;
-        rustix::fs::fcntl_setfl(&socket, OFlags::NONBLOCK)?;
         Ok(Self(watch(socket, Interest::READABLE | Interest::WRITABLE)?))
     }
 

@@ -18,7 +18,7 @@ const TABLE_BYTES_MAX: usize = 128 << 20;
 /// The limits of Linux: `PATH_MAX` without the NUL, `NAME_MAX`, and the extended attributes that EROFS can hold.
 const PATH_BYTES_MAX: usize = 4095;
 const NAME_BYTES_MAX: usize = 255;
-const ATTRIBUTE_BYTES_MAX: usize = 60 << 10;
+pub(crate) const ATTRIBUTE_BYTES_MAX: usize = 60 << 10;
 /// What the names of extended attributes begin with in a tar archive.
 pub(crate) const ATTRIBUTE_PREFIX: &str = "SCHILY.xattr.";
 
@@ -109,8 +109,8 @@ impl Collector {
 /// The entries of a layer, in the order of its archive.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Entries {
-    table: Vec<u8>,
-    tar_size: u64,
+    pub(crate) table: Vec<u8>,
+    pub(crate) tar_size: u64,
 }
 
 impl Entries {

@@ -13,6 +13,7 @@ const BLOCK_BYTES: usize = 512;
 /// The metadata and each archive begin at a page, so that no page of the device has bytes of two of them.
 const PAGE_BYTES: u64 = 4096;
 const SUPERBLOCK_START: usize = 1024;
+const UUID_START: usize = SUPERBLOCK_START + 48;
 const INODES_START: usize = SUPERBLOCK_START + 128;
 /// An inode's number is its position in these units.
 const SLOT_BYTES: usize = 32;
@@ -87,6 +88,9 @@ pub fn write(tree: &Tree, tar_sizes: &[u64]) -> Result<Metadata, IndexError> {
     superblock.put_u64_le(inodes.len() as u64);
     superblock.put_bytes(0, 12);
     superblock.put_u32_le(blocks);
+    // overlayfs keeps the inode number of a changed file only if its layers have different UUIDs.
+    let uuid = &crate::format::span_sha256(&bytes)[..16];
+    bytes[UUID_START..][..16].copy_from_slice(uuid);
     Ok(Metadata { bytes, starts, device_size })
 }
 

@@ -2,13 +2,14 @@
 //!
 //! An index lists the entries of a layer, and divides the layer into spans. Each span has a digest, and can be
 //! decompressed alone. A [`Builder`] makes the index in one pass. A [`Tree`] merges the entries of an image's layers,
-//! and [`erofs`] writes it for the kernel.
+//! an [`OverlayLayer`] keeps one apart, and [`erofs`] writes them for the kernel.
 
 mod builder;
 mod compression;
 mod entries;
 pub mod erofs;
 mod format;
+pub mod fuzz;
 mod gzip;
 pub mod soci;
 #[cfg(test)]
@@ -19,7 +20,7 @@ pub use builder::{Builder, Layout};
 pub use compression::{Compression, Decompressor};
 pub use entries::Entries;
 pub use format::{INDEX_BYTES_MAX, LayerIndex, PREFIX_BYTES};
-pub use tree::{Content, Inode, InodeId, Tree, TreeBuilder};
+pub use tree::{Content, Inode, InodeId, OverlayLayer, OverlayLayers, Tree, TreeBuilder};
 
 /// Why a layer cannot be read in parts. Each message continues a sentence whose subject is the layer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -218,6 +218,41 @@ fn entries_that_leave_the_tree_are_refused() {
     }
 }
 
+fn overlay(layer: &[(Entry, Vec<u8>)], is_lowest: bool) -> Result<OverlayLayer, IndexError> {
+    OverlayLayer::new(&entries(&build(&archive(layer), Layout::Seekable, 1 << 16)?)?, is_lowest)
+}
+
+#[test]
+fn an_overlay_layer_keeps_whiteouts_and_inherits_directories_without_an_entry() {
+    let private = |path: &str| (Entry { uid: 7, ..Entry::new(path, Kind::Directory, 0o700, 0) }, Vec::new());
+    let lower = overlay(&[private("./"), private("home"), file(".wh.none", b"")], true).unwrap();
+    let upper = [file("home/new", b""), file(".wh.gone", b""), file("dir/.wh..wh..opq", b""), private("dir")];
+    let mut upper = overlay(&upper, false).unwrap();
+    assert!(upper.depends_on_lower() && !lower.depends_on_lower());
+    upper.inherit(&lower).unwrap();
+    let mut both = OverlayLayers::default();
+    [lower, upper].into_iter().for_each(|layer| both.push(layer).unwrap());
+    let tree = both.finish();
+    assert_eq!(paths(&tree), ["0", "0/home", "1", "1/dir", "1/gone", "1/home", "1/home/new"]);
+    let inode = |path: &str| &tree.inodes()[tree.find(path.as_bytes(), false).unwrap()];
+    assert_eq!((inode("0").permissions, inode("1/home").permissions, inode("1/home").uid), (0o755, 0o700, 7));
+    assert_eq!((&inode("1/gone").content, inode("1/home/new").layer), (&Content::Character(0), 1));
+    assert_eq!(inode("1/dir").attributes, [("trusted.overlay.opaque".to_owned(), b"y".to_vec())]);
+}
+
+#[test]
+fn an_overlay_layer_that_containerd_cannot_unpack_is_refused() {
+    for (layer, words) in [
+        (vec![other("link", Kind::HardLink, "lower")], "hard link"),
+        (vec![file("a", b""), file(".wh.a", b"")], "the same layer"),
+        (vec![file(".wh.a", b""), file("a/b", b"")], "not a directory"),
+        (vec![file(".wh..", b"")], "invalid name"),
+    ] {
+        let error = overlay(&layer, false).err().unwrap().to_string();
+        assert!(error.contains(words), "{error}");
+    }
+}
+
 #[test]
 fn the_head_of_version_1_is_frozen() {
     let file = build(&archive(&[file("a", b"one")]), Layout::Seekable, 100).unwrap();

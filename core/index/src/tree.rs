@@ -1,9 +1,12 @@
 //! The file system of an image: its layers applied one after the other, as the OCI image specification describes.
 
+mod overlay;
+
 use std::collections::BTreeMap;
 
 use dockless_tar::{Entry, Kind};
 
+pub use self::overlay::{OverlayLayer, OverlayLayers};
 use crate::entries::{ATTRIBUTE_PREFIX, Entries};
 use crate::{IndexError, quoted, refused};
 
@@ -40,6 +43,8 @@ pub struct Inode {
     pub layer: usize,
     /// The extended attributes, ordered by name.
     pub attributes: Vec<(String, Vec<u8>)>,
+    /// Whether it is a directory without an entry of its own.
+    is_implied: bool,
 }
 
 /// The kinds of files.
@@ -131,6 +136,7 @@ impl Inode {
             links: 0,
             layer,
             attributes: Vec::new(),
+            is_implied: true,
         }
     }
 }
@@ -301,6 +307,7 @@ impl TreeBuilder {
                 .into_iter()
                 .map(|(name, value)| (name.to_owned(), value.clone()))
                 .collect(),
+            is_implied: false,
         }
     }
 

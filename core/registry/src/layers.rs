@@ -17,7 +17,11 @@ use dockless_trust::encryption::{EncryptedLayer, LayerKey};
 use crate::error::Error;
 use crate::local::LocalStorage;
 use crate::registry::Registry;
-use crate::source::RequestContext;
+use crate::source::{Principal, RequestContext};
+
+/// The most other repositories that are asked for a layer, and the page size of the search for them.
+const OTHERS_MAX: usize = 16;
+const SEARCH_PAGE: usize = 1000;
 
 /// A repository, read on behalf of one user.
 struct LayerSource {
@@ -53,6 +57,37 @@ impl Repository for LayerSource {
 
     fn has_private_sources(&self) -> bool {
         self.registry.mirror.is_private()
+    }
+
+    fn needs_client_login(&self) -> bool {
+        let sources = self.registry.mirror.sources_of(self.name());
+        sources
+            .iter()
+            .filter_map(|source| source.upstream())
+            .any(|upstream| upstream.needs_client_login(self.name()))
+    }
+
+    async fn others_with(&self, layer: &Digest) -> Result<Vec<Arc<dyn Repository>>, SpanError> {
+        if self.context.principal != Principal::Owner {
+            return Ok(Vec::new());
+        }
+        let (registry, own, layer) = (self.registry.clone(), self.name().clone(), layer.clone());
+        let search = move || -> Result<Vec<_>, Error> {
+            let (view, mut found, mut after) = (registry.local.view()?, Vec::new(), None::<RepositoryName>);
+            loop {
+                let page = view.repositories(after.as_ref().map(RepositoryName::as_str), SEARCH_PAGE)?;
+                for name in page.iter().filter(|name| **name != own) {
+                    if found.len() < OTHERS_MAX && view.referenced_by(name, &layer)?.is_some() {
+                        found.push(registry.layer_source(&RequestContext::by_owner(name)));
+                    }
+                }
+                if page.len() < SEARCH_PAGE || found.len() == OTHERS_MAX {
+                    return Ok(found);
+                }
+                after = page.last().cloned();
+            }
+        };
+        Ok(self.registry.local.runtime.blocking("find repositories with a layer", search).await??)
     }
 
     fn references(&self, layer: &Digest) -> Result<bool, SpanError> {
@@ -137,6 +172,8 @@ impl From<SpanError> for Error {
             SpanError::WrongIndex(_) | SpanError::Disk(_) => Self::Internal(message),
             SpanError::Damaged(_)
             | SpanError::Unreachable { .. }
+            | SpanError::NoSource(_)
+            | SpanError::NeedsClientLogin(_)
             | SpanError::Timeout
             | SpanError::Offline
             | SpanError::NotCached(_)

@@ -367,6 +367,11 @@ pub trait Upstream: Send + Sync {
     /// Whether this node uses credentials there, and must not share what only they give access to.
     fn may_be_private(&self) -> bool;
 
+    /// Whether this node reads the repository with the login of a client, which it has only for a short time.
+    fn needs_client_login(&self, _repository: &RepositoryName) -> bool {
+        false
+    }
+
     /// Whether the registry shows a manifest to callers without credentials.
     ///
     /// # Errors

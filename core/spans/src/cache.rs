@@ -1,7 +1,8 @@
 //! One layer in the span cache. All calls block.
 //!
 //! `spans/DIGEST-ID/` has a copy of the `index`, the sparse file `data`, `present` with a byte for each span, the
-//! [order](crate::order), and `record`. Nothing is synced: each span is verified whenever it is read.
+//! [order](crate::order), and `record`. Only a pinned layer is synced: each span is verified whenever it is
+//! read.
 
 use std::io;
 use std::ops::Range;
@@ -151,6 +152,12 @@ impl CachedLayer {
         write_all_at(&*self.present_file, &[1], span as u64)?;
         self.present[span].store(true, Ordering::Release);
         Ok(())
+    }
+
+    /// Makes the index, and the spans so far, survive a loss of power.
+    pub(crate) fn sync(&self, disk: &dyn Disk) -> io::Result<()> {
+        [&self.index_file, &self.data, &self.present_file].iter().try_for_each(|file| file.sync_data())?;
+        self.directory.ancestors().take(3).try_for_each(|directory| disk.sync_dir(directory))
     }
 
     /// The bytes of the tar archive in a verified span.

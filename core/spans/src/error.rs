@@ -46,6 +46,12 @@ pub enum SpanError {
         /// Why the last attempt failed.
         source: Arc<SpanError>,
     },
+    /// No source has the whole layer and sends ranges of it.
+    #[error("no source sends parts of the layer {0}")]
+    NoSource(Digest),
+    /// The node could fetch the layer only as long as it remembers the login of a client.
+    #[error("the layer {0} needs a login, and this node has none of its own for that registry")]
+    NeedsClientLogin(Digest),
     /// No source answered within the read timeout.
     #[error("no source answered in time")]
     Timeout,

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use dockless_index::{Layout, Tree, TreeBuilder};
+use dockless_index::{Layout, OverlayLayer, Tree, TreeBuilder};
 use dockless_oci::{Descriptor, Digest, RepositoryName};
 use dockless_runtime::{Backoff, BoxFuture, Disk, Runtime};
 use dockless_trust::encryption::is_encrypted;
@@ -16,8 +16,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::SemaphorePermit;
 
 use crate::error::{SpanError, index_error};
-use crate::layer::{Layer, Origin};
+use crate::layer::Layer;
 use crate::open::IfUnindexed;
+use crate::origin::Origin;
 use crate::repository::Repository;
 use crate::secret::Cipher;
 use crate::{DOWNLOADS_MAX, IndexSettings, Layers, lock, order};
@@ -153,6 +154,31 @@ impl LazyImage {
         }
     }
 
+    /// Some of its layers.
+    ///
+    /// # Panics
+    /// If it has fewer.
+    #[must_use]
+    pub fn part(&self, layers: Range<usize>) -> Self {
+        Self { shared: self.shared.clone(), layers: self.layers[layers].into() }
+    }
+
+    /// Whether the index of a layer has turned out to be wrong, so that its reads fail for good.
+    #[must_use]
+    pub fn is_rejected(&self) -> bool {
+        self.layers.iter().any(|(layer, _)| layer.is_rejected())
+    }
+
+    /// Encrypts or decrypts bytes that tell about its files, if it has an encrypted layer. `name` must be used for no
+    /// other bytes.
+    #[must_use]
+    pub fn apply_cipher(&self, name: &str, bytes: Bytes) -> Bytes {
+        match self.layers.iter().find(|(layer, _)| layer.cipher.0.is_some()) {
+            Some((layer, _)) => layer.cipher.derive(format!("file {name}").as_bytes()).apply(0, bytes),
+            None => bytes,
+        }
+    }
+
     /// The names of the layers' directories in the span cache.
     #[must_use]
     pub fn directories(&self) -> Vec<PathBuf> {
@@ -160,6 +186,12 @@ impl LazyImage {
             .iter()
             .filter_map(|(layer, _)| layer.cached.directory.file_name().map(PathBuf::from))
             .collect()
+    }
+
+    /// The files that have their spans.
+    #[must_use]
+    pub fn span_files(&self) -> Vec<PathBuf> {
+        self.layers.iter().map(|(layer, _)| layer.cached.directory.join("data")).collect()
     }
 
     /// The sizes of the layers' tar archives.
@@ -180,10 +212,19 @@ impl LazyImage {
 
     /// Allocates the disk space that a mount needs: that of layers which can only be read after they were unpacked.
     pub fn allocate(&self) -> BoxFuture<'_, Result<(), SpanError>> {
+        self.allocate_where(|layer| layer.index().layout == Layout::Unpacked)
+    }
+
+    /// Allocates the disk space for all that is missing.
+    pub fn allocate_all(&self) -> BoxFuture<'_, Result<(), SpanError>> {
+        self.allocate_where(|_| true)
+    }
+
+    fn allocate_where(&self, is_needed: fn(&Layer) -> bool) -> BoxFuture<'_, Result<(), SpanError>> {
         Box::pin(async move {
             let mut allocations = Vec::new();
             for (layer, _) in self.layers.iter() {
-                if layer.index().layout == Layout::Unpacked && lock(&layer.allocation).is_none() {
+                if is_needed(layer) && lock(&layer.allocation).is_none() {
                     allocations.push((layer, layer.allocate_rest().await?));
                 }
             }
@@ -191,6 +232,55 @@ impl LazyImage {
                 *lock(&layer.allocation) = Some(allocation);
             }
             Ok(())
+        })
+    }
+
+    /// Fails unless the node can fetch all that is missing, now and without the login of a client.
+    pub fn check_reachable(&self) -> BoxFuture<'_, Result<(), SpanError>> {
+        let check = move |position: usize| async move {
+            let (layer, origin) = &self.layers[position];
+            if layer.cached.present_bytes() == layer.index().stored_size() {
+                return Ok(());
+            }
+            origin.as_ref().ok_or(SpanError::Offline)?.check_reachable(&layer.index().digest).await
+        };
+        Box::pin(stream::iter(0..self.layers.len()).map(check).buffer_unordered(OPENED_AT_ONCE).try_collect())
+    }
+
+    /// Makes what the span cache has of it survive a loss of power.
+    pub fn sync(&self) -> BoxFuture<'_, Result<(), SpanError>> {
+        let layers = self.layers.clone();
+        Box::pin(
+            self.shared.on_disk(move |disk| layers.iter().try_for_each(|(layer, _)| layer.cached.sync(disk))),
+        )
+    }
+
+    /// Its top layer as a directory of overlayfs. It must have all layers of the image below that, unless the result does
+    /// not [depend on them](OverlayLayer::depends_on_lower).
+    ///
+    /// # Panics
+    /// If it has no layer.
+    pub fn overlay_layer(&self, is_lowest: bool) -> BoxFuture<'_, Result<OverlayLayer, SpanError>> {
+        Box::pin(async move {
+            let (_permit, layers) = (self.shared.builds.acquire().await, self.layers.clone());
+            let build = move || {
+                let failed = |at: usize, error| index_error(&layers[at].0.index().digest, &error);
+                let read = |at: usize, is_lowest| {
+                    let entries = layers[at].0.cached.entries();
+                    entries
+                        .and_then(|entries| OverlayLayer::new(&entries, is_lowest))
+                        .map_err(|error| failed(at, error))
+                };
+                let top = layers.len() - 1;
+                let mut layer = read(top, is_lowest)?;
+                for lower in (0..top).rev() {
+                    if !layer.is_settled() {
+                        layer.inherit(&read(lower, lower == 0)?).map_err(|error| failed(top, error))?;
+                    }
+                }
+                Ok(layer)
+            };
+            self.shared.runtime.blocking("read the entries of a layer", build).await?
         })
     }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dockless_index::{Builder, Compression, Decompressor, IndexError, LayerIndex, Layout};
-use dockless_oci::Digest;
 use dockless_runtime::{Allocation, Backoff, Priority, Runtime, SingleFlight, timeout};
 use dockless_store::Blob;
 use futures_util::FutureExt as _;
@@ -16,8 +15,8 @@ use tokio::sync::watch;
 use crate::cache::{CachedLayer, Record};
 use crate::error::{SpanError, disk_error, index_error};
 use crate::indexes::{Batches, read_piece};
+use crate::origin::Origin;
 use crate::parts::{LayerPart, PartRequest};
-use crate::repository::Repository;
 use crate::secret::Cipher;
 use crate::{Layers, Shared, lock, order};
 
@@ -30,26 +29,6 @@ const FAILURES_MAX: u64 = 6;
 /// The most spans that are fetched ahead of a sequential reader.
 const READ_AHEAD_MAX: usize = 4;
 
-/// Where a layer gets its spans.
-#[derive(Clone)]
-pub(crate) struct Origin {
-    pub(crate) layers: Arc<Layers>,
-    pub(crate) repository: Arc<dyn Repository>,
-    /// The blob in this node's store. It stays readable if garbage collection deletes it.
-    pub(crate) local: Arc<Mutex<Option<Blob>>>,
-}
-
-impl Origin {
-    /// The blob in the store, also if it has arrived since the layer was opened.
-    pub(crate) async fn stored(&self, digest: &Digest) -> Option<Blob> {
-        let open = lock(&self.local).clone();
-        match open {
-            None => self.repository.stored_blob(digest).await.ok()?,
-            open => open,
-        }
-    }
-}
-
 pub(crate) struct Layer {
     pub(crate) cached: CachedLayer,
     pub(crate) record: Mutex<Record>,
@@ -61,7 +40,7 @@ pub(crate) struct Layer {
     failures: AtomicU64,
     /// Held while the index is checked, so that several mounts do it once.
     checking: tokio::sync::Mutex<()>,
-    cipher: Cipher,
+    pub(crate) cipher: Cipher,
     runtime: Runtime,
     shared: Arc<Shared>,
     read_timeout: Duration,
@@ -250,6 +229,20 @@ impl Layer {
         span: usize,
         is_urgent: bool,
     ) -> Result<Option<Bytes>, SpanError> {
+        match self.get_from(origin, span, is_urgent).await {
+            Err(_) if origin.relocate(&self.index().digest).await => {
+                self.get_from(origin, span, is_urgent).await
+            }
+            result => result,
+        }
+    }
+
+    async fn get_from(
+        self: &Arc<Self>,
+        origin: &Origin,
+        span: usize,
+        is_urgent: bool,
+    ) -> Result<Option<Bytes>, SpanError> {
         if self.index().layout == Layout::Seekable {
             match self.fetch(origin, span, is_urgent).await {
                 Ok(Some(plain)) => {
@@ -293,13 +286,14 @@ impl Layer {
                         return Ok(Some(plain));
                     }
                 }
+                let repository = origin.repository();
                 let request = PartRequest::new(
-                    &*origin.repository,
+                    &*repository,
                     &layer.index().digest,
                     LayerPart::Range { range, is_urgent },
                 );
                 let is_valid = |stored: &Bytes| layer.cached.verify(span, stored.clone()).is_some();
-                match origin.layers.ask_sources(&*origin.repository, &request, &is_valid).await? {
+                match origin.layers.ask_sources(&*repository, &request, &is_valid).await? {
                     Some(stored) => layer.accept(span, stored, true).await,
                     None => Ok(None),
                 }
@@ -315,7 +309,9 @@ impl Layer {
         caches: bool,
     ) -> Result<Option<Bytes>, SpanError> {
         let (layer, mut allocation) = (self.clone(), None);
-        if caches {
+        if lock(&self.allocation).is_some() && caches {
+            allocation = Some(self.runtime.budget.empty_allocation(Priority::Push));
+        } else if caches {
             allocation = self.runtime.budget.allocate(Priority::Cache, stored.len() as u64).await.ok();
         }
         let accept = move || {
@@ -369,7 +365,7 @@ impl Layer {
         let (index, local) = (self.index(), lock(&origin.local).clone());
         let content = match local {
             Some(content) => content,
-            None => origin.repository.blob(&index.digest).await?,
+            None => origin.repository().blob(&index.digest).await?,
         };
         let compression =
             if index.layout == Layout::Unpacked { index.compression } else { Compression::None };

@@ -11,6 +11,7 @@ mod indexes;
 mod layer;
 mod open;
 mod order;
+mod origin;
 mod parts;
 mod ranges;
 mod repository;

@@ -1,7 +1,7 @@
 //! Opens a layer: checks that the repository has it, and finds an index that can be trusted.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use dockless_index::IndexError;
@@ -11,7 +11,7 @@ use dockless_runtime::disk::remove_tree;
 
 use crate::cache::{CachedLayer, Record};
 use crate::error::{SpanError, disk_error, index_error};
-use crate::layer::{Layer, Origin};
+use crate::layer::Layer;
 use crate::parts::{LayerPart, PartRequest};
 use crate::repository::Repository;
 use crate::secret::Cipher;
@@ -46,8 +46,11 @@ impl Layers {
             return Ok(Some(layer));
         }
         let (path, key) = (directory.to_owned(), cipher.clone());
-        let open = self
-            .on_disk(move |disk| Ok(CachedLayer::open(disk, &path, &key)?.zip(Record::read(disk, &path))));
+        let open = self.on_disk(move |disk| {
+            // The record is rewritten without a sync, and its loss must not cost the spans.
+            let record = || Record::read(disk, &path).unwrap_or_default();
+            Ok(CachedLayer::open(disk, &path, &key)?.map(|cached| (cached, record())))
+        });
         let Some((cached, record)) = open.await? else { return Ok(None) };
         let mut open = lock(&self.open);
         open.retain(|_, layer| layer.upgrade().is_some_and(|layer| !layer.is_rejected()));
@@ -98,15 +101,6 @@ impl Layers {
             format!("{}/{}", upstream.unwrap_or_default(), key_id.unwrap_or_default()).as_bytes(),
         );
         Ok(self.directory("spans")?.join(format!("{}-{}", directory_name(digest), &id.hex()[..32])))
-    }
-
-    pub(crate) async fn origin(
-        self: &Arc<Self>,
-        repository: &Arc<dyn Repository>,
-        digest: &Digest,
-    ) -> Origin {
-        let local = repository.stored_blob(digest).await.ok().flatten();
-        Origin { layers: self.clone(), repository: repository.clone(), local: Arc::new(Mutex::new(local)) }
     }
 
     /// Opens a layer of a repository.

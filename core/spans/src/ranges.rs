@@ -10,8 +10,9 @@ use dockless_oci::Digest;
 use dockless_runtime::timeout;
 use dockless_store::{Blob, BlobRead, StoreError};
 
-use crate::layer::{Layer, Origin};
+use crate::layer::Layer;
 use crate::open::IfUnindexed;
+use crate::origin::Origin;
 use crate::repository::Repository;
 use crate::secret::Cipher;
 use crate::{Layers, lock};

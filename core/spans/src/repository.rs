@@ -1,5 +1,7 @@
 //! The trait [`Repository`]: where layers, their keys and their parts come from.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Descriptor, Digest, RepositoryName};
@@ -35,6 +37,12 @@ pub trait Repository: Send + Sync {
 
     /// Whether a source shows content to some users only.
     fn has_private_sources(&self) -> bool;
+
+    /// Whether its sources send content only for the login of a client, which the node has for a short time.
+    fn needs_client_login(&self) -> bool;
+
+    /// Some other repositories whose manifests reference the layer. None unless the user owns the node.
+    async fn others_with(&self, layer: &Digest) -> Result<Vec<Arc<dyn Repository>>, SpanError>;
 
     /// Whether one of its manifests references the layer.
     fn references(&self, layer: &Digest) -> Result<bool, SpanError>;

@@ -113,9 +113,11 @@ agents:
   podSecurityContext: {}
   securityContext: {}
 
-# Lazy start, beside each agent. It is privileged, and containerd must be told of it.
+# Lazy start, beside each agent. It is privileged.
 snapshotter:
   enabled: false
+  setup: none                # apply: install it on each machine for all pods, and restart containerd; undo: take that back;
+                             # none: run it in a pod, and leave containerd's configuration to you
   root: /var/lib/dockless-snapshotter
   runtimeHandler: dockless   # the runtime of containerd that uses it, for the RuntimeClass; none if empty
   resources: {}

@@ -15,6 +15,7 @@ use std::{fs, io};
 use dockless_fuse::MountOptions;
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
+use rustix::fs::{AtFlags, CWD, FsWord, StatxFlags};
 use rustix::mount::{
     MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind, mount_change, unmount,
 };
@@ -24,6 +25,9 @@ use crate::{Error, Form};
 
 /// What the source of an image's mount begins with; the image's name follows.
 const SOURCE_PREFIX: &str = "dockless:";
+
+/// The type of a FUSE file system in `statfs`.
+const FUSE_MAGIC: FsWord = 0x6573_5546;
 
 /// How to mount an image.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +57,8 @@ pub async fn mount_image(
     let staging = Staging::new(runtime)?;
     let [lower, upper, work] = ["lower", "upper", "work"].map(|name| staging.0.join(name));
     [&lower, &upper, &work].into_iter().try_for_each(fs::create_dir)?;
-    let form = mount_read_only(runtime, node, &lower, target, options.plain_fuse).await?;
+    let device = (!options.plain_fuse).then(|| staging.0.join("device"));
+    let form = mount_read_only(runtime, node, &lower, target, device.as_deref()).await?;
     let target = target.to_owned();
     let overlay = move || {
         copy_metadata(&lower, &upper)?;
@@ -71,20 +76,21 @@ pub async fn mount_image(
     Ok(form)
 }
 
-/// Mounts what `node` has opened on `target`, as EROFS if the kernel can. Lists of mounts show `shown`.
+/// Mounts what `node` has opened on `target`, as EROFS if the kernel can and there is a path for its `device`. Lists of
+/// mounts show `shown`.
 pub(crate) async fn mount_read_only(
     runtime: &Runtime,
     node: &Client,
     target: &Path,
     shown: &Path,
-    plain_fuse: bool,
+    device: Option<&Path>,
 ) -> Result<Form, Error> {
-    if !plain_fuse {
-        let staging = Staging::new(runtime)?;
-        let (device, target) = (staging.0.join("device"), target.to_owned());
-        fs::File::create(&device)?;
-        mount_fuse(node, Form::Erofs, &device, shown, "dockless").await?;
-        match runtime.blocking("mount EROFS", move || mount_erofs(&device, &target)).await? {
+    if let Some(device) = device {
+        fs::File::create(device)?;
+        mount_fuse(node, Form::Erofs, device, shown, "dockless").await?;
+        let (device, target) = (device.to_owned(), target.to_owned());
+        let mount = move || mount_erofs(&device, &target).inspect_err(|_| detach(&device));
+        match runtime.blocking("mount EROFS", mount).await? {
             Ok(()) => return Ok(Form::Erofs),
             Err(error) => tracing::info!(%error, "the kernel does not mount EROFS, so plain FUSE is used"),
         }
@@ -109,13 +115,21 @@ async fn mount_fuse(
     served
 }
 
-/// Linux mounts EROFS from a file since 6.12, and through a loop device since 6.4.
+/// Linux mounts EROFS from a file since 6.12, and through a loop device since 6.4. With direct I/O, the page cache has no
+/// second copy of each file as part of the device.
 fn mount_erofs(device: &Path, target: &Path) -> io::Result<()> {
-    match mount(device, target, "erofs", MountFlags::RDONLY, None) {
+    let mounted = match mount(device, target, "erofs", MountFlags::RDONLY, c"directio") {
+        Err(rustix::io::Errno::INVAL) => mount(device, target, "erofs", MountFlags::RDONLY, None),
+        mounted => mounted,
+    };
+    match mounted {
         Err(rustix::io::Errno::NOTBLK) => {}
         mounted => return Ok(mounted?),
     }
-    let output = Command::new("losetup").args(["--find", "--show", "--read-only"]).arg(device).output()?;
+    let output = Command::new("losetup")
+        .args(["--find", "--show", "--read-only", "--direct-io=on"])
+        .arg(device)
+        .output()?;
     if !output.status.success() {
         return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned()));
     }
@@ -126,8 +140,27 @@ fn mount_erofs(device: &Path, target: &Path) -> io::Result<()> {
     Ok(mounted?)
 }
 
+/// Whether something is mounted on `path`. It does not wait for a FUSE server.
+pub(crate) fn is_mount_point(path: &Path) -> bool {
+    let device = |path: &Path| {
+        let found = rustix::fs::statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty()).ok()?;
+        Some((found.stx_dev_major, found.stx_dev_minor))
+    };
+    device(path).is_some_and(|own| Some(own) != path.parent().and_then(device))
+}
+
+/// Whether `path` is a FUSE mount that its server answers for. Blocks while the server hangs.
+pub(crate) fn is_served(path: &Path) -> bool {
+    rustix::fs::statfs(path).is_ok_and(|found| found.f_type == FUSE_MAGIC)
+}
+
+/// Detaches everything that is mounted on `path`. Its users keep it.
+pub(crate) fn detach(path: &Path) {
+    while unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).is_ok() {}
+}
+
 /// The root of an overlay shows the metadata of its upper directory.
-pub(crate) fn copy_metadata(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_metadata(from: &Path, to: &Path) -> io::Result<()> {
     let metadata = fs::metadata(from)?;
     chown(to, Some(metadata.uid()), Some(metadata.gid()))?;
     fs::set_permissions(to, metadata.permissions())?;

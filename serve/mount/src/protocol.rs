@@ -29,9 +29,9 @@ pub(crate) enum Request {
     OpenPinned { pins: Vec<String> },
     /// Serves what this channel opened last, on the connection that comes with the message. Answers nothing.
     Serve { form: Form, directory: PathBuf },
-    /// Keeps the layer with this chain ID, and with `with_lower` those below it. Answers the name of the pin, or `None` if
-    /// the layer cannot be read lazily. `image` is a hint.
-    Pin { chain_id: Digest, image: Option<String>, with_lower: bool, owner: String },
+    /// Keeps the layer with this chain ID. Answers the name of the pin, or `None` if the layer must be pulled. `image` is
+    /// a hint.
+    PinLayer { chain_id: Digest, image: Option<String>, owner: String },
     /// Releases a pin. Answers nothing.
     Unpin { pin: String },
     /// Answers the names of an owner's pins.

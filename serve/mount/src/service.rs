@@ -2,6 +2,8 @@
 
 mod device;
 mod files;
+mod page_cache;
+mod pieces;
 mod pins;
 mod record;
 
@@ -22,8 +24,10 @@ use serde_json::{Value, json};
 
 use self::device::Device;
 use self::files::Files;
+use self::pieces::{Opener, Piece, needed_directories};
+pub(crate) use self::pins::CachedPin;
 use self::pins::Pins;
-use self::record::{MountRecord, Piece};
+use self::record::MountRecord;
 use crate::Error;
 use crate::protocol::{Form, MountStatus, Request, image_name, socket};
 
@@ -83,9 +87,8 @@ impl Service {
             .blocking("read mounts", move || record::load_only(&*disk, &path, &names))
             .await??;
         for (held, record) in resumed.into_iter().zip(records) {
-            let kept = service
-                .registry
-                .keep_span_directories(&record.as_ref().map(MountRecord::directories).unwrap_or_default());
+            let pieces = record.as_ref().map(|record| &record.pieces[..]).unwrap_or_default();
+            let kept = service.registry.keep_span_directories(&needed_directories(pieces));
             let service = service.clone();
             service.runtime.clone().spawn("mounted image", async move {
                 service.resume(held, record).await;
@@ -142,7 +145,7 @@ impl Service {
                 image.allocate().await?;
                 let (name, tree) = (image_name(&record), Arc::new(image.tree().await?));
                 *opened = Some(Opened {
-                    pieces: vec![Piece { directories: image.directories(), record }],
+                    pieces: vec![Piece { directories: image.directories(), record, stacked: None }],
                     image,
                     tree,
                 });
@@ -150,8 +153,10 @@ impl Service {
             }
             Request::OpenPinned { pins } => {
                 let pieces = self.pins.pieces(&pins)?;
-                let image = reopen(&self.registry, &pieces).await?;
-                *opened = Some(Opened { pieces, tree: Arc::new(image.tree().await?), image });
+                let opener = Opener::Node(&self.registry);
+                let image = opener.image(&pieces).await?;
+                let tree = Arc::new(opener.tree(&pieces, &image).await?);
+                *opened = Some(Opened { pieces, image, tree });
                 Value::Null
             }
             Request::Serve { form, directory } => {
@@ -162,8 +167,8 @@ impl Service {
                 self.begin(opened, form, directory, descriptor).await?;
                 Value::Null
             }
-            Request::Pin { chain_id, image, with_lower, owner } => {
-                json!(self.pins.add(&chain_id, image.as_deref(), with_lower, owner).await?)
+            Request::PinLayer { chain_id, image, owner } => {
+                json!(self.pins.add(&chain_id, image.as_deref(), owner).await?)
             }
             Request::Unpin { pin } => json!(self.pins.remove(&pin).await?),
             Request::Pins { owner } => json!(self.pins.of_owner(&owner)),
@@ -190,15 +195,21 @@ impl Service {
         let name = format!("{NAME_PREFIX}{}", hex_id(&*self.runtime.entropy, 16));
         let read_timeout = self.registry.settings().index.read_timeout;
         let mut record = MountRecord { pieces: opened.pieces.clone(), directory, read_timeout, device: None };
-        let (image, tree) = (opened.image.clone(), opened.tree.clone());
+        let (runtime, image, tree) = (self.runtime.clone(), opened.image.clone(), opened.tree.clone());
         let (disk, data, own_name) = (self.runtime.disk.clone(), self.data.clone(), name.clone());
         let prepare = move || -> Result<(MountRecord, Arc<dyn Filesystem>), Error> {
             let files: Arc<dyn Filesystem> = match form {
                 Form::Fuse => Arc::new(Files { tree, image }),
                 Form::Erofs => {
-                    let (layout, metadata) = device::Layout::of(&tree, &image)?;
+                    let (layout, metadata) = device::Layout::of(&own_name, &tree, &image)?;
                     record::store_metadata(&*disk, &data, &own_name, &metadata)?;
-                    Arc::new(Device::new(record.device.insert(layout).clone(), &metadata, image)?)
+                    Arc::new(Device::new(
+                        &runtime,
+                        &own_name,
+                        record.device.insert(layout).clone(),
+                        metadata,
+                        image,
+                    )?)
                 }
             };
             record.store(&*disk, &data, &own_name)?;
@@ -211,7 +222,11 @@ impl Service {
         let held = self.daemon.hold(&name, descriptor.into()).await?;
         lock(&self.mounted).insert(name, (record, opened.image.clone()));
         let (service, image) = (self.clone(), opened.image.clone());
-        self.runtime.spawn("mounted image", async move { service.serve(held, &*files, Some(&image)).await });
+        let kept = self.registry.keep_span_directories(&needed_directories(&opened.pieces));
+        self.runtime.spawn("mounted image", async move {
+            service.serve(held, &*files, Some(&image)).await;
+            drop(kept);
+        });
         Ok(())
     }
 
@@ -221,13 +236,7 @@ impl Service {
             let (deadline, mut error) =
                 (clock.monotonic() + record.read_timeout, "it took too long".to_owned());
             while let Some(left) = deadline.checked_sub(clock.monotonic()) {
-                let open = async {
-                    let image = reopen(&self.registry, &record.pieces).await?;
-                    Ok::<_, Error>((
-                        filesystem(&self.runtime, &self.data, &name, &record, image.clone()).await?,
-                        image,
-                    ))
-                };
+                let open = reopen(&self.runtime, Opener::Node(&self.registry), &self.data, &name, &record);
                 match timeout(&**clock, left, Box::pin(open)).await {
                     Ok(Ok((files, image))) => {
                         lock(&self.mounted).insert(name, (record, image.clone()));
@@ -267,9 +276,8 @@ impl Service {
 pub async fn stand_in(runtime: Runtime, data: PathBuf, name: String) -> Arc<dyn Filesystem> {
     let record = MountRecord::load(&*runtime.disk, &data, &name);
     if let Some(record) = &record
-        && let Some(image) =
-            LazyImage::offline(&runtime, &data, &record.directories(), record.read_timeout).await
-        && let Ok(files) = filesystem(&runtime, &data, &name, record, image).await
+        && let opener = Opener::Offline(&runtime, &data, record.read_timeout)
+        && let Ok((files, _)) = reopen(&runtime, opener, &data, &name, record).await
     {
         return files;
     }
@@ -277,29 +285,25 @@ pub async fn stand_in(runtime: Runtime, data: PathBuf, name: String) -> Arc<dyn 
     Arc::new(Unavailable::new(runtime.clock.clone(), patience, files::OPTIONS))
 }
 
-/// The file system of an existing mount.
-async fn filesystem(
+/// The file system and the layers of an existing mount.
+async fn reopen(
     runtime: &Runtime,
+    opener: Opener<'_>,
     data: &Path,
     name: &str,
     record: &MountRecord,
-    image: LazyImage,
-) -> Result<Arc<dyn Filesystem>, Error> {
+) -> Result<(Arc<dyn Filesystem>, LazyImage), Error> {
+    let image = opener.image(&record.pieces).await?;
     let Some(layout) = record.device.clone() else {
-        return Ok(Arc::new(Files { tree: Arc::new(image.tree().await?), image }));
+        let tree = Arc::new(opener.tree(&record.pieces, &image).await?);
+        return Ok((Arc::new(Files { tree, image: image.clone() }), image));
     };
-    let (disk, data, name) = (runtime.disk.clone(), data.to_owned(), name.to_owned());
-    let load = move || Device::new(layout, &record::load_metadata(&*disk, &data, &name)?, image);
-    Ok(Arc::new(runtime.blocking("read the metadata of a mount", load).await??))
-}
-
-async fn reopen(registry: &Registry, pieces: &[Piece]) -> Result<LazyImage, Error> {
-    let mut whole = None::<LazyImage>;
-    for Piece { record, directories } in pieces {
-        let image = registry.owner_gate().reopen_image(record, directories).await?;
-        whole = Some(whole.map_or_else(|| image.clone(), |lower| lower.with(&image)));
-    }
-    whole.ok_or_else(|| Error::Failed("no layer was named".to_owned()))
+    let (disk, data, name, layers) = (runtime.disk.clone(), data.to_owned(), name.to_owned(), image.clone());
+    let own_runtime = runtime.clone();
+    let load = move || {
+        Device::new(&own_runtime, &name, layout, record::load_metadata(&*disk, &data, &name)?.into(), layers)
+    };
+    Ok((Arc::new(runtime.blocking("read the metadata of a mount", load).await??), image))
 }
 
 /// Finds an image by a name as users write it.

@@ -1,10 +1,13 @@
 //! A proxy snapshotter for containerd. It stacks directories with overlayfs, like containerd's own. When containerd is
 //! about to pull a layer that the node can read lazily, it reports that the snapshot exists already.
 //!
-//! A lazy snapshot is the whole file system up to its layer, and is mounted when something is built on it.
+//! A lazy snapshot is one layer, like an ordinary one, and is mounted when something is built on it.
 
+mod lower;
 mod messages;
+mod node;
 mod store;
+mod unpack;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,20 +20,26 @@ use dockless_oci::Digest;
 use dockless_runtime::Runtime;
 use prost::Message as _;
 use tokio::net::UnixListener;
-use tokio::sync::{Mutex, RwLock};
+use tokio::sync::RwLock;
 
-use self::messages::{Commit, Create, Infos, Key, Kind, List, Mount, Mounts, OneInfo, Update, Usage};
+use self::lower::LowerDirectories;
+use self::messages::{
+    Commit, Create, IdMapping, Infos, Key, Kind, List, Mount, Mounts, OneInfo, Update, Usage,
+};
+use self::node::Node;
 use self::store::{Snapshot, Store};
-use crate::client::Client;
+use crate::Error;
 use crate::protocol::Request;
-use crate::{Error, kernel};
 
 const SERVICE: &str = "/containerd.services.snapshots.v1.Snapshots/";
 /// The label with the chain ID of the layer that containerd is about to pull.
 const TARGET: &str = "containerd.io/snapshot.ref";
-/// The labels with the image and the digest of its manifest, which the CRI plugin, docker and nerdctl set.
+/// The labels with the image and the digest of its manifest, which the CRI plugin sets.
 const IMAGE: &str = "containerd.io/snapshot/cri.image-ref";
 const MANIFEST: &str = "containerd.io/snapshot/cri.manifest-digest";
+/// The namespaces of Kubernetes and docker in containerd. That of docker has a suffix with `userns-remap`.
+const KUBERNETES: &str = "k8s.io";
+const DOCKER: &str = "moby";
 /// Snapshots in one message of a list.
 const LIST_PAGE: usize = 100;
 
@@ -40,12 +49,19 @@ pub struct Snapshotter(Arc<Shared>);
 
 struct Shared {
     runtime: Runtime,
-    /// The data directory of the node.
-    data: PathBuf,
-    store: Store,
-    mounting: Mutex<()>,
+    node: Arc<Node>,
+    store: Arc<Store>,
+    lower: LowerDirectories,
     /// Taken for reading between a pin and its snapshot, and for writing while pins without a snapshot are released.
     pinning: RwLock<()>,
+}
+
+/// The ancestors of a snapshot, ready for overlayfs.
+struct Lower {
+    directories: Vec<PathBuf>,
+    /// The mount options for a user namespace.
+    options: Vec<String>,
+    is_lazy: bool,
 }
 
 impl Snapshotter {
@@ -54,14 +70,10 @@ impl Snapshotter {
     /// # Errors
     /// Another snapshotter uses the directory, or it cannot be read.
     pub fn open(runtime: Runtime, root: &Path, data: PathBuf) -> Result<Self, Error> {
-        let store = Store::open(runtime.clone(), root)?;
-        Ok(Self(Arc::new(Shared {
-            runtime,
-            data,
-            store,
-            mounting: Mutex::default(),
-            pinning: RwLock::default(),
-        })))
+        let store = Arc::new(Store::open(runtime.clone(), root)?);
+        let node = Arc::new(Node::new(runtime.clone(), data));
+        let lower = LowerDirectories::new(runtime.clone(), store.clone(), node.clone());
+        Ok(Self(Arc::new(Shared { runtime, node, store, lower, pinning: RwLock::default() })))
     }
 
     /// Answers containerd. The mounts stay when this ends.
@@ -99,7 +111,11 @@ impl Shared {
         let message = match method {
             "Prepare" => self.prepare(decode(request)?).await?.encode_to_vec(),
             "View" => self.create(decode(request)?, Kind::View).await?.encode_to_vec(),
-            "Mounts" => self.mounts(&self.store.get(&key()?)?).await?.encode_to_vec(),
+            "Mounts" => {
+                let snapshot = self.store.get(&key()?)?;
+                self.mounts(&snapshot, &self.lower(&snapshot.parent, &snapshot.labels).await?)?
+                    .encode_to_vec()
+            }
             "Stat" => OneInfo { info: Some(self.store.get(&key()?)?.info()) }.encode_to_vec(),
             "Commit" => {
                 let commit: Commit = decode(request)?;
@@ -119,15 +135,12 @@ impl Shared {
             "Remove" => {
                 let key = key()?;
                 if let Some(pin) = self.on_disk(move |store| store.remove(&key)).await?.pin {
-                    // The next clean-up releases it if the node is away.
-                    let _: Result<(), Error> = self.ask(&Request::Unpin { pin }).await;
+                    self.release(Some(pin));
                 }
                 Vec::new()
             }
             "Cleanup" => {
-                if let Err(error) = self.release_unused_pins().await {
-                    tracing::debug!(%error, "unused layers cannot be released now");
-                }
+                self.release(None);
                 Vec::new()
             }
             "List" => {
@@ -157,11 +170,18 @@ impl Shared {
 
     /// Commits a lazy snapshot for the layer that containerd is about to pull, if the node has it.
     async fn provide(self: &Arc<Self>, request: &Create, chain_id: &Digest) -> Result<bool, Status> {
+        // containerd begins each key with its namespace.
+        let namespace = request.key.split('/').next().unwrap_or_default();
+        // Without the layers in containerd's content store, docker hides an image, and saves it without them.
+        if namespace.starts_with(DOCKER) {
+            return Ok(false);
+        }
         let _pinning = self.pinning.read().await;
-        let is_parent_lazy = !request.parent.is_empty() && self.store.get(&request.parent)?.pin.is_some();
-        let (image, owner) = (named_image(&request.labels), self.store.owner());
-        let pin = Request::Pin { chain_id: chain_id.clone(), image, with_lower: !is_parent_lazy, owner };
-        let Some(pin) = self.ask::<Option<String>>(&pin).await.map_err(internal)? else { return Ok(false) };
+        let image = named_image(&request.labels).filter(|_| namespace == KUBERNETES);
+        let pin = Request::PinLayer { chain_id: chain_id.clone(), image, owner: self.store.owner() };
+        let Some(pin) = self.node.ask::<Option<String>>(&pin).await.map_err(internal)? else {
+            return Ok(false);
+        };
         let request = request.clone();
         self.on_disk(move |store| store.create(request, Kind::Committed, Some(pin))).await?;
         tracing::info!(%chain_id, "a layer is read lazily");
@@ -169,31 +189,46 @@ impl Shared {
     }
 
     async fn create(self: &Arc<Self>, request: Create, kind: Kind) -> Result<Mounts, Status> {
-        let lower = self.lower_directories(&request.parent).await?;
-        let create = move |store: &Store| {
-            let snapshot = store.create(request, kind, None)?;
-            if let Some(top) = lower.first() {
-                kernel::copy_metadata(top, &store.files(&snapshot))?;
-            }
-            Ok(snapshot)
-        };
-        self.mounts(&self.on_disk(create).await?).await
+        let lower = self.lower(&request.parent, &request.labels).await?;
+        self.mounts(&self.on_disk(move |store| store.create(request, kind, None)).await?, &lower)
     }
 
-    async fn mounts(&self, snapshot: &Snapshot) -> Result<Mounts, Status> {
-        let (lower, files) = (self.lower_directories(&snapshot.parent).await?, self.store.files(snapshot));
+    /// What a snapshot with this parent and these labels is stacked on.
+    async fn lower(&self, parent: &str, labels: &BTreeMap<String, String>) -> Result<Lower, Status> {
+        let chain = self.store.ancestors(parent)?;
+        // A containerd that cannot map owners has made a copy with other owners, and sets the labels too.
+        let is_copy = chain
+            .first()
+            .map(|top| self.store.root_owner(top))
+            .transpose()?
+            .is_some_and(|root| root != (0, 0));
+        let mapping = IdMapping::of(labels)?.filter(|_| !is_copy);
+        let directories = Box::pin(self.lower.of(&chain, mapping.is_some())).await;
+        Ok(Lower {
+            directories: directories
+                .map_err(|error| Status::unavailable(format!("the image cannot be mounted: {error}")))?,
+            options: mapping.into_iter().flat_map(|mapping| mapping.options).collect(),
+            is_lazy: chain.iter().any(|snapshot| snapshot.pin.is_some()),
+        })
+    }
+
+    fn mounts(&self, snapshot: &Snapshot, below: &Lower) -> Result<Mounts, Status> {
+        let (lower, files) = (&below.directories, self.store.files(snapshot));
         let text = |path: &PathBuf| path.display().to_string();
         let bind = |path, access: &str| Mount {
             kind: "bind".to_owned(),
             source: text(path),
-            options: vec![access.to_owned(), "rbind".to_owned()],
+            options: [&below.options[..], &[access.to_owned(), "rbind".to_owned()]].concat(),
         };
         let mount = match (snapshot.kind, &lower[..]) {
             (Kind::Active, []) => bind(&files, "rw"),
             (Kind::View, []) => bind(&files, "ro"),
             (Kind::View, [only]) => bind(only, "ro"),
             (Kind::View | Kind::Active, _) => {
-                let mut options = vec!["index=off".to_owned()];
+                let mut options = below.options.clone();
+                options.push("index=off".to_owned());
+                // Otherwise each layer is another device, and programs like `du -x` skip its files.
+                options.extend(below.is_lazy.then(|| "xino=on".to_owned()));
                 if snapshot.kind == Kind::Active {
                     options.push(format!("workdir={}", text(&files.with_file_name("work"))));
                     options.push(format!("upperdir={}", text(&files)));
@@ -211,41 +246,30 @@ impl Shared {
         Ok(Mounts { mounts: vec![mount] })
     }
 
-    /// The directories of a snapshot and its ancestors, down to the first lazy one, which is mounted.
-    async fn lower_directories(&self, top: &str) -> Result<Vec<PathBuf>, Status> {
-        let ancestors = self.store.ancestors(top)?;
-        let ordinary = ancestors.iter().take_while(|snapshot| snapshot.pin.is_none()).count();
-        if let Some(lazy) = ancestors.get(ordinary) {
-            let (_alone, files) = (self.mounting.lock().await, self.store.files(lazy));
-            if !store::is_mount_point(&files) {
-                let mut pins: Vec<_> =
-                    ancestors[ordinary..].iter().map_while(|snapshot| snapshot.pin.clone()).collect();
-                pins.reverse();
-                let mount = async {
-                    let node = Client::connect(&self.data)?;
-                    node.ask::<()>(&Request::OpenPinned { pins }).await?;
-                    kernel::mount_read_only(&self.runtime, &node, &files, &files, false).await
-                };
-                mount
-                    .await
-                    .map_err(|error| Status::unavailable(format!("the image cannot be mounted: {error}")))?;
+    /// Releases one pin, or all without a snapshot. In the background: containerd prepares nothing while it removes.
+    fn release(self: &Arc<Self>, pin: Option<String>) {
+        let shared = self.clone();
+        self.runtime.spawn("release pins", async move {
+            let released = match pin {
+                Some(pin) => shared.node.ask(&Request::Unpin { pin }).await,
+                None => shared.release_unused_pins().await,
+            };
+            if let Err(error) = released {
+                tracing::debug!(%error, "unused layers cannot be released now; the next clean-up does it");
             }
-        }
-        Ok(ancestors.iter().take(ordinary + 1).map(|snapshot| self.store.files(snapshot)).collect())
+        });
     }
 
-    /// Releases the pins that a crash, or a removal while the node was away, has left.
+    /// Releases the pins of unpacked layers, and those that a crash or a removal while the node was away has left.
     async fn release_unused_pins(&self) -> Result<(), Error> {
-        let Ok(_alone) = self.pinning.try_write() else { return Ok(()) };
-        let pins: Vec<String> = self.ask(&Request::Pins { owner: self.store.owner() }).await?;
-        for pin in pins.into_iter().filter(|pin| !self.store.has_pin(pin)) {
-            self.ask::<()>(&Request::Unpin { pin }).await?;
+        let Ok(alone) = self.pinning.try_write() else { return Ok(()) };
+        let mut pins: Vec<String> = self.node.ask(&Request::Pins { owner: self.store.owner() }).await?;
+        pins.retain(|pin| !self.store.has_pin(pin));
+        drop(alone);
+        for pin in pins {
+            self.node.ask::<()>(&Request::Unpin { pin }).await?;
         }
         Ok(())
-    }
-
-    async fn ask<T: serde::de::DeserializeOwned>(&self, request: &Request) -> Result<T, Error> {
-        Client::connect(&self.data)?.ask(request).await
     }
 
     async fn on_disk<T: Send + 'static>(

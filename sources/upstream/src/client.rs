@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use dockless_http::{ClientOptions, DownloadError};
 use dockless_registry::SourceError;
-use dockless_runtime::{Runtime, timeout};
+use dockless_runtime::{Lru, Runtime, timeout};
 use futures_util::future::Either;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use reqwest::{ClientBuilder, Response, Url};
@@ -49,6 +49,9 @@ pub(crate) const CATALOG: &str = "_catalog";
 /// The maximum number of redirects for a request. Storage services need one or two.
 const REDIRECTS_MAX: usize = 5;
 
+/// The maximum number of repositories with a borrowed token: as many as there are cached tokens.
+const BORROWED_MAX: usize = 1_000;
+
 /// Sends requests to one registry.
 pub(crate) struct UpstreamClient {
     http: reqwest::Client,
@@ -59,6 +62,8 @@ pub(crate) struct UpstreamClient {
     token_server: Option<String>,
     via: Option<HeaderValue>,
     logins: Logins,
+    /// Until when repositories are read with the token of a client.
+    borrowed: Lru<String, Duration>,
     pub(crate) limits: Limits,
     metrics: UpstreamMetrics,
     problem: Mutex<Option<String>>,
@@ -147,6 +152,7 @@ impl UpstreamClient {
             token_server,
             via,
             logins,
+            borrowed: Lru::new(BORROWED_MAX),
             limits,
             metrics,
             problem,
@@ -166,6 +172,7 @@ impl UpstreamClient {
             token_server: self.token_server.clone(),
             via: self.via.clone(),
             logins: Logins::new(),
+            borrowed: Lru::new(1),
             limits: Limits::default(),
             metrics: self.metrics.clone(),
             problem: Mutex::default(),
@@ -181,7 +188,16 @@ impl UpstreamClient {
             && let Some(authorization) = other.logins.find(url, repository, now)
         {
             self.logins.keep(url, repository, authorization, now + time);
+            self.borrowed.insert(repository.to_owned(), now + time);
         }
+    }
+
+    /// Whether a repository is read with the login of a client.
+    pub(crate) fn has_borrowed_login(&self, repository: &str) -> bool {
+        if let Some((_, ClusterLogin::Guest(members))) = &self.cluster {
+            return members.login(repository).is_some();
+        }
+        self.borrowed.get(&repository.to_owned()).is_some_and(|until| self.runtime.clock.monotonic() < until)
     }
 
     /// Sends a request; `None` if the registry does not have the content.

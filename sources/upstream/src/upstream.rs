@@ -374,6 +374,10 @@ impl dockless_registry::Upstream for UpstreamRegistry {
         self.anonymous.is_some()
     }
 
+    fn needs_client_login(&self, repository: &RepositoryName) -> bool {
+        self.there(repository).is_some_and(|there| self.client.has_borrowed_login(&there))
+    }
+
     async fn is_public(&self, repository: &RepositoryName, manifest: &Digest) -> Result<bool, SourceError> {
         let Some(there) = self.there(repository) else { return Ok(false) };
         let Some(anonymous) = &self.anonymous else { return Ok(true) };

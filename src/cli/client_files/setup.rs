@@ -12,17 +12,17 @@ use super::{Change, Machine, PlannedFile, consent, diff, whose_clients};
 use crate::failure::{Exit, Failure};
 use crate::output;
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(in crate::cli) struct SetupArgs {
     /// Restore the previous configuration
     #[arg(long)]
     pub(in crate::cli) undo: bool,
     /// Do not ask
     #[arg(long, short)]
-    yes: bool,
+    pub(in crate::cli) yes: bool,
     /// Show what would be written, and write nothing
     #[arg(long)]
-    dry_run: bool,
+    pub(in crate::cli) dry_run: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -57,6 +57,11 @@ enum OutputFile {
 }
 
 impl SetupArgs {
+    /// For this machine, without questions.
+    pub(in crate::cli) fn unattended(undo: bool) -> Self {
+        Self { undo, yes: true, dry_run: false, json: false, root: "/".into() }
+    }
+
     /// Calls `act` with the machine below `--root`.
     pub(in crate::cli) fn on_machine(
         &self,

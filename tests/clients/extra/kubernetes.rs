@@ -50,7 +50,9 @@ fn the_chart_is_valid_and_its_pods_form_a_cluster() {
     assert!(!servers.contains("DaemonSet"));
     let default = sandbox.write("default.yaml", &servers);
     let full = sandbox.write("full.yaml", &template(&sandbox, &more).ok());
-    python("kubernetes-validate").words("--strict").arg(&default).arg(full).ok();
+    let switched = template(&sandbox, &["snapshotter.enabled=true,snapshotter.setup=apply"]).ok();
+    let switched = sandbox.write("switched.yaml", &switched);
+    python("kubernetes-validate").words("--strict").arg(&default).arg(full).arg(switched).ok();
     for (wrong, cause) in [
         ("token.value=short", "64 hexadecimal digits"),
         ("agents.enable=true", "enable"),

@@ -140,3 +140,29 @@ securityContext: {{- toYaml $context | nindent 2 }}
 - { name: hosts, mountPath: /host/etc/containerd/certs.d }
 {{- end }}
 {{- end }}
+
+{{- define "dockless.switchesMachines" -}}
+{{ if and .Values.snapshotter.enabled (has .Values.snapshotter.setup (list "apply" "undo")) }}true{{ end }}
+{{- end }}
+
+{{/* The container that switches a machine to the snapshotter, or back. It takes the root context and whether to undo. */}}
+{{- define "dockless.switch" -}}
+{{- $ := first . -}}
+- name: switch
+  {{- include "dockless.image" $ | nindent 2 }}
+  securityContext: { privileged: true }
+  args:
+    - kubernetes
+    - switch
+    - --root=/host
+    - --data={{ $.Values.agents.dataDir }}/agent
+    {{- if ne $.Values.snapshotter.root "/var/lib/dockless-snapshotter" }}
+    - --snapshots={{ $.Values.snapshotter.root }}
+    {{- end }}
+    {{- if last . }}
+    - --undo
+    {{- end }}
+  env: [{ name: PATH, value: "/:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin" }]
+  resources: {{- toYaml $.Values.snapshotter.resources | nindent 4 }}
+  volumeMounts: [{ name: machine, mountPath: /host, mountPropagation: HostToContainer }]
+{{- end }}

@@ -16,7 +16,14 @@ spec:
       automountServiceAccountToken: false
       {{- include "dockless.placement" (list . .Values.agents) | nindent 6 }}
       {{- include "dockless.podContext" (list false .Values.agents.podSecurityContext) | nindent 6 }}
+      {{- $isSwitched := include "dockless.switchesMachines" . }}
+      {{- if $isSwitched }}
+      hostPID: true
+      {{- end }}
       initContainers:
+        {{- if $isSwitched }}
+        {{- include "dockless.switch" (list . true) | nindent 8 }}
+        {{- end }}
         - name: clean
           {{- include "dockless.image" . | nindent 10 }}
           {{- include "dockless.containerContext" .Values.agents.securityContext | nindent 10 }}
@@ -30,6 +37,9 @@ spec:
           args: [kubernetes, pause]
           resources: {{- toYaml .Values.agents.resources | nindent 12 }}
       volumes: {{- include "dockless.hostVolumes" . | nindent 8 }}
+        {{- if $isSwitched }}
+        - { name: machine, hostPath: { path: / } }
+        {{- end }}
 ---
 apiVersion: v1
 kind: ServiceAccount

@@ -1,5 +1,6 @@
 {{- if and (include "dockless.hasAgents" .) .Values.snapshotter.enabled }}
 {{- $snapshotter := .Values.snapshotter }}
+{{- $isService := include "dockless.switchesMachines" . }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {{- include "dockless.metadata" (list . "-snapshotter" "-snapshotter" nil) | nindent 2 }}
@@ -15,6 +16,7 @@ spec:
       automountServiceAccountToken: false
       {{- include "dockless.placement" (list . .Values.agents) | nindent 6 }}
       containers:
+        {{- if not $isService }}
         - name: snapshotter
           {{- include "dockless.image" . | nindent 10 }}
           securityContext: { privileged: true }
@@ -25,6 +27,7 @@ spec:
             - { name: socket, mountPath: /run/dockless-snapshotter }
             # containerd uses these paths and mounts.
             - { name: snapshots, mountPath: {{ $snapshotter.root | quote }}, mountPropagation: Bidirectional }
+        {{- end }}
         # Keeps the mounts open while the agent restarts.
         - name: holder
           {{- include "dockless.image" . | nindent 10 }}
@@ -34,9 +37,36 @@ spec:
           volumeMounts: [{ name: data, mountPath: /var/lib/dockless }]
       volumes:
         - { name: data, hostPath: { path: {{ .Values.agents.dataDir | quote }}, type: DirectoryOrCreate } }
+        {{- if not $isService }}
         - { name: socket, hostPath: { path: /run/dockless-snapshotter, type: DirectoryOrCreate } }
         - { name: snapshots, hostPath: { path: {{ $snapshotter.root | quote }}, type: DirectoryOrCreate } }
-{{- with $snapshotter.runtimeHandler }}
+        {{- end }}
+{{- if $isService }}
+---
+# Installs the snapshotter as a service of each machine, in the version of this release.
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {{- include "dockless.metadata" (list . "-switch" "-switch" nil) | nindent 2 }}
+spec:
+  selector:
+    matchLabels: {{- include "dockless.selector" (list . "-switch") | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "dockless.selector" (list . "-switch") | nindent 8 }}
+    spec:
+      automountServiceAccountToken: false
+      hostPID: true
+      {{- include "dockless.placement" (list . .Values.agents) | nindent 6 }}
+      initContainers: {{- include "dockless.switch" (list . (eq $snapshotter.setup "undo")) | nindent 8 }}
+      containers:
+        - name: done
+          {{- include "dockless.image" . | nindent 10 }}
+          {{- include "dockless.containerContext" dict | nindent 10 }}
+          args: [kubernetes, pause]
+          resources: {{- toYaml $snapshotter.resources | nindent 12 }}
+      volumes: [{ name: machine, hostPath: { path: / } }]
+{{- end }}
+{{- with and (not $isService) $snapshotter.runtimeHandler }}
 ---
 apiVersion: node.k8s.io/v1
 kind: RuntimeClass

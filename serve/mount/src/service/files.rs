@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use dockless_fuse::{Attributes, DirectoryEntries, Errno, Filesystem, Options, ROOT_INODE};
+use dockless_fuse::{
+    Attributes, DirectoryEntries, Errno, Filesystem, Options, ROOT_INODE, Request, operation,
+};
 use dockless_registry::LazyImage;
 use dockless_registry::index::{Content, Inode, InodeId, Tree};
 
@@ -31,6 +33,10 @@ impl Files {
 impl Filesystem for Files {
     fn options(&self) -> Options {
         OPTIONS
+    }
+
+    async fn intercept(&self, request: &Request) -> Option<Result<Bytes, Errno>> {
+        fail_probe(&self.image, request)
     }
 
     async fn attributes(&self, inode: u64) -> Result<Attributes, Errno> {
@@ -79,6 +85,11 @@ impl Filesystem for Files {
             .map(|(name, value)| (name.clone().into(), value.clone()))
             .collect())
     }
+}
+
+/// The snapshotter probes a mount with `statfs`, and replaces one that fails.
+pub(super) fn fail_probe(image: &LazyImage, request: &Request) -> Option<Result<Bytes, Errno>> {
+    (request.operation == operation::STATFS && image.is_rejected()).then_some(Err(Errno::IO))
 }
 
 pub(super) fn read_failed(error: dockless_registry::SpanError) -> Errno {

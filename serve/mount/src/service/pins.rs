@@ -1,14 +1,18 @@
 //! Pins: layers that containerd believes to have. They are downloaded in the background, and stay in the span cache
 //! until the snapshotter releases them. Each is a file in `mounts/pins/`.
+//!
+//! containerd never asks for a pinned layer again, so a pin is made only if the node can fetch and store all of it.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dockless_oci::target::Target;
 use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_registry::index::Tree;
 use dockless_registry::{
     Access, IfUnindexed, ImageRecord, LazyImage, Principal, PulledContent, Registry, RequestContext,
 };
@@ -17,10 +21,15 @@ use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{Lru, Runtime, ShutdownTrigger, shutdown};
 use serde::{Deserialize, Serialize};
 
-use super::record::{Piece, RECORD_BYTES_MAX};
-use super::{lock, reopen};
+use super::lock;
+use super::page_cache::SpanFiles;
+use super::pieces::{Opener, Piece, Stacked, needed_directories};
+use super::record::RECORD_BYTES_MAX;
 use crate::Error;
 
+const DIRECTORY: &str = "mounts/pins";
+/// The program in the container image of Dockless.
+const OWN_PROGRAM: &[u8] = b"dockless";
 /// containerd asks for the layers of an image within this time after it has got the manifest.
 const PULLED_WITHIN: Duration = Duration::from_secs(300);
 /// The most images in which a layer is looked for.
@@ -42,7 +51,32 @@ struct Known {
     until: Duration,
     /// `None` if it is no image, or if it cannot be read lazily.
     record: Option<ImageRecord>,
-    is_checked: bool,
+    /// For the layers that were checked, by position: whether they inherit from those below.
+    inherits: BTreeMap<usize, bool>,
+}
+
+/// The layer of a pin, read from the span cache without the node.
+pub(crate) struct CachedPin {
+    /// Has the files in the directory `0`.
+    pub(crate) tree: Tree,
+    pub(crate) image: LazyImage,
+}
+
+impl CachedPin {
+    /// `None` if spans are missing.
+    pub(crate) async fn open(runtime: &Runtime, data: &Path, name: &str) -> Result<Option<Self>, Error> {
+        let (disk, path) = (runtime.disk.clone(), data.join(DIRECTORY).join(name));
+        let bytes =
+            runtime.blocking("read a pin", move || read_file(&*disk, &path, RECORD_BYTES_MAX)).await??;
+        let pin: Pin = serde_json::from_slice(&bytes).map_err(std::io::Error::from)?;
+        // Long enough to notice that a span is damaged.
+        let (opener, pieces) = (Opener::Offline(runtime, data, Duration::from_secs(1)), [pin.piece]);
+        let image = opener.image(&pieces).await?;
+        if image.progress().present_bytes < image.progress().bytes {
+            return Ok(None);
+        }
+        Ok(Some(Self { tree: opener.tree(&pieces, &image).await?, image }))
+    }
 }
 
 pub(super) struct Pins {
@@ -62,7 +96,7 @@ impl Pins {
         access: Arc<Access>,
         data: &Path,
     ) -> Result<Self, Error> {
-        let (disk, directory) = (runtime.disk.clone(), data.join("mounts/pins"));
+        let (disk, directory) = (runtime.disk.clone(), data.join(DIRECTORY));
         let (runtime, registry, known) = (runtime.clone(), registry.clone(), Lru::new(4 * CANDIDATES_MAX));
         let pins =
             Self { runtime, registry, access, directory: directory.clone(), pins: Mutex::default(), known };
@@ -95,28 +129,21 @@ impl Pins {
         &self,
         chain_id: &Digest,
         image: Option<&str>,
-        with_lower: bool,
         owner: String,
     ) -> Result<Option<String>, Error> {
         for (repository, digest) in self.candidates(image) {
-            let Some((mut record, position)) = self.find(repository, digest, chain_id).await else {
+            let Some((record, position, inherits)) = self.find(repository, digest, chain_id).await else {
                 continue;
             };
-            let first = if with_lower { 0 } else { position };
-            (record.layers, record.diff_ids) =
-                (record.layers[first..=position].to_vec(), record.diff_ids[first..=position].to_vec());
-            let image = self
-                .registry
-                .owner_gate()
-                .open_image(&RequestContext::by_owner(&record.repository), &record, IfUnindexed::Fail)
-                .await?;
-            if image.allocate().await.is_err() {
+            let (image, mut piece) = self.open(&record, position..position + 1).await?;
+            if image.allocate_all().await.is_err() {
                 return Ok(None);
             }
-            let (name, pin) = (
-                hex_id(&*self.runtime.entropy, 16),
-                Pin { owner, piece: Piece { record, directories: image.directories() } },
-            );
+            // Open until the pin keeps them.
+            let lower = if inherits { Some(self.open(&record, 0..position).await?) } else { None };
+            let lower_piece = lower.as_ref().map(|(_, piece)| Box::new(piece.clone()));
+            piece.stacked = Some(Stacked { is_lowest: position == 0, lower: lower_piece });
+            let (name, pin) = (hex_id(&*self.runtime.entropy, 16), Pin { owner, piece });
             let (disk, directory, path) =
                 (self.runtime.disk.clone(), self.directory.clone(), self.directory.join(&name));
             let bytes = serde_json::to_vec(&pin).map_err(|error| Error::Failed(error.to_string()))?;
@@ -131,6 +158,16 @@ impl Pins {
         Ok(None)
     }
 
+    /// Opens some layers of an image.
+    async fn open(&self, image: &ImageRecord, layers: Range<usize>) -> Result<(LazyImage, Piece), Error> {
+        let (diff_ids, layers) = (image.diff_ids[layers.clone()].to_vec(), image.layers[layers].to_vec());
+        let record = ImageRecord { layers, diff_ids, ..image.clone() };
+        let context = RequestContext::by_owner(&record.repository);
+        let open = self.registry.owner_gate().open_image(&context, &record, IfUnindexed::Fail).await?;
+        let directories = open.directories();
+        Ok((open, Piece { record, directories, stacked: None }))
+    }
+
     /// The images that containerd may be pulling, and may read. The snapshotter does not know the user, so a private image
     /// counts only if this node has just served its manifest to this machine, under its access rules.
     fn candidates(&self, named: Option<&str>) -> Vec<(RepositoryName, Digest)> {
@@ -139,14 +176,21 @@ impl Pins {
                 && !self.registry.is_private_upstream(repository)
         };
         let since_ms = self.runtime.clock.unix_ms().saturating_sub(PULLED_WITHIN.as_millis() as u64);
-        let mut candidates = Vec::new();
+        let (mut candidates, mut of_docker) = (Vec::new(), Vec::new());
         for pull in self.registry.pulls() {
             let is_local = pull.client.address.is_none_or(|address| address.to_canonical().is_loopback());
             let is_recent = pull.at_ms >= since_ms && matches!(pull.content, PulledContent::Manifest(_));
             // The node's own lookups have no agent.
-            if is_recent && pull.client.agent.is_some() && (is_local || is_public(&pull.repository)) {
+            let Some(agent) = pull.client.agent else { continue };
+            if is_recent && (is_local || is_public(&pull.repository)) {
                 let candidate = (pull.repository, pull.digest);
-                if candidates.len() < CANDIDATES_MAX && !candidates.contains(&candidate) {
+                // The snapshotter knows docker only in its usual namespace.
+                if agent.starts_with("docker/") {
+                    of_docker.push(candidate);
+                } else if candidates.len() < CANDIDATES_MAX
+                    && !candidates.contains(&candidate)
+                    && !of_docker.contains(&candidate)
+                {
                     candidates.push(candidate);
                 }
             }
@@ -164,13 +208,13 @@ impl Pins {
         candidates
     }
 
-    /// An image with the position of a layer, if all of the image can be read lazily.
+    /// An image with the position of a layer and whether that inherits, if the rest of the image can be read lazily.
     async fn find(
         &self,
         repository: RepositoryName,
         image: Digest,
         chain_id: &Digest,
-    ) -> Option<(ImageRecord, usize)> {
+    ) -> Option<(ImageRecord, usize, bool)> {
         let candidate = (repository, image);
         let (context, now) = (RequestContext::by_owner(&candidate.0), self.runtime.clock.monotonic());
         let mut known = match self.known.get(&candidate).filter(|known| now < known.until) {
@@ -181,45 +225,80 @@ impl Pins {
                     .owner_gate()
                     .resolve_image(&context, &Reference::Digest(candidate.1.clone()), None)
                     .await;
-                Known { until: now + KNOWN_FOR, record: record.ok(), is_checked: false }
+                Known { until: now + KNOWN_FOR, record: record.ok(), inherits: BTreeMap::new() }
             }
         };
         let position = known
             .record
             .as_ref()
             .and_then(|record| chain_ids(&record.diff_ids).position(|id| id == *chain_id));
-        if let Some(record) = known.record.as_ref().filter(|_| position.is_some() && !known.is_checked) {
-            let check = async {
-                let image =
-                    self.registry.owner_gate().open_image(&context, record, IfUnindexed::Fail).await?;
-                image.allocate().await?;
-                Ok::<_, dockless_registry::Error>(image.tree().await?)
-            };
-            if let Err(error) = check.await {
-                tracing::info!(repository = %record.repository, image = %record.digest, %error, "cannot start an image lazily; containerd pulls it completely");
-                known.record = None;
+        if let Some((record, position)) = known.record.as_ref().zip(position)
+            && !known.inherits.contains_key(&position)
+        {
+            match self.check(record, position).await {
+                Ok(inherits) => known.inherits = inherits,
+                Err(error) => {
+                    tracing::info!(repository = %record.repository, image = %record.digest, %error, "cannot start an image lazily; containerd pulls it completely");
+                    known.record = None;
+                }
             }
-            (known.is_checked, known.until) = (true, self.runtime.clock.monotonic() + KNOWN_FOR);
+            known.until = self.runtime.clock.monotonic() + KNOWN_FOR;
         }
         self.known.insert(candidate, known.clone());
-        known.record.zip(position)
+        Some((known.record?, position?, *known.inherits.get(&position?)?))
     }
 
-    fn keep(&self, name: String, pin: Pin, open: Option<LazyImage>) {
+    /// Checks that the layers from `first` on can be mounted and fetched, and allocates their space. Returns which inherit.
+    async fn check(&self, record: &ImageRecord, first: usize) -> Result<BTreeMap<usize, bool>, Error> {
+        let count = record.layers.len();
+        let (image, _) = self.open(record, 0..count).await?;
+        let is_encrypted =
+            |layers: &[_]| ImageRecord { layers: layers.to_vec(), ..record.clone() }.is_encrypted();
+        let inspect = async {
+            let mut inherits = BTreeMap::new();
+            for position in first..count {
+                let layer = image.part(0..position + 1).overlay_layer(position == 0).await?;
+                let (lower, own) = record.layers[..=position].split_at(position);
+                if layer.tree().find(OWN_PROGRAM, false).is_some() {
+                    return Err(Error::Failed(
+                        "it has Dockless, and a node cannot run from its own mount".to_owned(),
+                    ));
+                }
+                if layer.depends_on_lower() && !is_encrypted(own) && is_encrypted(lower) {
+                    return Err(Error::Failed(
+                        "a plain layer would store metadata of an encrypted one".to_owned(),
+                    ));
+                }
+                inherits.insert(position, layer.depends_on_lower());
+            }
+            Ok(inherits)
+        };
+        let rest = image.part(first..count);
+        let (inherits, ()) = tokio::try_join!(inspect, async { Ok(rest.check_reachable().await?) })?;
+        rest.allocate_all().await?;
+        Ok(inherits)
+    }
+
+    fn keep(&self, name: String, pin: Pin, mut open: Option<LazyImage>) {
+        let (registry, runtime, pieces) = (self.registry.clone(), self.runtime.clone(), [pin.piece.clone()]);
         let (kept, (trigger, released)) =
-            (self.registry.keep_span_directories(&pin.piece.directories), shutdown());
-        let (registry, clock, pieces) =
-            (self.registry.clone(), self.runtime.clock.clone(), [pin.piece.clone()]);
+            (registry.keep_span_directories(&needed_directories(&pieces)), shutdown());
         lock(&self.pins).insert(name, (pin, trigger));
         let complete = async move {
-            if let Some(image) = open {
-                return image.complete().await;
-            }
-            loop {
-                match reopen(&registry, &pieces).await {
-                    Ok(image) => return image.complete().await,
-                    Err(_) => clock.sleep(RETRY_AFTER).await,
-                }
+            let attempt = |open: Option<LazyImage>| async {
+                let image = match open {
+                    Some(image) => image,
+                    None => Opener::Node(&registry).image(&pieces).await?,
+                };
+                // After a restart the disk may have filled up. The spans then take what room there is.
+                let _: Result<(), _> = image.allocate_all().await;
+                image.complete().await;
+                image.sync().await?;
+                SpanFiles::of(&runtime, &image).drop_pages_soon();
+                Ok::<_, Error>(())
+            };
+            while attempt(open.take()).await.is_err() {
+                runtime.clock.sleep(RETRY_AFTER).await;
             }
         };
         self.runtime.spawn("pinned layer", async move {

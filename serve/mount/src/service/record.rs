@@ -5,25 +5,17 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dockless_registry::ImageRecord;
 use dockless_runtime::disk::{read_file, write_all_at};
 use dockless_runtime::{Disk, OpenMode};
 use serde::{Deserialize, Serialize};
 
 use super::NAME_PREFIX;
 use super::device::Layout;
+use super::pieces::Piece;
 
 /// A record has a manifest's descriptors, and the metadata a block for each directory.
 pub(super) const RECORD_BYTES_MAX: usize = 16 << 20;
 const METADATA_BYTES_MAX: usize = 1 << 30;
-
-/// Some layers of an image.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Piece {
-    pub(super) record: ImageRecord,
-    /// Their directories in the span cache.
-    pub(super) directories: Vec<PathBuf>,
-}
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct MountRecord {
@@ -37,16 +29,15 @@ pub(super) struct MountRecord {
 }
 
 impl MountRecord {
-    pub(super) fn directories(&self) -> Vec<PathBuf> {
-        self.pieces.iter().flat_map(|piece| piece.directories.clone()).collect()
-    }
-
     pub(super) fn load(disk: &dyn Disk, data: &Path, name: &str) -> Option<Self> {
-        serde_json::from_slice(&read_file(disk, &path(data, name, "json"), RECORD_BYTES_MAX).ok()?).ok()
+        let read = |kind| read_file(disk, &path(data, name, kind), RECORD_BYTES_MAX).ok();
+        serde_json::from_slice(&read("json").or_else(|| read("layers"))?).ok()
     }
 
     pub(super) fn store(&self, disk: &dyn Disk, data: &Path, name: &str) -> io::Result<()> {
-        write(disk, &path(data, name, "json"), &serde_json::to_vec(self)?)
+        // A holder of an earlier release must not find these: it would merge the layers, and number the inodes differently.
+        let is_new = self.device.is_none() && self.pieces.iter().any(|piece| piece.stacked.is_some());
+        write(disk, &path(data, name, if is_new { "layers" } else { "json" }), &serde_json::to_vec(self)?)
     }
 }
 
@@ -60,7 +51,7 @@ pub(super) fn load_metadata(disk: &dyn Disk, data: &Path, name: &str) -> io::Res
 }
 
 pub(super) fn remove(disk: &dyn Disk, data: &Path, name: &str) {
-    for kind in ["json", "erofs"] {
+    for kind in ["json", "layers", "erofs"] {
         let _: io::Result<()> = disk.remove(&path(data, name, kind));
     }
 }

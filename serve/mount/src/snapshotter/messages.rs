@@ -124,6 +124,33 @@ pub(super) struct Usage {
     pub(super) inodes: u64,
 }
 
+/// The user namespace of a container, from the labels of its snapshot.
+pub(super) struct IdMapping {
+    /// The options with which containerd maps the owners of a mount.
+    pub(super) options: [String; 2],
+    /// The user and group that root is on the machine.
+    pub(super) root: (u32, u32),
+}
+
+impl IdMapping {
+    /// Each label is a list of `INSIDE:OUTSIDE:COUNT`.
+    pub(super) fn of(labels: &BTreeMap<String, String>) -> Result<Option<Self>, Status> {
+        let label = |kind: &str| labels.get(&format!("containerd.io/snapshot/{kind}mapping"));
+        let Some((uids, gids)) = label("uid").zip(label("gid")) else { return Ok(None) };
+        let root = |ranges: &str| {
+            let outside = ranges.split(',').find_map(|range| range.strip_prefix("0:")?.split(':').next());
+            let outside = outside.and_then(|id| id.parse().ok());
+            outside.ok_or_else(|| {
+                Status::invalid_argument(format!("the mapping `{ranges}` has no range for root"))
+            })
+        };
+        Ok(Some(Self {
+            options: [format!("uidmap={uids}"), format!("gidmap={gids}")],
+            root: (root(uids)?, root(gids)?),
+        }))
+    }
+}
+
 /// The snapshots that meet all conditions of one of the filters. containerd passes on only comparisons with `==`.
 pub(super) fn filter(infos: Vec<Info>, filters: &[String]) -> Result<Vec<Info>, Status> {
     let unsupported =

@@ -1,5 +1,6 @@
 //! The snapshots on disk: `snapshots/ID/` has `info.json`, the directory `fs`, and `work` for overlayfs. A directory
-//! without `info.json` is left from a crash. All calls but the lookups block.
+//! without `info.json` is left from a crash. A lazy snapshot is mounted below `mounts/ID/`. All calls but the lookups
+//! block.
 
 #![expect(
     clippy::disallowed_methods,
@@ -15,11 +16,10 @@ use std::{fs, io};
 use dockless_grpc::Status;
 use dockless_runtime::disk::{create_dir_durable, remove_durable, write_file_durable};
 use dockless_runtime::{DiskFile, OpenMode, Runtime};
-use rustix::mount::{UnmountFlags, unmount};
 use serde::{Deserialize, Serialize};
 
-use super::messages::{Commit, Create, Info, Kind, Timestamp, Update};
-use crate::Error;
+use super::messages::{Commit, Create, IdMapping, Info, Kind, Timestamp, Update};
+use crate::{Error, kernel};
 
 const INFO_FILE: &str = "info.json";
 
@@ -31,14 +31,39 @@ pub(super) struct Snapshot {
     /// Empty for the lowest layer.
     pub(super) parent: String,
     pub(super) kind: Kind,
-    labels: BTreeMap<String, String>,
+    pub(super) labels: BTreeMap<String, String>,
     created_ms: u64,
     updated_ms: u64,
     /// The node's pin, for a lazy snapshot.
     pub(super) pin: Option<String>,
+    /// Whether its pin is mounted alone. Earlier releases merged it with those of its ancestors.
+    #[serde(default)]
+    is_stacked: bool,
+}
+
+/// Where pins are mounted.
+#[derive(Clone)]
+pub(super) struct MountPoint {
+    pub(super) directory: PathBuf,
+    /// The FUSE file behind EROFS. It stays mounted, so that it can be probed.
+    pub(super) device: PathBuf,
+}
+
+impl MountPoint {
+    /// Creates it, or detaches what is mounted there.
+    pub(super) fn clear(&self) -> io::Result<()> {
+        [&self.directory, &self.device].into_iter().for_each(|path| kernel::detach(path));
+        fs::create_dir_all(self.device.parent().unwrap_or(&self.device))?;
+        fs::create_dir_all(&self.directory)
+    }
 }
 
 impl Snapshot {
+    /// Whether it is lazy, and has the files of its ancestors too.
+    pub(super) fn is_merged(&self) -> bool {
+        self.pin.is_some() && !self.is_stacked
+    }
+
     pub(super) fn info(&self) -> Info {
         let time = |ms: u64| Some(Timestamp { seconds: ms / 1000 });
         let Self { name, parent, kind, labels, created_ms, updated_ms, .. } = self.clone();
@@ -72,6 +97,7 @@ impl State {
 impl Store {
     pub(super) fn open(runtime: Runtime, root: &Path) -> Result<Self, Error> {
         create_dir_durable(&*runtime.disk, &root.join("snapshots"))?;
+        create_dir_durable(&*runtime.disk, &root.join("mounts"))?;
         let (root, mut state) = (fs::canonicalize(root)?, State::default());
         if root.to_str().is_none_or(|text| text.contains([':', ',', '\\'])) {
             return Err(Error::Failed("overlayfs cannot use a path with `:`, `,` or `\\`".to_owned()));
@@ -83,7 +109,9 @@ impl Store {
         for entry in fs::read_dir(root.join("snapshots"))? {
             let directory = entry?.path();
             match fs::read(directory.join(INFO_FILE)) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => remove_directory(&directory)?,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    remove_directories(&root, &directory)?
+                }
                 read => {
                     let damaged = |error| {
                         Error::Failed(format!(
@@ -107,6 +135,43 @@ impl Store {
 
     pub(super) fn files(&self, snapshot: &Snapshot) -> PathBuf {
         self.directory(snapshot).join("fs")
+    }
+
+    /// The mount of a lazy snapshot's own layer.
+    pub(super) fn layer_mount(&self, snapshot: &Snapshot) -> MountPoint {
+        self.mount_point(snapshot, "layer")
+    }
+
+    /// The mount that has its layer and those of its ancestors side by side.
+    pub(super) fn chain_mount(&self, snapshot: &Snapshot) -> MountPoint {
+        self.mount_point(snapshot, "chain")
+    }
+
+    /// The mount of a snapshot that [is merged](Snapshot::is_merged).
+    pub(super) fn merged_mount(&self, snapshot: &Snapshot) -> MountPoint {
+        MountPoint { directory: self.files(snapshot), ..self.layer_mount(snapshot) }
+    }
+
+    fn mount_point(&self, snapshot: &Snapshot, name: &str) -> MountPoint {
+        let directory = self.root.join("mounts").join(snapshot.id.to_string()).join(name);
+        MountPoint { device: directory.with_extension("device"), directory }
+    }
+
+    /// The owner and group of a snapshot's root directory.
+    pub(super) fn root_owner(&self, snapshot: &Snapshot) -> io::Result<(u32, u32)> {
+        if snapshot.pin.is_some() {
+            return Ok((0, 0));
+        }
+        fs::metadata(self.files(snapshot)).map(|metadata| (metadata.uid(), metadata.gid()))
+    }
+
+    /// Makes a lazy snapshot an ordinary one, after its files were unpacked.
+    pub(super) fn unpin(&self, name: &str) -> Result<(), Status> {
+        let mut state = self.state();
+        let snapshot = Snapshot { pin: None, ..state.get(name)?.clone() };
+        let snapshot = self.put(&mut state, snapshot)?;
+        drop(state);
+        Ok(remove_mounts(&self.root, &self.directory(&snapshot))?)
     }
 
     pub(super) fn get(&self, name: &str) -> Result<Snapshot, Status> {
@@ -140,6 +205,7 @@ impl Store {
     ) -> Result<Snapshot, Status> {
         let (mut state, now_ms) = (self.state(), self.runtime.clock.unix_ms());
         state.check_new(&key)?;
+        let mapping = IdMapping::of(&labels)?;
         if !parent.is_empty() && state.get(&parent)?.kind != Kind::Committed {
             return Err(Status::invalid_argument(format!("the parent {parent} is not committed")));
         }
@@ -152,12 +218,20 @@ impl Store {
             labels,
             created_ms: now_ms,
             updated_ms: now_ms,
+            is_stacked: pin.is_some(),
             pin,
         };
         let files = self.files(&snapshot);
         create_dir_durable(&*self.runtime.disk, &self.directory(&snapshot))?;
         fs::create_dir(&files)?;
         fs::set_permissions(&files, fs::Permissions::from_mode(0o755))?;
+        // The root of an overlay shows the owner of its upper directory.
+        let inherited = state.get(&snapshot.parent).ok().map(|parent| self.root_owner(parent)).transpose()?;
+        if let Some((uid, gid)) =
+            mapping.map(|mapping| mapping.root).or(inherited).filter(|owner| *owner != (0, 0))
+        {
+            std::os::unix::fs::chown(&files, Some(uid), Some(gid))?;
+        }
         if kind == Kind::Active {
             fs::create_dir(files.with_file_name("work"))?;
         }
@@ -216,7 +290,7 @@ impl Store {
         remove_durable(&*self.runtime.disk, &self.directory(&snapshot).join(INFO_FILE))?;
         state.snapshots.remove(name);
         drop(state);
-        if let Err(error) = remove_directory(&self.directory(&snapshot)) {
+        if let Err(error) = remove_directories(&self.root, &self.directory(&snapshot)) {
             tracing::warn!(name, %error, "cannot remove the files of a snapshot; the next start removes them");
         }
         Ok(snapshot)
@@ -256,14 +330,17 @@ impl Store {
     }
 }
 
-pub(super) fn is_mount_point(directory: &Path) -> bool {
-    let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
-    device(directory).is_some_and(|own| Some(own) != directory.parent().and_then(device))
+/// Removes the mounts of the snapshot in `directory`.
+fn remove_mounts(root: &Path, directory: &Path) -> io::Result<()> {
+    let mounts = root.join("mounts").join(directory.file_name().unwrap_or_default());
+    let Ok(entries) = fs::read_dir(&mounts) else { return Ok(()) };
+    entries.flatten().for_each(|entry| kernel::detach(&entry.path()));
+    fs::remove_dir_all(mounts)
 }
 
-fn remove_directory(directory: &Path) -> io::Result<()> {
-    // It fails if nothing is mounted.
-    let _: Result<(), _> = unmount(directory.join("fs"), UnmountFlags::DETACH | UnmountFlags::NOFOLLOW);
+fn remove_directories(root: &Path, directory: &Path) -> io::Result<()> {
+    kernel::detach(&directory.join("fs"));
+    remove_mounts(root, directory)?;
     fs::remove_dir_all(directory)
 }
 

@@ -1,0 +1,256 @@
+//! One layer as a lower directory of overlayfs, with the files that containerd's own unpacking gives it.
+//!
+//! containerd applies a layer to an empty directory. So a path never follows a link of a lower layer, and the lower
+//! layers matter only for directories that have no entry of their own.
+
+use dockless_tar::{Entry, Kind};
+
+use super::{Content, INODES_MAX, Inode, InodeId, OPAQUE, Tree, TreeBuilder, WHITEOUT, split};
+use crate::entries::{ATTRIBUTE_BYTES_MAX, Entries};
+use crate::{IndexError, quoted, refused};
+
+const OPAQUE_ATTRIBUTE: &str = "trusted.overlay.opaque";
+const SET_GROUP_ID: u32 = 0o2000;
+/// The most bytes of the paths of directories without an entry.
+const IMPLIED_BYTES_MAX: usize = 16 << 20;
+/// The most of these paths that lead through symbolic links of one lower layer. Each may take a millisecond.
+const LINKED_PATHS_MAX: usize = 10_000;
+
+/// The files of one layer. A whiteout is the character device 0:0.
+pub struct OverlayLayer {
+    tree: Tree,
+    /// The directories that wait for the metadata of a lower layer, with their paths.
+    implied: Vec<(InodeId, Vec<u8>)>,
+    depends_on_lower: bool,
+}
+
+impl OverlayLayer {
+    /// Applies the entries of a layer. The lowest layer of an image keeps no whiteouts.
+    ///
+    /// # Errors
+    /// containerd would fail to unpack it, or a limit is exceeded.
+    pub fn new(entries: &Entries, is_lowest: bool) -> Result<Self, IndexError> {
+        let mut builder = TreeBuilder::default();
+        for next in entries.iter() {
+            let (entry, offset) = next?;
+            builder.add_like_containerd(entry, offset, is_lowest)?;
+        }
+        let mut tree = builder.finish();
+        let implied = implied_directories(&tree)?;
+        for (id, _) in &implied {
+            if let Content::Directory { parent, .. } = tree.0[*id].content
+                && tree.0[parent].permissions & SET_GROUP_ID != 0
+            {
+                tree.0[*id].gid = tree.0[parent].gid;
+            }
+        }
+        let implied = if is_lowest { Vec::new() } else { implied };
+        Ok(Self { tree, depends_on_lower: !implied.is_empty(), implied })
+    }
+
+    /// Its files.
+    #[must_use]
+    pub fn tree(&self) -> &Tree {
+        &self.tree
+    }
+
+    /// Whether it has directories whose metadata come from lower layers.
+    #[must_use]
+    pub fn depends_on_lower(&self) -> bool {
+        self.depends_on_lower
+    }
+
+    /// Whether the layers that [`OverlayLayer::inherit`] has not got yet would change nothing.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.implied.is_empty()
+    }
+
+    /// Takes the metadata of directories without an entry from the next lower layer.
+    ///
+    /// # Errors
+    /// A limit is exceeded.
+    pub fn inherit(&mut self, lower: &Self) -> Result<(), IndexError> {
+        let (lower, mut linked) = (&lower.tree, 0);
+        for (id, path) in std::mem::take(&mut self.implied) {
+            let found = match find_without_links(lower, &path) {
+                Some(link) if matches!(lower.0[link].content, Content::Symlink(_)) => {
+                    linked += 1;
+                    if linked > LINKED_PATHS_MAX {
+                        return Err(refused("has too many directories below symbolic links of lower layers"));
+                    }
+                    lower.find(&path, true)
+                }
+                found => found,
+            };
+            match found.map(|found| &lower.0[found]) {
+                None | Some(Inode { is_implied: true, .. }) => self.implied.push((id, path)),
+                Some(from) if from.is_directory() => {
+                    let to = &mut self.tree.0[id];
+                    (to.permissions, to.uid, to.gid) = (from.permissions, from.uid, from.gid);
+                    to.modified = from.modified;
+                    let attributes = from.attributes.iter().filter(|(name, _)| name != OPAQUE_ATTRIBUTE);
+                    set_attributes(to, attributes.cloned());
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Layers side by side in one file system, in the directories `0`, `1`, and so on.
+pub struct OverlayLayers(Vec<Inode>);
+
+impl Default for OverlayLayers {
+    fn default() -> Self {
+        Self(vec![Inode { links: 2, ..Inode::implied(0) }])
+    }
+}
+
+impl OverlayLayers {
+    /// Adds the next layer.
+    ///
+    /// # Errors
+    /// The layers have too many files together.
+    pub fn push(&mut self, layer: OverlayLayer) -> Result<(), IndexError> {
+        let (position, first) = (self.0[Tree::ROOT].children().len(), self.0.len());
+        if first + layer.tree.0.len() > INODES_MAX + 1 {
+            return Err(refused(format!("gives the image more than {INODES_MAX} files")));
+        }
+        for (id, mut inode) in layer.tree.0.into_iter().enumerate() {
+            if let Content::Directory { parent, children } = &mut inode.content {
+                *parent = if id == Tree::ROOT { Tree::ROOT } else { *parent + first };
+                children.iter_mut().for_each(|(_, child)| *child += first);
+            }
+            self.0.push(Inode { layer: position, ..inode });
+        }
+        let root = &mut self.0[Tree::ROOT];
+        root.links += 1;
+        if let Content::Directory { children, .. } = &mut root.content {
+            children.push((position.to_string().into_bytes().into(), first));
+            children.sort_unstable();
+        }
+        Ok(())
+    }
+
+    /// The file system.
+    #[must_use]
+    pub fn finish(self) -> Tree {
+        Tree(self.0)
+    }
+}
+
+impl TreeBuilder {
+    fn add_like_containerd(
+        &mut self,
+        mut entry: Entry,
+        offset: u64,
+        is_lowest: bool,
+    ) -> Result<(), IndexError> {
+        if entry.path.is_empty() {
+            return Ok(());
+        }
+        let takes_user_attributes = matches!(entry.kind, Kind::File | Kind::HardLink | Kind::Directory);
+        entry.attributes.retain(|(name, _)| {
+            !name.starts_with("SCHILY.xattr.trusted.")
+                && (takes_user_attributes || !name.starts_with("SCHILY.xattr.user."))
+        });
+        // Go's times end in 2262, and containerd has none before 1970.
+        if entry.mtime > i64::MAX.cast_unsigned() / 1_000_000_000 {
+            (entry.mtime, entry.mtime_nanos) = (0, 0);
+        }
+        let (parent, name) = split(&entry.path);
+        let fails = |problem: &str| refused(format!("has the entry {} {problem}", quoted(&entry.path)));
+        let parent =
+            self.directory(parent, true)?.ok_or_else(|| fails("below a file that is not a directory"))?;
+        let existing = |tree: &mut Self, name: &[u8]| tree.children(parent).get(name).map(|(id, _)| *id);
+        if name == OPAQUE {
+            let mark = (OPAQUE_ATTRIBUTE.to_owned(), b"y".to_vec());
+            set_attributes(&mut self.inodes[parent], (!is_lowest).then_some(mark));
+            return Ok(());
+        }
+        if let Some(hidden) = name.strip_prefix(WHITEOUT) {
+            if matches!(hidden, b"" | b"." | b"..") {
+                return Err(fails("with an invalid name"));
+            }
+            if is_lowest {
+                self.children(parent).remove(hidden);
+                return Ok(());
+            }
+            if existing(self, hidden).is_some() {
+                return Err(fails("that deletes a file of the same layer"));
+            }
+            let content = Content::Character(0);
+            self.inodes.push(Inode { content, permissions: 0, is_implied: false, ..Inode::implied(0) });
+            return self.link(parent, hidden, self.inodes.len() - 1);
+        }
+        // A directory keeps the attributes that its entry does not name, and a hard link changes its file.
+        let directory = existing(self, name)
+            .filter(|id| entry.kind == Kind::Directory && self.inodes[*id].is_directory());
+        if directory.is_none() && !self.add(&entry, offset)? {
+            return Err(fails("as a hard link to a file that is not before it in the same layer"));
+        }
+        let linked = existing(self, name).filter(|_| entry.kind == Kind::HardLink);
+        let Some(id) = directory.or(linked) else { return Ok(()) };
+        let (new, old) = (self.inode(&entry, offset), &mut self.inodes[id]);
+        if !old.is_directory() {
+            // Linux removes it with the change of owner.
+            old.attributes.retain(|(name, _)| name != "security.capability");
+        }
+        if !matches!(old.content, Content::Symlink(_)) {
+            old.permissions = new.permissions;
+        }
+        (old.uid, old.gid, old.modified, old.is_implied) = (new.uid, new.gid, new.modified, false);
+        set_attributes(old, new.attributes);
+        if old.attributes.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
+            > ATTRIBUTE_BYTES_MAX
+        {
+            return Err(fails("with too many extended attributes"));
+        }
+        Ok(())
+    }
+}
+
+/// Adds or replaces extended attributes.
+fn set_attributes(inode: &mut Inode, attributes: impl IntoIterator<Item = (String, Vec<u8>)>) {
+    for (name, value) in attributes {
+        match inode.attributes.binary_search_by(|(known, _)| known.cmp(&name)) {
+            Ok(at) => inode.attributes[at].1 = value,
+            Err(at) => inode.attributes.insert(at, (name, value)),
+        }
+    }
+}
+
+/// The inode at a path, or the first one on the way that is no directory.
+fn find_without_links(tree: &Tree, path: &[u8]) -> Option<InodeId> {
+    let mut names = path.split(|byte| *byte == b'/');
+    names.try_fold(
+        Tree::ROOT,
+        |at, name| if tree.0[at].is_directory() { tree.0[at].child(name) } else { Some(at) },
+    )
+}
+
+/// The directories without an entry, with their paths. Each comes after the one above it.
+fn implied_directories(tree: &Tree) -> Result<Vec<(InodeId, Vec<u8>)>, IndexError> {
+    let (mut found, mut bytes, mut path) = (Vec::new(), 0, Vec::new());
+    let mut open = vec![(0, tree.0[Tree::ROOT].children().iter())];
+    while let Some((length, children)) = open.last_mut() {
+        path.truncate(*length);
+        let Some((name, id)) = children.find(|(_, id)| tree.0[*id].is_directory()) else {
+            open.pop();
+            continue;
+        };
+        path.extend_from_slice(name);
+        if tree.0[*id].is_implied {
+            bytes += 32 + path.len();
+            if bytes > IMPLIED_BYTES_MAX {
+                return Err(refused("has too many directories without an entry"));
+            }
+            found.push((*id, path.clone()));
+        }
+        path.push(b'/');
+        open.push((path.len(), tree.0[*id].children().iter()));
+    }
+    Ok(found)
+}

@@ -1,0 +1,101 @@
+//! Where an open layer gets its spans: the store, or the sources of a repository that has it.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_oci::Digest;
+use dockless_store::Blob;
+
+use crate::error::SpanError;
+use crate::parts::{LayerPart, PartRequest};
+use crate::repository::Repository;
+use crate::{Layers, lock};
+
+/// The least time between two searches for another repository, each of which reads the list of all.
+const SEARCH_EVERY: Duration = Duration::from_secs(2);
+
+/// The origin of a layer for one reader. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct Origin {
+    pub(crate) layers: Arc<Layers>,
+    /// The blob in this node's store. It stays readable if garbage collection deletes it.
+    pub(crate) local: Arc<Mutex<Option<Blob>>>,
+    current: Arc<Mutex<Current>>,
+}
+
+struct Current {
+    repository: Arc<dyn Repository>,
+    next_search: Duration,
+}
+
+impl Layers {
+    pub(crate) async fn origin(
+        self: &Arc<Self>,
+        repository: &Arc<dyn Repository>,
+        digest: &Digest,
+    ) -> Origin {
+        let local = repository.stored_blob(digest).await.ok().flatten();
+        let current = Current { repository: repository.clone(), next_search: Duration::ZERO };
+        Origin { layers: self.clone(), local: Arc::new(local.into()), current: Arc::new(current.into()) }
+    }
+}
+
+impl Origin {
+    pub(crate) fn repository(&self) -> Arc<dyn Repository> {
+        lock(&self.current).repository.clone()
+    }
+
+    /// The blob in the store, also if it has arrived since the layer was opened.
+    pub(crate) async fn stored(&self, digest: &Digest) -> Option<Blob> {
+        let open = lock(&self.local).clone();
+        match open {
+            None => self.repository().stored_blob(digest).await.ok()?,
+            open => open,
+        }
+    }
+
+    /// Fails unless the node can get all of the layer, now and without the login of a client.
+    pub(crate) async fn check_reachable(&self, digest: &Digest) -> Result<(), SpanError> {
+        if self.stored(digest).await.is_some() {
+            return Ok(());
+        }
+        let repository = self.repository();
+        if repository.needs_client_login() {
+            return Err(SpanError::NeedsClientLogin(digest.clone()));
+        }
+        if has_source(&*repository, digest).await? {
+            Ok(())
+        } else {
+            Err(SpanError::NoSource(digest.clone()))
+        }
+    }
+
+    /// After a failure, changes to another repository that can send the layer. Returns whether it did.
+    pub(crate) async fn relocate(&self, digest: &Digest) -> bool {
+        let now = self.layers.runtime.clock.monotonic();
+        {
+            let mut current = lock(&self.current);
+            if now < current.next_search {
+                return false;
+            }
+            current.next_search = now + SEARCH_EVERY;
+        }
+        for other in self.repository().others_with(digest).await.unwrap_or_default() {
+            if matches!(other.stored_blob(digest).await, Ok(Some(_)))
+                || matches!(has_source(&*other, digest).await, Ok(true))
+            {
+                tracing::info!(layer = %digest, repository = %other.name(), "fetching a layer failed; another repository has it");
+                lock(&self.current).repository = other;
+                return true;
+            }
+        }
+        false
+    }
+}
+
+/// Whether a source has the whole layer. One that has only some spans sends no other range.
+async fn has_source(repository: &dyn Repository, digest: &Digest) -> Result<bool, SpanError> {
+    let request = PartRequest::new(repository, digest, LayerPart::Range { range: 0..1, is_urgent: false });
+    Ok(repository.ask_sources(&request, &|bytes: &Bytes| bytes.len() == 1).await?.is_some())
+}
