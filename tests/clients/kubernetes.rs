@@ -1,6 +1,7 @@
 //! The Helm chart on a real Kubernetes, by the commands of `docs/kubernetes.md`.
 
 mod lab;
+mod lazy;
 
 use std::fs;
 

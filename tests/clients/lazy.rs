@@ -1,5 +1,6 @@
 //! Lazy start with the kernel: mounted images, compared with umoci, and used while nodes fail.
 
+mod promise;
 mod snapshotter;
 
 use std::fs;

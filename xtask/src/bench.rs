@@ -14,6 +14,7 @@ mod faults;
 mod holders;
 mod hosts;
 mod images;
+mod lazy;
 mod measure;
 mod mirror;
 mod ndn;
@@ -35,7 +36,7 @@ use table::Table;
 type Measure = fn(&Path, &Plan, &mut Table) -> Result<(), String>;
 
 /// The groups of rows. Their titles are also the headings of `docs/benchmarks/methods.md`.
-const GROUPS: [(&str, Measure); 14] = [
+const GROUPS: [(&str, Measure); 15] = [
     ("Pulls", rows::request_rows),
     ("Pushes", rows::push_rows),
     ("Container engines", engines::rows),
@@ -47,6 +48,7 @@ const GROUPS: [(&str, Measure); 14] = [
     ("One layer for many hosts", pieces::rows),
     ("One image for many hosts", images::rows),
     ("Mirror", mirror::rows),
+    ("Lazy start", lazy::rows),
     ("Cluster", cluster::rows),
     ("Object storage", objects::rows),
     ("Named Data Networking", ndn::rows),

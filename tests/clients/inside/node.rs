@@ -94,6 +94,10 @@ impl Node {
         line.parse().unwrap()
     }
 
+    pub(crate) fn signal(&self, signal: rustix::process::Signal) {
+        self.process.signal(signal);
+    }
+
     pub(crate) fn address(&self) -> SocketAddr {
         self.process.address()
     }

@@ -1,4 +1,4 @@
-//! A real Kubernetes of three machines, and the commands of `docs/kubernetes.md` in it.
+//! A real Kubernetes on one machine, and the commands of `docs/kubernetes.md` in it.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -26,12 +26,17 @@ pub(super) struct Lab {
 }
 
 impl Lab {
-    /// Starts it. The machines have the image as `dockless:latest` and `dockless:next`; host 0 runs docker.
+    /// Starts it with three machines.
     pub(super) fn up() -> Self {
+        Self::of(3)
+    }
+
+    /// Starts it. The machines have the image as `dockless:latest` and `dockless:next`; host 0 runs docker.
+    pub(super) fn of(machines: u8) -> Self {
         let lab = Self { folder: TempDir::with_prefix("dockless-").unwrap(), began: Instant::now() };
-        succeeded("up", &lab.script().args(["up", "3"]).output().unwrap());
+        succeeded("up", &lab.script().args(["up", &machines.to_string()]).output().unwrap());
         succeeded("load", &lab.script().arg("load").arg(image::archive()).output().unwrap());
-        for host in 1..=3 {
+        for host in 1..=machines {
             lab.run(host, "ctr -n k8s.io images tag docker.io/library/dockless:{latest,next}");
         }
         lab.run(0, "dockerd --iptables=false --bridge=none --storage-driver=vfs >/var/log/docker.log 2>&1 &");
@@ -123,7 +128,7 @@ impl Drop for Lab {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let script = "set +e; kubectl get pods -A -o wide; kubectl get events -A | grep Warning | tail -20
-                tail -n 30 $WORK/*.log
+                tail -n 30 $WORK/*.log $LAB_DIR/1/dockless.log
                 for log in $LAB_DIR/[1-3]/log/pods/*/*/*.log; do echo $log; grep -v request_id $log | tail -n 15; done";
             eprintln!("{}", String::from_utf8_lossy(&self.output(0, script).stdout));
         }

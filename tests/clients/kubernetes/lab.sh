@@ -7,11 +7,12 @@
 #   lab.sh down             end all of it; the logs stay in $LAB_DIR/I until the next `up`
 # Every host has its own processes, cgroups, /etc, /run, /var/lib and /var/log, and reaches pods and Services.
 # As in a real cluster, only pods resolve the names of Services. All resolve registry.lan, which is host 0.
+# Nodes have no systemd, but a `systemctl` for containerd, kubelet and the snapshotter, and an /opt of their own.
 # Each node has eight local volumes of the default class, each for one use.
 set -euo pipefail
 LAB_DIR=$(realpath -m "${LAB_DIR:?set LAB_DIR to a scratch directory}")
 SELF=$(realpath "$0") D=$LAB_DIR
-export LAB_DIR PATH=${LAB_TOOLS:?set LAB_TOOLS to the directory of Kubernetes}/bin:$PATH:/usr/sbin KUBECONFIG=$D/kubeconfig KUBECACHEDIR=$D/cache HELM_{CACHE,CONFIG,DATA}_HOME=$D/helm
+export LAB_DIR PATH=${LAB_TOOLS:?set LAB_TOOLS to the directory of Kubernetes}/bin:/usr/local/sbin:$PATH:/usr/sbin KUBECONFIG=$D/kubeconfig KUBECACHEDIR=$D/cache HELM_{CACHE,CONFIG,DATA}_HOME=$D/helm
 
 die() { echo "lab.sh: $*" >&2; exit 1; }
 await() {
@@ -22,7 +23,7 @@ await() {
 pid() { local p; p=$(pgrep -P "$(cat "$D/$1/pid")") && grep -qzxF "$D/$1" "/proc/$p/cmdline" && echo "$p"; } 2>/dev/null
 on() { local p; p=$(pid "$1") || die "host $1 is not up"; nsenter -t "$p" -m -n -u -i -p env -C "$PWD" -u{http,https,all}_proxy -u{HTTP,HTTPS,ALL}_PROXY "${@:2}"; }
 load() { for n in "$D"/[1-9]; do on "${n##*/}" ctr -n k8s.io images import - <"$1" >/dev/null; done; }
-daemon() { "$@" >>"$H/$1.log" 2>&1 & }
+daemon() { "$@" >>"$H/${1##*/}.log" 2>&1 & echo $! >"$H/${1##*/}.pid"; }
 
 files() (
   cd "$D"; token=$(openssl rand -hex 16)
@@ -154,9 +155,37 @@ evictionHard: { memory.available: "0%" }
 imageGCHighThresholdPercent: 100
 END
   mkdir -p /var/lib/volumes/{1..8}
-  daemon containerd
+  service start containerd
   await ctr -n k8s.io images import busybox.tar
-  daemon kubelet --config /etc/kubelet.yaml --kubeconfig kubeconfig --node-ip "10.88.0.1$I"
+  service start kubelet
+  mkdir -p "$H/opt"; mount --bind "$H/opt" /opt; mount -t tmpfs tmpfs /usr/local/sbin
+  # A caller in a pod must not become the parent of a service, so it asks the node.
+  mkfifo /run/systemctl.{request,reply}
+  printf '#!/bin/sh\necho "$1 $2" >/run/systemctl.request; read code </run/systemctl.reply; exit $code\n' >/usr/local/sbin/systemctl
+  chmod +x /usr/local/sbin/systemctl
+  while read -r action unit </run/systemctl.request; do
+    service "$action" "$unit" && code=0 || code=1; echo $code >/run/systemctl.reply
+  done &
+}
+
+# service is-active|enable|start|restart UNIT
+service() {
+  local command ready=(true) old
+  case $2 in
+    containerd) command=(containerd) ready=(ctr version) ;;
+    kubelet) command=(kubelet --config /etc/kubelet.yaml --kubeconfig kubeconfig --node-ip "10.88.0.1$I") ;;
+    *) eval "command=($(sed -n 's/^ExecStart=//p' "/etc/systemd/system/$2"))"
+       ready=(grep -q /run/dockless-snapshotter/snapshotter.sock /proc/net/unix) ;;
+  esac
+  old=$(cat "$H/${command[0]##*/}.pid" 2>/dev/null) || true
+  case $1 in
+    enable) return 0 ;;
+    is-active) test -e "/proc/${old:-none}"; return ;;
+    start) [ ! -e "/proc/${old:-none}" ] || return 0 ;;
+    restart) if kill "$old" 2>/dev/null; then tail --pid "$old" -s 0.1 -f /dev/null; fi ;;
+    *) return 1 ;;
+  esac
+  (daemon "${command[@]}"); (await "${ready[@]}")
 }
 
 volumes() {
@@ -213,5 +242,5 @@ case ${1:-} in
   load) load "${2:?name an image archive}" ;;
   exec) on "${@:2}" ;;
   down | boot) "$@" ;;
-  *) sed -n '2,10s/^# //p' "$SELF"; exit 2 ;;
+  *) sed -n '2,11s/^# //p' "$SELF"; exit 2 ;;
 esac

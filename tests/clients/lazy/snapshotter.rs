@@ -3,6 +3,8 @@
 
 use std::process::Command;
 
+use rustix::process::Signal;
+
 use super::*;
 use crate::inside::Daemon;
 use crate::inside::sandbox::tools;
@@ -67,6 +69,20 @@ impl<'a> Engine<'a> {
     fn ctr(&self, words: &str) -> Tool {
         self.client("bin/ctr").words(words)
     }
+
+    fn pull(&self, snapshotter: &str, image: &str) {
+        let platform = format!("--platform linux/{}", dockless_oci::Platform::own_architecture());
+        self.ctr(&format!("images pull --local=false {platform} --snapshotter {snapshotter} {image}")).ok();
+    }
+
+    /// Mounts the files that a new container of the image gets.
+    fn root(&self, snapshotter: &str, image: &str) -> PathBuf {
+        let mut paths = (0..).map(|number| self.sandbox.path(&format!("root{number}")));
+        let root = paths.find(|path| !path.exists()).unwrap();
+        fs::create_dir(&root).unwrap();
+        self.ctr(&format!("images mount --rw --snapshotter {snapshotter} {image}")).arg(&root).ok();
+        root
+    }
 }
 
 fn snapshotter(node: &Node, sandbox: &Sandbox) -> Daemon {
@@ -97,15 +113,7 @@ fn ctr_starts_an_image_without_pulling_its_layers() {
     push(&origin, "app", &image);
     let node = Node::with(&mirror_of(&origin, "30s"));
     let (mut running, engine) = (snapshotter(&node, &sandbox), Engine::start(&sandbox, &node, "containerd"));
-    let pull = |name: &str| {
-        engine
-            .ctr(&format!(
-                "images pull --local=false --platform linux/{} --snapshotter dockless",
-                dockless_oci::Platform::own_architecture()
-            ))
-            .arg(node.image(name))
-            .ok()
-    };
+    let pull = |name: &str| engine.pull("dockless", &node.image(name));
     let run = |name: &str, command: &str| {
         engine
             .ctr("run --rm --snapshotter dockless")
@@ -143,8 +151,87 @@ fn ctr_starts_an_image_without_pulling_its_layers() {
     drop(running);
 }
 
+/// Ends the node and its holder, as the end of their container does.
+fn kill_with_holder(node: Node, sandbox: &Sandbox) -> Arc<tempfile::TempDir> {
+    let holder = sandbox.tool("pgrep").arg("-f").arg(format!("hold-mounts {}", node.data().display())).ok();
+    node.signal(Signal::STOP);
+    sandbox.tool("kill").words(&format!("-KILL {holder}")).ok();
+    node.kill()
+}
+
 #[test]
-fn docker_with_the_containerd_store_starts_an_image_without_pulling_its_layers() {
+fn an_image_has_the_files_of_an_ordinary_pull_with_a_new_node_and_without_one() {
+    let (node, sandbox, [lower, mut middle, mut upper]) = (Node::start(), Sandbox::new(), zoo());
+    // containerd refuses a hard link to a lower layer.
+    middle.retain(|(entry, _)| entry.kind != Kind::HardLink);
+    let private = |path: &str| (Entry { uid: 7, ..Entry::new(path, Kind::Directory, 0o2700, 0) }, Vec::new());
+    middle.extend([private("./"), private("home"), file("home/implied/file", "")]);
+    let trusted = vec![("SCHILY.xattr.trusted.a".to_owned(), b"b".to_vec())];
+    upper.extend([
+        file("home/later", ""),
+        file("tmp/later", ""),
+        (Entry { attributes: trusted, ..Entry::new("trusted", Kind::File, 0o644, 0) }, Vec::new()),
+        (
+            Entry { link: b"trusted".to_vec(), ..Entry::new("other-mode", Kind::HardLink, 0o600, 0) },
+            Vec::new(),
+        ),
+    ]);
+    let image = image_of(&[(Packing::Gzip, &lower), (Packing::Zstd, &middle), (Packing::Tar, &upper)]);
+    push(&node, "zoo", &image);
+    let (_running, engine) = (snapshotter(&node, &sandbox), Engine::start(&sandbox, &node, "containerd"));
+    let name = node.image("zoo:1");
+    engine.pull("dockless", &name);
+    assert!(!has_sent_a_layer(&node, &image));
+    engine.ctr("images pull --plain-http --snapshotter overlayfs").arg(&name).ok();
+    // A directory without an entry has the time at which containerd unpacked it.
+    let files = |snapshotter: &str| {
+        let root = engine.root(snapshotter, &name);
+        sandbox.tool("touch").words("-d @1 . lib many usr tmp home home/implied").within(&root).ok();
+        let devices =
+            sandbox.tool("sh").args(["-c", "find . -printf '%D\\n' | sort -u | wc -l"]).within(&root).ok();
+        describe(&sandbox, &root) + &devices
+    };
+    let expected = files("overlayfs");
+    contains_all(&expected, &["./home d 2700 7", "./lib/through-a-link", "./trusted f 600"]);
+    assert_same(&files("dockless"), &expected, "lazily");
+    assert_eq!(mounts(&node).len(), 3);
+
+    let node = Node::within(kill_with_holder(node, &sandbox), &Options::default());
+    assert_same(&files("dockless"), &expected, "with a new node");
+    until("the layers are cached", || mounts(&node).len() == 3 && is_complete(&node));
+    let _data = kill_with_holder(node, &sandbox);
+    assert_same(&files("dockless"), &expected, "without a node");
+}
+
+#[test]
+fn images_share_the_mount_of_a_layer_and_a_stopped_node_holds_up_no_other_image() {
+    let (node, sandbox) = (Node::start(), Sandbox::new());
+    let (_running, engine) = (snapshotter(&node, &sandbox), Engine::start(&sandbox, &node, "containerd"));
+    for name in ["one", "two"] {
+        push(&node, name, &image_of(&[(Packing::Gzip, &busybox()), (Packing::Gzip, &[file("name", name)])]));
+        engine.pull("dockless", &node.image(&format!("{name}:1")));
+        let root = engine.root("dockless", &node.image(&format!("{name}:1")));
+        assert_eq!(fs::read_to_string(root.join("name")).unwrap(), name);
+    }
+    assert_eq!(mounts(&node).len(), 3);
+
+    // The same authority, because containerd trusts only that.
+    let directory = Arc::new(tempfile::tempdir().unwrap());
+    let data = Node::within(directory.clone(), &Options::default()).data();
+    fs::remove_dir_all(data.join("keys")).unwrap();
+    sandbox.tool("cp").arg("-a").arg(node.data().join("keys")).arg(data).ok();
+    let other = Node::within(directory, &Options::default());
+    push(&other, "other", &image_of(&[(Packing::Gzip, &[file("name", "other")])]));
+    node.signal(Signal::STOP);
+    engine.ctr("images rm --sync").arg(node.image("two:1")).ok();
+    engine.pull("dockless", &other.image("other:1"));
+    let root = engine.root("dockless", &other.image("other:1"));
+    node.signal(Signal::CONT);
+    assert_eq!(fs::read_to_string(root.join("name")).unwrap(), "other");
+}
+
+#[test]
+fn docker_with_the_containerd_store_lists_and_saves_its_images() {
     let (node, sandbox, image) = (Node::start(), Sandbox::new(), runnable());
     push(&node, "app", &image);
     let (_running, _engine) = (snapshotter(&node, &sandbox), Engine::start(&sandbox, &node, "docker"));
@@ -168,7 +255,9 @@ fn docker_with_the_containerd_store_starts_an_image_without_pulling_its_layers()
         docker("run --rm --network none").arg(node.image("app:1")).words("cat /greeting").ok(),
         GREETING
     );
-    assert!(!has_sent_a_layer(&node, &image));
+    contains_all(&docker("images").ok(), &[&node.image("app")]);
+    docker("save -o saved.tar").arg(node.image("app:1")).ok();
+    assert!(fs::metadata(sandbox.path("saved.tar")).unwrap().len() > 2 * LARGE_BYTES as u64);
 }
 
 #[test]

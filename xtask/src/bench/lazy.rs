@@ -1,0 +1,80 @@
+//! The rows of lazy start: containerd with ordinary pulls, with soci-snapshotter and with this snapshotter.
+
+mod images;
+mod machine;
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Instant;
+
+use self::images::IMAGES;
+use self::machine::{Machine, Way};
+use super::Plan;
+use super::hosts::{Hosts, Node};
+use super::table::{Row, Rule, Table};
+
+/// The words that `only=` may be part of.
+const NAMES: &str = "lazy start";
+/// The rate of the link between the registry and the machine.
+const MBIT: u32 = 100;
+const WAYS: [Way; 3] = [Way::Ordinary, Way::Soci, Way::Dockless];
+
+/// What a container does until it counts as started.
+const STARTS: [(&str, &str); 3] = [
+    ("first output", "echo started"),
+    ("a large program answers", "podman --version"),
+    ("every file read", "tar -c /usr /etc /var 2>/dev/null | wc -c"),
+];
+/// What the container of each of the images reads.
+const SHARED_FILES: &str = "cat /usr/bin/podman /usr/sbin/dockerd /usr/bin/perl >/dev/null";
+
+pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
+    if !NAMES.contains(&plan.only) {
+        return Ok(());
+    }
+    let (folder, debian) = (plan.scratch.join("lazy"), root.join("target/tools/trixie"));
+    if !debian.join("usr/bin/soci").exists() {
+        return Err("the Debian 13 root is missing: `cargo xtask test --clients` makes it".to_owned());
+    }
+    std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
+    let _hosts = Hosts::make(2, MBIT)?;
+    let mut origin = Hosts::within(0, &root.join("target/release/dockless").display().to_string());
+    origin.args(["serve", "--plain-http", "--tls-name=10.78.0.1", "--listen=0.0.0.0:5000", "--data"]);
+    origin
+        .arg(folder.join("origin"))
+        .env("DOCKLESS_INDEX_SOCI", "**")
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    let _origin = Node::answering(origin, 0, 5000)?;
+    let soci_indexes = images::push(&debian, &folder)?;
+
+    for (number, (name, script)) in STARTS.into_iter().enumerate() {
+        let bar = (number == 0).then_some(("<= soci", Rule::MostTimes(1.0, "soci")));
+        let mut time = Row::new(&format!("lazy start, {name}"), "s", bar);
+        let mut bytes = Row::new(&format!("lazy start, received until {name}"), "MB", bar);
+        for way in WAYS.repeat(plan.rounds) {
+            let machine = Machine::start(root, &folder, way)?;
+            let (began, before) = (Instant::now(), Hosts::traffic(1)?.0);
+            machine.pull(0, &soci_indexes[0])?;
+            let _container = machine.run_until_output(0, script)?;
+            time.add(way.name(), began.elapsed().as_secs_f64());
+            bytes.add(way.name(), (Hosts::traffic(1)?.0 - before) / 1e6);
+        }
+        table.push(time);
+        table.push(bytes);
+    }
+
+    let bar = Some(("<= 1.3 x ordinary", Rule::MostTimes(1.3, "ordinary")));
+    let mut memory = Row::new(&format!("lazy start, memory of {IMAGES} images on one base"), "MiB", bar);
+    for way in WAYS.repeat(plan.rounds) {
+        let machine = Machine::start(root, &folder, way)?;
+        soci_indexes.iter().enumerate().try_for_each(|(image, index)| machine.pull(image, index))?;
+        let before = machine.empty_page_cache()?;
+        let script = format!("{SHARED_FILES}; echo read; sleep 600");
+        let containers = (0..IMAGES).map(|image| machine.run_until_output(image, &script));
+        let _containers: Vec<_> = containers.collect::<Result<_, _>>()?;
+        memory.add(way.name(), machine.memory_mib()? - before);
+    }
+    table.push(memory);
+    Ok(())
+}
