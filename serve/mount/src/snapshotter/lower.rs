@@ -125,8 +125,12 @@ impl LowerDirectories {
             return None;
         }
         // Plain FUSE has no device, and cannot be mapped.
-        let directories = (0..layers.len()).rev().map(|position| point.directory.join(position.to_string()));
-        kernel::is_mount_point(&point.device).then(|| directories.collect())
+        if !kernel::is_mount_point(&point.device) {
+            return None;
+        }
+        let (store, top) = (self.store.clone(), layers.first()?.clone());
+        let link = self.runtime.blocking("link a mount", move || store.link_chain(&top)).await.ok()?.ok()?;
+        Some((0..layers.len()).rev().map(|position| link.join(position.to_string())).collect())
     }
 
     /// The directory of a snapshot of an earlier release, which has all the layers below it too.

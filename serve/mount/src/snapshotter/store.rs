@@ -147,6 +147,18 @@ impl Store {
         self.mount_point(snapshot, "chain")
     }
 
+    /// An absolute link to [`Store::chain_mount`] among the snapshots. To look up a container's user, containerd adds the
+    /// upper directory to the lower ones. It then maps a copy of `snapshots/` without mounts, which the link leads out of.
+    pub(super) fn link_chain(&self, snapshot: &Snapshot) -> io::Result<PathBuf> {
+        let (link, target) = (self.directory(snapshot).join("chain"), self.chain_mount(snapshot).directory);
+        if !fs::read_link(&link).is_ok_and(|known| known == target) {
+            // The root may have moved.
+            let _: io::Result<()> = fs::remove_file(&link);
+            std::os::unix::fs::symlink(target, &link)?;
+        }
+        Ok(link)
+    }
+
     /// The mount of a snapshot that [is merged](Snapshot::is_merged).
     pub(super) fn merged_mount(&self, snapshot: &Snapshot) -> MountPoint {
         MountPoint { directory: self.files(snapshot), ..self.layer_mount(snapshot) }
