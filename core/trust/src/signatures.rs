@@ -10,7 +10,10 @@ mod cosign;
 mod error;
 mod gpg;
 mod keyless;
+mod message;
 mod notation;
+mod rekor;
+mod sct;
 mod sign;
 #[cfg(test)]
 mod tests;

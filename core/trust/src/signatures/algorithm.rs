@@ -28,13 +28,21 @@ impl Hash {
         }
     }
 
-    pub(super) fn of(self, bytes: &[u8]) -> Vec<u8> {
-        let algorithm = match self {
+    /// The hash whose digests have this many bytes.
+    pub(super) fn with_length(bytes: usize) -> Option<Self> {
+        Self::ALL.into_iter().find(|hash| hash.algorithm().output_len() == bytes)
+    }
+
+    fn algorithm(self) -> &'static digest::Algorithm {
+        match self {
             Self::Sha256 => &digest::SHA256,
             Self::Sha384 => &digest::SHA384,
             Self::Sha512 => &digest::SHA512,
-        };
-        digest::digest(algorithm, bytes).as_ref().to_vec()
+        }
+    }
+
+    pub(super) fn of(self, bytes: &[u8]) -> Vec<u8> {
+        digest::digest(self.algorithm(), bytes).as_ref().to_vec()
     }
 }
 
@@ -47,6 +55,20 @@ pub(super) enum Scheme {
 }
 
 pub(super) fn verify(key: &PublicKey, scheme: Scheme, hash: Hash, message: &[u8], signature: &[u8]) -> bool {
+    verifier(key, scheme, hash).is_some_and(|key| key.verify(message, signature).is_ok())
+}
+
+/// Verifies a signature of the message that has `digest`. Ed25519 needs the message itself, and always fails.
+pub(super) fn verify_digest(key: &PublicKey, digest: &[u8], signature: &[u8]) -> bool {
+    let verify = || {
+        let hash = Hash::with_length(digest.len())?;
+        let digest = digest::Digest::import_less_safe(digest, hash.algorithm()).ok()?;
+        verifier(key, Scheme::X509, hash)?.verify_digest(&digest, signature).ok()
+    };
+    key.kind() != KeyKind::Ed25519 && verify().is_some()
+}
+
+fn verifier(key: &PublicKey, scheme: Scheme, hash: Hash) -> Option<UnparsedPublicKey<&[u8]>> {
     use {Hash::*, KeyKind::*, Scheme::*};
     let algorithm: &'static dyn lc::VerificationAlgorithm = match (scheme, key.kind(), hash) {
         (X509, Rsa { .. }, Sha256) => &lc::RSA_PKCS1_2048_8192_SHA256,
@@ -68,9 +90,9 @@ pub(super) fn verify(key: &PublicKey, scheme: Scheme, hash: Hash, message: &[u8]
         (Jose, P256, Sha256) => &lc::ECDSA_P256_SHA256_FIXED,
         (Jose, P384, Sha384) => &lc::ECDSA_P384_SHA384_FIXED,
         (Jose, P521, Sha512) => &lc::ECDSA_P521_SHA512_FIXED,
-        (Jose, _, _) => return false,
+        (Jose, _, _) => return None,
     };
-    UnparsedPublicKey::new(algorithm, key.raw()).verify(message, signature).is_ok()
+    Some(UnparsedPublicKey::new(algorithm, key.raw()))
 }
 
 /// Verifies a signature that does not name its hash. Versions of cosign choose different ones for the same key.

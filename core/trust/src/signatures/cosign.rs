@@ -6,10 +6,11 @@ use dockless_oci::hex;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::algorithm::verify_any_hash;
-use super::certificates::{check_dates, read_chain};
-use super::keyless::{Chain, Identity, LogEntry, Proofs, Raw};
-use super::{Base64, Check, Layer, Verified, VerifyError, base64, json, key_name};
+use super::certificates::{check_dates, parsed, read_chain};
+use super::keyless::{Chain, Identity, PROOFS_MAX, Proofs, Raw, Signed};
+use super::message::Message;
+use super::rekor::LogEntry;
+use super::{BUNDLE, Base64, Check, Layer, Verified, VerifyError, base64, json, key_name};
 use crate::keys::{Certificate, KeyKind};
 
 pub(super) const PAYLOAD_TYPE: &str = "cosign container image signature";
@@ -17,14 +18,14 @@ pub(super) const SIGNATURE: &str = "dev.cosignproject.cosign/signature";
 pub(super) const IN_TOTO: &str = "application/vnd.in-toto+json";
 pub(super) const PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
 
-/// What both formats carry.
-struct Signed {
-    message: Vec<u8>,
-    signature: Vec<u8>,
-    /// Leaf first; empty for a plain key.
-    chain: Vec<Certificate>,
-    proofs: Proofs,
-}
+/// The first version of bundles, whose log entries need no inclusion proof.
+const BUNDLE_0_1: &str = "application/vnd.dev.sigstore.bundle+json;version=0.1";
+const BUNDLE_VERSIONS: [&str; 4] = [
+    BUNDLE_0_1,
+    "application/vnd.dev.sigstore.bundle+json;version=0.2",
+    "application/vnd.dev.sigstore.bundle+json;version=0.3",
+    BUNDLE,
+];
 
 pub(super) fn check_payload(check: &mut Check<'_>, layer: &Layer, payload: &[u8]) -> Verified {
     let annotation = |name| layer.annotation(name).filter(|text| !text.is_empty());
@@ -37,44 +38,65 @@ pub(super) fn check_payload(check: &mut Check<'_>, layer: &Layer, payload: &[u8]
     {
         chain.extend(Certificate::parse_all(pem.as_bytes())?);
     }
-    let mut proofs = Proofs::default();
-    if let Some(entry) = annotation("dev.sigstore.cosign/bundle") {
-        let RekorBundle { signed_entry_timestamp, payload } = json(entry.as_bytes(), "its log entry")?;
-        proofs.entries.push(LogEntry {
-            body: payload.body.0,
-            time: payload.integrated_time,
-            index: payload.log_index,
-            log_id: hex::decode(&payload.log_id).unwrap_or_default(),
-            promise: signed_entry_timestamp.0,
-        });
-    }
-    if let Some(stamp) = annotation("dev.sigstore.cosign/rfc3161timestamp") {
+    let proofs = || {
+        let entry = annotation("dev.sigstore.cosign/bundle").map(LogEntry::from_annotation).transpose()?;
+        let stamp = annotation("dev.sigstore.cosign/rfc3161timestamp").unwrap_or("{}");
         let mut stamp: BTreeMap<String, Base64> = json(stamp.as_bytes(), "its timestamp")?;
-        proofs.timestamps.extend(stamp.remove("SignedRFC3161Timestamp").map(|token| token.0));
-    }
-    check_signer(check, &Signed { message: payload.to_vec(), signature, chain, proofs })?;
+        let timestamps = Vec::from_iter(stamp.remove("SignedRFC3161Timestamp").map(|token| token.0));
+        Ok(Proofs { entries: Vec::from_iter(entry), timestamps })
+    };
+    check_signer(check, &Signed { message: Message::Payload(payload), signature, chain }, proofs)?;
     check.simple_signing(payload, PAYLOAD_TYPE)
 }
 
 pub(super) fn check_bundle(check: &mut Check<'_>, bundle: &[u8]) -> Verified {
-    let Bundle { verification_material: material, dsse_envelope } = json(bundle, "the bundle")?;
-    let envelope = dsse_envelope.ok_or(VerifyError::Malformed("the bundle signs a file, not an image"))?;
-    let [Sig { sig }] = &envelope.signatures[..] else {
-        return Err(VerifyError::Malformed("the bundle must have exactly one signature"));
-    };
+    let Bundle { media_type, verification_material: material, dsse_envelope, message_signature } =
+        json(bundle, "the bundle")?;
+    if !BUNDLE_VERSIONS.contains(&media_type.as_str()) {
+        return Err(VerifyError::Unsupported(format!("the bundle has the unknown version `{media_type}`")));
+    }
     if let Some(hint) = material.public_key.and_then(|key| base64(key["hint"].as_str()?).ok()) {
         check.signer = hint.get(..8).map(|start| format!("key sha256:{}", hex::encode(start)));
     }
+    let (message, Base64(signature)) = match (&dsse_envelope, message_signature) {
+        (Some(Envelope { payload: Base64(payload), payload_type, signatures }), None)
+            if signatures.len() == 1 =>
+        {
+            (
+                Message::Envelope { payload, encoded: dsse_message(payload_type, payload) },
+                signatures[0].sig.clone(),
+            )
+        }
+        (None, Some(MessageSignature { message_digest, signature })) => {
+            let message = Message::Manifest(check.image);
+            if let Some(stated) = message_digest.filter(|stated| !message.has_digest(&stated.digest.0)) {
+                return Err(VerifyError::OtherDigest(hex::encode(&stated.digest.0)));
+            }
+            (message, signature)
+        }
+        _ => return Err(VerifyError::Malformed("the bundle must have exactly one signature")),
+    };
     let listed = material.x509_certificate_chain.into_iter().flat_map(|chain| chain.certificates);
     let chain = read_chain(material.certificate.into_iter().chain(listed).map(|raw| raw.raw_bytes.0))?;
-    let stamps = material.timestamp_verification_data["rfc3161Timestamps"].as_array().into_iter().flatten();
-    let proofs = Proofs {
-        entries: material.tlog_entries.iter().filter_map(log_entry).collect(),
-        timestamps: stamps.filter_map(|stamp| base64(stamp["signedTimestamp"].as_str()?).ok()).collect(),
+    let signed = Signed { message, signature, chain };
+    let proofs = || {
+        if signed.chain.iter().any(|one| parsed(one).subject().as_raw() == one.issuer_der()) {
+            return Err(VerifyError::Malformed("the bundle must not contain a root certificate"));
+        }
+        let entries = material.tlog_entries.iter().take(PROOFS_MAX);
+        let entries = entries.map(|entry| LogEntry::from_bundle(entry, media_type != BUNDLE_0_1));
+        let stamps =
+            material.timestamp_verification_data["rfc3161Timestamps"].as_array().into_iter().flatten();
+        Ok(Proofs {
+            entries: entries.collect::<Verified<_>>()?,
+            timestamps: stamps.filter_map(|stamp| base64(stamp["signedTimestamp"].as_str()?).ok()).collect(),
+        })
     };
-    let message = dsse_message(&envelope.payload_type, &envelope.payload.0);
-    check_signer(check, &Signed { message, signature: sig.0.clone(), chain, proofs })?;
+    check_signer(check, &signed, proofs)?;
+    dsse_envelope.as_ref().map_or(Ok(()), |envelope| check_statement(check, envelope))
+}
 
+fn check_statement(check: &Check<'_>, envelope: &Envelope) -> Verified {
     let statement: Statement = json(&envelope.payload.0, "its statement")?;
     // The same key may attest a failed scan, which does not approve the image.
     if envelope.payload_type != IN_TOTO || statement.predicate_type != PREDICATE {
@@ -94,8 +116,13 @@ pub(super) fn dsse_message(payload_type: &str, payload: &[u8]) -> Vec<u8> {
     [format!("DSSEv1 {} {payload_type} {} ", payload_type.len(), payload.len()).as_bytes(), payload].concat()
 }
 
-fn check_signer(check: &mut Check<'_>, signed: &Signed) -> Verified {
-    let (trust, is_by) = (check.trust, |key| verify_any_hash(key, &signed.message, &signed.signature));
+/// `proofs` are read only for a keyless signature.
+fn check_signer(
+    check: &mut Check<'_>,
+    signed: &Signed<'_>,
+    proofs: impl FnOnce() -> Verified<Proofs>,
+) -> Verified {
+    let (trust, is_by) = (check.trust, |key| signed.message.is_signed_by(key, &signed.signature));
     if let Some(key) = trust.keys.iter().find(|key| is_by(&key.value)) {
         check.signer = Some(format!("{} ({})", key_name(&key.value), key.file));
         return Ok(());
@@ -126,53 +153,33 @@ fn check_signer(check: &mut Check<'_>, signed: &Signed) -> Verified {
         (None, _) => trust.check_issued(leaf, intermediates, check.now),
         (Some(_), None) => Err(VerifyError::Untrusted("it is keyless, and no trusted root is configured")),
         (Some(signer), Some((root, allowed))) => {
-            root.check(leaf, &signed.signature, &signed.proofs)?;
+            root.check(leaf, signed, &proofs()?)?;
             let is_allowed = allowed.iter().any(|allowed| allowed.allows(&signer));
             if is_allowed { Ok(()) } else { Err(VerifyError::Untrusted("the identity is not trusted")) }
         }
     }
 }
 
-/// `None` for an entry without a promise, such as those of Rekor 2, which come with a timestamp instead.
-fn log_entry(entry: &Value) -> Option<LogEntry> {
-    let bytes = |path| base64(entry.pointer(path)?.as_str()?).ok();
-    // The JSON of protocol buffers has 64-bit numbers as strings, and leaves out zero.
-    let number = |name| match &entry[name] {
-        Value::Null => Some(0),
-        Value::String(digits) => digits.parse().ok(),
-        other => other.as_i64(),
-    };
-    Some(LogEntry {
-        body: bytes("/canonicalizedBody")?,
-        time: number("integratedTime")?,
-        index: number("logIndex")?,
-        log_id: bytes("/logId/keyId")?,
-        promise: bytes("/inclusionPromise/signedEntryTimestamp")?,
-    })
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct RekorBundle {
-    signed_entry_timestamp: Base64,
-    payload: RekorPayload,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct RekorPayload {
-    body: Base64,
-    integrated_time: i64,
-    log_index: i64,
-    #[serde(rename = "logID")]
-    log_id: String,
-}
-
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Bundle {
+    media_type: String,
     verification_material: Material,
     dsse_envelope: Option<Envelope>,
+    message_signature: Option<MessageSignature>,
+}
+
+/// A signature of the manifest itself.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct MessageSignature {
+    message_digest: Option<MessageDigest>,
+    signature: Base64,
+}
+
+#[derive(Deserialize)]
+struct MessageDigest {
+    digest: Base64,
 }
 
 #[derive(Default, Deserialize)]

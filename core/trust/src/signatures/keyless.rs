@@ -1,18 +1,19 @@
 //! Keyless signatures of Sigstore: a short-lived certificate for an identity, and a proof that it was valid when it
 //! signed. Nothing is looked up online.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use dockless_oci::hex;
 use serde::Deserialize;
-use serde_json::Value;
 use x509_parser::extensions::GeneralName;
 
-use super::algorithm::{self, Hash};
+use super::algorithm::Hash;
 use super::certificates::{CODE_SIGNING, check_chain, parsed, read_chain};
-use super::{Base64, TrustError, Verified, VerifyError, base64, json, parse_date, timestamp};
+use super::message::Message;
+use super::rekor::{LogEntry, LogId};
+use super::{Base64, TrustError, Verified, VerifyError, json, parse_date, sct, timestamp};
 use crate::der::Reader;
 use crate::keys::{Certificate, KeyError, PublicKey};
+
+/// The log entries of a signature that are read, and its timestamps. Signers use one log and one or two authorities.
+pub(super) const PROOFS_MAX: usize = 4;
 
 /// Fulcio's extensions for the issuer of the identity: the current one holds DER, the former one plain text.
 const ISSUER: &[u8] = b"\x2b\x06\x01\x04\x01\x83\xbf\x30\x01\x08";
@@ -76,23 +77,32 @@ pub struct TrustedRoot {
     /// Chains, the root last.
     authorities: Vec<(Vec<Certificate>, Period)>,
     timestampers: Vec<(Vec<Certificate>, Period)>,
-    logs: Vec<(PublicKey, Period)>,
+    /// The logs of signatures.
+    logs: Vec<Log>,
+    /// The logs of certificates.
+    certificate_logs: Vec<Log>,
 }
 
 /// Seconds since 1970.
 type Period = std::ops::RangeInclusive<i64>;
 
-/// An entry of a transparency log, with the log's signed promise to include it.
-pub(super) struct LogEntry {
-    pub body: Vec<u8>,
-    pub time: i64,
-    pub index: i64,
-    pub log_id: Vec<u8>,
-    pub promise: Vec<u8>,
+/// A transparency log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Log {
+    pub id: Vec<u8>,
+    pub key: PublicKey,
+    pub period: Period,
 }
 
-/// What a signature carries to prove its time.
-#[derive(Default)]
+/// What both formats of cosign carry.
+pub(super) struct Signed<'a> {
+    pub message: Message<'a>,
+    pub signature: Vec<u8>,
+    /// Leaf first; empty for a plain key.
+    pub chain: Vec<Certificate>,
+}
+
+/// What a keyless signature carries to prove that it is public, and when it was made.
 pub(super) struct Proofs {
     pub entries: Vec<LogEntry>,
     pub timestamps: Vec<Vec<u8>>,
@@ -107,18 +117,16 @@ impl TrustedRoot {
                 let chain = |one: Authority| {
                     let chain =
                         read_chain(one.cert_chain.certificates.into_iter().map(|raw| raw.raw_bytes.0))?;
-                    Ok((chain, one.valid_for.period()?))
+                    Ok((chain, one.valid_for.map_or(Ok(i64::MIN..=i64::MAX), |valid| valid.period())?))
                 };
                 authorities.into_iter().map(chain).collect()
             };
-            let log = |Log { public_key: key }| {
-                let parsed = PublicKey::from_spki(&key.raw_bytes.0)?;
-                Ok((parsed, key.valid_for.period()?))
-            };
+            let logs = |logs: Vec<ListedLog>| logs.into_iter().map(ListedLog::read).collect::<Verified<_>>();
             let root = Self {
                 authorities: chains(file.certificate_authorities)?,
                 timestampers: chains(file.timestamp_authorities)?,
-                logs: file.tlogs.into_iter().map(log).collect::<Verified<_>>()?,
+                logs: logs(file.tlogs)?,
+                certificate_logs: logs(file.ctlogs)?,
             };
             if root.authorities.is_empty() || (root.logs.is_empty() && root.timestampers.is_empty()) {
                 return Err(VerifyError::Malformed(
@@ -132,23 +140,39 @@ impl TrustedRoot {
         })
     }
 
-    /// Checks that an authority issued `leaf`, and that it was valid at a proven time of `signature`.
-    pub(super) fn check(&self, leaf: &Certificate, signature: &[u8], proofs: &Proofs) -> Verified {
-        /// Signers use one log and one or two timestamp authorities.
-        const PROOFS_MAX: usize = 4;
-        let logged =
-            proofs.entries.iter().take(PROOFS_MAX).map(|entry| self.logged_at(entry, leaf, signature));
-        let stamped =
-            proofs.timestamps.iter().take(PROOFS_MAX).map(|token| self.stamped_at(token, signature));
-        let mut result =
-            Err(VerifyError::Untrusted("neither a transparency log nor a timestamp proves when it was made"));
-        for time in logged.chain(stamped) {
-            result = time.and_then(|time| self.check_issued(leaf, time));
-            if result.is_ok() {
-                break;
+    /// Checks that an authority issued `leaf`, that the logs have what the signature claims, and that `leaf` was valid
+    /// at each proven time. Proofs of logs and timestamp authorities that are not trusted prove nothing.
+    pub(super) fn check(&self, leaf: &Certificate, signed: &Signed<'_>, proofs: &Proofs) -> Verified {
+        let (mut times, mut logs) = (Vec::new(), Vec::new());
+        let mut problem =
+            VerifyError::Untrusted("neither a transparency log nor a timestamp proves when it was made");
+        for token in proofs.timestamps.iter().take(PROOFS_MAX) {
+            match self.stamped_at(token, &signed.signature) {
+                Ok(time) => times.push(time),
+                Err(cause) => problem = cause,
             }
         }
-        result
+        for entry in &proofs.entries {
+            let Some(log) = self.logs.iter().find(|log| log.id == entry.log_id) else { continue };
+            let time = entry.verify(log, leaf, signed)?;
+            times.extend(time);
+            logs.push((log, time));
+        }
+        if logs.is_empty() && !proofs.entries.is_empty() && !self.logs.is_empty() {
+            return Err(VerifyError::Untrusted("its log entry is not from a trusted transparency log"));
+        }
+        let &first = times.first().ok_or(problem)?;
+        if logs.iter().any(|(log, time)| !log.period.contains(&time.unwrap_or(first))) {
+            return Err(VerifyError::Untrusted("its transparency log was not trusted at that time"));
+        }
+        times.iter().try_for_each(|time| self.check_issued(leaf, *time))?;
+        let authorities = self.authorities.iter().flat_map(|(chain, _)| chain);
+        if !self.certificate_logs.is_empty() && !sct::is_logged(leaf, authorities, &self.certificate_logs) {
+            return Err(VerifyError::Untrusted(
+                "no trusted certificate transparency log has its certificate",
+            ));
+        }
+        Ok(())
     }
 
     fn check_issued(&self, leaf: &Certificate, time: i64) -> Verified {
@@ -169,72 +193,39 @@ impl TrustedRoot {
         }
         Err(problem)
     }
-
-    fn logged_at(&self, entry: &LogEntry, leaf: &Certificate, signature: &[u8]) -> Verified<i64> {
-        // Canonical JSON: the members are sorted.
-        let promised = format!(
-            r#"{{"body":"{}","integratedTime":{},"logID":"{}","logIndex":{}}}"#,
-            STANDARD.encode(&entry.body),
-            entry.time,
-            hex::encode(&entry.log_id),
-            entry.index
-        );
-        let made_promise = |(key, period): &(PublicKey, Period)| {
-            period.contains(&entry.time)
-                && Hash::Sha256.of(key.spki_der()) == entry.log_id
-                && algorithm::verify_any_hash(key, promised.as_bytes(), &entry.promise)
-        };
-        if !self.logs.iter().any(made_promise) {
-            return Err(VerifyError::Untrusted(
-                "its log entry was changed, or is not from a trusted transparency log",
-            ));
-        }
-        let body: Value = json(&entry.body, "its log entry")?;
-        if !records(&body, leaf, signature) {
-            return Err(VerifyError::Untrusted("its log entry is for another signature"));
-        }
-        Ok(entry.time)
-    }
-}
-
-/// Whether the body of a log entry holds this signature and this certificate.
-fn records(body: &Value, leaf: &Certificate, signature: &[u8]) -> bool {
-    let (signature_at, certificate_at) = match body["kind"].as_str() {
-        Some("hashedrekord") => ("/spec/signature/content", "/spec/signature/publicKey/content"),
-        Some("dsse") => ("/spec/signatures/0/signature", "/spec/signatures/0/verifier"),
-        Some("intoto") => {
-            ("/spec/content/envelope/signatures/0/sig", "/spec/content/envelope/signatures/0/publicKey")
-        }
-        _ => return false,
-    };
-    let bytes = |path| base64(body.pointer(path)?.as_str()?).ok();
-    // Entries of the kind intoto encode the signature twice.
-    bytes(signature_at)
-        .is_some_and(|logged| logged == signature || logged == STANDARD.encode(signature).as_bytes())
-        && bytes(certificate_at)
-            .is_some_and(|pem| Certificate::parse_all(&pem).is_ok_and(|all| all[0] == *leaf))
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct RootFile {
-    tlogs: Vec<Log>,
+    tlogs: Vec<ListedLog>,
+    ctlogs: Vec<ListedLog>,
     certificate_authorities: Vec<Authority>,
     timestamp_authorities: Vec<Authority>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Log {
+struct ListedLog {
     public_key: Raw,
+    log_id: Option<LogId>,
+}
+
+impl ListedLog {
+    fn read(self) -> Verified<Log> {
+        let Raw { raw_bytes: Base64(der), valid_for } = self.public_key;
+        let key =
+            PublicKey::from_spki(&der).or_else(|error| PublicKey::from_pkcs1(&der).map_err(|_| error))?;
+        let id = self.log_id.map_or_else(|| Hash::Sha256.of(key.spki_der()), |id| id.key_id.0);
+        Ok(Log { id, key, period: valid_for.period()? })
+    }
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Authority {
     cert_chain: Chain,
-    #[serde(default)]
-    valid_for: ValidFor,
+    valid_for: Option<ValidFor>,
 }
 
 #[derive(Deserialize)]
@@ -259,7 +250,7 @@ struct ValidFor {
 
 impl ValidFor {
     fn period(&self) -> Verified<Period> {
-        let time = |text: &Option<String>, open| text.as_deref().map_or(Ok(open), parse_date);
-        Ok(time(&self.start, i64::MIN)?..=time(&self.end, i64::MAX)?)
+        let start = self.start.as_deref().ok_or(VerifyError::Malformed("a `validFor` has no `start`"))?;
+        Ok(parse_date(start)?..=self.end.as_deref().map_or(Ok(i64::MAX), parse_date)?)
     }
 }

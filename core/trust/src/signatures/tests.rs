@@ -9,9 +9,12 @@ use crate::keys::PrivateKey;
 
 macro_rules! file {
     ($name:literal) => {
-        &include_bytes!(concat!("../../fixtures/", $name))[..]
+        include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/", $name)).as_slice()
     };
 }
+
+// After the macro, which it uses.
+mod transparency;
 
 /// A minute after the fixtures were made. The keyless certificate lasts a day, `release.crt` 30 days, the COSE
 /// signature 10 days and the GPG key a year.
@@ -155,36 +158,25 @@ fn a_keyless_bundle_needs_identity_issuer_and_a_proven_time() {
 }
 
 #[test]
-fn a_log_entry_proves_the_time_of_its_own_signature_only() {
-    let bundle: Value = serde_json::from_slice(file!("signatures/keyless.bundle.json")).unwrap();
-    let certificate = bundle["verificationMaterial"]["certificate"]["rawBytes"].as_str().unwrap();
-    let verifier =
-        STANDARD.encode(format!("-----BEGIN CERTIFICATE-----\n{certificate}\n-----END CERTIFICATE-----\n"));
-    let logged = |log: &[u8], signature: &Value, (promised, stated): (i64, i64)| {
-        let (log, mut bundle) = (private(log), bundle.clone());
-        let body =
-            json!({"kind": "dsse", "spec": {"signatures": [{"signature": signature, "verifier": verifier}]}});
-        let (body, id) = (STANDARD.encode(body.to_string()), log.public_key().fingerprint());
-        let promise =
-            format!(r#"{{"body":"{body}","integratedTime":{promised},"logID":"{id}","logIndex":7}}"#);
-        let promise = algorithm::sign(&log, Scheme::X509, Hash::Sha256, promise.as_bytes()).unwrap();
-        bundle["verificationMaterial"]["timestampVerificationData"] = json!({});
-        bundle["verificationMaterial"]["tlogEntries"] = json!([{
-            "logIndex": "7",
-            "logId": {"keyId": STANDARD.encode(Hash::Sha256.of(log.public_key().spki_der()))},
-            "integratedTime": stated.to_string(),
-            "inclusionPromise": {"signedEntryTimestamp": STANDARD.encode(promise)},
-            "canonicalizedBody": body,
-        }]);
-        check(&keyless(ISSUER, "alice@example.org"), BUNDLE, bundle.to_string().as_bytes(), NOW + 400 * DAY)
+fn a_bundle_may_sign_the_manifest_itself() {
+    let signed = |key, manifest: &[u8]| {
+        let signature = algorithm::sign(&private(key), Scheme::X509, Hash::Sha256, manifest).unwrap();
+        let signature = json!({"signature": STANDARD.encode(signature)});
+        json!({"mediaType": BUNDLE, "verificationMaterial": {}, "messageSignature": signature})
     };
-    let (log, own, late) =
-        (file!("keys/p384.key"), &bundle["dsseEnvelope"]["signatures"][0]["sig"], NOW + 2 * DAY);
-    assert_signed_by(&logged(log, own, (NOW, NOW)), "alice@example.org");
-    assert_refused(&logged(log, own, (late, late)), "expired");
-    assert_refused(&logged(log, own, (late, NOW)), "was changed");
-    assert_refused(&logged(log, &json!("AAAA"), (NOW, NOW)), "for another signature");
-    assert_refused(&logged(file!("keys/p256.key"), own, (NOW, NOW)), "not from a trusted transparency log");
+    let manifest = file!("signatures/image.json");
+    for (key, public) in
+        [(file!("keys/p256.key"), file!("keys/p256.pub")), (file!("keys/rsa.key"), file!("keys/rsa.pub"))]
+    {
+        let checked = |bundle: &Value| check(&trusting(public), BUNDLE, bundle.to_string().as_bytes(), NOW);
+        let mut bundle = signed(key, manifest);
+        assert!(checked(&bundle).is_valid());
+        assert_refused(&checked(&signed(key, b"{}")), "no trusted key made it");
+        bundle["messageSignature"]["messageDigest"] = json!({"digest": STANDARD.encode([0; 32])});
+        assert_refused(&checked(&bundle), "for another digest");
+        bundle["mediaType"] = json!("application/vnd.dev.sigstore.bundle+json;version=9.9");
+        assert_refused(&checked(&bundle), "unknown version");
+    }
 }
 
 #[test]
@@ -195,7 +187,8 @@ fn an_attestation_is_no_signature() {
     let message = cosign::dsse_message(cosign::IN_TOTO, statement.as_bytes());
     let signature = STANDARD.encode(algorithm::sign(&key, Scheme::X509, Hash::Sha256, &message).unwrap());
     let envelope = json!({"payload": STANDARD.encode(statement), "payloadType": cosign::IN_TOTO, "signatures": [{"sig": signature}]});
-    let bundle = json!({"verificationMaterial": {}, "dsseEnvelope": envelope}).to_string();
+    let bundle =
+        json!({"mediaType": BUNDLE, "verificationMaterial": {}, "dsseEnvelope": envelope}).to_string();
     assert_refused(&check(&trusting(file!("keys/p256.pub")), BUNDLE, bundle.as_bytes(), NOW), "attestation");
 }
 

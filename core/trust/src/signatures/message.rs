@@ -1,0 +1,46 @@
+//! What a signature of Sigstore covers: bytes that it carries, or a manifest of which only the digest is at hand.
+
+use dockless_oci::Digest;
+
+use super::algorithm::{self, Hash};
+use crate::keys::PublicKey;
+
+/// The content that was signed.
+pub(super) enum Message<'a> {
+    /// The payload of a signature under cosign's tag.
+    Payload(&'a [u8]),
+    /// A DSSE envelope: its payload, and the encoding of that which is signed.
+    Envelope { payload: &'a [u8], encoded: Vec<u8> },
+    /// The manifest with this digest.
+    Manifest(&'a Digest),
+}
+
+impl Message<'_> {
+    pub(super) fn is_signed_by(&self, key: &PublicKey, signature: &[u8]) -> bool {
+        match self {
+            Self::Payload(bytes) => algorithm::verify_any_hash(key, bytes, signature),
+            Self::Envelope { encoded, .. } => algorithm::verify_any_hash(key, encoded, signature),
+            Self::Manifest(digest) => {
+                algorithm::verify_digest(key, &Vec::from_iter(digest.bytes()), signature)
+            }
+        }
+    }
+
+    /// Whether `digest` is that of the signed bytes.
+    pub(super) fn has_digest(&self, digest: &[u8]) -> bool {
+        match self {
+            Self::Payload(bytes) => is_digest_of(digest, bytes),
+            Self::Envelope { encoded, .. } => is_digest_of(digest, encoded),
+            Self::Manifest(own) => own.bytes().eq(digest.iter().copied()),
+        }
+    }
+
+    /// Whether this is an envelope whose payload has `digest`.
+    pub(super) fn has_payload_digest(&self, digest: &[u8]) -> bool {
+        matches!(self, Self::Envelope { payload, .. } if is_digest_of(digest, payload))
+    }
+}
+
+fn is_digest_of(digest: &[u8], bytes: &[u8]) -> bool {
+    Hash::with_length(digest.len()).is_some_and(|hash| hash.of(bytes) == digest)
+}
