@@ -75,10 +75,11 @@ pub(crate) struct SharedClaims {
     #[serde(default)]
     pub(crate) sub: String,
     pub(crate) aud: Audience,
+    #[serde(deserialize_with = "jwt::seconds")]
     pub(crate) exp: u64,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "jwt::seconds")]
     pub(crate) nbf: u64,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "jwt::seconds")]
     pub(crate) iat: u64,
     #[serde(default)]
     pub(crate) jti: String,
@@ -116,7 +117,9 @@ impl TokenServer {
         let jwt = Jwt::split(token).filter(|_| token.len() <= TOKEN_BYTES_MAX).ok_or(Refusal::Invalid)?;
         let (header, signature) =
             jwt::decode::<Header>(jwt.header).zip(jwt.signature()).ok_or(Refusal::Invalid)?;
-        if !self.keys.iter().any(|key| key.verifies(&header.alg, jwt.signed, &signature)) {
+        if jwt.has_critical_header()
+            || !self.keys.iter().any(|key| key.verifies(&header.alg, jwt.signed, &signature))
+        {
             return Err(Refusal::Invalid);
         }
         let claims: SharedClaims = jwt::decode(jwt.claims).ok_or(Refusal::Invalid)?;
@@ -247,6 +250,19 @@ mod tests {
         ] {
             assert!(server.verify(&forged, "other", NOW).is_err(), "{forged}");
         }
+    }
+
+    #[test]
+    fn times_may_have_a_fraction_and_critical_headers_are_refused() {
+        let (signer, server) = pair();
+        let claims = format!(r#"{{"iss":"auth","aud":"other","exp":{NOW}.5,"nbf":1.5,"iat":1.5e9}}"#);
+        let verify = |header: &str| {
+            let sign = |signed: &[u8]| signer.key.sign(&SystemRandom::new(), signed).ok();
+            let token = jwt::encode(&URL_SAFE_NO_PAD.encode(header), claims.as_bytes(), sign).unwrap();
+            server.verify(&token, "other", NOW).map(|(claims, _)| claims.exp)
+        };
+        assert_eq!(verify(r#"{"alg":"ES256","later":1}"#), Ok(NOW));
+        assert_eq!(verify(r#"{"alg":"ES256","later":1,"crit":["later"]}"#), Err(Refusal::Invalid));
     }
 
     #[test]

@@ -32,6 +32,13 @@ impl<'a> Jwt<'a> {
         Some(Self { header, claims, signed, signature })
     }
 
+    /// Whether the header lists extensions that a recipient must understand (RFC 7515, section 4.1.11). None is
+    /// implemented, so such a token is invalid.
+    pub(crate) fn has_critical_header(&self) -> bool {
+        decode::<Map<String, Value>>(self.header.trim_end_matches('='))
+            .is_some_and(|header| header.contains_key("crit"))
+    }
+
     pub(crate) fn signature(&self) -> Option<Vec<u8>> {
         URL_SAFE_NO_PAD.decode(self.signature).ok()
     }
@@ -49,6 +56,12 @@ impl Audience {
 /// Parses the header or the claims.
 pub(crate) fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
+}
+
+/// Reads a time such as `exp` in whole seconds. It may have a fraction (RFC 7519, section 2).
+pub(crate) fn seconds<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+    // The cast saturates, so a time before 1970 has long passed.
+    f64::deserialize(from).map(|time| time as u64)
 }
 
 /// A token with an encoded header and the JSON of its claims; `None` if `sign` fails.

@@ -69,8 +69,9 @@ struct Header {
 struct Validity {
     iss: String,
     aud: Audience,
+    #[serde(deserialize_with = "jwt::seconds")]
     exp: u64,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "jwt::seconds")]
     nbf: u64,
 }
 
@@ -84,6 +85,9 @@ impl WorkloadIssuer {
     async fn verify(&self, jwt: &Jwt<'_>, validity: &Validity, now_s: u64) -> Result<(), &'static str> {
         let (header, signature) =
             jwt::decode::<Header>(jwt.header).zip(jwt.signature()).ok_or("it cannot be read")?;
+        if jwt.has_critical_header() {
+            return Err("its header has `crit`, and no extension is supported");
+        }
         let keys = self.keys.current(&self.settings, header.kid.as_deref()).await;
         let keys =
             keys.ok_or("the keys of its issuer cannot be fetched; the log of the node has the cause")?;

@@ -15,6 +15,7 @@ pub(crate) struct Claims {
     iss: String,
     pub(crate) sub: String,
     aud: Audience,
+    #[serde(deserialize_with = "jwt::seconds")]
     exp: u64,
     nonce: Option<String>,
     azp: Option<String>,
@@ -33,8 +34,12 @@ pub(crate) struct Expected<'a> {
 impl Claims {
     /// Reads the claims of a token and checks them.
     pub(crate) fn read(token: &str, expected: &Expected<'_>) -> Result<Self, ProviderError> {
+        let jwt = Jwt::split(token);
+        if jwt.as_ref().is_some_and(Jwt::has_critical_header) {
+            return Err(ProviderError::InvalidResponse("an ID token with the unsupported header `crit`"));
+        }
         // Some providers pad the claims.
-        let claims = Jwt::split(token).and_then(|jwt| jwt::decode(jwt.claims.trim_end_matches('=')));
+        let claims = jwt.and_then(|jwt| jwt::decode(jwt.claims.trim_end_matches('=')));
         let claims: Self = claims.ok_or(ProviderError::InvalidResponse("an ID token that cannot be read"))?;
         claims.check(expected)?;
         Ok(claims)
@@ -140,6 +145,10 @@ mod tests {
         };
         assert!(changed("aud", json!(["dockless"])).is_ok());
         assert!(changed("exp", json!(950)).is_ok());
+        assert!(changed("exp", json!(1_999.5)).is_ok());
+        let critical = format!("{}.e30.c2ln", URL_SAFE_NO_PAD.encode(r#"{"crit":["later"]}"#));
+        let expected = Expected { issuer: "", client_id: "", nonce: "", now_s: 0 };
+        assert!(Claims::read(&critical, &expected).unwrap_err().to_string().contains("`crit`"));
         for (name, value) in [
             ("iss", json!("https://other.example")),
             ("aud", json!("other")),
