@@ -2,6 +2,7 @@
 
 pub mod der;
 pub mod encryption;
+pub mod fuzz;
 pub mod keys;
 pub mod openpgp;
 pub mod signatures;

@@ -32,7 +32,7 @@ pub(crate) struct CorsRule {
 }
 
 impl CorsRule {
-    fn parse(rule: CORSRule) -> S3Result<Self> {
+    pub(crate) fn parse(rule: CORSRule) -> S3Result<Self> {
         let rule = Self {
             id: rule.id,
             origins: rule.allowed_origins,
@@ -59,7 +59,7 @@ impl CorsRule {
         Ok(rule)
     }
 
-    fn into_protocol(self) -> CORSRule {
+    pub(crate) fn into_protocol(self) -> CORSRule {
         CORSRule {
             id: self.id,
             allowed_origins: self.origins,

@@ -21,6 +21,7 @@ mod download;
 mod error;
 mod expire;
 mod form;
+pub mod fuzz;
 mod gate;
 mod host;
 mod input;

@@ -128,7 +128,7 @@ impl Rule {
     }
 
     /// Reads a rule of a request. Rules without an id get `id`.
-    fn read(rule: LifecycleRule, id: impl FnOnce() -> String) -> S3Result<Self> {
+    pub(crate) fn read(rule: LifecycleRule, id: impl FnOnce() -> String) -> S3Result<Self> {
         let moves = rule.transitions.as_ref().is_some_and(|list| !list.is_empty())
             || rule.noncurrent_version_transitions.as_ref().is_some_and(|list| !list.is_empty());
         if moves {
@@ -219,7 +219,7 @@ impl Rule {
         Ok(())
     }
 
-    fn write(&self) -> LifecycleRule {
+    pub(crate) fn write(&self) -> LifecycleRule {
         let number = |value: Option<u32>| value.and_then(|value| i32::try_from(value).ok());
         let size = |value: Option<u64>| value.and_then(|value| i64::try_from(value).ok());
         let expires = self.days.is_some() || self.date_ms.is_some() || self.lone_markers.is_some();

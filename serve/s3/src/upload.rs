@@ -244,7 +244,7 @@ pub(crate) fn new_head(
 }
 
 /// Reads `x-amz-tagging`: `name=value&name=value`.
-fn parse_tags(text: &str) -> S3Result<BTreeMap<String, String>> {
+pub(crate) fn parse_tags(text: &str) -> S3Result<BTreeMap<String, String>> {
     let pairs = text.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         Some((decode(name)?, decode(value)?))
