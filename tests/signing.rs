@@ -10,11 +10,14 @@ use dockless_runtime::disk::{RealDisk, write_file_durable};
 use dockless_testkit::image::{Content, index};
 use dockless_testkit::process::{Options, free_port};
 use dockless_testkit::{Client, Image, ImageBuilder, Process, Response};
+use dockless_trust::keys::PrivateKey;
+use dockless_trust::signatures::Signer;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::cli::{CommandResult, on};
+use crate::cluster::until;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../core/trust/fixtures");
 const COSIGN_PAYLOAD: &str = "application/vnd.dev.cosign.simplesigning.v1+json";
@@ -24,14 +27,14 @@ pub(crate) fn key(name: &str) -> String {
 }
 
 /// A rule that trusts the key `p256.key`.
-fn rule(repositories: &str, mode: &str) -> String {
+pub(crate) fn rule(repositories: &str, mode: &str) -> String {
     format!(
         "[[trust.policy]]\nrepositories = '{repositories}'\nmode = '{mode}'\nkeys = ['{}']\n",
         key("p256.pub")
     )
 }
 
-fn start(configuration: &str) -> Process {
+pub(crate) fn start(configuration: &str) -> Process {
     start_in(Arc::new(tempfile::tempdir().unwrap()), configuration)
 }
 
@@ -46,7 +49,7 @@ fn sign_with(data: &Path, image: &str, private: &str, further: &[&str]) -> Comma
     on(data, &[&["sign", image, "--key", &key(private)], further].concat())
 }
 
-fn sign(data: &Path, image: &str) {
+pub(crate) fn sign(data: &Path, image: &str) {
     sign_with(data, image, "p256.key", &[]).expect(0);
 }
 
@@ -65,7 +68,7 @@ async fn layer(client: &Client, repository: &str, image: &Image) -> Response {
 }
 
 #[track_caller]
-fn assert_refused(response: Response, reason: &str) {
+pub(crate) fn assert_refused(response: Response, reason: &str) {
     let body = String::from_utf8_lossy(&response.body).into_owned();
     assert!(body.contains("trust policy") && body.contains(reason), "{reason}: {response:?}");
     response.expect_error(403, "DENIED");
@@ -148,6 +151,54 @@ async fn a_keyless_bundle_of_cosign_admits_its_image() {
     let other =
         ["verify", "app:1", "--trusted-root", &root, "--issuer", issuer, "--identity", "bob@example.org"];
     on(&node.data(), &other).expect(1).assert_stderr("the identity is not trusted");
+}
+
+#[tokio::test]
+async fn signatures_in_the_repository_that_a_rule_names_count_and_are_kept() {
+    let kept_apart = format!("{}signature_repository = 'signatures'\n", rule("app", "enforce"));
+    let node = start(&format!(
+        "gc.grace = '1s'\ngc.untagged_after = '1s'\n{kept_apart}{}",
+        rule("other", "enforce")
+    ));
+    let (client, data, public) = (node.client(), node.data(), key("p256.pub"));
+    for (seed, format) in [(1, "cosign-tag"), (2, "cosign-bundle")] {
+        let image = pushed(&client, "app", Some(format), seed).await;
+        pushed(&client, "other", Some(format), seed).await;
+        assert_refused(manifest(&client, "app", format).await, "no signature");
+        // As cosign does, this stores the signature without its image.
+        let private =
+            PrivateKey::parse(include_bytes!("../core/trust/fixtures/keys/p256.key"), Some(b"secret"));
+        let signer = Signer::new(private.unwrap(), Vec::new(), 0).unwrap();
+        let subject = serde_json::from_value(image.manifest.descriptor()).unwrap();
+        let signed = signer.sign(serde_json::from_value(json!(format)).unwrap(), "app", &subject, 0).unwrap();
+        let [config, layers @ ..] = signed.blobs.map(|blob| Content::new(Algorithm::Sha256, "", blob));
+        let holder = Content::new(Algorithm::Sha256, media_type::OCI_MANIFEST, signed.manifest);
+        let tag = (format == "cosign-tag").then(|| signature_tag(&image.manifest));
+        let signature = Image { config, layers: layers.into(), manifest: holder };
+        client.push_image("signatures", tag.as_deref(), &signature).await;
+
+        let untagged = pushed(&client, "free", None, 9).await.manifest.digest;
+        until("an untagged manifest is not collected", async || {
+            on(&data, &["gc", "--now"]).expect(0);
+            !on(&data, &["ls"]).expect(0).stdout.contains("free")
+        })
+        .await;
+        manifest(&client, "free", untagged).await.expect(404);
+        manifest(&client, "app", format).await.expect(200);
+        layer(&client, "app", &image).await.expect(200);
+        assert_eq!(trust_of(&client, "app", format).await["signatures"][0]["trusted"], true);
+        assert_refused(manifest(&client, "other", format).await, "no signature");
+        let verify = ["verify", &format!("other:{format}"), "--key", &public];
+        on(&data, &verify).expect(1);
+        on(&data, &[&verify[..], &["--signature-repository", "signatures"]].concat()).expect(0);
+
+        client
+            .delete(&format!("/v2/signatures/manifests/{}", signature.manifest.digest))
+            .send()
+            .await
+            .expect(202);
+        assert_refused(manifest(&client, "app", format).await, "no signature");
+    }
 }
 
 #[tokio::test]

@@ -49,6 +49,9 @@ pub(crate) struct Verify {
     /// The email address or URL of a keyless signer, exact or ending in *; can be repeated
     #[arg(long)]
     identity: Vec<String>,
+    /// A repository in which signatures are searched too, as cosign writes them with COSIGN_REPOSITORY
+    #[arg(long, value_name = "REPOSITORY")]
+    signature_repository: Option<RepositoryName>,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -83,6 +86,9 @@ impl Verify {
             identities: &self.identity,
         };
         let trust = signers.load(&RealDisk).map_err(|error| Failure::usage(error.to_string()))?;
+        if trust.is_empty() && self.signature_repository.is_some() {
+            return Err(Failure::usage("`--signature-repository` needs `--key` or `--trusted-root`"));
+        }
         let mut client = self.node.connect().await?;
         let Outcome { digest, signatures, refusal } = if trust.is_empty() {
             self.ask_policy(&mut client).await?
@@ -113,23 +119,25 @@ impl Verify {
 
     /// Verifies in this process, so that the node need not be trusted.
     async fn check(&self, client: &mut AdminClient, trust: &Trust) -> Result<Outcome, Failure> {
-        let (repository, digest) = (&self.image.repository, find_image(client, &self.image).await?.digest);
-        let mut holders = Vec::from_iter(signatures::cosign_tag(&digest).map(Reference::Tag));
+        let digest = find_image(client, &self.image).await?.digest;
         // A source that is down matters only if no signature that is here is trusted.
-        let mut failure = None;
-        match client.referrers(repository, &digest).await {
-            Ok(referrers) => {
-                let signatures =
-                    referrers.into_iter().filter(signatures::may_be_signature).take(SIGNATURES_MAX);
-                holders.extend(signatures.map(|referrer| Reference::Digest(referrer.digest)));
-            }
-            Err(error) => failure = Some(error),
-        }
-        let mut checked = Vec::new();
-        for holder in holders {
-            match check_holder(client, trust, repository, &digest, &holder).await {
-                Ok(more) => checked.extend(more),
+        let (mut checked, mut failure) = (Vec::new(), None);
+        let other = self.signature_repository.as_ref().filter(|other| **other != self.image.repository);
+        for repository in [&self.image.repository].into_iter().chain(other) {
+            let mut holders = Vec::from_iter(signatures::cosign_tag(&digest).map(Reference::Tag));
+            match client.referrers(repository, &digest).await {
+                Ok(referrers) => {
+                    let signatures =
+                        referrers.into_iter().filter(signatures::may_be_signature).take(SIGNATURES_MAX);
+                    holders.extend(signatures.map(|referrer| Reference::Digest(referrer.digest)));
+                }
                 Err(error) => failure = failure.or(Some(error)),
+            }
+            for holder in holders {
+                match check_holder(client, trust, repository, &digest, &holder).await {
+                    Ok(more) => checked.extend(more),
+                    Err(error) => failure = failure.or(Some(error)),
+                }
             }
         }
         let is_verified = checked.iter().any(Checked::is_valid);

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use dockless_oci::RepositoryName;
 use dockless_registry::access::Pattern;
 use dockless_registry::scans::Severity;
 use dockless_registry::{PolicyMode, PolicyRule, ScanException, ScanPolicy};
@@ -71,6 +72,11 @@ pub(crate) struct Rule {
     /// The email addresses or URLs of keyless signers: exact, or a prefix followed by `*`.
     #[serde(default)]
     identities: Vec<String>,
+    /// A repository in which signatures are searched too, as cosign writes them with `COSIGN_REPOSITORY`: its full
+    /// name on the node, such as `team/signatures`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    signature_repository: Option<RepositoryName>,
     /// Accept and serve only images whose layers are all encrypted.
     #[serde(default)]
     require_encryption: bool,
@@ -245,6 +251,7 @@ pub(super) fn refusing_rule(repositories: Pattern, cause: &str) -> PolicyRule {
         repositories,
         mode: PolicyMode::Enforce,
         trust: signatures::Trust::default(),
+        signature_repository: None,
         require_encryption: false,
         scans: None,
     }
@@ -301,6 +308,9 @@ impl Rule {
                  `refuse_severity`",
             ));
         }
+        if trust.is_empty() && self.signature_repository.is_some() {
+            return Err(RuleError::Incomplete("`signature_repository` needs `keys` or `trusted_root`"));
+        }
         let mode = match self.mode {
             Mode::Enforce => PolicyMode::Enforce,
             Mode::Warn => PolicyMode::Warn,
@@ -313,6 +323,7 @@ impl Rule {
             repositories: self.repositories.clone(),
             mode,
             trust,
+            signature_repository: self.signature_repository.clone(),
             require_encryption: self.require_encryption,
             scans,
         })

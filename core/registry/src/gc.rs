@@ -602,8 +602,14 @@ fn has_signature_tag(view: &View, repository: &RepositoryName, image: &Digest) -
 
 /// When unused content is removed, in milliseconds since 1970; `None` if never.
 pub(crate) fn due_ms(settings: &Settings, mirror: &Mirror, unused: &Unused, pulled_ms: u64) -> Option<u64> {
+    let holds_signatures =
+        settings.policy.iter().any(|rule| rule.signature_repository.as_ref() == Some(&unused.repository));
     let wait = match (unused.kind, unused.cause) {
         (ReferenceKind::Blob, _) | (_, UnusedCause::Released) => settings.gc_grace,
+        // No subject in this repository keeps a signature, and its image may be on other members.
+        (_, UnusedCause::Pushed) if holds_signatures && !mirror.is_mirrored(&unused.repository) => {
+            return None;
+        }
         (ReferenceKind::Manifest, UnusedCause::Pushed | UnusedCause::TagMoved) => {
             settings.untagged_after(&unused.repository, mirror.is_mirrored(&unused.repository))?
         }

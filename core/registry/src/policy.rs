@@ -283,7 +283,7 @@ impl Registry {
             if let Some(known) = self.policy.decisions.get(&key)
                 && clock.monotonic() < known.holds_until
                 && (known.ledger_index == view.index()
-                    || matches!(&known.finding, Finding::Signed(proof) if proof.is_held(&view, &key.0)?))
+                    || matches!(&known.finding, Finding::Signed(proof) if proof.is_held(&view)?))
             {
                 return Ok(known);
             }

@@ -228,6 +228,8 @@ pub struct PolicyRule {
     pub mode: PolicyMode,
     /// One of these must have signed. If it is empty, no signature is needed.
     pub trust: Trust,
+    /// Where signatures are searched besides the repository of the image.
+    pub signature_repository: Option<RepositoryName>,
     /// Whether all layers must be encrypted.
     pub require_encryption: bool,
     /// What their scans must say.

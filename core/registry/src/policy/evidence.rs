@@ -37,6 +37,8 @@ const REFERENCES_MAX: usize = 256;
 pub(super) struct Proof {
     /// The manifest that it signs.
     pub image: Digest,
+    /// The repository that has the signature.
+    repository: RepositoryName,
     holder: Holder,
     pub holds_until: Duration,
 }
@@ -46,12 +48,20 @@ type Holder = (Digest, Option<Tag>);
 
 impl Proof {
     /// Whether the signature has not been deleted.
-    pub(super) fn is_held(&self, view: &View, repository: &RepositoryName) -> Result<bool, Error> {
+    pub(super) fn is_held(&self, view: &View) -> Result<bool, Error> {
+        let repository = &self.repository;
         Ok(match &self.holder {
             (digest, Some(tag)) => view.tag(repository, tag)?.as_ref() == Some(digest),
             (digest, None) => view.manifest_head(repository, digest)?.is_some(),
         })
     }
+}
+
+/// The repositories that may have signatures of an image in that of `context`, its own first.
+pub(super) fn signature_places(rule: Option<&PolicyRule>, context: &RequestContext) -> Vec<RequestContext> {
+    let other = rule.and_then(|rule| rule.signature_repository.as_ref());
+    let other = other.filter(|other| **other != context.repository).map(RequestContext::by_owner);
+    [context.clone()].into_iter().chain(other).collect()
 }
 
 /// What a search has seen.
@@ -80,14 +90,14 @@ impl Registry {
             all.extend(entries.iter().take(CANDIDATES_MAX).cloned());
             Ok(all)
         };
-        let mut search = Search::default();
+        let (places, mut search) = (signature_places(Some(rule), context), Search::default());
         for image in candidates()? {
-            if let Some(proof) = self.held_proof(rule, context, &image, &mut search).await {
-                self.watch_for_withdrawal(repository, &proof);
+            if let Some(proof) = self.held_proof(rule, &places, &image, &mut search).await {
+                self.watch_for_withdrawal(&proof);
                 // Only its use keeps the signature of an engine's image from garbage collection.
                 if self.local.view()?.manifest_head(repository, &image)?.is_none() {
                     let holder = &proof.holder.0;
-                    self.note_use(repository, &Reference::Digest(holder.clone()), holder).await;
+                    self.note_use(&proof.repository, &Reference::Digest(holder.clone()), holder).await;
                 }
                 return Ok(Ok(proof));
             }
@@ -113,16 +123,22 @@ impl Registry {
                         continue;
                     }
                     // A source that is down would let each further request wait for its timeout.
-                    if search.failure.is_none() {
-                        search.failure = self.gather_signatures(repository, &image).await.err();
+                    for place in &places {
+                        if search.failure.is_none() {
+                            search.failure = self.gather_signatures(&place.repository, &image).await.err();
+                        }
                     }
-                    if let Some(proof) = self.held_proof(rule, context, &image, &mut search).await {
+                    if let Some(proof) = self.held_proof(rule, &places, &image, &mut search).await {
                         return Ok(Ok(proof));
                     }
                 }
             }
         }
-        match search.failure.map_or(Ok(()), Err).and(self.mirror.confirm_absent(repository, None).await) {
+        let mut is_absent = search.failure.map_or(Ok(()), Err);
+        for place in &places {
+            is_absent = is_absent.and(self.mirror.confirm_absent(&place.repository, None).await);
+        }
+        match is_absent {
             Ok(()) => Ok(Err(search.refused)),
             Err(error) => Err(Error::Unavailable(format!(
                 "the signatures of {repository}@{digest} cannot be checked at present: {error}"
@@ -153,13 +169,13 @@ impl Registry {
     }
 
     /// A pull does not wait for other nodes or an upstream registry to confirm a signature that is here.
-    fn watch_for_withdrawal(&self, repository: &RepositoryName, proof: &Proof) {
+    fn watch_for_withdrawal(&self, proof: &Proof) {
         if self.mirror.is_empty() {
             return;
         }
         let name =
             proof.holder.1.clone().map_or_else(|| Reference::Digest(proof.holder.0.clone()), Reference::Tag);
-        let (this, repository) = (self.clone(), repository.clone());
+        let (this, repository) = (self.clone(), proof.repository.clone());
         self.local.runtime.spawn("signature refresh", async move {
             // The next decision sees the result in the ledger.
             if matches!(name, Reference::Tag(_)) {
@@ -174,21 +190,24 @@ impl Registry {
     async fn held_proof(
         &self,
         rule: &PolicyRule,
-        context: &RequestContext,
+        places: &[RequestContext],
         image: &Digest,
         search: &mut Search,
     ) -> Option<Proof> {
-        let holders = self.signature_holders(&context.repository, image);
-        for holder in holders.map_err(|error| search.failure.get_or_insert(error).clone()).ok()? {
-            match self.verify_holder(Some(rule), context, image, &holder.0).await {
-                Ok((checked, holds_until)) if checked.iter().any(Checked::is_valid) => {
-                    return Some(Proof { image: image.clone(), holder, holds_until });
+        for place in places {
+            let holders = self.signature_holders(&place.repository, image);
+            for holder in holders.map_err(|error| search.failure.get_or_insert(error).clone()).ok()? {
+                match self.verify_holder(Some(rule), place, image, &holder.0).await {
+                    Ok((checked, holds_until)) if checked.iter().any(Checked::is_valid) => {
+                        let (image, repository) = (image.clone(), place.repository.clone());
+                        return Some(Proof { image, repository, holder, holds_until });
+                    }
+                    Ok((checked, _)) if search.refused.len() < SIGNATURES_MAX => {
+                        search.refused.extend_from_slice(&checked)
+                    }
+                    Ok(_) => {}
+                    Err(error) => drop(search.failure.get_or_insert(error)),
                 }
-                Ok((checked, _)) if search.refused.len() < SIGNATURES_MAX => {
-                    search.refused.extend_from_slice(&checked)
-                }
-                Ok(_) => {}
-                Err(error) => drop(search.failure.get_or_insert(error)),
             }
         }
         None

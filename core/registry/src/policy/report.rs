@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::attachments::{Layers, key_schemes};
+use super::evidence::signature_places;
 use super::{Finding, PolicyMode, PolicyRule, Reach, Wanted};
 use crate::error::Error;
 use crate::registry::Registry;
@@ -114,10 +115,13 @@ impl Registry {
             }
             let has_signers = rule.is_some_and(|rule| !rule.trust.is_empty());
             let mut signatures = Vec::new();
-            for image in &images {
-                for (holder, _) in self.signature_holders(repository, image)? {
+            let places = signature_places(rule, context);
+            for (image, place) in
+                Vec::from_iter(images.iter().flat_map(|image| std::iter::repeat(image).zip(&places)))
+            {
+                for (holder, _) in self.signature_holders(&place.repository, image)? {
                     // The verdict names a source that fails.
-                    let Ok((checked, _)) = self.verify_holder(rule, context, image, &holder).await else {
+                    let Ok((checked, _)) = self.verify_holder(rule, place, image, &holder).await else {
                         continue;
                     };
                     signatures.extend(checked.iter().map(|one| SignatureReport {
