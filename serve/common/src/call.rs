@@ -90,6 +90,11 @@ impl Call<'_> {
         self.read_back().map_or(self.gate(), |parts| self.gate().for_read_back(parts))
     }
 
+    /// The blobs of a push that the node must read to translate its manifest. They cannot be signed yet.
+    pub fn gate_for_push(&self) -> Gate<'_> {
+        self.gate().with_permission(Action::Push).for_read_back(ReadBack::Everything)
+    }
+
     /// The parts of a refused image that the client program needs. They are served only to a caller who may push.
     fn read_back(&self) -> Option<ReadBack> {
         if self.registry.settings().policy.is_empty() {

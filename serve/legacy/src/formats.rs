@@ -7,4 +7,5 @@ pub mod docker_v1;
 pub mod files;
 pub mod fuzz;
 pub mod image;
+pub mod schema1;
 pub mod torrent;

@@ -31,7 +31,7 @@ pub use torrent::{
     Request as TorrentRequest, Subject as TorrentSubject, answer as answer_torrent, caller as torrent_caller,
     make_torrent, request as torrent_request, subject as torrent_subject,
 };
-pub use v1::{credentials, error as v1_error};
+pub use v1::{answer_schema1, credentials, error as v1_error, is_schema1};
 
 /// Requests that read whole images at the same time before they answer. More would only slow each other down.
 const READERS_MAX: usize = 2;
@@ -39,6 +39,7 @@ const READERS_MAX: usize = 2;
 /// What the older protocols remember between requests.
 pub struct Legacy {
     chains: v1::Chains,
+    schema1: v1::Schema1Caches,
     keys: KeyFiles,
     signatures: appc::Signatures,
     tracker: Mutex<Tracker>,
@@ -51,6 +52,7 @@ impl Legacy {
     pub fn new(directory: Option<PathBuf>) -> Self {
         Self {
             chains: v1::Chains::default(),
+            schema1: v1::Schema1Caches::default(),
             keys: KeyFiles::new(directory),
             signatures: appc::Signatures::default(),
             tracker: Mutex::default(),

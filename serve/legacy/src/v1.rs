@@ -1,9 +1,10 @@
-//! Docker Registry V1, which Docker spoke until version 17.11.
+//! Docker Registry V1, which Docker spoke until version 17.11, and the manifests of schema 1 that carry its images over `/v2`.
 
 mod chains;
 mod images;
 mod push;
 mod repositories;
+mod schema1;
 mod session;
 mod token;
 
@@ -18,6 +19,8 @@ use serde_json::json;
 use super::{Legacy, malformed};
 
 pub(super) use chains::Chains;
+pub(super) use schema1::Schema1Caches;
+pub use schema1::{answer as answer_schema1, is_schema1};
 pub use token::credentials;
 
 type Answer = Result<Response<ResponseBody>, ApiError>;

@@ -168,7 +168,14 @@ impl Handler {
         let namespace = query.get("ns").and_then(head::namespace);
         let mut call = self.call(query, parts, caller, origin, body);
         (call.wanted, call.realm) = (wanted, realm);
-        let mut response = v2::answer(&mut call, &endpoint).await?;
+        let mut response = match &endpoint {
+            Endpoint::Manifest { repository, reference }
+                if self.settings.protocols.docker_v1 && legacy::is_schema1(&call) =>
+            {
+                Box::pin(legacy::answer_schema1(&self.legacy, &mut call, repository, reference)).await?
+            }
+            _ => v2::answer(&mut call, &endpoint).await?,
+        };
         if let Some(namespace) = namespace {
             response.headers_mut().insert(reply::OCI_NAMESPACE, namespace);
         }

@@ -5,6 +5,7 @@ use crate::formats::archive::{BLOCK_BYTES, FlatFiles, FlatTree, Unpacker};
 use crate::formats::docker_v1::{Description, LayerReader};
 use crate::formats::files::Meta;
 use crate::formats::image::Image;
+use crate::formats::schema1::Pushed;
 use crate::formats::torrent::{Announce, info_hashes};
 
 /// A function that takes any bytes and panics only when an invariant is broken.
@@ -53,8 +54,9 @@ fn flatten(layer: &[u8]) -> Option<()> {
     Some(())
 }
 
-/// A V1 description, an AppC manifest, an image configuration or a list of files.
+/// A V1 description, a manifest of schema 1, an AppC manifest, an image configuration or a list of files.
 pub fn document(bytes: &[u8]) {
+    assert!(Pushed::read(bytes).ok().is_none_or(|pushed| !pushed.layers.is_empty()));
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let name = AciName::new("registry.lan", "app").expect("the name is valid");
     let _ = (Description::read(text), appc::dependencies(text), appc::configuration(text, &name, &[]));

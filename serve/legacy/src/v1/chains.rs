@@ -38,7 +38,7 @@ pub(super) struct Tagged {
     pub(super) digest: Digest,
     /// The ids of its layers, the lowest first; never empty.
     pub(super) ids: Arc<[ImageId]>,
-    context: RequestContext,
+    pub(super) context: RequestContext,
 }
 
 /// The tags of container images in a repository that the caller may pull from.

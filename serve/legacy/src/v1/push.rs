@@ -15,8 +15,8 @@ use serde_json::json;
 use super::session::Push;
 use super::{Answer, chains, images, json_reply, repositories, token};
 use crate::formats::docker_v1::{
-    DESCRIPTION_BYTES_MAX, Description, ImageId, LayerError, LayerReader, Progress, PushError, PushedImage,
-    compose,
+    DESCRIPTION_BYTES_MAX, Description, ImageId, LayerError, LayerImage, LayerReader, Progress, PushError,
+    PushedImage, compose,
 };
 use crate::store::{NewBlob, store};
 use crate::{Legacy, malformed};
@@ -114,7 +114,7 @@ pub(super) async fn layer(call: &mut Call<'_>, id: &str) -> Answer {
 }
 
 /// Hashes and decompresses a part of a layer where that does not delay other requests.
-async fn hash(
+pub(super) async fn hash(
     runtime: &Runtime,
     mut reader: LayerReader,
     bytes: Vec<Bytes>,
@@ -191,7 +191,17 @@ async fn set_tag(
             return Err(malformed(format!("the layer of {} is no longer here: push again", image.id)));
         }
     }
-    let composed = compose(&chain);
+    store_image(call, repository, tag, &chain).await
+}
+
+/// Stores a chain whose layers are in the repository, the lowest first, as an image with a tag.
+pub(super) async fn store_image(
+    call: &Call<'_>,
+    repository: &RepositoryName,
+    tag: Tag,
+    chain: &[LayerImage],
+) -> Result<(), ApiError> {
+    let composed = compose(chain);
     store(call, repository, composed.configuration).await?;
     let request = PutRequest {
         reference: Reference::Tag(tag),
@@ -200,7 +210,7 @@ async fn set_tag(
         bytes: composed.manifest.into(),
         if_match: None,
     };
-    call.registry.put_manifest(&context, request).await?;
+    call.registry.put_manifest(&call.context(repository), request).await?;
     Ok(())
 }
 
@@ -211,7 +221,7 @@ fn pushed_repository(call: &Call<'_>) -> Result<RepositoryName, ApiError> {
     Ok(repository)
 }
 
-fn may_push(call: &Call<'_>, repository: &RepositoryName) -> Result<(), ApiError> {
+pub(super) fn may_push(call: &Call<'_>, repository: &RepositoryName) -> Result<(), ApiError> {
     call.require(repository, Action::Push)?;
     dockless_v2::check_not_mirrored(call, repository)
 }
@@ -230,6 +240,6 @@ fn push_error(error: PushError) -> ApiError {
     ApiError::new(status, code, message)
 }
 
-fn layer_error(error: LayerError) -> ApiError {
+pub(super) fn layer_error(error: LayerError) -> ApiError {
     ApiError::bad(ErrorCode::BlobUploadInvalid, error.to_string())
 }
