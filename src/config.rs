@@ -11,7 +11,7 @@ mod file_or_text;
 mod index;
 pub(crate) mod issuer;
 mod keys;
-mod ndn;
+pub(crate) mod ndn;
 pub(crate) mod openid;
 mod parts;
 pub(crate) mod reference;

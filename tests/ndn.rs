@@ -1,5 +1,7 @@
 //! `dockless ndn serve`, `forward` and `client` between a registry and its clients.
 
+mod registration;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 

@@ -2,23 +2,18 @@
 
 mod client;
 mod forward;
+mod ndnts;
 mod serve;
 mod variables;
 
-use std::path::Path;
-
 use clap::{Args, Subcommand};
 use dockless_ndn::{FaceAddress, Node, listen};
-use dockless_runtime::disk::{self, RealDisk};
 use dockless_runtime::{Runtime, Shutdown, shutdown};
 
 use crate::config::settings::{Log, LogFormat, LogLevel};
 use crate::failure::Failure;
 use crate::node::signals::Signals;
 use crate::telemetry;
-
-/// The largest file with a key or certificate.
-const KEY_BYTES_MAX: usize = 64 << 10;
 
 /// `dockless ndn`.
 #[derive(Args)]
@@ -125,12 +120,4 @@ async fn accept(
         node.accept(faces, neighbours_register);
     }
     Ok(())
-}
-
-/// Reads a small file that a flag names.
-fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    let unreadable = |error| Failure::usage(format!("cannot read `{}`: {error}", path.display()));
-    let bytes = disk::read_file_or_pipe(&RealDisk, path, KEY_BYTES_MAX).map_err(unreadable)?;
-    // An NDN certificate may be binary.
-    Ok(dockless_registry::access::decode_text(&bytes).map_or(bytes, String::into_bytes))
 }

@@ -1,5 +1,9 @@
 //! The `[ndn]` section.
 
+pub(crate) mod keys;
+
+use std::path::PathBuf;
+
 use dockless_ndn::FaceAddress;
 use dockless_ndn::protocol::Name;
 use dockless_registry::access::Pattern;
@@ -23,6 +27,10 @@ pub(crate) struct Ndn {
     /// component, `**` matches any components.
     #[schemars(with = "Vec<String>")]
     pub(crate) serve: Vec<Pattern>,
+    /// A file with the private key that signs the registrations at `ndn.faces`. NFD needs one on the curve P-256.
+    pub(crate) registration_key: Option<PathBuf>,
+    /// Files with the NDN certificate of that key, and with those of its issuers that the forwarder lacks.
+    pub(crate) registration_certificates: Vec<PathBuf>,
 }
 
 impl Ndn {
@@ -52,6 +60,12 @@ impl Ndn {
             return contradiction(
                 "`ndn.serve` is set, but no client can reach it: set `ndn.listen` or `ndn.faces`".to_owned(),
             );
+        }
+        if self.registration_key.is_none() && !self.registration_certificates.is_empty() {
+            return contradiction("`ndn.registration_certificates` needs `ndn.registration_key`".to_owned());
+        }
+        if self.registration_key.is_some() && (self.faces.is_empty() || self.serve.is_empty()) {
+            return contradiction("`ndn.registration_key` needs `ndn.faces` and `ndn.serve`".to_owned());
         }
         if !self.listen.is_empty() && self.serve.is_empty() {
             return contradiction("`ndn.listen` is set, but `ndn.serve` names no repository".to_owned());
@@ -88,6 +102,8 @@ mod tests {
         assert_eq!(check("name = '/a'\nlisten = ['udp://0.0.0.0']\nserve = ['public/*']"), Ok(()));
         for (text, part) in [
             ("faces = ['udp://a']", "`ndn.name` is missing"),
+            ("registration_key = 'a'", "needs `ndn.faces`"),
+            ("registration_certificates = ['a']", "needs `ndn.registration_key`"),
             ("name = 'a'", "not an NDN name"),
             ("name = '/a'\nfaces = ['http://a']", "not the address of an NDN program"),
             ("name = '/a'\nserve = ['**']", "`ndn.listen` or `ndn.faces`"),

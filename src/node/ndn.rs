@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use dockless_api::SettingsApi as _;
-use dockless_ndn::protocol::{Name, Signer};
+use dockless_ndn::protocol::Name;
 use dockless_ndn::{
     DIRECTORY_DEFAULT, LIMITS_DEFAULT, MTU_DEFAULT, NdnSource, NdnSourceSettings, Node, NodeParts, Producer,
     ProducerSettings, RouterSettings, Uplink, UplinkSettings, listen, pair,
@@ -16,6 +16,7 @@ use dockless_swarm::Swarm;
 
 use super::settings::LiveSettings;
 use crate::config::Settings;
+use crate::config::ndn::keys;
 use crate::failure::Failure;
 
 /// The built-in forwarder has no content store, which would go on answering for a repository that was made private.
@@ -105,12 +106,15 @@ pub(super) async fn serve(
         let producer = producer.clone();
         runtime.spawn("ndn producer", async move { producer.run(ours).await });
     }
+    let identity = |key| keys::identity(key, &settings.ndn.registration_certificates, producer.prefix());
+    let identity =
+        Arc::new(settings.ndn.registration_key.as_deref().map(identity).transpose()?.unwrap_or_default());
     for address in settings.ndn.face_addresses() {
         let uplink = UplinkSettings {
             addresses: vec![address],
             mtu: MTU_DEFAULT,
             register: true,
-            signer: Signer::Digest,
+            identity: identity.clone(),
         };
         let (uplink, stopping) = (Uplink::new(runtime.clone(), uplink, producer.clone()), stopping.clone());
         runtime.spawn("ndn uplink", async move { uplink.run(stopping).await });

@@ -47,6 +47,8 @@ pub type Body = UnsyncBoxBody<Bytes, BodyError>;
 pub struct GatewaySettings {
     /// Scheme and host of the registry that has everything.
     pub upstream: String,
+    /// Certificates in PEM format that are trusted for it, besides those of this machine.
+    pub ca: Option<Vec<u8>>,
     /// What the names of blobs begin with.
     pub prefix: Name,
     /// The NDN router.
@@ -83,11 +85,14 @@ impl Gateway {
     /// # Errors
     /// If the upstream registry is written wrongly.
     pub fn new(runtime: Runtime, settings: GatewaySettings) -> Result<Arc<Self>, GatewayError> {
-        let forward = Forward::new(&settings.upstream)?;
+        let forward = Forward::new(&settings.upstream, settings.ca.as_deref())?;
         let address = format!("upstream={}", forward.origin()).parse();
         let address = address.map_err(GatewayError::Address)?;
-        let public = PublicBlobs::new(runtime.clone(), dockless_upstream::Settings::new(address))
-            .map_err(GatewayError::Upstream)?;
+        let upstream = dockless_upstream::Settings {
+            ca: settings.ca.clone(),
+            ..dockless_upstream::Settings::new(address)
+        };
+        let public = PublicBlobs::new(runtime.clone(), upstream).map_err(GatewayError::Upstream)?;
         Ok(Arc::new(Self {
             router: Router::new(runtime.clone(), settings.router.clone()),
             runtime,

@@ -7,7 +7,9 @@ pub mod data;
 pub mod fetch;
 pub mod forwarder;
 pub mod fuzz;
+pub mod identity;
 pub mod interest;
+pub mod keychain;
 pub mod link;
 pub mod name;
 pub mod signature;
@@ -17,6 +19,7 @@ pub mod tlv;
 mod window;
 
 pub use data::{Data, DataFields};
+pub use identity::Identity;
 pub use interest::{Interest, InterestFields};
 pub use link::LpPacket;
 pub use name::{Component, Name};

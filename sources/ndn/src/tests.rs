@@ -82,7 +82,7 @@ impl Scene {
             addresses: vec![address.clone()],
             mtu: MTU_DEFAULT,
             register: true,
-            signer: Signer::Digest,
+            identity: Arc::default(),
         };
         let uplink = Uplink::new(runtime.clone(), settings, producer);
         let (stop, stopping) = shutdown();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::protocol::command::{self, Command, Scope};
-use crate::protocol::{Data, InterestFields, LpPacket, Name, Signer};
+use crate::protocol::{Data, Identity, Interest, InterestFields, LpPacket, Name};
 use dockless_runtime::{Backoff, Runtime, Shutdown};
 
 use crate::address::FaceAddress;
@@ -47,7 +47,7 @@ pub struct UplinkSettings {
     /// Whether to register the prefix.
     pub register: bool,
     /// Signs the registration.
-    pub signer: Signer,
+    pub identity: Arc<Identity>,
 }
 
 /// Serves over a connection that is made again when it ends.
@@ -120,6 +120,9 @@ impl Uplink {
                         next = self.runtime.clock.monotonic() + renewal;
                         unanswered = 0;
                     }
+                    if unanswered > 0 {
+                        self.send_certificates(&batch, &face.sender);
+                    }
                     session.receive(batch);
                 }
                 () = session.loaded() => {}
@@ -130,7 +133,7 @@ impl Uplink {
                                 prefix = %self.producer.prefix(),
                                 "the NDN forwarder does not answer the registration, so clients do not reach this \
                                  server: connect over its unix socket, or let it accept registrations of neighbours \
-                                 (`localhop_security` in NFD, `allow_localhop` in ndnd)"
+                                 (`allow_localhop` in ndnd; `localhop_security` in NFD, with a registration key that it trusts)"
                             );
                         }
                         unanswered += 1;
@@ -153,8 +156,20 @@ impl Uplink {
             lifetime: Some(REPETITION),
         };
         let time = self.runtime.clock.unix_ms();
-        let interest = fields.encode_signed(command, time, signature_nonce, &self.settings.signer);
+        let interest = fields.encode_signed(command, time, signature_nonce, &self.settings.identity.signer);
         sender.send(vec![LpPacket::new(interest)]);
+    }
+
+    /// Answers the Interests with which the forwarder fetches certificates to verify a registration.
+    fn send_certificates(&self, batch: &Batch, sender: &FaceSender) {
+        for packet in batch.iter().filter(|packet| packet.nack.is_none()) {
+            let interest = Interest::decode(&packet.payload).ok();
+            if let Some(certificate) =
+                interest.and_then(|interest| self.settings.identity.certificate(&interest))
+            {
+                sender.send(vec![packet.answer(certificate)]);
+            }
+        }
     }
 
     /// Whether one of the packets confirms the registration.

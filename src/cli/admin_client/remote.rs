@@ -9,6 +9,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use dockless_registry::access::read_secret_file;
+use dockless_runtime::disk::{Disk, RealDisk};
 use dockless_runtime::{Runtime, disk};
 use dockless_upstream::{Credentials, accounts};
 use http::{HeaderMap, HeaderValue, header};
@@ -92,6 +93,20 @@ impl ClientFiles {
             certificates: certificates.into_iter().flatten().collect(),
         }
     }
+
+    /// The authority that `dockless trust` installed for a host.
+    fn authority(&self, disk: &dyn Disk, host: &Host) -> Option<Vec<u8>> {
+        let mut places = self.certificates.iter().flat_map(|place| host.names().map(|name| place.join(name)));
+        places.find_map(|place| disk::read_file(disk, &place.join("ca.crt"), FILE_BYTES_MAX).ok())
+    }
+}
+
+/// The authority that `dockless trust` installed for the host of an `https` URL.
+pub(in crate::cli) fn installed_authority(url: &str) -> Result<Option<Vec<u8>>, Failure> {
+    let url = url.parse::<http::Uri>().ok().filter(|url| url.scheme_str() == Some("https"));
+    let host = url.and_then(|url| format!("{}:{}", url.host()?, url.port_u16().unwrap_or(443)).parse().ok());
+    let files = ClientFiles::find(&config::environment()?);
+    Ok(host.and_then(|host| files.authority(&RealDisk, &host)))
 }
 
 impl AdminClient {
@@ -135,11 +150,7 @@ fn server_name(remote: &Remote) -> Result<ServerName<'static>, Failure> {
 
 /// Trusts the authorities of this machine, and those that `dockless trust` installed for this host.
 fn connector(runtime: &Runtime, remote: &Remote, files: &ClientFiles) -> Result<TlsConnector, Failure> {
-    let names: Vec<String> = remote.host.names().collect();
-    let places = files.certificates.iter().flat_map(|place| names.iter().map(move |name| place.join(name)));
-    let pem = places
-        .filter_map(|place| disk::read_file(&*runtime.disk, &place.join("ca.crt"), FILE_BYTES_MAX).ok())
-        .next();
+    let pem = files.authority(&*runtime.disk, &remote.host);
     let trusted = dockless_http::also_trusting(pem.as_deref(), None)
         .map_err(|error| Failure::failed(error.to_string()))?;
     Ok(TlsConnector::from(Arc::new(trusted)))

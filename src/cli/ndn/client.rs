@@ -6,8 +6,6 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use dockless_ndn::protocol::fetch::FetchLimits;
 use dockless_ndn::protocol::{Name, Verifier};
@@ -19,7 +17,9 @@ use rustls::pki_types::pem::PemObject as _;
 use tokio::net::TcpListener;
 
 use super::variables::Variables;
-use super::{LogArgs, read, until_stopped};
+use super::{LogArgs, until_stopped};
+use crate::cli::admin_client::remote::installed_authority;
+use crate::config::ndn::keys;
 use crate::config::settings::{Log, LogFormat, LogLevel};
 use crate::config::units::Period;
 use crate::failure::{Failure, InvalidArgument};
@@ -34,7 +34,8 @@ const PORTS_TRIED: u16 = 100;
 #[command(after_help = "\
 Blobs that everybody may read come over NDN, and over HTTP where that fails.
 Everything else, private repositories included, comes from the upstream
-registry over HTTP.")]
+registry over HTTP. If that is a node with its own certificate authority, run
+`dockless trust HOST:PORT` first.")]
 pub(super) struct Client {
     /// The address to listen on
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:5000")]
@@ -96,6 +97,7 @@ impl Client {
             return Err(Failure::usage("`--max-cwnd` must be at least 1"));
         }
         let settings = GatewaySettings {
+            ca: installed_authority(&self.upstream)?,
             upstream: self.upstream,
             prefix: self.name,
             router: RouterSettings {
@@ -132,16 +134,8 @@ impl Client {
 }
 
 fn trust_anchor(path: &Path) -> Result<Verifier, Failure> {
-    let text = read(path)?;
-    let key = match SubjectPublicKeyInfoDer::from_pem_slice(&text) {
-        Ok(key) => key.as_ref().to_vec(),
-        // `ndnsec cert-dump` writes the packet in base64.
-        Err(_) => {
-            let letters: Vec<u8> =
-                text.iter().copied().filter(|letter| !letter.is_ascii_whitespace()).collect();
-            BASE64_STANDARD.decode(letters).unwrap_or_default()
-        }
-    };
+    let file = keys::read(path)?;
+    let key = SubjectPublicKeyInfoDer::from_pem_slice(&file).map_or(file, |key| key.as_ref().to_vec());
     Verifier::new(&key).map_err(|error| {
         let failure = Failure::usage(format!("cannot use the trust anchor in `{}`: {error}", path.display()));
         failure.hint("get the public key of a private one with: openssl pkey -in FILE -pubout")

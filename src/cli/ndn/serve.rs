@@ -5,19 +5,18 @@ use std::sync::Arc;
 
 use clap::Args;
 use dockless_ndn::protocol::blob::{SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX};
-use dockless_ndn::protocol::signature::SigningKey;
-use dockless_ndn::protocol::{Name, Signer};
+use dockless_ndn::protocol::{Identity, Name, Signer};
 use dockless_ndn::{
     FaceAddress, MTU_DEFAULT, Node, Producer, ProducerSettings, RegistryParts, Uplink, UplinkSettings, pair,
 };
-use dockless_oci::Digest;
 use dockless_runtime::{Runtime, Shutdown};
 use dockless_upstream::PublicBlobs;
-use rustls::pki_types::PrivatePkcs8KeyDer;
-use rustls::pki_types::pem::PemObject as _;
 
+use super::ndnts;
 use super::variables::Variables;
-use super::{LogArgs, accept, read, until_stopped};
+use super::{LogArgs, accept, until_stopped};
+use crate::cli::admin_client::remote::installed_authority;
+use crate::config::ndn::keys;
 use crate::config::units::Size;
 use crate::failure::Failure;
 use crate::output;
@@ -35,8 +34,9 @@ Only blobs that the registry allows anonymous clients to pull are served.
 
 Also read from the environment or a file `.env`: DOCKER_NDN_REGISTRY,
 DOCKER_NDN_NAME, DOCKER_NDN_CHUNK_SIZE, DOCKER_NDN_CONCURRENCY,
-DOCKER_NDN_FETCH_CHUNKS, DOCKER_NDN_FETCH_CACHES, NDNTS_UPLINK, NDNTS_NFDREG
-(0: do not register the name) and NDNTS_MTU.")]
+DOCKER_NDN_FETCH_CHUNKS, DOCKER_NDN_FETCH_CACHES, NDNTS_UPLINK, NDNTS_MTU,
+NDNTS_NFDREG (0: do not register the name), and NDNTS_KEYCHAIN with NDNTS_KEY
+or NDNTS_NFDREGKEY for the key that signs the registration.")]
 pub(super) struct Serve {
     /// The registry, such as http://127.0.0.1:5000
     #[arg(long, value_name = "URL")]
@@ -53,6 +53,12 @@ pub(super) struct Serve {
     /// Sign the segments with this private key: Ed25519 or P-256, PKCS#8 in PEM
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
+    /// Sign the registration of the name with this private key, as NFD demands of other machines: P-256 or Ed25519
+    #[arg(long, value_name = "FILE")]
+    registration_key: Option<PathBuf>,
+    /// The NDN certificate of that key, or of an issuer that the forwarder lacks; may be given several times
+    #[arg(long, value_name = "FILE", requires = "registration_key")]
+    registration_certificate: Vec<PathBuf>,
     #[command(flatten)]
     log: LogArgs,
 }
@@ -62,6 +68,7 @@ struct Told {
     registry: String,
     uplinks: Vec<FaceAddress>,
     register: bool,
+    identity: Identity,
     mtu: usize,
     producer: ProducerSettings,
 }
@@ -98,35 +105,27 @@ impl Serve {
         producer.parts_max = count("DOCKER_NDN_FETCH_CACHES", 8)? as usize;
         producer.loads_max = count("DOCKER_NDN_CONCURRENCY", 8)? as usize;
         if let Some(path) = &self.key {
-            producer.signer = Signer::Key(signing_key(path, &producer.prefix)?);
+            producer.signer = Signer::Key(keys::signing_key(path, &producer.prefix)?);
         }
-        let uplink = variables.or(self.uplink.clone(), "NDNTS_UPLINK")?;
-        let mut uplinks: Vec<_> = uplink.into_iter().collect();
+        ndnts::refuse_unsupported(variables)?;
+        let identity = match &self.registration_key {
+            Some(key) => keys::identity(key, &self.registration_certificate, &producer.prefix)?,
+            None => ndnts::identity(variables)?,
+        };
+        let mut uplinks =
+            self.uplink.clone().map_or_else(|| ndnts::uplinks(variables), |one| Ok(vec![one]))?;
         if uplinks.is_empty() && self.listen.is_empty() {
             uplinks = FORWARDERS.map(|path| FaceAddress::Unix(path.into())).into();
         }
         Ok(Told {
             registry: registry.ok_or_else(|| missing("--registry", "DOCKER_NDN_REGISTRY"))?,
             uplinks,
-            register: variables.text("NDNTS_NFDREG") != Some("0"),
+            register: ndnts::switch(variables, "NDNTS_NFDREG")?.unwrap_or(true),
+            identity,
             mtu: variables.or(None, "NDNTS_MTU")?.unwrap_or(MTU_DEFAULT),
             producer,
         })
     }
-}
-
-fn signing_key(path: &std::path::Path, prefix: &Name) -> Result<SigningKey, Failure> {
-    let refused = |error: String| {
-        let hint = "make one with: openssl genpkey -algorithm ed25519 -out FILE";
-        Failure::usage(format!("cannot use the key in `{}`: {error}", path.display())).hint(hint)
-    };
-    let der = PrivatePkcs8KeyDer::from_pem_slice(&read(path)?).map_err(|error| refused(error.to_string()))?;
-    let der = der.secret_pkcs8_der();
-    let unnamed = SigningKey::from_pkcs8(der, Name::default()).map_err(|error| refused(error.to_string()))?;
-    let public = unnamed.public_key().map_err(|error| refused(error.to_string()))?;
-    let id: Vec<u8> = Digest::sha256(&public).bytes().take(8).collect();
-    let name = prefix.with(8, b"KEY").with(8, &id);
-    SigningKey::from_pkcs8(der, name).map_err(|error| refused(error.to_string()))
 }
 
 async fn serve(
@@ -135,12 +134,14 @@ async fn serve(
     told: Told,
     listen: Vec<FaceAddress>,
 ) -> Result<(), Failure> {
-    let Told { registry, uplinks, register, mtu, producer } = told;
+    let Told { registry, uplinks, register, identity, mtu, producer } = told;
     let address = format!("registry={}", registry.trim_end_matches('/')).parse();
     let address = address.map_err(|error: dockless_upstream::UpstreamAddressError| {
         Failure::usage(format!("`{registry}` is not the address of a registry: {error}"))
     })?;
-    let blobs = PublicBlobs::new(runtime.clone(), dockless_upstream::Settings::new(address));
+    let mut upstream = dockless_upstream::Settings::new(address);
+    upstream.ca = installed_authority(&registry)?;
+    let blobs = PublicBlobs::new(runtime.clone(), upstream);
     let blobs = blobs.map_err(|error| Failure::usage(error.to_string()))?;
     let prefix = producer.prefix.clone();
     let memory = producer.parts_max as u64 * producer.part_segments * producer.segment_bytes as u64;
@@ -160,7 +161,7 @@ async fn serve(
         shutdown.requested().await;
         return Ok(());
     }
-    let settings = UplinkSettings { addresses: uplinks, mtu, register, signer: Signer::Digest };
+    let settings = UplinkSettings { addresses: uplinks, mtu, register, identity: Arc::new(identity) };
     Uplink::new(runtime, settings, producer).run(shutdown).await;
     Ok(())
 }

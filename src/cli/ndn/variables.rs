@@ -66,6 +66,16 @@ fn parse(text: &str) -> Vec<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::ndn::ndnts;
+
+    #[test]
+    fn an_uplink_has_fallbacks_and_registration_can_be_switched_off() {
+        let variables =
+            Variables(parse("NDNTS_UPLINK=unix:///a?fallback=%2Fb&fallback=/c\nNDNTS_NFDREG=False"));
+        let uplinks = ndnts::uplinks(&variables).unwrap();
+        assert_eq!(uplinks, ["/a", "/b", "/c"].map(|path| path.parse().unwrap()));
+        assert_eq!(ndnts::switch(&variables, "NDNTS_NFDREG").unwrap(), Some(false));
+    }
 
     #[test]
     fn variables_are_read_from_a_file_and_override_nothing() {

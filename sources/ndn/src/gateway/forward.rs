@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_http::{ResumedBody, range_from};
+use dockless_http::{ClientOptions, ResumedBody, range_from};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use reqwest::Url;
@@ -45,7 +45,7 @@ pub(super) struct Rest {
 }
 
 impl Forward {
-    pub(super) fn new(upstream: &str) -> Result<Self, GatewayError> {
+    pub(super) fn new(upstream: &str, ca: Option<&[u8]>) -> Result<Self, GatewayError> {
         let wrong = || GatewayError::InvalidUpstream(upstream.to_owned());
         let mut origin = Url::parse(upstream).map_err(|_| wrong())?;
         if !matches!(origin.scheme(), "http" | "https") || origin.host_str().is_none() {
@@ -57,7 +57,7 @@ impl Forward {
         origin.set_path("/");
         origin.set_query(None);
         let client = |policy| {
-            let builder = dockless_http::client(Default::default());
+            let builder = dockless_http::client(ClientOptions { ca, ..ClientOptions::default() });
             builder.map(|builder| builder.redirect(policy).connect_timeout(CONNECT_MAX))
         };
         let build = |builder: reqwest::ClientBuilder| builder.build().map_err(GatewayError::Client);

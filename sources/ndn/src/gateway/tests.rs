@@ -116,7 +116,8 @@ impl Scene {
             mtu: MTU_DEFAULT,
         };
         let time_max = Duration::from_secs(60);
-        let settings = GatewaySettings { upstream, prefix, router, limits: LIMITS_DEFAULT, time_max };
+        let settings =
+            GatewaySettings { upstream, ca: None, prefix, router, limits: LIMITS_DEFAULT, time_max };
         Self { gateway: Gateway::new(runtime, settings).unwrap(), registry }
     }
 

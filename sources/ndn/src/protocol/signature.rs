@@ -59,6 +59,9 @@ pub enum KeyError {
     /// The public key is not supported.
     #[error("it is not an Ed25519 or P-256 public key")]
     Public,
+    /// The certificates are for other keys.
+    #[error("none of the certificates is for this key")]
+    Uncertified,
 }
 
 impl SigningKey {
@@ -71,6 +74,22 @@ impl SigningKey {
         let pair = ed25519
             .or_else(|_| EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, der).map(Pair::Ecdsa));
         Ok(Self { pair: pair.map_err(|_| KeyError::Private)?, name })
+    }
+
+    pub(super) fn from_p256(secret: &[u8], point: &[u8], name: Name) -> Option<Self> {
+        let pair =
+            EcdsaKeyPair::from_private_key_and_public_key(&ECDSA_P256_SHA256_ASN1_SIGNING, secret, point);
+        Some(Self { pair: Pair::Ecdsa(pair.ok()?), name })
+    }
+
+    pub(super) fn from_ed25519(seed: &[u8], name: Name) -> Option<Self> {
+        Some(Self { pair: Pair::Ed25519(Ed25519KeyPair::from_seed_unchecked(seed).ok()?), name })
+    }
+
+    /// The same key, to which packets refer as `name`.
+    #[must_use]
+    pub fn named(self, name: Name) -> Self {
+        Self { name, ..self }
     }
 
     /// The public key as `SubjectPublicKeyInfo` (DER).
