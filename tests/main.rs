@@ -23,6 +23,8 @@ mod kill;
 #[cfg(test)]
 mod lazy;
 #[cfg(test)]
+mod metrics;
+#[cfg(test)]
 mod mirror;
 #[cfg(test)]
 mod model;
@@ -40,6 +42,8 @@ mod pieces;
 mod retention;
 #[cfg(test)]
 mod scans;
+#[cfg(test)]
+mod schema1;
 #[cfg(test)]
 mod settings;
 #[cfg(test)]

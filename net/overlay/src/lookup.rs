@@ -101,9 +101,12 @@ pub struct Lookup {
     /// Members to ask whatever their position.
     extra: Vec<NodeId>,
     leasing: Leasing,
-    /// The member that is asked alone at first.
-    first: Option<NodeId>,
-    steps: usize,
+    /// The members that were asked for their position.
+    stepped: BTreeSet<NodeId>,
+    /// The time that is left of each lease that one of those has offered.
+    offers: Vec<Duration>,
+    /// The closer members that they have named.
+    deferred: Vec<(u64, NodeId)>,
     away: BTreeSet<NodeId>,
     has_replica_holder: bool,
     is_all_hot: bool,
@@ -132,8 +135,9 @@ impl Lookup {
             states: BTreeMap::new(),
             extra: Vec::new(),
             leasing: Leasing::Never,
-            first: None,
-            steps: 0,
+            stepped: BTreeSet::new(),
+            offers: Vec::new(),
+            deferred: Vec::new(),
             away: BTreeSet::new(),
             has_replica_holder: false,
             is_all_hot: true,
@@ -148,9 +152,17 @@ impl Lookup {
         self.extra.extend(nodes.take(ASKED_MAX));
     }
 
-    /// Lets a read end with a lease. `giver` passed on the last one.
-    pub fn accept_leases(&mut self, leasing: Leasing, giver: Option<NodeId>) {
-        (self.leasing, self.first) = (leasing, giver.filter(|_| leasing != Leasing::Never));
+    /// Lets a read end with a lease, if each of the first three members that answer has one. A single member could end
+    /// every lookup that reaches it, and hide newer names.
+    pub fn accept_leases(&mut self, leasing: Leasing) {
+        self.leasing = leasing;
+    }
+
+    /// Goes on to the directory.
+    fn refuse_leases(&mut self) {
+        self.leasing = Leasing::Never;
+        self.offers.clear();
+        self.ranked.extend(self.deferred.drain(..));
     }
 
     /// Passes over a member that is silent or lost.
@@ -163,13 +175,14 @@ impl Lookup {
         if self.found.lease.is_some() {
             return Vec::new();
         }
-        match self.first.map(|first| (first, self.states.get(&first))) {
-            Some((first, None)) => {
-                self.states.insert(first, State::Asked);
-                return vec![first];
+        if self.leasing != Leasing::Never && !(self.offers.is_empty() && self.deferred.is_empty()) {
+            // Members that an answer names may be its accomplices, so they are not asked to confirm a lease.
+            let due = self.next_steps();
+            self.states.extend(due.iter().map(|node| (*node, State::Asked)));
+            if self.has(State::Asked) {
+                return due;
             }
-            Some((_, Some(State::Asked))) => return Vec::new(),
-            _ => {}
+            self.refuse_leases();
         }
         let mut due = self.next_steps();
         due.append(&mut self.extra);
@@ -209,10 +222,11 @@ impl Lookup {
                 break;
             }
             match self.states.get(node) {
-                None if self.steps == STEPS_MAX => break,
+                None if self.stepped.len() == STEPS_MAX => break,
                 None => {
                     due.push(*node);
-                    (self.steps, counted) = (self.steps + 1, counted + 1);
+                    self.stepped.insert(*node);
+                    counted += 1;
                 }
                 Some(State::Asked | State::Answered { counts: true }) => counted += 1,
                 Some(State::Overdue) if hedges == HEDGES_MAX => counted += 1,
@@ -240,10 +254,20 @@ impl Lookup {
             Leasing::Takes => true,
             Leasing::Renews(distance) => self.key.distance(*position) < distance && *left >= LEASE / 2,
         });
-        self.found.lease = self.found.lease.or(lease.map(|(left, _)| (Some(node), left)));
         self.states.insert(node, State::Answered { counts });
-        self.ranked
+        self.deferred
             .extend(closer.into_iter().take(ASKED_MAX).map(|(node, at)| (self.key.distance(at), node)));
+        if counts && self.stepped.contains(&node) {
+            match lease {
+                Some((left, _)) => self.offers.push(left),
+                None => self.refuse_leases(),
+            }
+        }
+        if self.offers.len() == DIRECTORY_MEMBERS {
+            self.found.lease = self.offers.iter().min().map(|left| (Some(node), *left));
+        } else if self.leasing == Leasing::Never {
+            self.ranked.extend(self.deferred.drain(..));
+        }
         self.away.extend(away.into_iter().take(ASKED_MAX));
         self.has_replica_holder |= claim >= Some(Claim::Replica);
         self.is_all_hot &= listing.is_hot;
@@ -371,6 +395,24 @@ mod tests {
         [2, 3, 11, 12, 50].into_iter().for_each(|number| lookup.on_reply(id(number), counting()));
         assert!(lookup.due().is_empty() && !lookup.waits(true));
         assert_eq!(lookup.finish().horizon, Some(3));
+    }
+
+    #[test]
+    fn a_lease_ends_a_read_only_if_the_first_three_members_have_one() {
+        let offer = |left| Reply { lease: Some((left, Position(0))), closer: members(1..9), ..counting() };
+        for last in [offer(LEASE / 2), counting()] {
+            let (mut lookup, is_confirmed) = (read(), last.lease.is_some());
+            lookup.accept_leases(Leasing::Takes);
+            assert_eq!(lookup.due(), [10, 11, 12].map(id));
+            lookup.on_reply(id(10), offer(LEASE));
+            lookup.on_failure(id(11));
+            assert_eq!(lookup.due(), [id(13)]);
+            lookup.on_reply(id(12), offer(LEASE));
+            assert!(lookup.due().is_empty() && lookup.waits(false));
+            lookup.on_reply(id(13), last);
+            assert_eq!(lookup.due().len(), if is_confirmed { 0 } else { 3 });
+            assert_eq!(lookup.finish().lease.map(|(_, left)| left), is_confirmed.then_some(LEASE / 2));
+        }
     }
 
     #[test]

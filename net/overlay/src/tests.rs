@@ -3,6 +3,7 @@
 //! Every decision is made by the code of this crate. The rest is modelled: Kademlia fills the table of a new node, a
 //! request takes no time, an offer copies a repository at once, and a repository has one tag.
 
+mod malicious;
 mod network;
 mod repositories;
 

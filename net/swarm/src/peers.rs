@@ -16,7 +16,7 @@ use dockless_overlay::Position;
 use dockless_registry::{InternalRegistry, Source, TagGuard};
 use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{Runtime, Shutdown};
-use dockless_transport::{Discovery, Member, NodeKey};
+use dockless_transport::{Discovery, LookupCounters, Member, NodeKey};
 
 pub(crate) use self::changes::{ChangesQuery, MemberChanges};
 pub(crate) use self::clocks::{Clocks, check_clock};
@@ -57,6 +57,7 @@ pub(crate) struct Peers {
     pub(crate) statuses: NodeStatuses,
     pub(crate) liveness: Liveness,
     pub(crate) received: Received,
+    pub(crate) lookups: LookupCounters,
 }
 
 impl Peers {

@@ -205,11 +205,7 @@ impl Swarm {
             offered.clone(),
         );
         let lookups = LookupCounters::default();
-        metrics.register(
-            "swarm_lookups",
-            "Lookups in the swarm for members that hold something",
-            lookups.ended.clone(),
-        );
+        metrics.register("swarm_lookups", "Lookups of names and holders in the swarm", lookups.ended.clone());
         metrics.register(
             "swarm_lookup_requests",
             "Requests to other members for these lookups",
@@ -474,6 +470,7 @@ impl Swarm {
             statuses: NodeStatuses::new(self.rules_hash.clone()),
             liveness: Liveness::default(),
             received: self.received.clone(),
+            lookups: self.lookups.clone(),
         });
         let running = Arc::new(self.start_parts(token, peers, is_pure_cache).await);
         self.pass_on_guests(&mut incoming);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 
+use super::malicious::Conduct;
 use super::repositories::Held;
 use super::{ABSENT_AFTER, PROBED_EVERY, TICK, ZONES};
 use crate::table::{self, Known, MEMBERS_MAX, NEIGHBOURS};
@@ -30,6 +31,7 @@ pub(super) struct Node {
     pub(super) zone: &'static str,
     pub(super) is_cache: bool,
     pub(super) is_up: bool,
+    pub(super) conduct: Conduct,
     /// Its side of a partition.
     pub(super) side: bool,
     pub(super) started: Duration,
@@ -102,11 +104,16 @@ impl Network {
 
     pub(super) fn add(&mut self, zone: &'static str, is_cache: bool) {
         let position = Position(self.random.u64(..));
+        self.add_at(position, zone, is_cache);
+    }
+
+    pub(super) fn add_at(&mut self, position: Position, zone: &'static str, is_cache: bool) {
         self.nodes.push(Node {
             position,
             zone,
             is_cache,
             is_up: true,
+            conduct: Conduct::Honest,
             side: false,
             started: self.now,
             table: BTreeMap::new(),
@@ -127,7 +134,7 @@ impl Network {
     }
 
     /// The model of Kademlia: the node meets up to twenty storage members in each bucket, around a random key.
-    fn bootstrap(&mut self, node: usize) {
+    pub(super) fn bootstrap(&mut self, node: usize) {
         let own = self.nodes[node].position.0;
         for bucket in 0..40 {
             let within = u64::MAX >> (bucket + 1);
@@ -205,7 +212,7 @@ impl Network {
         self.requests += 1;
         let is_reached = self.connect(from, to);
         self.nodes[to].load += usize::from(is_reached);
-        is_reached
+        is_reached && self.nodes[to].conduct != Conduct::Silent
     }
 
     /// The storage members that a node takes for reachable, including itself.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use super::malicious::Conduct;
 use super::network::{Network, id, index, millis};
 use super::{ABSENT_AFTER, COPIES, TICK};
 use crate::absence::{Presence, replica_holders_lost_together};
@@ -67,6 +68,9 @@ impl Network {
         purpose: Purpose,
     ) -> Reply {
         let (now, at) = (self.now, key(repository));
+        if self.nodes[node].conduct == Conduct::Lying {
+            return self.lie(node, repository);
+        }
         let mut listing = self.nodes[node].directory.on_query(at, &repository, id(asker), query, now);
         let own = &self.nodes[node];
         let is_lost = |member: &_| own.lost.contains(&index(*member));
@@ -112,7 +116,7 @@ impl Network {
         let mut lookup =
             Lookup::new(id(node), at, purpose, self.storage_members(node).chain(lost.clone()), reply);
         lost.iter().for_each(|(member, _)| lookup.avoid(*member));
-        lookup.accept_leases(leasing, own.leases.get(&repository).and_then(|lease| lease.giver));
+        lookup.accept_leases(leasing);
         let (mut sent, mut named, mut newest) = (VecDeque::new(), BTreeSet::new(), None);
         let mut renewing = Vec::new();
         loop {
@@ -248,6 +252,9 @@ impl Network {
 
     fn store(&mut self, node: usize, repository: usize, version: u64, writer: usize) {
         let node = &mut self.nodes[node];
+        if node.conduct == Conduct::Lying {
+            return;
+        }
         let held = node.held.entry(repository).or_default();
         if version > held.version {
             (held.version, held.writer, held.horizon, held.is_handed_over) = (version, writer, None, false);
@@ -275,7 +282,9 @@ impl Network {
             return false;
         }
         for (from, to) in [(node, member), (member, node)] {
-            let Held { version, writer, .. } = self.nodes[from].held[&repository];
+            let Some(&Held { version, writer, .. }) = self.nodes[from].held.get(&repository) else {
+                continue;
+            };
             self.store(to, repository, version, writer);
         }
         let session = self.nodes[node].table[&member].session;

@@ -50,8 +50,6 @@ pub(crate) struct LookupRequest<'a> {
     pub(crate) names: Option<&'a [Reference]>,
     pub(crate) purpose: Purpose,
     pub(crate) leasing: Leasing,
-    /// The member from which this node has its lease on the name.
-    pub(crate) lease_giver: Option<NodeId>,
     /// Up to where the changes of each member are merged, so that it only sends later ones.
     pub(crate) merged: Option<&'a Positions>,
 }
@@ -62,7 +60,7 @@ impl<'a> LookupRequest<'a> {
         names: Option<&'a [Reference]>,
         purpose: Purpose,
     ) -> Self {
-        Self { repository, names, purpose, leasing: Leasing::Never, lease_giver: None, merged: None }
+        Self { repository, names, purpose, leasing: Leasing::Never, merged: None }
     }
 
     fn reads_names(&self) -> bool {
@@ -111,6 +109,7 @@ impl Locator {
         let mut events: FuturesUnordered<BoxFuture<'_, Event>> = FuturesUnordered::new();
         loop {
             for node in lookup.due() {
+                self.peers.lookups.requests.inc();
                 let usual =
                     if self.peers.member(&node).connected { ANSWER_USUALLY } else { CONNECTED_USUALLY };
                 events.push(Box::pin(self.ask_in_lookup(node, subject, claim, &parameters)));
@@ -153,6 +152,7 @@ impl Locator {
             }
         }
         drop(events);
+        self.peers.lookups.ended.inc();
         outcome.found = lookup.finish();
         if outcome.found.lease.is_none_or(|(giver, _)| giver.is_none()) && !outcome.is_cut_short {
             outcome.found.silent.iter().for_each(|node| self.peers.statuses.doubt(node));
@@ -200,7 +200,7 @@ impl Locator {
         claim: Option<Claim>,
         known: Vec<(NodeId, Position)>,
     ) -> (Lookup, BTreeSet<NodeId>) {
-        let LookupRequest { repository, names, purpose, leasing, lease_giver, .. } = subject;
+        let LookupRequest { repository, names, purpose, leasing, .. } = subject;
         let (own, key) = (self.peers.discovery.id(), position(repository));
         let query = Query {
             claim,
@@ -225,7 +225,7 @@ impl Locator {
         let mut lookup = Lookup::new(own, key, purpose, known.into_iter().chain(lost), reply);
         avoided.iter().for_each(|node| lookup.avoid(*node));
         if let Some([_]) = names {
-            lookup.accept_leases(leasing, lease_giver);
+            lookup.accept_leases(leasing);
         }
         if subject.reads_names() {
             let unregistered = self.unregistered(|_| false);
