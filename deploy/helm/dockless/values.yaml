@@ -136,6 +136,8 @@ csi:
   kubelet: /var/lib/kubelet
   provisionerImage: registry.k8s.io/sig-storage/csi-provisioner:v5.3.0
   resizerImage: registry.k8s.io/sig-storage/csi-resizer:v1.14.0
+  snapshots: false        # needs the definitions and the snapshot controller of external-snapshotter
+  snapshotterImage: registry.k8s.io/sig-storage/csi-snapshotter:v8.4.0
 
 # The servers read `replicas` from their own StatefulSet. Agents have no access to Kubernetes.
 serviceAccount:

@@ -8,7 +8,8 @@ mod messages;
 mod node;
 mod registration;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -40,11 +41,13 @@ const NODE_CAPABILITIES: [i32; 2] = [2, 4];
 struct Driver {
     runtime: Runtime,
     volumes: Arc<VolumeService>,
+    /// Serialises the controller's calls by the name or id that they are about.
+    pending: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
 
 /// Answers the kubelet and the controllers that connect to `listener`. Never returns.
 pub async fn serve_csi(runtime: Runtime, listener: UnixListener, volumes: Arc<VolumeService>) {
-    let driver = Arc::new(Driver { runtime: runtime.clone(), volumes });
+    let driver = Arc::new(Driver { runtime: runtime.clone(), volumes, pending: Mutex::default() });
     crate::accept(&runtime, listener, |stream| dockless_grpc::serve(runtime.clone(), stream, driver.clone()))
         .await;
 }
@@ -98,6 +101,18 @@ impl Service for Driver {
 }
 
 impl Driver {
+    /// Waits for earlier calls about the same object. A sidecar repeats a call that takes too long.
+    async fn serialise(&self, object: &str) -> tokio::sync::OwnedMutexGuard<()> {
+        let mutex = {
+            let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+            pending.retain(|_, mutex| mutex.strong_count() > 0);
+            let mutex = pending.get(object).and_then(Weak::upgrade).unwrap_or_default();
+            pending.insert(object.to_owned(), Arc::downgrade(&mutex));
+            mutex
+        };
+        mutex.lock_owned().await
+    }
+
     fn topology(&self) -> Topology {
         let place = match self.volumes.scope() {
             Scope::Global => "cluster".to_owned(),

@@ -15,11 +15,12 @@ fn field(tag: u8, value: impl AsRef<[u8]>) -> Vec<u8> {
 fn call(host: &Host, method: &str, fields: &[Vec<u8>]) -> String {
     let message = fields.concat();
     let length = u32::try_from(message.len()).unwrap().to_be_bytes();
-    fs::write(host.path("request"), [&[0], &length[..], &message].concat()).unwrap();
+    let request = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&request, [&[0], &length[..], &message].concat()).unwrap();
     let curl = Tool::new("/usr/bin/curl").within(host.path("")).words(
-        "--silent --include --output - --http2-prior-knowledge --data-binary @request \
-         --header content-type:application/grpc",
+        "--silent --include --output - --http2-prior-knowledge --header content-type:application/grpc",
     );
+    let curl = curl.arg("--data-binary").arg(format!("@{}", request.path().display()));
     let socket = if method.starts_with("csi") { "csi.sock" } else { "plugins_registry/dockless.sock" };
     curl.arg("--unix-socket").arg(socket).arg(format!("http://localhost/{method}")).ok()
 }
@@ -60,4 +61,50 @@ fn a_volume_is_created_published_and_deleted_with_repeated_calls() {
     host.volume("unmount claim").ok();
     succeeds("csi.v1.Controller/DeleteVolume", &[id]);
     assert_eq!(host.volume("inspect claim").run().code(), Some(3));
+}
+
+#[test]
+fn concurrent_identical_calls_all_succeed() {
+    let host = Host::start("csi_socket = 'DIR/csi.sock'\ndefault_size = '32MiB'");
+    let all_succeed = |method: &str, fields: &[Vec<u8>]| {
+        std::thread::scope(|scope| {
+            for _ in 0..6 {
+                scope.spawn(|| {
+                    contains_all(&call(&host, &format!("csi.v1.{method}"), fields), &["grpc-status: 0"])
+                });
+            }
+        });
+    };
+    let (id, files, target) =
+        (field(1, "claim"), [field(2, ""), field(3, [8, 1])].concat(), host.path("pod"));
+    all_succeed("Controller/CreateVolume", &[id.clone(), field(3, &files)]);
+    all_succeed(
+        "Node/NodePublishVolume",
+        &[id.clone(), field(4, target.to_str().unwrap()), field(5, &files)],
+    );
+    all_succeed("Controller/CreateSnapshot", &[id.clone(), field(2, "one")]);
+    let source = field(6, field(1, field(1, "claim:one")));
+    all_succeed("Controller/CreateVolume", &[field(1, "copy"), field(3, &files), source]);
+    all_succeed("Controller/DeleteSnapshot", &[field(1, "claim:one")]);
+    all_succeed("Node/NodeUnpublishVolume", &[id.clone(), field(2, target.to_str().unwrap())]);
+    all_succeed("Controller/DeleteVolume", &[id]);
+}
+
+#[test]
+fn the_topology_survives_a_restart_and_a_restore() {
+    let mut host = Host::start("csi_socket = 'DIR/csi.sock'");
+    let topology = |host: &Host| {
+        let info = call(host, "csi.v1.Node/NodeGetInfo", &[]);
+        info.split_once("dockless/volumes").unwrap().1[2..34].to_owned()
+    };
+    let first = topology(&host);
+    host.stop();
+    host.start_again();
+    assert_eq!(topology(&host), first);
+    host.command("backup").arg(host.path("backup")).ok();
+    host.stop();
+    fs::remove_dir_all(host.path("data")).unwrap();
+    host.command("restore").arg(host.path("backup")).ok();
+    host.start_again();
+    assert_eq!(topology(&host), first);
 }

@@ -16,6 +16,14 @@ metadata: {{- $ofDriver | nindent 2 }}
 provisioner: dockless
 allowVolumeExpansion: true
 volumeBindingMode: WaitForFirstConsumer
+{{- if .Values.csi.snapshots }}
+---
+apiVersion: snapshot.storage.k8s.io/v1
+kind: VolumeSnapshotClass
+metadata: {{- $ofDriver | nindent 2 }}
+driver: dockless
+deletionPolicy: Delete
+{{- end }}
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -32,6 +40,11 @@ rules:
   - { apiGroups: [""], resources: [events], verbs: [list, watch, create, update, patch] }
   - { apiGroups: [storage.k8s.io], resources: [storageclasses, csinodes, volumeattributesclasses], verbs: [get, list, watch] }
   - { apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots, volumesnapshotcontents], verbs: [get, list] }
+  {{- if .Values.csi.snapshots }}
+  - { apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotclasses], verbs: [get, list, watch] }
+  - { apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [watch, update, patch] }
+  - { apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents/status], verbs: [update, patch] }
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -70,6 +83,13 @@ spec:
           {{- include "dockless.containerContext" dict | nindent 10 }}
           args: [--csi-address=/csi/csi.sock, --handle-volume-inuse-error=false]
           volumeMounts: [{ name: sockets, mountPath: /csi, readOnly: true }]
+        {{- if .Values.csi.snapshots }}
+        - name: snapshotter
+          image: {{ .Values.csi.snapshotterImage | quote }}
+          {{- include "dockless.containerContext" dict | nindent 10 }}
+          args: [--csi-address=/csi/csi.sock, --timeout=10m]
+          volumeMounts: [{ name: sockets, mountPath: /csi, readOnly: true }]
+        {{- end }}
       volumes:
         # The directory, because a node that restarts makes a new socket.
         - { name: sockets, hostPath: { path: "{{ .Values.csi.kubelet }}/plugins/dockless", type: Directory } }

@@ -28,13 +28,17 @@ impl Driver {
                 "that host is not in one cluster with this node: join it",
             ));
         }
+        let _alone = self.serialise(name.as_str()).await;
         // Looked up first, because the source of a clone may be gone when the call is repeated.
         let volume = match self.volumes.inspect(&name).await {
-            Err(Error::Unknown(_)) => {
-                self.volumes.create(&name, request.clone()).await.map_err(status)?.volume
-            }
-            found => found.map_err(status)?.volume,
+            Err(Error::Unknown(_)) => match self.volumes.create(&name, request.clone()).await {
+                // The same call has reached another member, or went on after its caller had left.
+                Err(Error::Exists(_)) => self.volumes.inspect(&name).await,
+                created => created,
+            },
+            found => found,
         };
+        let volume = volume.map_err(status)?.volume;
         let limit = asked.capacity_range.map(|range| range.limit_bytes).filter(|limit| *limit > 0);
         let has_source = |label: &&str| volume.labels.get(*label) == request.labels.get(*label);
         if !request.is_met_by(&volume)
@@ -84,6 +88,7 @@ impl Driver {
         let name = volume_name(&asked.volume_id)?;
         let size = size(asked.capacity_range.as_ref())?
             .ok_or_else(|| Status::invalid_argument("the size is missing"))?;
+        let _alone = self.serialise(name.as_str()).await;
         let mut volume = self.volumes.inspect(&name).await.map_err(status)?.volume;
         if volume.size < size {
             volume = self.volumes.resize(&name, size).await.map_err(status)?.volume;
@@ -98,18 +103,29 @@ impl Driver {
         }
         let tag = Tag::parse(name).or_else(|_| Tag::parse(&hashed(name)));
         let tag = tag.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let _alone = self.serialise(&format!(":{tag}")).await;
         let all = self.snapshots("").await?;
         match all.iter().find(|known| known.name.reference.as_str() == tag.as_str()) {
             Some(known) if known.volume == volume => Ok(described(known)),
             Some(known) => Err(Status::already_exists(format!("{name} is a snapshot of {}", known.volume))),
-            None => Ok(described(&self.volumes.snapshot(&volume, &tag).await.map_err(status)?)),
+            None => match self.volumes.snapshot(&volume, &tag).await {
+                // The same call has reached another member.
+                Err(Error::SnapshotExists(_)) => {
+                    let found = self.find_snapshot(&format!("{volume}:{tag}")).await?;
+                    let taken = || Status::already_exists(format!("{name} is the tag of something else"));
+                    found.as_ref().map(described).ok_or_else(taken)
+                }
+                made => Ok(described(&made.map_err(status)?)),
+            },
         }
     }
 
     pub(super) async fn delete_snapshot(&self, Id { id }: Id) -> Result<(), Status> {
-        match self.find_snapshot(required("snapshot id", &id)?).await? {
-            Some(snapshot) => self.volumes.remove_snapshot(&snapshot).await.map_err(status),
-            None => Ok(()),
+        let _alone = self.serialise(required("snapshot id", &id)?).await;
+        let Some(snapshot) = self.find_snapshot(&id).await? else { return Ok(()) };
+        match self.volumes.remove_snapshot(&snapshot).await {
+            Err(error) if self.find_snapshot(&id).await?.is_some() => Err(status(error)),
+            _ => Ok(()),
         }
     }
 
