@@ -51,7 +51,8 @@ use dockless_store::shared_uploads::SharedUploads;
 use dockless_swarm::{Swarm, SwarmSource};
 use dockless_tls::Certificates;
 
-use dockless_volume::Volumes;
+use dockless_volume::Engine;
+use futures_util::FutureExt as _;
 use tokio::sync::mpsc;
 
 use crate::config::Settings;
@@ -111,7 +112,6 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
     let (server, served) = Server::start(&context, &services, sockets, members).await?;
     catch_up.on_swarm_started();
     server.listening.announce(data, start.json);
-    start.notifier.tell(State::Ready);
 
     engines::warn_of_problems(runtime, registry);
     disk::watch(runtime, settings, registry);
@@ -122,8 +122,13 @@ pub(crate) async fn run(mut start: Start<'_>) -> Result<(), Failure> {
     }
 
     let end = async {
-        // An error means that the task is gone, and with it the sockets.
-        let _ = served.await;
+        let ready = volume_storage::report_ready(&context, &services.volumes, &start.notifier);
+        tokio::select! {
+            biased;
+            () = ready.then(|()| std::future::pending()) => {}
+            // An error means that the task is gone, and with it the sockets.
+            _ = served => {}
+        }
         services.stop(&context, &server, stateful_set.as_deref()).await
     };
     let reload = || start.reload(runtime, live, tls.as_ref());
@@ -167,7 +172,7 @@ struct Services {
     agent: Option<Arc<Agent>>,
     swarm: Arc<Swarm>,
     cluster: Arc<Cluster>,
-    volumes: Arc<dyn Volumes>,
+    volumes: Arc<Engine>,
     tls: Option<Arc<Certificates>>,
     /// The `Via` header of requests to upstreams, by which the node detects a loop.
     via: String,

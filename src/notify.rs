@@ -6,6 +6,10 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 /// A state for systemd (`sd_notify(3)`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum State {
+    /// The node serves requests, but cannot mount volumes yet. It is repeated, and keeps the start from timing out.
+    WaitingForQuorum,
+    /// Clears the status of `WaitingForQuorum`.
+    NoLongerWaiting,
     /// The node serves requests.
     Ready,
     /// The node reloads its configuration; `Ready` follows.
@@ -18,6 +22,10 @@ impl State {
     /// The message for this state. With `Type=notify-reload`, systemd needs the monotonic time of a reload.
     fn message(self) -> String {
         match self {
+            Self::WaitingForQuorum => {
+                "STATUS=volumes wait for a quorum of the cluster\nEXTEND_TIMEOUT_USEC=60000000\n".to_owned()
+            }
+            Self::NoLongerWaiting => "STATUS=\n".to_owned(),
             Self::Ready => "READY=1\n".to_owned(),
             Self::Stopping => "STOPPING=1\n".to_owned(),
             Self::Reloading => {

@@ -61,4 +61,4 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has lacked blobs of its cluster for an hour"
+          summary: "{{ $labels.instance }} has lacked blobs or volumes of its cluster for an hour"

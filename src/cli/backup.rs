@@ -7,8 +7,8 @@ use std::sync::Arc;
 use clap::Args;
 use dockless_backup::backup::{Copied, LeftOut, Origin, destination};
 use dockless_rest::storage::{BackupSnapshot, BackupVolumes};
-use dockless_runtime::Disk;
 use dockless_runtime::disk::{RealDisk, remove_tree};
+use dockless_runtime::{Disk, Runtime};
 use dockless_store::DataDirectory;
 
 use super::NodeArgs;
@@ -91,11 +91,21 @@ impl Backup {
         let (disk, data) = (&RealDisk, self.node.data()?);
         let mut client = AdminClient::connect(&data).await?;
         let BackupSnapshot { directory, snapshot, volumes } = client.post("backup", &NoArguments {}).await?;
+        let mut _held = None;
+        if let Some(volumes) = &volumes {
+            let held = dockless_volume::backup::hold_frozen(&Runtime::real(), &volumes.directory).await;
+            _held = Some(held.map_err(|error| Failure::failed(error.to_string()))?);
+            if volumes.may_be_outdated {
+                output::note(
+                    "this member has no quorum: the backup lacks what other members wrote to volumes without it",
+                );
+            }
+        }
         let origin = Origin::new(disk, &data, &directory, snapshot);
         // An error is ignored, because the snapshot is small and the next backup replaces it.
         let _left_behind = remove_tree(disk, &directory);
         let done = origin.map_err(Failure::from).and_then(|origin| self.copy(origin, volumes.as_ref()));
-        // After an error, the node removes it with a later backup.
+        // After an error, the node removes it.
         let _left_behind = volumes.map(|volumes| remove_tree(disk, &volumes.directory));
         done
     }

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use clap::Args;
 use dockless_backup::backup::{Origin, blob_files, is_backup};
 use dockless_meta::{Command, Ledger as _, LedgerError, LocalLedger, Replica, View};
@@ -120,7 +121,7 @@ impl Fsck {
         let report = self.check(&runtime.disk, &directory.store(), &view, State::Unused)?;
         drop(view);
         ledger.stop().await.map_err(|error| broken(&error))?;
-        self.tell(&report)
+        self.tell(&report, None)
     }
 
     /// Checks a node in a cluster, whose ledger does not have its own journal.
@@ -141,7 +142,9 @@ impl Fsck {
             replica.apply_local(runtime.clock.unix_ms(), &expect).map_err(|error| broken(&error))?;
         }
         replica.close().map_err(|error| broken(&error))?;
-        self.tell(&report)
+        let volumes = dockless_cluster::saved_volumes(&*runtime.disk, &directory.raft())
+            .map_err(|error| Failure::failed(format!("cannot read the catalog of volumes: {error}")))?;
+        self.tell(&report, volumes.as_ref())
     }
 
     /// Checks a backup without opening its ledger, which would turn it into the directory of a node.
@@ -156,7 +159,7 @@ impl Fsck {
             report.findings.extend(state.map(|state| Finding { state, digest, repositories: Vec::new() }));
         }
         drop(progress);
-        self.tell(&report)
+        self.tell(&report, None)
             .map_err(|failure| failure.hint("a backup is repaired by the next `dockless backup`"))
     }
 
@@ -241,10 +244,11 @@ impl Fsck {
     }
 
     /// Checks the volumes, and prints both results.
-    fn tell(&self, report: &Report) -> Result<(), Failure> {
+    fn tell(&self, report: &Report, saved_volumes: Option<&Bytes>) -> Result<(), Failure> {
         let (disk, data): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), self.node.data()?);
         let repair = self.repair && !is_backup(&*disk, &data);
-        let volumes = dockless_volume::check(&disk, &data.join(dockless_volume::DIRECTORY), repair);
+        let volumes =
+            dockless_volume::check(&disk, &data.join(dockless_volume::DIRECTORY), saved_volumes, repair);
         let volumes = volumes.map_err(|error| Failure::failed(error.to_string()))?;
         let of_blobs = self.tell_blobs(report, Some(&volumes).filter(|volumes| volumes.files > 0));
         let lost = volumes.findings.len() as u64;

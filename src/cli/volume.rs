@@ -309,6 +309,7 @@ impl Named {
         facts.extend(volume.options.get("from").map(|image| ("image", image.clone())));
         facts.extend(mounts(&status).into_iter().map(|mount| ("mount", mount)));
         facts.extend(status.problem.clone().map(|problem| ("problem", problem)));
+        facts.extend(missing(&status).map(|missing| ("missing", missing)));
         for SnapshotRow { name, used, created_ms, .. } in snapshots {
             facts.push(("snapshot", format!("{name}, {}, {}", output::size(used), output::date(created_ms))));
         }
@@ -346,11 +347,21 @@ async fn list(node: &NodeArgs) -> Result<(), Failure> {
             holder(status).unwrap_or("-").to_owned(),
             mounts(status).join(", "),
         ]);
-        if let Some(problem) = &status.problem {
+        for problem in status.problem.iter().chain(&missing(status)) {
             output::note(&format!("{}: {problem}", status.volume.name));
         }
     }
     output::text(&table.render())
+}
+
+/// The chunks that the node lacks, and what follows.
+fn missing(status: &Status) -> Option<String> {
+    let follows = match status.scope {
+        Scope::Global => "not on this member yet, which copies from the others",
+        Scope::Local => "lost or damaged: restore a snapshot or a backup",
+    };
+    (status.missing_chunks > 0)
+        .then(|| format!("{} {follows}", output::count(status.missing_chunks, "chunk")))
 }
 
 fn access(status: &Status) -> &'static str {

@@ -14,7 +14,8 @@ pub(super) async fn warn(access: &Access, registry: &Registry, ledger: &dyn Ledg
         Vec::new()
     });
     let volumes = registry.volumes().map(|volumes| volumes.sizes()).unwrap_or_default();
-    repositories.extend(volumes.into_iter().take(REPOSITORIES_MAX).map(|(name, _)| name.to_string()));
+    repositories
+        .extend(volumes.into_iter().take(REPOSITORIES_MAX).map(|volume| volume.repository.to_string()));
     repositories.sort_unstable();
     for warning in access.namespace_warnings(&repositories).await {
         tracing::warn!("{warning}");

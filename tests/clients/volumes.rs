@@ -240,3 +240,23 @@ fn writing_several_times_the_memory_limit_does_not_deadlock() {
     drop(host);
     until("the cgroup is empty", || fs::remove_dir(&group).is_ok());
 }
+
+/// The fixture is a node of that commit after a power cut. Its volume has a snapshot, and a later file in its log.
+#[test]
+fn a_volume_and_a_snapshot_of_19208d8d_open_and_take_patches() {
+    let mut host = Host::start("");
+    host.stop();
+    fs::remove_dir_all(host.path("data")).unwrap();
+    let fixture = &include_bytes!("../fixtures/19208d8d-volumes.tar.zst")[..];
+    tar::Archive::new(zstd::Decoder::new(fixture).unwrap()).unpack(host.path("")).unwrap();
+    host.start_again();
+    let (directory, mut table) = (host.mount("data", "mount"), b"page".repeat(500_000));
+    assert_eq!(fs::read_to_string(directory.join("logged")).unwrap(), "only in the log");
+    host.volume("clone data:monday copy").ok();
+    assert!(fs::read(host.mount("copy", "copy").join("table")).unwrap() == table);
+
+    File::options().write(true).open(directory.join("table")).unwrap().write_all(b"PAGE").unwrap();
+    table[..4].copy_from_slice(b"PAGE");
+    host.volume("unmount data").ok();
+    assert!(fs::read(host.mount("data", "mount").join("table")).unwrap() == table);
+}

@@ -106,7 +106,7 @@ pub use source::{
 };
 pub use upload::SMALL_BYTES_MAX;
 pub use usage::{DiskContent, DiskUsage};
-pub use volumes::{FrozenVolumes, VolumeStorage};
+pub use volumes::{FrozenVolumes, VolumeSize, VolumeStorage};
 
 pub use dockless_access::{
     self as access, Access, Action, Caller, Credentials, IssuedToken, Refusal, Resource, Rule, Scope,

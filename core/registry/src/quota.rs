@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::local::LocalStorage;
 use crate::settings::Quota;
 use crate::statistics::gauge;
-use crate::volumes::VolumeStorage;
+use crate::volumes::{VolumeSize, VolumeStorage};
 
 /// How long the sum over many repositories is cached. New bytes are added to it meanwhile.
 const SUM_USED_FOR: Duration = Duration::from_secs(10);
@@ -56,6 +56,17 @@ struct State {
     sums: HashMap<usize, Sum>,
 }
 
+/// What bytes are needed for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose<'a> {
+    /// An upload, for which they are reserved.
+    Upload(&'a UploadId),
+    /// A blob or manifest.
+    Content,
+    /// The size of a volume.
+    Volume,
+}
+
 /// A cached sum over repositories.
 struct Sum {
     bytes: u64,
@@ -81,13 +92,13 @@ impl Quotas {
         }
     }
 
-    /// The sizes of the volumes to which a quota applies, by repository.
-    fn volume_sizes(&self, quota: &Quota) -> HashMap<RepositoryName, u64> {
+    /// The volumes to which a quota applies.
+    fn volumes_of(&self, quota: &Quota) -> Vec<VolumeSize> {
         let sizes = self.volumes.get().and_then(Weak::upgrade).map(|volumes| volumes.sizes());
         sizes
             .into_iter()
             .flatten()
-            .filter(|(repository, _)| quota.repositories.matches(repository.as_str()))
+            .filter(|volume| quota.repositories.matches(volume.repository.as_str()))
             .collect()
     }
 
@@ -146,7 +157,16 @@ impl Quotas {
             return Ok(());
         }
         self.load_uploads().await?;
-        self.reserve(repository, None, bytes, stored)
+        self.reserve(repository, Purpose::Content, bytes, stored)
+    }
+
+    /// Fails if the volume of a repository would exceed a quota with another `bytes`.
+    pub(crate) async fn check_growth(&self, repository: &RepositoryName, bytes: u64) -> Result<(), Error> {
+        if !self.apply_to(repository) {
+            return Ok(());
+        }
+        self.load_uploads().await?;
+        self.reserve(repository, Purpose::Volume, bytes, bytes)
     }
 
     /// Wraps the writer of an upload, so that it cannot exceed a quota.
@@ -174,19 +194,29 @@ impl Quotas {
         let view = self.local.view()?;
         let mut uses = Vec::new();
         for (number, quota) in self.rules.load().iter().enumerate() {
-            let volumes = self.volume_sizes(quota);
-            let in_volumes: u64 = volumes.values().sum();
-            let (mut sum, mut largest) = (in_volumes, volumes.values().copied().max().unwrap_or(0));
+            let volumes = self.volumes_of(quota);
+            let volumes: HashMap<_, _> = volumes.iter().map(|volume| (&volume.repository, volume)).collect();
+            let in_volumes: u64 = volumes.values().map(|volume| volume.size).sum();
+            let mut largest = volumes.values().map(|volume| volume.size).max().unwrap_or(0);
+            let (mut sum, mut all_covered) = (in_volumes, 0);
             each_usage(&view, quota, &mut |repository, usage| {
-                sum += usage.bytes;
-                largest = largest.max(usage.bytes + volumes.get(repository).unwrap_or(&0));
+                let volume = volumes.get(repository);
+                let (size, covered) =
+                    volume.map_or((0, 0), |volume| (volume.size, volume.covered().min(usage.bytes)));
+                sum += usage.bytes - covered;
+                all_covered += covered;
+                largest = largest.max(usage.bytes - covered + size);
             })?;
             let state = self.state();
             let mut reserved =
                 state.reserved.iter().filter(|((rule, _), _)| *rule == number).map(|(_, bytes)| *bytes);
             let used = match quota.each {
                 true => largest.max(reserved.max().unwrap_or(0)),
-                false if is_all(quota) => view.totals()?.bytes + in_volumes + reserved.next().unwrap_or(0),
+                false if is_all(quota) => {
+                    view.totals()?.bytes.saturating_sub(all_covered)
+                        + in_volumes
+                        + reserved.next().unwrap_or(0)
+                }
                 false => sum + reserved.next().unwrap_or(0),
             };
             uses.push(QuotaUse { quota: quota.clone(), used });
@@ -216,15 +246,16 @@ impl Quotas {
         Ok(())
     }
 
-    /// Reserves `bytes` for an upload. Without an upload, only checks whether they would fit.
+    /// Reserves `bytes` for an upload. For another purpose, only checks whether they would fit.
     fn reserve(
         &self,
         repository: &RepositoryName,
-        upload: Option<&UploadId>,
+        purpose: Purpose<'_>,
         bytes: u64,
         stored: u64,
     ) -> Result<(), Error> {
         let mut state = self.state();
+        let upload = if let Purpose::Upload(id) = purpose { Some(id) } else { None };
         let held = upload.and_then(|id| state.uploads.get(id)).map_or(0, |(_, held)| *held);
         let (more, stored) = (bytes.saturating_sub(held), stored.saturating_sub(held));
         let pools = self.pools(repository);
@@ -232,17 +263,29 @@ impl Quotas {
         for pool in &pools {
             let quota = &rules[pool.0];
             let more = if is_all(quota) { stored } else { more };
-            let volumes =
-                self.volume_sizes(quota).into_iter().filter(|(other, _)| !quota.each || other == repository);
-            let reserved =
-                state.reserved.get(pool).copied().unwrap_or(0) + volumes.map(|(_, size)| size).sum::<u64>();
-            let mut used = self.used(&mut state, pool, quota, false)?;
-            if used + reserved + more > quota.bytes {
-                // Content may have been deleted since the sum was cached.
-                used = self.used(&mut state, pool, quota, true)?;
+            let mut volumes = self.volumes_of(quota);
+            volumes.retain(|volume| !quota.each || volume.repository == *repository);
+            let reserved = state.reserved.get(pool).copied().unwrap_or(0)
+                + volumes.iter().map(|volume| volume.size).sum::<u64>();
+            if self.used(&mut state, pool, quota, false)? + reserved + more <= quota.bytes {
+                continue;
             }
-            if used + reserved + more > quota.bytes {
-                return Err(Error::QuotaExceeded(refusal(quota, repository, used + reserved)));
+            // Content may have been deleted since the sum was cached.
+            let (mut used, mut charged) = (self.used(&mut state, pool, quota, true)?, more);
+            let (view, mut counted) = (self.local.view()?, reserved);
+            for volume in &volumes {
+                let stored = view.usage(&volume.repository)?.bytes;
+                let uploads = state.uploads.values().filter(|(other, _)| *other == volume.repository);
+                let (arriving, left) =
+                    (uploads.map(|(_, bytes)| bytes).sum::<u64>(), volume.covered().saturating_sub(stored));
+                used = used.saturating_sub(stored.min(volume.covered()));
+                counted = counted.saturating_sub(arriving.min(left));
+                if volume.repository == *repository && purpose != Purpose::Volume {
+                    charged = more.saturating_sub(left.saturating_sub(arriving));
+                }
+            }
+            if used + counted + charged > quota.bytes {
+                return Err(Error::QuotaExceeded(refusal(quota, repository, used + counted)));
             }
         }
         if let Some(id) = upload {
@@ -354,7 +397,7 @@ struct LimitedWriter {
 impl UploadWriter for LimitedWriter {
     async fn write(&mut self, bytes: Bytes) -> Result<(), StoreError> {
         let held = self.held + bytes.len() as u64;
-        let reserved = self.quotas.reserve(&self.repository, Some(&self.id), held, held);
+        let reserved = self.quotas.reserve(&self.repository, Purpose::Upload(&self.id), held, held);
         reserved.map_err(|error| StoreError::Refused(error.to_string()))?;
         self.held = held;
         self.writer.write(bytes).await

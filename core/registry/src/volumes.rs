@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use dockless_oci::RepositoryName;
+use dockless_runtime::DiskFile;
 
 use crate::error::Error;
 use crate::registry::Registry;
@@ -12,8 +13,8 @@ use crate::registry::Registry;
 /// What the registry needs to know about volumes.
 #[async_trait]
 pub trait VolumeStorage: Send + Sync {
-    /// The size of each volume, with the repository that it counts for.
-    fn sizes(&self) -> Vec<(RepositoryName, u64)>;
+    /// What each volume counts for.
+    fn sizes(&self) -> Vec<VolumeSize>;
 
     /// What the operator should correct, as sentences.
     fn problems(&self) -> Vec<String>;
@@ -22,13 +23,36 @@ pub trait VolumeStorage: Send + Sync {
     async fn freeze_all(&self) -> Result<FrozenVolumes, Error>;
 }
 
+/// A volume as quotas see it.
+#[derive(Clone, Debug)]
+pub struct VolumeSize {
+    /// The repository that it counts for, which has its snapshots.
+    pub repository: RepositoryName,
+    /// Its size in bytes.
+    pub size: u64,
+    /// The bytes that its chunks take.
+    pub used: u64,
+}
+
+impl VolumeSize {
+    /// The bytes in its repository that its size pays for: enough for a snapshot, however full it is.
+    pub(crate) fn covered(&self) -> u64 {
+        // The pages and manifests of a snapshot take less than one part in 256.
+        self.size.max(self.used) + self.size / 256
+    }
+}
+
 /// The volumes for a backup.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct FrozenVolumes {
     /// Where they are, if there are any. The backup removes it.
     pub directory: Option<PathBuf>,
     /// The volumes that are not there, and why.
     pub left_out: Vec<(String, String)>,
+    /// Whether other members may have later writes.
+    pub may_be_outdated: bool,
+    /// Keeps the node from removing the directory, until the backup takes this lock itself.
+    pub lock: Option<Arc<dyn DiskFile>>,
 }
 
 impl Registry {
@@ -42,8 +66,8 @@ impl Registry {
         self.quotas.volumes.get()?.upgrade()
     }
 
-    /// [`Error::QuotaExceeded`] if another `bytes` in a repository would exceed a quota.
+    /// [`Error::QuotaExceeded`] if the volume of a repository cannot grow by `bytes`.
     pub async fn check_quota(&self, repository: &RepositoryName, bytes: u64) -> Result<(), Error> {
-        self.quotas.check(repository, bytes, bytes).await
+        self.quotas.check_growth(repository, bytes).await
     }
 }

@@ -66,7 +66,7 @@ pub struct ClusterMember {
     pub role: String,
     /// The number of the last change that it has.
     pub applied: Option<u64>,
-    /// Blobs that it still has to replicate.
+    /// Blobs, and chunks of volumes, that it still has to replicate.
     pub missing_blobs: Option<u64>,
     /// Whether it keeps up with a leader. Earlier releases do not send it.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -34,6 +34,9 @@ pub struct Status {
     pub mountpoint: Option<PathBuf>,
     /// What keeps it from working on this host, with the fix.
     pub problem: Option<String>,
+    /// Its chunks that are missing or damaged on this node. A member copies them from the others.
+    #[serde(default)]
+    pub missing_chunks: u64,
 }
 
 /// A reason to keep a volume mounted. Also stored, in `users.json`.

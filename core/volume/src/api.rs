@@ -29,6 +29,9 @@ pub trait Volumes: Send + Sync {
     /// This node.
     fn node(&self) -> Node;
 
+    /// The files of a volume that were missing or damaged on this node when it last looked.
+    fn missing_chunks(&self, name: &VolumeName) -> u64;
+
     /// Where the volumes are known. It changes when the node founds, joins or leaves a cluster.
     fn scope(&self) -> Scope;
 

@@ -5,38 +5,50 @@ use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
-use dockless_oci::RepositoryName;
-use dockless_registry::{FrozenVolumes, VolumeStorage};
-use dockless_runtime::Disk;
+use dockless_registry::{FrozenVolumes, VolumeSize, VolumeStorage};
 use dockless_runtime::disk::{
     create_dir_durable, link_file, remove_durable, remove_tree, write_file_durable,
 };
+use dockless_runtime::entropy::hex_id;
+use dockless_runtime::{Disk, DiskFile, Runtime};
 
 use crate::catalog::{Catalog, Entry};
 use crate::chunk::{ChunkId, Root};
 use crate::engine::Engine;
 use crate::error::Error;
-use crate::lease_file::directories_in;
+use crate::lease_file::{directories_in, lock_directory};
+use crate::lock;
 use crate::name::VolumeName;
-use crate::storage::{CATALOG_FILE, read_catalog};
+use crate::storage::{CATALOG_FILE, Need, Storage, read_catalog};
 use crate::store::{ReadError, Store};
 
-/// The frozen states, each named by its time.
+/// The frozen states. The directory of each is locked while it is made or copied.
 const BACKUPS: &str = "backups";
 
-/// A frozen state that is older than this was left by a backup that was interrupted.
-const FROZEN_MAX_MS: u64 = 24 * 3_600_000;
+/// A frozen state that is not locked at two looks this far apart was left by a backup that was interrupted.
+const ABANDONED_AFTER: Duration = Duration::from_secs(10);
+
+/// A backup stops asking other members for the files of a volume after this many failures, each of which takes time.
+const FETCH_FAILURES_MAX: usize = 3;
+
+/// The volumes that a warning names.
+const NAMES_MAX: usize = 5;
 
 /// In a backup: the catalog of the last complete one, while later ones have left something out.
 const PREVIOUS_FILE: &str = "catalog.previous";
 
 #[async_trait]
 impl VolumeStorage for Engine {
-    fn sizes(&self) -> Vec<(RepositoryName, u64)> {
-        let state = self.storage.state.borrow();
-        state.catalog().volumes.iter().map(|(name, entry)| (name.repository(), entry.volume.size)).collect()
+    fn sizes(&self) -> Vec<VolumeSize> {
+        let size = |(name, entry): (&VolumeName, &Entry)| VolumeSize {
+            repository: name.repository(),
+            size: entry.volume.size,
+            used: entry.base.root.used,
+        };
+        self.storage.state.borrow().catalog().volumes.iter().map(size).collect()
     }
 
     fn problems(&self) -> Vec<String> {
@@ -47,13 +59,18 @@ impl VolumeStorage for Engine {
                 format!("the log of the volume {} is not compacted: {why}", device.fence.name)
             })
             .collect();
-        let (lacking, damaged) = (storage.counters.lacking_files.get(), storage.store.damaged().len());
-        // A member lacks files all the time, until it has copied them.
-        if damaged > 0 || lacking > 0 && storage.replicas().is_none() {
-            problems.push(format!(
-                "{} chunks of volumes are missing or damaged: `dockless fsck` names the volumes; restore a snapshot or a backup of them",
-                lacking.max(damaged as i64)
-            ));
+        let (lacking, damaged) =
+            (lock(&storage.lacking).by_volume.clone(), storage.store.damaged().len() as u64);
+        let count = lacking.values().sum::<u64>().max(damaged);
+        let mut names: Vec<_> = lacking.keys().take(NAMES_MAX).map(VolumeName::as_str).collect();
+        names.extend((lacking.len() > NAMES_MAX).then_some("and others"));
+        let names = if names.is_empty() { String::new() } else { format!(" ({})", names.join(", ")) };
+        let fix = match storage.replicas() {
+            Some(_) => "this member copies them from the others, and needs them until then",
+            None => "`dockless fsck` names the files; restore a snapshot or a backup",
+        };
+        if count > 0 {
+            problems.push(format!("{count} chunks of volumes{names} are missing or damaged: {fix}"));
         }
         problems
     }
@@ -67,67 +84,136 @@ impl VolumeStorage for Engine {
 
 impl Engine {
     async fn freeze_for_backup(&self) -> Result<FrozenVolumes, Error> {
-        let (storage, runtime) = (&self.storage, &self.storage.runtime);
+        let (storage, runtime, mut result) = (&self.storage, &self.storage.runtime, FrozenVolumes::default());
         // A member without a quorum is backed up as it is.
-        let _ = storage.catch_up().await;
+        let has_quorum = storage.catch_up().await.is_ok();
         let live = storage.state.borrow().catalog().clone();
-        if live.volumes.is_empty() && live.signers.is_empty() {
-            return Ok(FrozenVolumes::default());
+        if !has_quorum && storage.replicas().is_some_and(|replicas| replicas.lacks_catalog()) {
+            let why = "this member has not received them, and has no quorum: back up another member";
+            result.left_out.push(("the volumes of the cluster".to_owned(), why.to_owned()));
+        } else if live.volumes.is_empty() && live.signers.is_empty() {
+            return Ok(result);
         }
-        let (backups, now_ms) = (storage.settings.directory.join(BACKUPS), runtime.clock.unix_ms());
-        let unique = dockless_runtime::entropy::hex_id(&*runtime.entropy, 4);
-        let directory = backups.join(format!("{now_ms}-{unique}"));
+        let directory = storage.settings.directory.join(BACKUPS).join(hex_id(&*runtime.entropy, 8));
+        let (disk, place) = (runtime.disk.clone(), directory.clone());
+        let begin = move || disk.create_dir_all(&place).and_then(|()| lock_directory(&*disk, &place));
+        let locked = runtime.blocking("volumes-backup", begin).await??;
+        result.lock =
+            Some(locked.ok_or_else(|| Error::Unavailable("the node is busy: try again".to_owned()))?);
         let frozen = Arc::new(Store::new(runtime.disk.clone(), &directory));
-        let (mut catalog, mut left_out) = (Catalog::default(), Vec::new());
-        catalog.signers = live.signers;
+        let mut catalog = Catalog { signers: live.signers, ..Catalog::default() };
         for name in live.volumes.into_keys() {
-            match self.link_volume(&name, &frozen).await {
+            match self.link_volume(&name, &frozen, &mut result.left_out).await {
                 Ok(entry) => drop(catalog.volumes.insert(name, entry)),
                 Err(Error::Unknown(_)) => {}
-                Err(error) => left_out.push((format!("the volume {name}"), error.to_string())),
+                Err(error) => result.left_out.push((format!("the volume {name}"), error.to_string())),
             }
         }
-        let (disk, place) = (runtime.disk.clone(), directory.clone());
-        let finish = move || {
-            create_dir_durable(&*disk, &place)?;
-            write_file_durable(&*disk, &place.join(CATALOG_FILE), &catalog.encode(), true)?;
-            let is_old = |name: &String| {
-                name.split('-')
-                    .next()
-                    .and_then(|ms| ms.parse().ok())
-                    .is_some_and(|ms: u64| ms + FROZEN_MAX_MS < now_ms)
-            };
-            directories_in(&*disk, &backups)?
-                .into_iter()
-                .filter(is_old)
-                .try_for_each(|old| remove_tree(&*disk, &backups.join(old)))
-        };
-        runtime.blocking("volumes-backup", finish).await??;
-        Ok(FrozenVolumes { directory: Some(directory), left_out })
+        result.may_be_outdated = !has_quorum;
+        let (disk, path) = (runtime.disk.clone(), directory.join(CATALOG_FILE));
+        runtime
+            .blocking("volumes-backup", move || write_file_durable(&*disk, &path, &catalog.encode(), true))
+            .await??;
+        Ok(FrozenVolumes { directory: Some(directory), ..result })
     }
 
-    /// Freezes a volume, and links its files into another store.
-    async fn link_volume(&self, name: &VolumeName, frozen: &Arc<Store>) -> Result<Entry, Error> {
-        let (entry, root, _pins) = self.freeze(name).await?;
+    /// Freezes a volume, and links its files into another store. Those that are lacking are skipped: [`copy`] names
+    /// them, unless an earlier backup has them.
+    async fn link_volume(
+        &self,
+        name: &VolumeName,
+        frozen: &Arc<Store>,
+        left_out: &mut Vec<(String, String)>,
+    ) -> Result<Entry, Error> {
+        let storage = &self.storage;
+        let (entry, root, _pins) = match self.freeze(name).await {
+            Ok((entry, root, pins)) => (entry, root, Vec::from(pins)),
+            // The last checkpoint is a state that a power cut could have left, too.
+            Err(error) => {
+                let (entry, pin) = storage.pinned_entry(name)?;
+                left_out.push((format!("the latest writes of the volume {name}"), error.to_string()));
+                let root = entry.base.root.clone();
+                (entry, root, vec![pin])
+            }
+        };
+        let mut failures = 0;
         for (_, id) in root.pages.iter().copied() {
-            let page = self.storage.with_files(move |store| store.page(id)).await?;
-            for file in page.chunks().chain([id]) {
+            let page = storage.with_files(move |store| store.page(id)).await.unwrap_or_default();
+            for file in page.files().chain([id]).collect::<Vec<_>>() {
+                if failures < FETCH_FAILURES_MAX && storage.obtain(file, Need::Read).await.is_err() {
+                    failures += 1;
+                }
                 let frozen = frozen.clone();
                 let link = move |store: &Store| {
                     frozen.create_shard(file)?;
-                    match store.has(file).then(|| link_file(&store.path(file), &frozen.path(file))) {
-                        None => Err(ReadError::Lacking(file)),
+                    match link_file(&store.path(file), &frozen.path(file)).map_err(|error| error.kind()) {
+                        Ok(()) | Err(ErrorKind::AlreadyExists | ErrorKind::NotFound) => Ok(()),
                         // A file system without hard links.
-                        Some(Err(error)) if error.kind() != ErrorKind::AlreadyExists => {
-                            Ok(frozen.put(file, &store.get(file)?)?)
-                        }
-                        Some(_) => Ok(()),
+                        Err(_) => Ok(store.get(file).map_or(Ok(()), |bytes| frozen.put(file, &bytes))?),
                     }
                 };
-                self.storage.with_files(link).await?;
+                storage.with_files(link).await?;
             }
         }
         Ok(Entry::new(entry.volume, root))
+    }
+}
+
+impl Storage {
+    /// Removes the frozen states of interrupted backups, whose links would keep replaced chunks on the disk.
+    pub(crate) async fn keep_removing_abandoned(self: Arc<Self>) {
+        let mut unlocked = Vec::new();
+        loop {
+            self.runtime.clock.sleep(ABANDONED_AFTER).await;
+            let (disk, backups) = (self.runtime.disk.clone(), self.settings.directory.join(BACKUPS));
+            let look = move || {
+                let mut now_unlocked = Vec::new();
+                for directory in directories_in(&*disk, &backups)?.into_iter().map(|name| backups.join(name))
+                {
+                    match lock_directory(&*disk, &directory)? {
+                        Some(_locked) if unlocked.contains(&directory) => remove_tree(&*disk, &directory)?,
+                        Some(_) => now_unlocked.push(directory),
+                        None => {}
+                    }
+                }
+                Ok::<_, io::Error>(now_unlocked)
+            };
+            let Ok(looked) = self.runtime.blocking("volumes-backup", look).await else { return };
+            unlocked = looked.unwrap_or_else(|error| {
+                tracing::debug!(%error, "cannot remove what an interrupted backup has left; retrying");
+                Vec::new()
+            });
+        }
+    }
+}
+
+/// Keeps the node from removing frozen volumes until the result is dropped.
+///
+/// # Errors
+/// If they are gone.
+pub async fn hold_frozen(runtime: &Runtime, directory: &Path) -> Result<Arc<dyn DiskFile>, Error> {
+    /// The node takes the lock for a moment when it looks.
+    const RETRY_AFTER: Duration = Duration::from_millis(20);
+    let until = runtime.clock.monotonic() + ABANDONED_AFTER;
+    loop {
+        let (disk, place) = (runtime.disk.clone(), directory.to_owned());
+        let take = move || {
+            let locked = lock_directory(&*disk, &place)?;
+            disk.stat(&place.join(CATALOG_FILE)).map(|_| locked)
+        };
+        let why = match runtime.blocking("volumes-backup", take).await? {
+            Ok(Some(locked)) => return Ok(locked),
+            Ok(None) if runtime.clock.monotonic() < until => {
+                runtime.clock.sleep(RETRY_AFTER).await;
+                continue;
+            }
+            Ok(None) => "it is locked".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        return Err(Error::Failed(format!(
+            "cannot use the volumes in `{}` ({why}): run the command again",
+            directory.display()
+        )));
     }
 }
 
@@ -199,7 +285,7 @@ pub fn copy(disk: &Arc<dyn Disk>, from: Option<&Origin>, to: &Path, quick: bool)
         for (_, id) in &entry.base.root.pages {
             copy_file(*id)?;
             if let Ok(page) = target.read_page(*id) {
-                page.chunks().try_for_each(&mut copy_file)?;
+                page.files().try_for_each(&mut copy_file)?;
             }
         }
         copied.volumes += 1;
@@ -239,7 +325,7 @@ pub fn remove_earlier(disk: &Arc<dyn Disk>, backup: &Path, is_complete: bool) ->
         for (_, id) in references.into_iter().flat_map(|(_, Root { pages, .. }, _)| pages) {
             // Any file may be one of its chunks.
             let Ok(page) = store.read_page(id) else { return Ok(()) };
-            used.extend(page.chunks().chain([id]));
+            used.extend(page.files().chain([id]));
         }
     }
     store.set_collecting(true);

@@ -26,6 +26,16 @@ pub(crate) struct Base {
     pub(crate) root: Root,
     /// The last record that it contains.
     pub(crate) sequence: u64,
+    /// How often the root was replaced since that record, by one with the same content and fewer patches.
+    #[serde(default)]
+    pub(crate) merges: u64,
+}
+
+impl Base {
+    /// Grows with each checkpoint.
+    pub(crate) const fn version(&self) -> (u64, u64) {
+        (self.sequence, self.merges)
+    }
 }
 
 /// The records after the base that a cluster has agreed on.
@@ -71,7 +81,7 @@ pub(crate) struct Entry {
 
 impl Entry {
     pub(crate) fn new(volume: Volume, root: Root) -> Self {
-        Self { volume, token: 0, lease: None, base: Base { root, sequence: 0 }, tail: Tail::default() }
+        Self { volume, token: 0, lease: None, base: Base { root, ..Base::default() }, tail: Tail::default() }
     }
 
     pub(crate) fn describe(&self) -> Volume {
@@ -159,6 +169,10 @@ pub(crate) enum Command {
     Checkpoint {
         fence: Fence,
         base: Base,
+        /// The version of the base that it was made of, whose files it shares: members keep them only while that base is
+        /// the current one. Earlier releases ignore this, and [`Base::merges`].
+        #[serde(default)]
+        after: Option<(u64, u64)>,
     },
     Release(Fence),
     /// Ends a released lease whose log is compacted.
@@ -209,6 +223,9 @@ pub(crate) struct Catalog {
     /// The public keys of the nodes that have made snapshots.
     pub(crate) signers: BTreeSet<String>,
     pub(crate) imported: BTreeSet<String>,
+    /// Set in the saved state of a member that keeps the files of that state. Earlier releases did not.
+    #[serde(default)]
+    pub(crate) keeps_files: bool,
 }
 
 /// Whether the options and labels of a volume are within their limit.
@@ -334,8 +351,10 @@ impl Catalog {
                 (lease.challenge, lease.is_local, lease.member) = (None, false, Some(member));
             }
             Command::Append(fence) => self.fenced(&fence)?.tail.append(raw)?,
-            Command::Checkpoint { fence, base } => {
-                if base.sequence > self.fenced(&fence)?.base.sequence {
+            Command::Checkpoint { fence, base, after } => {
+                let current = self.fenced(&fence)?.base.version();
+                if base.version() > current {
+                    require(after.is_none_or(|after| after == current), Refusal::Unstaged)?;
                     self.take_staged(&fence.name, &base.root)?;
                     let entry = self.fenced(&fence)?;
                     entry.tail.trim(base.sequence);
@@ -404,15 +423,10 @@ impl Catalog {
         }
     }
 
-    /// The roots and the other files of the chunk store that are in use, with their volumes.
+    /// Each volume with its root and the files of its tail.
     pub(crate) fn references(&self) -> Vec<(VolumeName, Root, Vec<ChunkId>)> {
-        let current = self
-            .volumes
-            .iter()
-            .map(|(name, entry)| (name.clone(), entry.base.root.clone(), entry.tail.files()));
-        current
-            .chain(self.staged.iter().map(|(name, (root, _))| (name.clone(), root.clone(), Vec::new())))
-            .collect()
+        let volumes = self.volumes.iter();
+        volumes.map(|(name, entry)| (name.clone(), entry.base.root.clone(), entry.tail.files())).collect()
     }
 }
 

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use dockless_runtime::{Disk, OpenMode};
 use serde::Serialize;
 
+use crate::catalog::Catalog;
 use crate::chunk::ChunkId;
 use crate::error::Error;
 use crate::lease_file::LeaseFile;
@@ -33,20 +35,30 @@ pub struct Finding {
     pub state: &'static str,
     /// The file.
     pub file: PathBuf,
-    /// The volumes that need it. Unknown on a member of a cluster, which takes the file from the others.
+    /// The volumes that need it. Empty if that is not known.
     pub volumes: Vec<VolumeName>,
 }
 
-/// Reads all chunks and logs in a directory of volumes, which need not exist. With `repair`, damaged chunks that no
-/// volume here is known to need are renamed, so that a member copies them again. Others stay, for their intact blocks.
-/// Blocks.
+/// Reads all chunks and logs in a directory of volumes, which need not exist. A member of a cluster passes its
+/// `saved` [state](crate::Engine::state). With `repair`, its damaged chunks are renamed, so that it copies them again.
+/// Those of other nodes stay, for their intact blocks. Blocks.
 ///
 /// # Errors
 /// If the catalog is damaged, or the disk fails.
-pub fn check(disk: &Arc<dyn Disk>, directory: &Path, repair: bool) -> Result<Checked, Error> {
+pub fn check(
+    disk: &Arc<dyn Disk>,
+    directory: &Path,
+    saved: Option<&Bytes>,
+    repair: bool,
+) -> Result<Checked, Error> {
     let (store, mut checked) = (Store::new(disk.clone(), directory), Checked::default());
     let catalog = read_catalog(&**disk, &directory.join(CATALOG_FILE))?;
-    let present = if catalog.is_none() { store.list(false)? } else { Vec::new() };
+    let is_member = catalog.is_none();
+    let present = if is_member { store.list(false)? } else { Vec::new() };
+    let unreadable =
+        || Error::Failed("the saved catalog of volumes is damaged, or of a later release".to_owned());
+    let saved = saved.map(|state| Catalog::decode(state).ok_or_else(unreadable)).transpose()?;
+    let catalog = catalog.or(saved.filter(|saved| saved.keeps_files));
     let mut needed: BTreeMap<ChunkId, Vec<VolumeName>> =
         present.into_iter().map(|file| (file, Vec::new())).collect();
     for (name, entry) in catalog.iter().flat_map(|catalog| &catalog.volumes) {
@@ -54,7 +66,7 @@ pub fn check(disk: &Arc<dyn Disk>, directory: &Path, repair: bool) -> Result<Che
         let chunks = pages
             .clone()
             .filter_map(|id| store.read_page(id).ok())
-            .flat_map(|page| page.chunks().collect::<Vec<_>>());
+            .flat_map(|page| page.files().collect::<Vec<_>>());
         for file in pages.chain(chunks).chain(entry.tail.files()) {
             let volumes = needed.entry(file).or_default();
             volumes.extend((volumes.last() != Some(name)).then(|| name.clone()));
@@ -68,7 +80,7 @@ pub fn check(disk: &Arc<dyn Disk>, directory: &Path, repair: bool) -> Result<Che
             Err(ReadError::Lacking(_)) => {
                 let (file, state) =
                     (store.path(id), if disk.stat(&store.path(id)).is_ok() { "damaged" } else { "missing" });
-                if repair && volumes.is_empty() {
+                if repair && is_member && state == "damaged" {
                     disk.rename(&file, &file.with_extension("damaged"))?;
                 }
                 checked.findings.push(Finding { state, file, volumes });

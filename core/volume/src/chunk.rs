@@ -3,11 +3,9 @@
 //!
 //! ```text
 //! chunk: "DKC1" | bitmap of 256 blocks | CRC-32 u32 of each block in it | CRC-32 u32 of all before | the blocks
-//! page:  "DKP1" | for each chunk in order: position u16 | bytes u32 | SHA-256
 //! ```
 //! The checksums let a read verify one block without hashing the chunk.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use dockless_oci::{Algorithm, Digest, hex};
@@ -23,9 +21,7 @@ pub(crate) const CHUNK_BLOCKS: u32 = 256;
 pub(crate) const PAGE_CHUNKS: u32 = 1024;
 
 const CHUNK_MAGIC: &[u8; 4] = b"DKC1";
-const PAGE_MAGIC: &[u8; 4] = b"DKP1";
 const BITMAP_BYTES: usize = CHUNK_BLOCKS as usize / 8;
-const PAGE_ENTRY_BYTES: usize = 2 + 4 + 32;
 
 /// The longest header of a chunk.
 pub(crate) const HEADER_BYTES_MAX: usize = 4 + BITMAP_BYTES + 4 * CHUNK_BLOCKS as usize + 4;
@@ -33,7 +29,7 @@ pub(crate) const HEADER_BYTES_MAX: usize = 4 + BITMAP_BYTES + 4 * CHUNK_BLOCKS a
 /// The largest file of the chunk store: a part of a tail with the longest append.
 pub(crate) const FILE_BYTES_MAX: usize = 4 << 20;
 
-/// The SHA-256 of a file in the chunk store: a chunk, a page, or a part of a tail.
+/// The SHA-256 of a file in the chunk store: a chunk, a pack, a page, or a part of a tail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ChunkId(pub(crate) [u8; 32]);
@@ -83,7 +79,7 @@ impl From<ChunkId> for String {
 pub(crate) struct Root {
     /// Pairs instead of a map, because JSON has no numbers as keys. Sorted by the number of the page.
     pub(crate) pages: Vec<(u32, ChunkId)>,
-    /// The bytes of all chunks.
+    /// The bytes of all chunks and packs.
     pub(crate) used: u64,
 }
 
@@ -91,47 +87,6 @@ impl Root {
     pub(crate) fn page(&self, number: u32) -> Option<ChunkId> {
         let position = self.pages.binary_search_by_key(&number, |(number, _)| *number).ok()?;
         Some(self.pages[position].1)
-    }
-}
-
-/// The chunks of a page with their sizes, by position.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Page(pub(crate) BTreeMap<u16, (ChunkId, u32)>);
-
-impl Page {
-    /// The position of a chunk of the volume in its page.
-    pub(crate) const fn position(chunk: u32) -> u16 {
-        (chunk % PAGE_CHUNKS) as u16
-    }
-
-    pub(crate) fn used(&self) -> u64 {
-        self.0.values().map(|(_, bytes)| u64::from(*bytes)).sum()
-    }
-
-    pub(crate) fn chunks(&self) -> impl Iterator<Item = ChunkId> + '_ {
-        self.0.values().map(|(id, _)| *id)
-    }
-
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut bytes = PAGE_MAGIC.to_vec();
-        for (position, (id, size)) in &self.0 {
-            bytes.extend_from_slice(&position.to_le_bytes());
-            bytes.extend_from_slice(&size.to_le_bytes());
-            bytes.extend_from_slice(&id.0);
-        }
-        bytes
-    }
-
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (entries, []) = bytes.strip_prefix(PAGE_MAGIC)?.as_chunks::<PAGE_ENTRY_BYTES>() else {
-            return None;
-        };
-        let entry = |entry: &[u8; PAGE_ENTRY_BYTES]| {
-            let (position, rest) = entry.split_first_chunk()?;
-            let (size, id) = rest.split_first_chunk()?;
-            Some((u16::from_le_bytes(*position), (ChunkId(id.try_into().ok()?), u32::from_le_bytes(*size))))
-        };
-        entries.iter().map(entry).collect::<Option<_>>().map(Self)
     }
 }
 
@@ -182,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_stored_forms_do_not_change() {
+    fn the_stored_form_does_not_change() {
         let mut data = vec![0; 10 * BLOCK];
         assert_eq!(encode_chunk(&data), None);
         data[9 * BLOCK] = 1;
@@ -190,9 +145,6 @@ mod tests {
         assert_eq!((&chunk[..6], chunk.len()), (&b"DKC1\0\x02"[..], 44 + BLOCK));
         let header = ChunkHeader::decode(&chunk).unwrap();
         assert_eq!((header.blocks, header.bytes), (vec![(9, crc32fast::hash(&data[9 * BLOCK..]))], 44));
-        let page = Page(BTreeMap::from([(258, (ChunkId([7; 32]), 5))]));
-        assert_eq!(page.encode(), [&b"DKP1\x02\x01\x05\0\0\0"[..], &[7; 32]].concat());
-        assert_eq!(Page::decode(&page.encode()), Some(page));
     }
 
     #[test]

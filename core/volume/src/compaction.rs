@@ -1,6 +1,10 @@
-//! Compaction: makes a new root of an old one and the log after it.
+//! Compaction: makes a new root of an old one and the log after it. One step writes the blocks of the log, and a
+//! bounded number of others. Later steps, which need no log, merge the patches that it has left.
+
+mod draft;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use dockless_runtime::Priority;
@@ -8,73 +12,188 @@ use dockless_runtime::disk::{create_dir_durable, remove_tree};
 use dockless_runtime::entropy::hex_id;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
+pub(crate) use self::draft::Policy;
+use self::draft::{Allowance, Draft};
+use crate::api::BLOCK_BYTES;
 use crate::catalog::{Entry, Tail};
-use crate::chunk::{CHUNK_BLOCKS, ChunkId, PAGE_CHUNKS, Page, Root, encode_chunk};
+use crate::chunk::{CHUNK_BLOCKS, ChunkId, Root, encode_chunk};
 use crate::error::Error;
 use crate::extents::Extents;
 use crate::lease_file::lock_directory;
 use crate::log::Log;
+use crate::page::{PAGE_BLOCKS, SizedFile};
 use crate::record;
 use crate::storage::{CHUNKS_AT_ONCE, Storage};
 use crate::store::Pin;
 
-const PAGE_BLOCKS: u32 = PAGE_CHUNKS * CHUNK_BLOCKS;
+/// A step of a large volume may write one part in so many of it, because a garbage collection follows each step.
+const STEPS_PER_VOLUME: u64 = 1024;
+
+/// A step takes at most one part in so many of the free space.
+const STEPS_PER_DISK: u64 = 4;
+
+/// What one compaction does besides storing the log.
+pub(crate) struct Step {
+    pub(crate) policy: Policy,
+    /// The bytes that it may copy from older files.
+    pub(crate) allowance: u64,
+    /// Pages whose patches it merges, also if the log does not change them.
+    pub(crate) unmerged: BTreeSet<u32>,
+}
 
 /// A new root.
 pub(crate) struct Compacted {
     pub(crate) root: Root,
-    /// The pages and chunks that were written.
+    /// The files that were written.
     pub(crate) new: Vec<ChunkId>,
     /// Pins these; the others are those of the old root.
     pub(crate) pin: Pin,
+    /// The pages for which the allowance was not enough.
+    pub(crate) unmerged: BTreeSet<u32>,
+}
+
+/// Writes the files of one compaction.
+struct Writer<'a> {
+    storage: &'a Arc<Storage>,
+    old: Arc<Root>,
+    newer: &'a Extents,
+    pin: Pin,
+}
+
+impl Writer<'_> {
+    /// Stores runs of blocks as one file; `None` if all are zero.
+    async fn store(&self, runs: Vec<Range<u32>>) -> Result<Option<SizedFile>, Error> {
+        let runs: Arc<[_]> = runs.into_iter().map(|run| (self.newer.find(&run), run)).collect();
+        let (old, pin, budget) = (self.old.clone(), self.pin.clone(), self.storage.runtime.budget.clone());
+        let stored = self.storage.with_files(move |store| {
+            let parts = runs.iter().map(|(newer, run)| store.read(&old, newer, run));
+            let data = parts.collect::<Result<Vec<_>, _>>()?.into_iter().reduce(|mut all, part| {
+                all.extend_from_slice(&part);
+                all
+            });
+            let Some(bytes) = data.and_then(|data| encode_chunk(&data)) else { return Ok(None) };
+            let _allocation = budget.try_allocate(Priority::Compaction, bytes.len() as u64)?;
+            Ok(Some((store.add(&bytes, &pin)?, bytes.len() as u32)))
+        });
+        let stored = stored.await?;
+        self.storage.counters.compacted_bytes.inc_by(stored.map_or(0, |(_, bytes)| bytes.into()));
+        Ok(stored)
+    }
+
+    /// Rewrites chunks. One that is lost or does not fit keeps its changes as patches, if the policy has them.
+    async fn rewrite(
+        &self,
+        draft: &mut Draft,
+        chunks: Vec<u32>,
+        policy: Policy,
+    ) -> Result<Vec<ChunkId>, Error> {
+        let blocks = |chunk: &u32| chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS;
+        let writing: Vec<_> = chunks.iter().map(|chunk| self.store(vec![blocks(chunk)])).collect();
+        let (mut writing, mut new) = (stream::iter(writing).buffered(CHUNKS_AT_ONCE), Vec::new());
+        for chunk in chunks {
+            match writing.try_next().await.map(Option::flatten) {
+                Ok(file) => {
+                    draft.set_chunk(chunk, file);
+                    new.extend(file.map(|(id, _)| id));
+                }
+                Err(error) if policy == Policy::WholeChunks => return Err(error),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot rewrite a chunk, so its changes become patches")
+                }
+            }
+        }
+        Ok(new)
+    }
+
+    /// Puts blocks into new packs.
+    async fn pack(&self, draft: &mut Draft, blocks: Vec<u32>) -> Result<Vec<ChunkId>, Error> {
+        let packs = || blocks.chunks(CHUNK_BLOCKS as usize);
+        let runs = |pack: &[u32]| {
+            let runs = pack.chunk_by(|one, next| one + 1 == *next);
+            runs.map(|run| run[0]..run[0] + run.len() as u32).collect()
+        };
+        let writing: Vec<_> = packs().map(|pack| self.store(runs(pack))).collect();
+        let files: Vec<_> = stream::iter(writing).buffered(CHUNKS_AT_ONCE).try_collect().await?;
+        packs().zip(&files).for_each(|(pack, file)| draft.add_pack(pack, *file));
+        Ok(files.into_iter().flatten().map(|(id, _)| id).collect())
+    }
 }
 
 impl Storage {
-    /// Writes the chunks and pages that `newer` changes. The caller has pinned `old`.
-    pub(crate) async fn compact(self: &Arc<Self>, old: &Root, newer: &Extents) -> Result<Compacted, Error> {
-        let (pin, old) = (self.store.pin(Root::default(), Vec::new()), Arc::new(old.clone()));
+    /// [`Policy::Patch`] if all members can read patches.
+    pub(crate) fn common_policy(&self) -> Policy {
+        let is_understood = self.replicas().is_none_or(|replicas| replicas.all_read_patches());
+        if is_understood { Policy::Patch } else { Policy::WholeChunks }
+    }
+
+    /// The next step of a lease holder, as far as its disk has room.
+    pub(crate) async fn next_step(&self, old: &Root, mut unmerged: BTreeSet<u32>) -> Result<Step, Error> {
+        let budget = self.runtime.budget.clone();
+        let measure =
+            move || [Priority::Volume, Priority::Compaction].map(|priority| budget.available(priority));
+        let [for_growth, for_compaction] = self.runtime.blocking("volumes-space", measure).await?;
+        let (usual, mut policy) = (self.settings.compact_bytes / 2, self.common_policy());
+        if policy == Policy::Patch && for_growth < usual {
+            policy = Policy::SaveSpace;
+            unmerged.extend(old.pages.iter().map(|(number, _)| *number));
+        }
+        let allowance = usual.max(old.used / STEPS_PER_VOLUME).min(for_compaction / STEPS_PER_DISK);
+        Ok(Step { policy, allowance, unmerged })
+    }
+
+    /// Writes the files of a root that has the content of `old` with `newer` over it. The caller has pinned `old`.
+    pub(crate) async fn compact(
+        self: &Arc<Self>,
+        old: &Root,
+        newer: &Extents,
+        step: Step,
+    ) -> Result<Compacted, Error> {
+        let Step { policy, allowance, unmerged: mut numbers } = step;
+        let pin = self.store.pin(Root::default(), Vec::new());
+        let writer = Writer { storage: self, old: Arc::new(old.clone()), newer, pin: pin.clone() };
         let (mut pages, mut used, mut new) = (BTreeMap::from_iter(old.pages.clone()), old.used, Vec::new());
-        let changed = newer
-            .iter()
-            .flat_map(|extent| extent.blocks.start / PAGE_BLOCKS..=(extent.blocks.end - 1) / PAGE_BLOCKS);
-        for number in changed.collect::<BTreeSet<u32>>() {
-            let mut page = match pages.remove(&number) {
-                Some(id) => Page::clone(&*self.with_files(move |store| store.page(id)).await?),
-                None => Page::default(),
-            };
-            used = used.saturating_sub(page.used());
-            let writing = changed_chunks(newer, number, &page).into_iter().map(|chunk| {
-                let blocks = chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS;
-                let (old, extents, pin) = (old.clone(), newer.find(&blocks), pin.clone());
-                let budget = self.runtime.budget.clone();
-                self.with_files(move |store| {
-                    let bytes = encode_chunk(&store.read(&old, &extents, &blocks)?);
-                    let allocate = |length: usize| budget.try_allocate(Priority::Compaction, length as u64);
-                    let _allocation = bytes.as_ref().map(|bytes| allocate(bytes.len())).transpose()?;
-                    let stored =
-                        bytes.map(|bytes| store.add(&bytes, &pin).map(|id| (id, bytes.len() as u32)));
-                    Ok((Page::position(chunk), stored.transpose()?))
-                })
-            });
-            let writing: Vec<_> = writing.collect();
-            let written: Vec<_> = stream::iter(writing).buffered(CHUNKS_AT_ONCE).try_collect().await?;
-            for (position, chunk) in written {
-                page.0.remove(&position);
-                if let Some((id, bytes)) = chunk {
-                    page.0.insert(position, (id, bytes));
-                    new.push(id);
-                    self.counters.compacted_bytes.inc_by(bytes.into());
-                }
+        let mut allowance = Allowance { blocks: allowance / BLOCK_BYTES, has_refused: false };
+        let mut unmerged = BTreeSet::new();
+        for extent in newer.iter() {
+            numbers.extend(extent.blocks.start / PAGE_BLOCKS..=(extent.blocks.end - 1) / PAGE_BLOCKS);
+        }
+        for number in numbers {
+            let extents = newer.find(&(number * PAGE_BLOCKS..(number + 1) * PAGE_BLOCKS));
+            if extents.is_empty() && !unmerged.is_empty() {
+                unmerged.insert(number);
+                continue;
             }
-            used += page.used();
-            if !page.0.is_empty() {
-                let (bytes, pin) = (page.encode(), pin.clone());
-                let id = self.with_files(move |store| Ok(store.add(&bytes, &pin)?)).await?;
+            let before = match old.page(number) {
+                Some(id) => self.with_files(move |store| store.page(id)).await?,
+                None => Arc::default(),
+            };
+            let page = before.clone();
+            let mut draft =
+                self.runtime.blocking("volumes-plan", move || Draft::new(number, &page, &extents)).await?;
+            let chunks = draft.chunks_to_rewrite(policy, &mut allowance);
+            new.extend(writer.rewrite(&mut draft, chunks, policy).await?);
+            let mut emptied = Vec::new();
+            for (pack, (id, _)) in draft.packs_to_empty(&mut allowance) {
+                // A pack that is lost must not stop the compaction of other blocks.
+                emptied.extend(self.with_files(move |store| store.get(id)).await.map(|_| pack));
+            }
+            let loose = draft.loosen(emptied);
+            new.extend(writer.pack(&mut draft, loose).await?);
+            unmerged.extend(std::mem::take(&mut allowance.has_refused).then_some(number));
+            let page = self.runtime.blocking("volumes-plan", move || draft.finish()).await?;
+            if page == *before {
+                continue;
+            }
+            used = used.saturating_sub(before.used()) + page.used();
+            pages.remove(&number);
+            if !page.is_empty() {
+                let (page, pin) = (Arc::new(page), pin.clone());
+                let id = self.with_files(move |store| Ok(store.add(&page.encode(), &pin)?)).await?;
                 pages.insert(number, id);
                 new.push(id);
             }
         }
-        Ok(Compacted { root: Root { pages: pages.into_iter().collect(), used }, new, pin })
+        Ok(Compacted { root: Root { pages: pages.into_iter().collect(), used }, new, pin, unmerged })
     }
 
     /// Appends the records of a tail that follow the last one of a log. The caller has pinned the tail.
@@ -111,8 +230,9 @@ impl Storage {
     /// The root of a volume with its tail, for a node that does not hold its lease. The caller has pinned both.
     pub(crate) async fn compact_tail(self: &Arc<Self>, entry: &Entry) -> Result<Compacted, Error> {
         let base = entry.base.sequence;
+        let step = Step { policy: self.common_policy(), allowance: 0, unmerged: BTreeSet::new() };
         if entry.tail.end == base {
-            return self.compact(&entry.base.root, &Extents::default()).await;
+            return self.compact(&entry.base.root, &Extents::default(), step).await;
         }
         // No lease refers to this directory, so it is removed later if this is cancelled.
         let directory = self.logs().join(hex_id(&*self.runtime.entropy, 16));
@@ -129,23 +249,11 @@ impl Storage {
         self.replay(&entry.tail, &log).await?;
         let mut extents = Extents::default();
         log.find(&(0..u32::MAX)).into_iter().for_each(|extent| extents.insert(extent));
-        let compacted = self.compact(&entry.base.root, &extents).await?;
+        let compacted = self.compact(&entry.base.root, &extents, step).await?;
         let disk = self.runtime.disk.clone();
         self.runtime
             .blocking("volumes-tidy", move || remove_tree(&*disk, &directory).map(|()| drop(log)))
             .await??;
         Ok(compacted)
     }
-}
-
-/// The chunks of a page that get data, and those that it has and that get zeros.
-fn changed_chunks(newer: &Extents, number: u32, page: &Page) -> BTreeSet<u32> {
-    let mut changed = BTreeSet::new();
-    for extent in newer.find(&(number * PAGE_BLOCKS..(number + 1) * PAGE_BLOCKS)) {
-        let chunks = extent.blocks.start / CHUNK_BLOCKS..=(extent.blocks.end - 1) / CHUNK_BLOCKS;
-        changed.extend(
-            chunks.filter(|chunk| extent.data.is_some() || page.0.contains_key(&Page::position(*chunk))),
-        );
-    }
-    changed
 }

@@ -92,6 +92,24 @@ impl Engine {
         let _ = (self.registry.set(registry.clone()), self.swarm.set(swarm));
     }
 
+    /// Stores the id of this node, which otherwise happens with its first volume.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub async fn keep_identity(&self) -> Result<(), Error> {
+        self.storage.keep_key().await
+    }
+
+    /// Gives a node without volumes another id before it joins a cluster, whose members may be clones of the same
+    /// machine. Two nodes with one id would take each other's leases for their own.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub async fn renew_identity(&self) -> Result<(), Error> {
+        let storage = self.storage.clone();
+        self.storage.runtime.blocking("volumes-key", move || storage.replace_key()).await?
+    }
+
     pub(crate) fn registry(&self) -> Result<&InternalRegistry, Error> {
         self.registry.get().ok_or_else(|| Error::Unavailable("the node is starting: try again".to_owned()))
     }
@@ -135,11 +153,11 @@ impl Engine {
     }
 
     pub(crate) fn is_own(&self, lease: &Lease) -> bool {
-        lease.node.id == self.storage.node.id
+        lease.node.id == self.storage.node().id
     }
 
     fn claim_of(&self, entry: &Entry, challenge: Option<u64>) -> Claim {
-        Claim { fence: entry.fence(), node: self.storage.node.clone(), challenge }
+        Claim { fence: entry.fence(), node: self.storage.node(), challenge }
     }
 
     /// The right to end the lease of a volume, unless its holder is alive. The caller has locked the volume.
@@ -245,7 +263,11 @@ impl Engine {
 #[async_trait]
 impl Volumes for Engine {
     fn node(&self) -> Node {
-        self.storage.node.clone()
+        self.storage.node()
+    }
+
+    fn missing_chunks(&self, name: &VolumeName) -> u64 {
+        lock(&self.storage.lacking).by_volume.get(name).copied().unwrap_or(0)
     }
 
     fn scope(&self) -> Scope {
@@ -355,7 +377,7 @@ impl Volumes for Engine {
         let (storage, lost) = (&self.storage, || Error::LeaseLost(name.clone()));
         let _locked = self.lock_volume(name).await;
         if storage.device(name).is_some_and(|device| device.is_in_use() && device.fence.token == token) {
-            return Err(Error::Held { name: name.clone(), node: storage.node.name.clone() });
+            return Err(Error::Held { name: name.clone(), node: storage.node().name });
         }
         let (disk, logs) = (storage.runtime.disk.clone(), storage.logs());
         let files =

@@ -41,7 +41,7 @@ impl LeaseFile {
     /// Takes what is newer in the catalog.
     pub(crate) fn update(&mut self, entry: &Entry) {
         self.size = self.size.max(entry.volume.size);
-        if entry.base.sequence > self.base.sequence {
+        if entry.base.version() > self.base.version() {
             self.base = entry.base.clone();
         }
     }

@@ -11,6 +11,7 @@ pub mod backup;
 mod catalog;
 mod check;
 mod chunk;
+mod collection;
 mod compaction;
 mod device;
 mod engine;
@@ -22,6 +23,7 @@ mod log;
 mod maintenance;
 mod metrics;
 mod name;
+mod page;
 mod record;
 mod replicas;
 mod settings;
@@ -44,7 +46,7 @@ pub use error::Error;
 pub use name::VolumeName;
 pub use replicas::Replicas;
 pub use settings::Settings;
-pub use signature::SwarmKeys;
+pub use signature::{KEY_FILE, SwarmKeys};
 pub use volume::{
     AccessClass, Holder, LABEL_BYTES_MAX, NewVolume, Node, SIZE_MAX, SIZE_MIN, Scope, Snapshot, SnapshotName,
     Volume,

@@ -5,6 +5,7 @@
 //! ```
 //! A record is written before its write is answered, and synced only on request. After a power cut, the log ends at
 //! the first record that is not intact. If that is before "synced bytes", which is updated now and then, it is damage.
+//! Zeros may follow the records.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_runtime::disk::{read_exact_at, write_all_at, write_all_vectored_at};
-use dockless_runtime::{Disk, DiskFile, OpenMode, Runtime};
+use dockless_runtime::{Disk, DiskFile, OpenMode, Priority, Runtime};
 
 use crate::chunk::{BLOCK, CHUNK_BLOCKS};
 use crate::error::Error;
@@ -28,6 +29,16 @@ const RECORDS_OFFSET: u64 = 4096;
 /// How often "synced bytes" is updated. Each update adds a page to the next sync.
 const MARK_EVERY: Duration = Duration::from_secs(1);
 
+/// While syncs have fewer bytes than this, zeros are written ahead of the records. A sync that does not grow the file
+/// needs no commit of the file system's journal, which costs more than writing these bytes twice.
+const SMALL_SYNC_BYTES: u64 = 64 << 10;
+
+/// How many such syncs in a row, and records in the segment, show that more will follow.
+const SMALL_SYNCS_MIN: usize = 8;
+
+/// The zeros that are written at once.
+const AHEAD_BYTES: u64 = 512 << 10;
+
 const SUFFIX: &str = ".log";
 
 struct Segment {
@@ -36,9 +47,15 @@ struct Segment {
     /// Where each record ends.
     ends: Vec<u64>,
     backlog: Backlog,
+    /// Where the zeros after the records end, if there are any.
+    prepared: u64,
 }
 
 impl Segment {
+    fn new(first: u64, file: Arc<dyn DiskFile>) -> Self {
+        Self { first, file, ends: Vec::new(), backlog: Backlog::default(), prepared: 0 }
+    }
+
     /// The sequence number of the next record.
     fn next(&self) -> u64 {
         self.first + self.ends.len() as u64
@@ -87,6 +104,7 @@ impl Index {
 struct Synced {
     sequence: u64,
     marked_at: Option<Duration>,
+    small_in_a_row: usize,
     has_failed: bool,
 }
 
@@ -166,12 +184,7 @@ impl Log {
                 continue;
             }
             let file = disk.open(&path, OpenMode::ReadWrite)?;
-            index.segments.push(Segment {
-                first,
-                file: file.clone(),
-                ends: Vec::new(),
-                backlog: Backlog::default(),
-            });
+            index.segments.push(Segment::new(first, file.clone()));
             let end = scan(&*file, first, |record, bytes, offset, is_synced| {
                 index.add(record);
                 // After a failed sync the kernel has the bytes, but takes them for written.
@@ -218,12 +231,7 @@ impl Log {
             let _ = disk.remove(&path);
             return Err(error);
         }
-        lock(&self.index).segments.push(Segment {
-            first,
-            file,
-            ends: Vec::new(),
-            backlog: Backlog::default(),
-        });
+        lock(&self.index).segments.push(Segment::new(first, file));
         Ok(())
     }
 
@@ -290,6 +298,30 @@ impl Log {
         Ok(())
     }
 
+    /// Writes zeros after the last record, unless enough are there or the disk is nearly full.
+    fn write_ahead(&self) -> io::Result<()> {
+        let _appending = lock(&self.appending);
+        let (file, end, prepared) = {
+            let index = lock(&self.index);
+            let active = index.active();
+            let end = active.offset(active.next());
+            if active.prepared >= end + SMALL_SYNC_BYTES || active.ends.len() < SMALL_SYNCS_MIN {
+                return Ok(());
+            }
+            (active.file.clone(), end, active.prepared)
+        };
+        let _allocation = self.runtime.budget.try_allocate(Priority::Volume, AHEAD_BYTES)?;
+        let start = prepared.max(end).next_multiple_of(BLOCK as u64);
+        // Block by block: the kernel caches a large write in large folios, which a small one makes dirty as a whole.
+        for offset in (start..start + AHEAD_BYTES).step_by(BLOCK) {
+            write_all_at(&*file, &[0; BLOCK], offset)?;
+        }
+        if let Some(active) = lock(&self.index).segments.last_mut() {
+            active.prepared = start + AHEAD_BYTES;
+        }
+        Ok(())
+    }
+
     /// Makes the records up to `sequence` durable. Callers that wait for one sync share the next.
     pub(crate) fn sync(&self, sequence: u64) -> io::Result<()> {
         let mut synced = lock(&self.synced);
@@ -298,6 +330,12 @@ impl Log {
         }
         if synced.sequence >= sequence {
             return Ok(());
+        }
+        let is_small = self.bytes_after(synced.sequence) < SMALL_SYNC_BYTES;
+        synced.small_in_a_row = if is_small { synced.small_in_a_row + 1 } else { 0 };
+        if synced.small_in_a_row >= SMALL_SYNCS_MIN {
+            // Without the zeros, syncs are only slower.
+            let _ = self.write_ahead();
         }
         let (files, last) = {
             let index = lock(&self.index);

@@ -1,12 +1,12 @@
-//! Background work on all volumes: garbage collection of chunks and logs, copies of what this member lacks, leases
-//! that nobody resumed, and the scrub.
+//! Background work on all volumes: runs garbage collection, copies what this member lacks, releases leases that nobody
+//! resumed, and scrubs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_registry::RequestContext;
-use dockless_runtime::disk::{read_file, remove_tree, write_file_durable};
+use dockless_runtime::disk::{read_file, write_file_durable};
 use dockless_runtime::timeout;
 use futures_util::{StreamExt as _, stream};
 
@@ -15,10 +15,9 @@ use crate::chunk::{ChunkId, FILE_BYTES_MAX};
 use crate::device::Handle;
 use crate::engine::Engine;
 use crate::error::Error;
-use crate::lease_file::{LeaseFile, directories_in, lock_directory};
 use crate::name::VolumeName;
 use crate::storage::{CHUNKS_AT_ONCE, Need, Storage};
-use crate::store::{ReadError, Store};
+use crate::store::Store;
 
 /// The least pause between two rounds. It is twenty times as long as the last collection took if that is more.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -32,9 +31,6 @@ const RESUMED_WITHIN: Duration = Duration::from_secs(60);
 /// How long a root may stay staged, in milliseconds: enough to copy the largest volume to a quorum.
 const STAGED_MAX_MS: u64 = 12 * 3_600_000;
 
-/// Lacking files that one round finds.
-const LACKING_MAX: usize = 10_000;
-
 /// The pause of the scrub after each file: about 20 MiB a second.
 const SCRUB_PAUSE: Duration = Duration::from_millis(50);
 
@@ -42,83 +38,6 @@ const SCRUB_PAUSE: Duration = Duration::from_millis(50);
 const SCRUB_FILE: &str = "scrubbed";
 
 impl Storage {
-    /// Deletes the files and logs that nothing uses, and returns files that are in use but missing or damaged.
-    pub(crate) async fn collect(self: &Arc<Self>) -> Result<Vec<ChunkId>, Error> {
-        let (this, alone) = (self.clone(), self.collecting.clone().lock_owned().await);
-        let collect = move || {
-            this.store.set_collecting(true);
-            let lacking = this.collect_files();
-            this.store.set_collecting(false);
-            drop(alone);
-            this.collect_logs()?;
-            lacking
-        };
-        self.runtime.blocking("volumes-collect", collect).await?
-    }
-
-    /// Blocks.
-    fn collect_files(&self) -> Result<Vec<ChunkId>, Error> {
-        let files = self.store.list(false)?;
-        let (mut is_complete, references) = {
-            let state = self.state.borrow();
-            let of_catalog =
-                state.catalog().references().into_iter().map(|(_, root, files)| (root, files, true));
-            let of_pins = self.store.pinned().into_iter().map(|(root, files)| (root, files, false));
-            (self.is_current_in(&state), of_catalog.chain(of_pins).collect::<Vec<_>>())
-        };
-        let (damaged, mut is_used) = (self.store.damaged(), vec![false; files.len()]);
-        let (mut lacking, mut pages) = (BTreeSet::new(), BTreeSet::new());
-        for (root, others, is_in_catalog) in references {
-            let mut mark = |file: ChunkId| {
-                let position = files.binary_search(&file).inspect(|position| is_used[*position] = true);
-                if is_in_catalog
-                    && (position.is_err() || damaged.contains(&file))
-                    && lacking.len() < LACKING_MAX
-                {
-                    lacking.insert(file);
-                }
-            };
-            others.into_iter().for_each(&mut mark);
-            for (_, id) in root.pages.into_iter().filter(|(_, id)| pages.insert(*id)) {
-                mark(id);
-                match self.store.read_page(id) {
-                    Ok(page) => page.chunks().for_each(&mut mark),
-                    // Any file may be one of its chunks.
-                    Err(ReadError::Lacking(_)) => is_complete = false,
-                    Err(ReadError::Other(error)) => return Err(error),
-                }
-            }
-        }
-        if is_complete {
-            for (file, _) in files.iter().zip(is_used).filter(|(_, is_used)| !is_used) {
-                self.store.delete(*file)?;
-            }
-        }
-        Ok(lacking.into_iter().collect())
-    }
-
-    /// Blocks.
-    fn collect_logs(&self) -> Result<(), Error> {
-        let disk = &*self.runtime.disk;
-        // Before the look at the catalog, which has a lease before its directory exists.
-        let directories = directories_in(disk, &self.logs())?;
-        let leased: BTreeSet<String> = {
-            let state = self.state.borrow();
-            if !self.is_current_in(&state) {
-                return Ok(());
-            }
-            state.catalog().volumes.values().filter_map(LeaseFile::of).map(|file| file.directory()).collect()
-        };
-        for directory in
-            directories.iter().filter(|name| !leased.contains(*name)).map(|name| self.logs().join(name))
-        {
-            if let Some(_locked) = lock_directory(disk, &directory)? {
-                remove_tree(disk, &directory)?;
-            }
-        }
-        Ok(())
-    }
-
     /// Verifies all files if that is due.
     async fn scrub(self: &Arc<Self>, every: Duration) -> Result<(), Error> {
         let (runtime, path) = (&self.runtime, self.settings.directory.join(SCRUB_FILE));
@@ -152,6 +71,7 @@ impl Engine {
     pub(crate) fn start_maintenance(self: &Arc<Self>) {
         let (storage, runtime) = (self.storage.clone(), &self.storage.runtime);
         runtime.spawn("volume chunks", self.clone().keep_chunks());
+        runtime.spawn("volume backups", storage.clone().keep_removing_abandoned());
         if !storage.settings.read_only {
             runtime.spawn("volume leases", self.clone().keep_leases());
         }
@@ -169,28 +89,36 @@ impl Engine {
 
     async fn keep_chunks(self: Arc<Self>) {
         let (storage, clock) = (&self.storage, &*self.storage.runtime.clock);
-        let (mut state, mut pause) = (storage.state.subscribe(), PAUSE);
+        let (mut state, mut pause, mut is_copying) = (storage.state.subscribe(), PAUSE, false);
         loop {
-            clock.sleep(pause).await;
-            state.mark_unchanged();
-            if !storage.is_current() && storage.catch_up().await.is_err() {
-                continue;
+            if !std::mem::take(&mut is_copying) {
+                clock.sleep(pause).await;
             }
+            state.mark_unchanged();
+            let is_current = storage.is_current() || storage.catch_up().await.is_ok();
             let began = clock.monotonic();
             let lacking = storage.collect().await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "cannot delete all unused chunks of volumes; the next run tries again");
                 Vec::new()
             });
             pause = PAUSE.max(clock.monotonic().saturating_sub(began) * 20);
+            if !is_current {
+                // The files were only counted: the catalog may be an old one.
+                continue;
+            }
             let fetching: Vec<_> = lacking.iter().map(|file| self.repair(*file)).collect();
             let mut fetching = stream::iter(fetching).buffer_unordered(CHUNKS_AT_ONCE);
-            let mut left = 0;
-            storage.counters.lacking_files.set(lacking.len() as i64);
+            let (mut has_repaired, recount_at) = (false, clock.monotonic() + 5 * pause);
             while let Some(is_repaired) = fetching.next().await {
-                left += usize::from(!is_repaired);
+                has_repaired |= is_repaired;
+                // So that the status shows the progress of a long copy.
+                is_copying = has_repaired && clock.monotonic() > recount_at;
+                if is_copying {
+                    break;
+                }
             }
-            storage.counters.lacking_files.set(left as i64);
-            if left < lacking.len() {
+            drop(fetching);
+            if has_repaired {
                 // A page that has arrived names more files.
                 let _ = storage.sync_files().await;
             } else {

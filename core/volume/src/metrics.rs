@@ -15,7 +15,6 @@ pub(crate) struct Counters {
     pub(crate) compacted_bytes: Counter,
     pub(crate) fetched_bytes: Counter,
     pub(crate) sync_seconds: Histogram,
-    pub(crate) lacking_files: Gauge,
 }
 
 impl Default for Counters {
@@ -26,7 +25,6 @@ impl Default for Counters {
             fetched_bytes: Counter::default(),
             // From 250 µs to 16 s.
             sync_seconds: Histogram::new(exponential_buckets(0.000_25, 4.0, 9)),
-            lacking_files: Gauge::default(),
         }
     }
 }
@@ -34,8 +32,7 @@ impl Default for Counters {
 impl Engine {
     /// Registers the metrics of volumes.
     pub fn register(&self, metrics: &MetricRegistry) {
-        let Counters { written_bytes, compacted_bytes, fetched_bytes, sync_seconds, lacking_files } =
-            &self.storage.counters;
+        let Counters { written_bytes, compacted_bytes, fetched_bytes, sync_seconds } = &self.storage.counters;
         metrics.register(
             "volume_written_bytes",
             "Bytes that were written to volumes on this node",
@@ -43,7 +40,7 @@ impl Engine {
         );
         metrics.register(
             "volume_compacted_bytes",
-            "Bytes of the chunks that compaction made",
+            "Bytes of the chunks and packs that compaction made",
             compacted_bytes.clone(),
         );
         metrics.register(
@@ -55,11 +52,6 @@ impl Engine {
             "volume_sync_seconds",
             "The time until a sync of a volume was durable",
             sync_seconds.clone(),
-        );
-        metrics.register(
-            "volume_lacking_chunks",
-            "Chunks of volumes that are missing or damaged on this node",
-            lacking_files.clone(),
         );
         metrics.register_collector(Box::new(Totals(std::sync::Arc::downgrade(&self.storage))));
     }
@@ -93,6 +85,11 @@ impl Collector for Totals {
                 "volume_used_bytes",
                 "Bytes of the chunks of all volumes",
                 sizes.iter().map(|(_, used)| used).sum(),
+            ),
+            (
+                "volume_lacking_chunks",
+                "Chunks of volumes that are missing or damaged on this node",
+                crate::lock(&storage.lacking).by_volume.values().sum(),
             ),
             (
                 "volume_log_bytes",

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dockless_runtime::disk::remove_durable;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use crate::catalog::{Catalog, Command, Outcome};
+use crate::catalog::{Catalog, Command, Entry, Outcome};
 use crate::chunk::ChunkId;
 use crate::engine::Engine;
 use crate::error::Error;
@@ -28,6 +28,15 @@ const FULL_RETRY: Duration = Duration::from_secs(1);
 pub trait Replicas: Send + Sync {
     /// The id of this node among them.
     fn member(&self) -> u64;
+
+    /// Whether all members are known to read patches, and to apply the checkpoints that merge them.
+    fn all_read_patches(&self) -> bool;
+
+    /// Whether the cluster has a catalog of which this node has applied nothing.
+    fn lacks_catalog(&self) -> bool;
+
+    /// Makes the [`Engine::state`] durable on this node, with every command that it has begun to apply. Needs no quorum.
+    async fn save_state(&self) -> Result<(), Error>;
 
     /// Gets a command onto the disks of a quorum, and waits until this node has applied it. It may be applied more than
     /// once; the outcome is that of the first time. If `is_repeatable`, any outcome will do, and this node may lag.
@@ -108,6 +117,42 @@ impl Engine {
         !self.storage.state.borrow().catalog().volumes.is_empty()
     }
 
+    /// The files that this member has to copy: at least 1 while it has not counted those of the newest roots, and
+    /// while the founder has volumes or writes that it has not handed to the cluster.
+    #[must_use]
+    pub fn chunks_to_copy(&self) -> u64 {
+        let (new_roots, has_local) = {
+            let state = self.storage.state.borrow();
+            let mut leases = state.shared.volumes.values().filter_map(|entry| entry.lease.as_ref());
+            let has_own = state.own.as_ref().is_some_and(|own| !own.volumes.is_empty());
+            (state.new_roots, has_own || leases.any(|lease| lease.is_local))
+        };
+        let lacks_catalog = self.storage.replicas().is_some_and(|replicas| replicas.lacks_catalog());
+        let lacking = lock(&self.storage.lacking);
+        let is_unknown = has_local || lacks_catalog || lacking.new_roots != new_roots;
+        lacking.by_volume.values().sum::<u64>().max(is_unknown.into())
+    }
+
+    /// Whether this node is in a cluster that has volumes, and has not reached a quorum since it started.
+    pub async fn lacks_first_quorum(&self) -> bool {
+        let Some(replicas) = self.storage.replicas() else { return false };
+        (self.has_volumes() || replicas.lacks_catalog())
+            && !self.storage.is_current()
+            && self.storage.catch_up().await.is_err()
+    }
+
+    /// Whether this node has the lease of a volume that is not open, as after a power cut.
+    #[must_use]
+    pub fn has_interrupted_lease(&self) -> bool {
+        let id = self.storage.node().id;
+        let held: Vec<_> =
+            self.storage.state.borrow().catalog().volumes.values().map(Entry::describe).collect();
+        held.iter().any(|volume| {
+            volume.holder.as_ref().is_some_and(|holder| holder.node.id == id)
+                && self.storage.device(&volume.name).is_none()
+        })
+    }
+
     /// The volumes that a member writes, or of which it alone may have writes.
     #[must_use]
     pub fn held_by(&self, member: u64) -> Vec<VolumeName> {
@@ -129,7 +174,15 @@ impl Engine {
         let appended = if let Command::Append(fence) = &command { Some(fence.name.clone()) } else { None };
         let (mut outcome, mut due) = (Ok(()), None);
         let is_of_interest = !matches!(command, Command::Append(_) | Command::Nothing);
+        let sets_root = matches!(
+            command,
+            Command::Checkpoint { .. }
+                | Command::Create { .. }
+                | Command::Restore { .. }
+                | Command::Import { .. }
+        );
         storage.state.send_if_modified(|state| {
+            state.new_roots += u64::from(sets_root);
             outcome = state.shared.apply(command, raw);
             due = appended.and_then(|name| Some((state.shared.due_to_seal(&name)?, name)));
             is_of_interest
@@ -159,7 +212,7 @@ impl Engine {
     /// The state after the applied commands. It stands for them once [`Engine::sync_files`] has returned.
     #[must_use]
     pub fn state(&self) -> Bytes {
-        self.storage.state.borrow().shared.encode()
+        Catalog { keeps_files: true, ..self.storage.state.borrow().shared.clone() }.encode()
     }
 
     /// Makes the files durable that applied commands have written. Blocks.
@@ -177,7 +230,10 @@ impl Engine {
     pub fn install(&self, state: Option<&Bytes>) -> io::Result<()> {
         let catalog =
             state.map(|state| Catalog::decode(state).ok_or_else(|| unreadable("the state"))).transpose()?;
-        self.storage.state.send_modify(|state| state.shared = catalog.unwrap_or_default());
+        self.storage.state.send_modify(|state| {
+            state.new_roots += u64::from(catalog.is_some());
+            state.shared = catalog.unwrap_or_default();
+        });
         Ok(())
     }
 

@@ -16,8 +16,11 @@ pub struct Settings {
     pub scrub_every: Option<Duration>,
     /// Public keys of other nodes whose snapshots are accepted, in hexadecimal.
     pub trusted_keys: Vec<String>,
-    /// The size of a log at which it is compacted. Writes wait at four times that.
+    /// The size of a log at which it is compacted. Writes wait at four times that, and a step of a compaction copies
+    /// half as much from older files.
     pub compact_bytes: u64,
+    /// Differs between machines that were cloned from one disk; `None` if the machine has no such id.
+    pub machine: Option<String>,
 }
 
 impl Settings {
@@ -32,6 +35,7 @@ impl Settings {
             trusted_keys: Vec::new(),
             // More would rewrite fewer chunks, but a fail-over has to copy the log.
             compact_bytes: 128 << 20,
+            machine: None,
         }
     }
 }

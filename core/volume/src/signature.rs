@@ -6,13 +6,18 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
-use dockless_oci::hex;
+use dockless_oci::{Digest, hex};
 use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
 use dockless_runtime::{Disk, Runtime};
 
 use crate::error::Error;
+use crate::settings::Settings;
 
-const FILE: &str = "node.key";
+/// The file of the key in the directory of volumes.
+pub const KEY_FILE: &str = "node.key";
+
+/// Has a hash of [`Settings::machine`]. Backups leave it out, so that a restored node keeps its key on any machine.
+const MACHINE_FILE: &str = "machine";
 
 /// The Ed25519 keys that the members of a swarm know each other by.
 pub trait SwarmKeys: Send + Sync {
@@ -36,7 +41,7 @@ pub(crate) struct Key {
 impl Key {
     /// Reads the key, or makes one that [`Key::keep`] stores. Blocks.
     pub(crate) fn open(runtime: &Runtime, directory: &Path) -> Result<Self, Error> {
-        let (path, mut seed) = (directory.join(FILE), [0; 32]);
+        let (path, mut seed) = (directory.join(KEY_FILE), [0; 32]);
         let damaged = || Error::Failed(format!("`{}` is not a key of 32 bytes: put it back", path.display()));
         let is_kept = match read_file(&*runtime.disk, &path, 1024) {
             Err(error) if error.kind() == ErrorKind::NotFound => false,
@@ -48,18 +53,53 @@ impl Key {
         if !is_kept {
             runtime.entropy.fill(&mut seed);
         }
-        let pair = Ed25519KeyPair::from_seed_unchecked(&seed).map_err(|_| damaged())?;
-        Ok(Self { seed, pair, is_kept: is_kept.into() })
+        Ok(Self::of(seed, is_kept))
+    }
+
+    fn of(seed: [u8; 32], is_kept: bool) -> Self {
+        let pair = Ed25519KeyPair::from_seed_unchecked(&seed).expect("any 32 bytes are a seed");
+        Self { seed, pair, is_kept: is_kept.into() }
+    }
+
+    /// A new key, which is stored if this one was. Blocks.
+    pub(crate) fn replace(&self, runtime: &Runtime, settings: &Settings) -> io::Result<Self> {
+        let mut seed = [0; 32];
+        runtime.entropy.fill(&mut seed);
+        let key = Self::of(seed, false);
+        if self.is_kept.load(Ordering::Relaxed) {
+            key.keep(&*runtime.disk, settings)?;
+        }
+        Ok(key)
     }
 
     /// Makes the key and its directory durable. One caller at a time. Blocks.
-    pub(crate) fn keep(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
+    pub(crate) fn keep(&self, disk: &dyn Disk, settings: &Settings) -> io::Result<()> {
         if !self.is_kept.load(Ordering::Relaxed) {
-            create_dir_durable(disk, directory)?;
-            write_file_durable(disk, &directory.join(FILE), &self.seed, true)?;
+            create_dir_durable(disk, &settings.directory)?;
+            write_file_durable(disk, &settings.directory.join(KEY_FILE), &self.seed, true)?;
             self.is_kept.store(true, Ordering::Relaxed);
+            self.note_machine(disk, settings);
         }
         Ok(())
+    }
+
+    /// Whether the stored key is known to come from another machine. Blocks.
+    pub(crate) fn is_of_another_machine(&self, disk: &dyn Disk, settings: &Settings) -> bool {
+        let (noted, current) = machines(disk, settings);
+        self.is_kept.load(Ordering::Relaxed)
+            && noted.zip(current).is_some_and(|(noted, current)| noted != current)
+    }
+
+    /// Records that a stored key belongs to this machine. Blocks.
+    pub(crate) fn note_machine(&self, disk: &dyn Disk, settings: &Settings) {
+        if let (noted, Some(current)) = machines(disk, settings)
+            && self.is_kept.load(Ordering::Relaxed)
+            && noted.as_ref() != Some(&current)
+            && let Err(error) =
+                write_file_durable(disk, &settings.directory.join(MACHINE_FILE), &current, true)
+        {
+            tracing::warn!(%error, "cannot record the machine of the key of volumes; the next start tries again");
+        }
     }
 
     /// The public key in hexadecimal.
@@ -75,6 +115,13 @@ impl Key {
             None => own,
         }
     }
+}
+
+/// The content of [`MACHINE_FILE`], and what it would be on this machine. Blocks.
+fn machines(disk: &dyn Disk, settings: &Settings) -> (Option<Vec<u8>>, Option<Vec<u8>>) {
+    let hash =
+        |id: &String| Digest::sha256(format!("dockless volumes {id}").as_bytes()).hex().as_bytes().to_vec();
+    (read_file(disk, &settings.directory.join(MACHINE_FILE), 1024).ok(), settings.machine.as_ref().map(hash))
 }
 
 /// The keys whose signatures of `message` are valid, of those that [`Key::sign`] returned.

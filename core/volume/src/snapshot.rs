@@ -1,5 +1,5 @@
 //! Snapshots as OCI artifacts: an index with one manifest for each page, whose configuration is the page and whose
-//! layers are its chunks. An annotation of the index describes the root, and another one has its signatures.
+//! layers are its chunks and packs. An annotation of the index describes the root, and another one has its signatures.
 
 use bytes::Bytes;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag, hex};
@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::catalog::Command;
 use crate::chunk::{ChunkId, FILE_BYTES_MAX, Root};
+use crate::compaction::Policy;
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::name::VolumeName;
@@ -85,7 +86,7 @@ impl Engine {
             Err(Error::SnapshotUnknown(_) | Error::Unavailable(_)) => {}
             Err(error) => return Err(error),
         }
-        let key = storage.key.public();
+        let key = storage.key().public();
         if !storage.state.borrow().catalog().signers.contains(&key) {
             storage.keep_key().await?;
             storage.change(name, Command::Trust { key }).await?;
@@ -98,7 +99,7 @@ impl Engine {
         let created_ms = storage.runtime.clock.unix_ms();
         let description = Description { volume: name.clone(), size: entry.volume.size, created_ms, root };
         let text = json!(description).to_string();
-        let signatures = storage.key.sign(&signed_bytes(&text), self.swarm.get().map(|swarm| &**swarm));
+        let signatures = storage.key().sign(&signed_bytes(&text), self.swarm.get().map(|swarm| &**swarm));
         let index = json!({
             "schemaVersion": 2,
             "mediaType": INDEX,
@@ -114,10 +115,10 @@ impl Engine {
     async fn export_page(&self, repository: &RepositoryName, id: ChunkId) -> Result<Value, Error> {
         let page = self.storage.with_files(move |store| store.page(id)).await?;
         let pushing: Vec<_> =
-            page.chunks().chain([id]).map(|file| self.export_file(repository, file)).collect();
+            page.files().chain([id]).map(|file| self.export_file(repository, file)).collect();
         stream::iter(pushing).buffer_unordered(BLOBS_AT_ONCE).try_collect::<()>().await?;
         let layers: Vec<_> =
-            page.0.values().map(|(id, size)| descriptor(CHUNK, &id.digest(), *size as usize)).collect();
+            page.sized_files().map(|(id, size)| descriptor(CHUNK, &id.digest(), size as usize)).collect();
         let config = descriptor(PAGE, &id.digest(), page.encode().len());
         let manifest =
             json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers });
@@ -210,7 +211,7 @@ impl Engine {
         let keys = signers(&signed_bytes(&text), &signatures);
         let is_trusted = |key: &[u8; 32]| {
             let (storage, text) = (&self.storage, hex::encode(key));
-            text == storage.key.public()
+            text == storage.key().public()
                 || storage.settings.trusted_keys.contains(&text)
                 || storage.state.borrow().catalog().signers.contains(&text)
                 || self.swarm.get().is_some_and(|swarm| swarm.is_member(key))
@@ -247,9 +248,15 @@ impl Engine {
         for (_, id) in source.root.pages.iter().copied() {
             self.import_file(source, id, &pin).await?;
             let page = storage.with_files(move |store| store.page(id)).await?;
-            let copying: Vec<_> = page.chunks().map(|file| self.import_file(source, file, &pin)).collect();
+            if !page.patches.is_empty() && storage.common_policy() == Policy::WholeChunks {
+                return Err(Error::Unsupported(format!(
+                    "a member of the cluster runs a release that cannot read {}: upgrade all members first",
+                    source.name
+                )));
+            }
+            let copying: Vec<_> = page.files().map(|file| self.import_file(source, file, &pin)).collect();
             stream::iter(copying).buffer_unordered(BLOBS_AT_ONCE).try_collect::<()>().await?;
-            files.extend(page.chunks().chain([id]));
+            files.extend(page.files().chain([id]));
         }
         storage.stage(volume, None, &source.root, &files).await?;
         Ok(pin)

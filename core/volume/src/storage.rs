@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! node.key          the key that identifies this node and signs its snapshots
+//! machine           a hash of the id of the machine on which that key was last used
 //! catalog           the catalog, unless the node is in a cluster
 //! chunks/           the chunk store
 //! logs/ID-TOKEN/    the log of a lease
@@ -21,6 +22,7 @@ use tokio::sync::watch;
 
 use crate::catalog::{Catalog, Command, Entry, Fence, Outcome, Refusal, VOLUMES_MAX};
 use crate::chunk::{ChunkId, FILE_BYTES_MAX, Root};
+use crate::collection::Lacking;
 use crate::device::OpenVolume;
 use crate::error::Error;
 use crate::metrics::Counters;
@@ -44,8 +46,8 @@ pub(crate) const CHUNKS_AT_ONCE: usize = 4;
 /// Files in one request to the members, which have to fetch them within its time limit.
 const SPREAD_AT_ONCE: usize = 32;
 
-/// Files that one read may lack: two pages and two chunks, and each of them once more if it was damaged.
-const FETCHES_MAX: usize = 8;
+/// How often one read fetches the same file.
+const FETCHES_MAX: usize = 3;
 
 /// Why a file is fetched.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,6 +66,8 @@ pub(crate) struct State {
     /// That of the cluster, as far as this node has applied it.
     pub(crate) shared: Catalog,
     pub(crate) replicas: Option<Arc<dyn Replicas>>,
+    /// Grows whenever `shared` may refer to files that this member does not have.
+    pub(crate) new_roots: u64,
 }
 
 impl State {
@@ -81,8 +85,8 @@ impl State {
 pub(crate) struct Storage {
     pub(crate) runtime: Runtime,
     pub(crate) settings: Settings,
-    pub(crate) key: Key,
-    pub(crate) node: Node,
+    /// Replaced under `writing`.
+    key: Mutex<Arc<Key>>,
     pub(crate) store: Store,
     /// Appends change it without a notification.
     pub(crate) state: watch::Sender<State>,
@@ -91,6 +95,8 @@ pub(crate) struct Storage {
     /// Whether the catalog of the cluster has caught up since the start. Before, it may lack files that are in use.
     pub(crate) is_current: AtomicBool,
     pub(crate) counters: Counters,
+    /// What the last garbage collection has found.
+    pub(crate) lacking: Mutex<Lacking>,
     /// Held by a garbage collection.
     pub(crate) collecting: Arc<tokio::sync::Mutex<()>>,
     open: Mutex<BTreeMap<VolumeName, Arc<OpenVolume>>>,
@@ -116,15 +122,23 @@ impl Storage {
     /// Blocks.
     pub(crate) fn open(runtime: Runtime, settings: Settings, is_member: bool) -> Result<Self, Error> {
         let (disk, directory) = (&*runtime.disk, &settings.directory);
-        let key = Key::open(&runtime, directory)?;
+        let mut key = Key::open(&runtime, directory)?;
         if disk.stat(directory).is_ok() {
             // The last process may have died before its catalog was durable.
             disk.sync_dir(directory)?;
         }
         let own = read_catalog(disk, &directory.join(CATALOG_FILE))?;
         let has_catalog = own.is_some();
+        // With volumes, the disk may as well have moved to another machine, and their users refer to the key.
+        let is_unused = !is_member && own.as_ref().is_none_or(|own| own.volumes.is_empty());
+        if is_unused && key.is_of_another_machine(disk, &settings) {
+            key = key.replace(&runtime, &settings)?;
+            tracing::info!(
+                "the data directory was copied from another machine, so this node has a new id for volumes"
+            );
+        }
+        key.note_machine(disk, &settings);
         let storage = Self {
-            node: Node { id: key.public()[..32].to_owned(), name: settings.name.clone() },
             store: Store::new(runtime.disk.clone(), directory),
             state: watch::Sender::new(State {
                 own: own.or_else(|| (!is_member).then(Catalog::default)),
@@ -133,12 +147,13 @@ impl Storage {
             writing: Mutex::default(),
             is_current: AtomicBool::new(false),
             counters: Counters::default(),
+            lacking: Mutex::default(),
             collecting: Arc::default(),
             open: Mutex::default(),
             fetching: (0..=u8::MAX).map(|_| tokio::sync::Mutex::default()).collect(),
             runtime,
             settings,
-            key,
+            key: Mutex::new(Arc::new(key)),
         };
         if !has_catalog && !is_member {
             storage.set_aside(None)?;
@@ -165,6 +180,22 @@ impl Storage {
             self.store.move_to(&aside)?;
             tracing::warn!(directory = %aside.display(), "moved the data of volumes that no longer belong to this node to another directory");
         }
+        Ok(())
+    }
+
+    pub(crate) fn key(&self) -> Arc<Key> {
+        lock(&self.key).clone()
+    }
+
+    pub(crate) fn node(&self) -> Node {
+        Node { id: self.key().public()[..32].to_owned(), name: self.settings.name.clone() }
+    }
+
+    /// Gives this node another key. Blocks.
+    pub(crate) fn replace_key(&self) -> Result<(), Error> {
+        let _writing = lock(&self.writing);
+        let key = self.key().replace(&self.runtime, &self.settings)?;
+        *lock(&self.key) = Arc::new(key);
         Ok(())
     }
 
@@ -227,7 +258,7 @@ impl Storage {
     /// Hands the volumes that this node had alone to its cluster.
     async fn import(self: &Arc<Self>, replicas: &dyn Replicas) -> Result<(), Error> {
         let Some(own) = self.state.borrow().own.as_ref().map(Catalog::encode) else { return Ok(()) };
-        let command = envelope::encode(&Command::Import { node: self.node.id.clone() }, [&own]);
+        let command = envelope::encode(&Command::Import { node: self.node().id }, [&own]);
         let outcome = replicas.submit(command, false).await?;
         outcome.map_err(|_| Error::Failed("the cluster cannot read the volumes of this node".to_owned()))?;
         let this = self.clone();
@@ -247,7 +278,7 @@ impl Storage {
         let this = self.clone();
         let keep = move || {
             let _writing = lock(&this.writing);
-            this.key.keep(&*this.runtime.disk, &this.settings.directory)
+            this.key().keep(&*this.runtime.disk, &this.settings)
         };
         Ok(self.runtime.blocking("volumes-key", keep).await??)
     }
@@ -290,7 +321,7 @@ impl Storage {
         if outcome.is_ok() {
             let (disk, directory) = (&*self.runtime.disk, &self.settings.directory);
             self.runtime.budget.release_ballast();
-            self.key.keep(disk, directory)?;
+            self.key().keep(disk, &self.settings)?;
             write_file_durable(disk, &directory.join(CATALOG_FILE), &catalog.encode(), true)?;
             self.state.send_modify(|state| state.own = Some(catalog));
         }
@@ -306,7 +337,7 @@ impl Storage {
                 .entry(name)
                 .map(|entry| entry.describe().holder)
             {
-                Ok(Some(holder)) if holder.node.id != self.node.id => {
+                Ok(Some(holder)) if holder.node.id != self.node().id => {
                     Error::Held { name: name.clone(), node: holder.node.name }
                 }
                 _ => Error::Unavailable(format!("the volume {name} was changed at the same time: try again")),
@@ -373,14 +404,21 @@ impl Storage {
         self: &Arc<Self>,
         work: impl FnOnce(&Store) -> Result<T, ReadError> + Clone + Send + 'static,
     ) -> Result<T, Error> {
-        for _ in 0..FETCHES_MAX {
+        let mut fetched = Vec::new();
+        loop {
             let (this, work) = (self.clone(), work.clone());
-            match self.runtime.blocking("volumes-read", move || work(&this.store)).await? {
+            let file = match self.runtime.blocking("volumes-read", move || work(&this.store)).await? {
                 Ok(done) => return Ok(done),
-                Err(ReadError::Lacking(file)) => self.obtain(file, Need::Read).await?,
+                Err(ReadError::Lacking(file)) => file,
                 Err(ReadError::Other(error)) => return Err(error),
+            };
+            if fetched.iter().filter(|earlier| **earlier == file).count() == FETCHES_MAX {
+                return Err(Error::Failed(
+                    "chunks are damaged again as soon as they are stored: check the disk".to_owned(),
+                ));
             }
+            fetched.push(file);
+            self.obtain(file, Need::Read).await?;
         }
-        Err(Error::Failed("chunks are damaged again as soon as they are stored: check the disk".to_owned()))
     }
 }

@@ -14,16 +14,17 @@ use dockless_runtime::disk::{create_dir_durable, read_exact_at, read_file, write
 use dockless_runtime::{Disk, DiskFile, Lru, OpenMode};
 
 use crate::chunk::{
-    BLOCK, CHUNK_BLOCKS, ChunkHeader, ChunkId, FILE_BYTES_MAX, HEADER_BYTES_MAX, PAGE_CHUNKS, Page, Root,
+    BLOCK, CHUNK_BLOCKS, ChunkHeader, ChunkId, FILE_BYTES_MAX, HEADER_BYTES_MAX, PAGE_CHUNKS, Root,
 };
 use crate::error::Error;
 use crate::extents::{Extent, byte_range};
 use crate::lock;
+use crate::page::Page;
 
 /// Chunks that stay open, each with a descriptor and 4 KiB.
 const OPEN_MAX: usize = 128;
 
-/// Pages that stay in memory, each up to 70 KiB.
+/// Pages that stay in memory, each with 70 KiB and its patches: 1 MiB if half of its blocks have one.
 const PAGES_MAX: usize = 128;
 
 /// Damaged files that are remembered. Others are found again when they are read.
@@ -260,14 +261,10 @@ impl Store {
             while next < covered.start {
                 let chunk = next / CHUNK_BLOCKS;
                 let part = next..covered.start.min((chunk + 1) * CHUNK_BLOCKS);
-                if let Some(page) = root.page(chunk / PAGE_CHUNKS)
-                    && let Some((id, _)) = self.page(page)?.0.get(&Page::position(chunk))
-                {
-                    self.read_chunk(
-                        *id,
-                        (next % CHUNK_BLOCKS) as usize,
-                        &mut buffer[byte_range(blocks.start, &part)],
-                    )?;
+                if let Some(page) = root.page(chunk / PAGE_CHUNKS) {
+                    for (run, id, position) in self.page(page)?.locate(&part) {
+                        self.read_chunk(id, position, &mut buffer[byte_range(blocks.start, &run)])?;
+                    }
                 }
                 next = part.end;
             }
@@ -277,7 +274,7 @@ impl Store {
         Ok(buffer)
     }
 
-    /// Fills a buffer of zeros with the blocks of a chunk from position `first` on.
+    /// Fills a buffer of zeros with the blocks of a chunk or pack from position `first` on.
     fn read_chunk(&self, id: ChunkId, first: usize, buffer: &mut [u8]) -> Result<(), ReadError> {
         let chunk = self.open_chunk(id)?;
         let (file, header) = &*chunk;

@@ -1,6 +1,8 @@
 //! The engine on simulated machines.
 
+mod health;
 mod machines;
+mod patches;
 mod simulation;
 mod snapshots;
 
@@ -155,7 +157,10 @@ fn damage_in_the_synced_part_of_a_log_is_reported() {
         let log = engine.storage.logs().join(&disk(&world).list(&engine.storage.logs()).unwrap()[0].name);
         let segment = segment_path(&log, segments_in(&*disk(&world), &log).unwrap()[0]);
         world.machines[0].disk.damage(&segment, 9_000).unwrap();
-        assert_eq!(check(&disk(&world), Path::new(DIRECTORY), false).unwrap().findings[0].file, segment);
+        assert_eq!(
+            check(&disk(&world), Path::new(DIRECTORY), None, false).unwrap().findings[0].file,
+            segment
+        );
         let opened = world.start(0).await.acquire(&name("v")).await;
         assert!(matches!(opened, Err(Error::Failed(why)) if why.contains("is damaged")));
     });
@@ -174,7 +179,7 @@ fn a_damaged_block_fails_alone_and_is_repaired_in_a_cluster() {
         assert!(matches!(device.read(MIB - 1, 1).await, Err(Error::Failed(why)) if why.contains("restore")));
         assert_eq!(device.read(0, 1).await.unwrap(), [1][..]);
         assert_eq!(
-            check(&disk(&world), Path::new(DIRECTORY), false).unwrap().findings[0].volumes,
+            check(&disk(&world), Path::new(DIRECTORY), None, false).unwrap().findings[0].volumes,
             [name("v")]
         );
         engine.storage.store.put(crate::ChunkId::of(&intact), &intact).unwrap();
@@ -198,7 +203,7 @@ fn chunks_without_a_catalog_are_set_aside() {
         let entries = disk(&world).list(Path::new(DIRECTORY)).unwrap();
         let aside =
             entries.iter().find(|entry| entry.name.to_string_lossy().starts_with("set-aside")).unwrap();
-        let checked = check(&disk(&world), &Path::new(DIRECTORY).join(&aside.name), false).unwrap();
+        let checked = check(&disk(&world), &Path::new(DIRECTORY).join(&aside.name), None, false).unwrap();
         // A chunk, its page, and the empty log.
         assert_eq!((checked.files, count), (3, 2));
     });

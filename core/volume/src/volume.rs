@@ -42,7 +42,7 @@ pub enum Scope {
 /// A node that can hold leases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Node {
-    /// Identifies its data directory. It stays the same when the node restarts or founds a cluster.
+    /// Identifies its data directory. It stays the same when the node restarts, is restored or founds a cluster.
     pub id: String,
     /// Its host name, for messages.
     pub name: String,

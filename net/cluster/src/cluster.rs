@@ -380,6 +380,9 @@ impl Cluster {
         }
         let identity = Identity::new(&self.runtime, token);
         self.reach(&identity).await?;
+        if let Some(engine) = self.volumes.get() {
+            engine.renew_identity().await.map_err(io::Error::other)?;
+        }
         self.enter(&identity, Begin::Joiner).await?;
         let member = self.member().ok_or(ClusterError::Alone)?;
         let is_settled = |members: Members| members.voters.len() == 1 && members.is_voter(member.id);
@@ -655,6 +658,7 @@ impl Cluster {
         }
         let (members, applied) = (member.members(), member.applied());
         let leader = member.leader().map(|leader| leader.node_id);
+        let of_volumes = member.volumes.applied();
         let running = member.look_at_all(&members).await;
         let describe = |(id, node): (&u64, &Node)| {
             let seen = running.get(id);
@@ -671,7 +675,9 @@ impl Cluster {
                 role: role.to_owned(),
                 applied: seen.map(|seen| seen.applied),
                 // A node cannot count the blobs of entries that it lacks.
-                missing_blobs: seen.map(|seen| seen.missing.max(u64::from(seen.applied < applied))),
+                missing_blobs: seen.map(|seen| {
+                    seen.missing.max(u64::from(seen.applied < applied || seen.volumes_applied < of_volumes))
+                }),
                 following: Some(seen.is_some_and(|seen| seen.writable)),
                 release: seen.and_then(|seen| Some(seen.announcement.as_ref()?.profile.release.clone())),
                 addresses: node.addresses.clone(),

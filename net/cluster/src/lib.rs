@@ -52,3 +52,4 @@ pub use node_ledger::NodeLedger;
 pub use profile::Policy;
 pub use settings::{Acknowledge, Settings};
 pub use source::ClusterSource;
+pub use volumes::saved_volumes;

@@ -258,7 +258,7 @@ impl Member {
             missing: AtomicU64::new(0),
             compared: AtomicU64::new(0),
             visible: Visible::default(),
-            volumes: MemberVolumes::new(directory.join("volumes")),
+            volumes: MemberVolumes::new(directory.join(crate::volumes::DIRECTORY)),
             proposed: Mutex::default(),
             runtime,
             id,
@@ -411,19 +411,22 @@ impl Member {
             None => copies::has_no_blobs(&self.replica.view()),
         };
         let missing = self.missing.load(Ordering::Relaxed);
+        // In this order, so that the chunks are counted for all entries that are reported as applied.
+        let volumes_applied = self.volumes.applied();
+        let chunks = self.volumes.engine().map_or(0, |engine| engine.chunks_to_copy());
         let writable = self.check().is_ok();
         Seen {
             leader: self.leader().map(|leader| leader.node_id),
             leads: self.leads(),
             applied,
             // The next entries may have blobs that this node lacks.
-            missing: if is_compared && !self.is_left_behind() { missing } else { missing.max(1) },
+            missing: chunks + if is_compared && !self.is_left_behind() { missing } else { missing.max(1) },
             writable,
             knows_you: true,
             excludes_you: None,
             excluded: self.exclusion().is_some(),
             last: self.log.last().map(Into::into),
-            volumes_applied: self.volumes.applied(),
+            volumes_applied,
             announcement: Some(self.announcement()),
         }
     }

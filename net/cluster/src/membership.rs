@@ -70,7 +70,9 @@ impl Member {
     pub(crate) fn check_joiner(&self, versions: Versions) -> Result<(), MemberError> {
         let has_volumes =
             self.has_volume_group() || self.volumes.engine().is_some_and(|engine| engine.has_volumes());
-        if has_volumes && versions.messages < Request::Volumes(VolumeRequest::Found).version() {
+        let is_older = versions.messages < Request::Volumes(VolumeRequest::Found).version()
+            || versions.volumes == 0 && self.all_read_patches();
+        if has_volumes && is_older {
             return Err(MemberError::NotAllowed(
                 "the cluster has volumes, which need a newer release: upgrade the node first",
             ));

@@ -192,7 +192,7 @@ pub(crate) struct Seen {
     pub(crate) leads: bool,
     /// The number of the last entry that it applied.
     pub(crate) applied: u64,
-    /// Blobs that it still has to copy.
+    /// Blobs, and chunks of volumes, that it still has to copy.
     pub(crate) missing: u64,
     /// Whether it accepts changes.
     pub(crate) writable: bool,

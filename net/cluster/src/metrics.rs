@@ -59,7 +59,11 @@ fn figures(member: &Member) -> [(&'static str, &'static str, u64); 8] {
             raft.cluster_committed.map_or(0, |at| at.index),
         ),
         ("cluster_applied_index", "Last change that the node has applied", seen.applied),
-        ("cluster_missing_blobs", "Blobs that the node still has to copy", seen.missing),
+        (
+            "cluster_missing_blobs",
+            "Blobs and chunks of volumes that the node still has to copy",
+            seen.missing,
+        ),
         ("cluster_leads", "1 if the node leads the cluster", u64::from(seen.leads)),
         ("cluster_writable", "1 if the cluster takes changes", u64::from(seen.writable)),
         ("cluster_problems", "Problems that the status of the cluster reports on this node", problems as u64),

@@ -21,14 +21,21 @@ pub(crate) struct Versions {
     /// Of the settings in the ledger; 0 if it ignores them.
     #[serde(default)]
     pub(crate) settings: u8,
+    /// Of the pages and checkpoints of volumes: 1 has patches.
+    #[serde(default)]
+    pub(crate) volumes: u8,
 }
 
 impl Versions {
     /// This release.
-    pub(crate) const OWN: Self =
-        Self { records: record::v5::VERSION, messages: 3, settings: dockless_rest::settings::LEVEL };
+    pub(crate) const OWN: Self = Self {
+        records: record::v5::VERSION,
+        messages: 3,
+        settings: dockless_rest::settings::LEVEL,
+        volumes: 1,
+    };
     /// Releases that announce nothing. Also assumed for a member that has not answered yet.
-    pub(crate) const BASELINE: Self = Self { records: 4, messages: 1, settings: 0 };
+    pub(crate) const BASELINE: Self = Self { records: 4, messages: 1, settings: 0, volumes: 0 };
 }
 
 /// A member's release and settings.

@@ -8,6 +8,7 @@ mod server;
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::{OnceCell, watch};
 
 use self::machine::VolumeMachine;
+pub use self::machine::saved_volumes;
 pub(crate) use self::membership::forget_group;
 pub(crate) use self::server::VolumeRequest;
 use crate::entry::{Members, Types};
@@ -25,6 +27,12 @@ use crate::machine::Tickets;
 use crate::member::{Member, config};
 use crate::network::Network;
 use crate::rollback::ElectionFloor;
+
+/// The directory of the group in that of the cluster.
+pub(crate) const DIRECTORY: &str = "volumes";
+
+/// How long saving the state may take.
+const SAVE_MAX: Duration = Duration::from_secs(5);
 
 /// Longer than those of the ledger, because large writes keep disks and links busy.
 const ELECTION_MIN_MS: u64 = 500;
@@ -54,6 +62,8 @@ struct Group {
     tickets: Arc<Tickets<Outcome>>,
     /// The number of the last applied entry.
     applied: watch::Receiver<u64>,
+    /// The number of the last entry that the engine has, or is being given.
+    begun: Arc<AtomicU64>,
     /// Held by the leader while it changes the members.
     changing_members: tokio::sync::Mutex<()>,
 }
@@ -141,13 +151,13 @@ impl Member {
                 broadcast_submitted_on_append: Some(true),
                 ..Config::clone(&*config().map_err(io::Error::other)?)
             };
-            let applied = machine.applied();
+            let (applied, begun) = (machine.applied(), machine.begun.clone());
             let raft = openraft::Raft::new(self.id, Arc::new(config), network, log.clone(), machine);
             let raft = Box::pin(raft).await.map_err(io::Error::other)?;
             if let Some(member) = member.upgrade() {
                 self.runtime.spawn("cluster volume log", member.cut_volume_log(applied.clone()));
             }
-            Ok(Group { raft, log, tickets, applied, changing_members: tokio::sync::Mutex::default() })
+            Ok(Group { raft, log, tickets, applied, begun, changing_members: tokio::sync::Mutex::default() })
         };
         self.volumes.group.get_or_try_init(start).await
     }
@@ -160,21 +170,44 @@ impl Member {
             let group = self.volumes.group.get();
             let bytes = group.map_or(0, |group| group.log.bytes());
             let cut = if bytes >= CUT_AT_BYTES / 2 { *half.get_or_insert(index) } else { 0 };
-            if let Some(Group { raft, .. }) = group.filter(|_| bytes >= CUT_AT_BYTES) {
-                let is_saved =
-                    || raft.metrics().borrow_watched().snapshot.is_some_and(|saved| saved.index >= cut);
-                // Errors mean that the raft has ended, which the next command reports.
-                if !is_saved() {
-                    let _ = raft.trigger().snapshot().await;
-                    self.wait_until(100 * CUT_PAUSE, is_saved).await;
-                }
-                let _ = raft.trigger().purge_log(cut).await;
+            if let Some(group) = group.filter(|_| bytes >= CUT_AT_BYTES) {
+                self.save_volumes(group, cut).await;
+                // An error means that the raft has ended, which the next command reports.
+                let _ = group.raft.trigger().purge_log(cut).await;
                 half = Some(index);
                 self.pause(CUT_PAUSE).await;
             } else if applied.changed().await.is_err() {
                 return;
             }
         }
+    }
+
+    /// Makes the state durable with the entries up to `index`. Returns whether that was done in time.
+    async fn save_volumes(&self, group: &Group, index: u64) -> bool {
+        let is_saved =
+            || group.raft.metrics().borrow_watched().snapshot.map_or(0, |saved| saved.index) >= index;
+        let until = self.runtime.clock.monotonic() + SAVE_MAX;
+        // The raft ignores the request while it saves an earlier state.
+        while !is_saved()
+            && self.runtime.clock.monotonic() < until
+            && group.raft.trigger().snapshot().await.is_ok()
+        {
+            self.runtime.clock.sleep(CUT_PAUSE).await;
+        }
+        is_saved()
+    }
+
+    /// Makes all durable that the engine has applied. Returns whether that was done in time.
+    async fn save_applied_volumes(&self) -> bool {
+        match self.volumes.group.get() {
+            Some(group) => self.save_volumes(group, group.begun.load(Ordering::SeqCst)).await,
+            None => !self.has_volume_group(),
+        }
+    }
+
+    /// Whether all members are known to read the patches of volumes.
+    pub(crate) fn all_read_patches(&self) -> bool {
+        self.members().nodes.keys().all(|id| self.versions_of(*id).volumes >= 1)
     }
 
     /// Lets the voter with the longest log lead, if this node does.

@@ -4,6 +4,7 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::swarm::Group;
 use dockless_oci::ErrorCode;
+use dockless_registry::FrozenVolumes;
 use dockless_registry::{QuotaUse, ScrubStatus, SourceKind};
 use dockless_rest::node::{DiskStatus, QuotaStatus, ScrubProgress, Status, UpstreamStatus};
 use dockless_rest::storage::{BackupSnapshot, BackupVolumes};
@@ -72,12 +73,13 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
 /// `POST backup`: writes a snapshot of all names. The caller has access to the data directory and copies the rest.
 pub(super) async fn backup(node: &Node<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let directory = node.facts.data.join("backup");
-    let volumes = match node.registry.volumes() {
-        Some(volumes) => volumes.freeze_all().await?,
-        None => dockless_registry::FrozenVolumes::default(),
-    };
+    let FrozenVolumes { directory: frozen, left_out, may_be_outdated, lock: _lock } =
+        match node.registry.volumes() {
+            Some(volumes) => volumes.freeze_all().await?,
+            None => FrozenVolumes::default(),
+        };
     let snapshot = node.registry.write_snapshot(directory.clone()).await?;
-    let volumes = volumes.directory.map(|directory| BackupVolumes { directory, left_out: volumes.left_out });
+    let volumes = frozen.map(|directory| BackupVolumes { directory, left_out, may_be_outdated });
     json(&BackupSnapshot { directory, snapshot, volumes })
 }
 

@@ -354,6 +354,7 @@ impl VolumeService {
         let mountpoint =
             local.as_ref().filter(|_| !mounts.is_empty()).map(|local| local.files(volume.access));
         Status {
+            missing_chunks: self.host.volumes.missing_chunks(&volume.name),
             volume,
             scope: self.scope(),
             mounts,

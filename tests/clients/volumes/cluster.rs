@@ -1,6 +1,8 @@
 //! Volumes on the hosts of a cluster.
 
 use std::fs;
+use std::os::unix::net::UnixDatagram;
+use std::time::Duration;
 
 use super::engines::{plugin, shell, stop};
 use super::host::{Host, until};
@@ -39,6 +41,30 @@ fn docker_finds_the_data_on_another_host_after_a_crash() {
     for (host, (driver, _)) in hosts.into_iter().zip(&plugins) {
         stop(host, driver);
     }
+}
+
+#[test]
+fn a_plugin_that_starts_first_is_ready_only_with_a_quorum() {
+    let (_, settings) = plugin();
+    let mut hosts = Host::cluster(|number| if number == 0 { settings.clone() } else { String::new() });
+    hosts[0].volume("create data --size 64MiB").ok();
+    hosts.iter_mut().for_each(Host::stop);
+    let path = hosts[0].path("notify");
+    let manager = UnixDatagram::bind(&path).unwrap();
+    manager.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    let told = || {
+        let mut buffer = [0; 256];
+        let length = manager.recv(&mut buffer).unwrap();
+        String::from_utf8_lossy(&buffer[..length]).into_owned()
+    };
+    hosts[0].set_variable("NOTIFY_SOCKET", path.to_str().unwrap());
+    hosts[0].start_again();
+    contains_all(&told(), &["wait for a quorum", "EXTEND_TIMEOUT_USEC"]);
+    hosts[1].start_again();
+    until("the node is ready", || told() == "READY=1\n");
+    hosts[0].mount("data", "mount");
+    hosts[0].unmount_all();
+    hosts[0].stop();
 }
 
 #[test]

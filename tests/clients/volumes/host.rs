@@ -71,6 +71,11 @@ impl Host {
         self.process = Some(Process::start_binary(&self.program, self.directory.clone(), &self.options));
     }
 
+    /// Sets a variable for the next starts.
+    pub(super) fn set_variable(&mut self, name: &str, value: &str) {
+        self.options.environment.push((name.to_owned(), value.to_owned()));
+    }
+
     pub(super) fn stop(&mut self) {
         assert!(self.process.take().unwrap().stop().0.success());
     }

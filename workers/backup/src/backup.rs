@@ -198,6 +198,12 @@ impl Origin {
         (copied.volumes, copied.volume_bytes) = (of_volumes.volumes, of_volumes.bytes);
         copied.copied_bytes += of_volumes.copied_bytes;
         copied.left_out.extend(of_volumes.left_out.into_iter().map(|(item, error)| LeftOut { item, error }));
+        // Kubernetes pins volumes to the id of their node, which comes from this key.
+        let key = Path::new(dockless_volume::DIRECTORY).join(dockless_volume::KEY_FILE);
+        if disk.stat(&self.data.join(&key)).is_ok() {
+            create_dir_durable(disk, &place)?;
+        }
+        self.copy_small(disk, &key, to.path(), &mut copied)?;
         for folder in SMALL {
             self.copy_small(disk, Path::new(folder), to.path(), &mut copied)?;
         }

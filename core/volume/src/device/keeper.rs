@@ -1,5 +1,6 @@
 //! The work beside an open volume: it watches and renews the lease, and compacts the log.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use dockless_runtime::timeout;
 
 use super::{OpenVolume, PinnedBase, RETRY_AFTER};
 use crate::catalog::{Base, Command};
+use crate::compaction::Policy;
 use crate::error::Error;
 use crate::extents::Extents;
 use crate::lock;
@@ -98,7 +100,7 @@ impl OpenVolume {
         let clock = &*self.storage.runtime.clock;
         let mut progress = self.progress.subscribe();
         let (mut seen, mut grew_at, mut zeroed_looks, mut frozen) = (0, clock.monotonic(), 0, None);
-        let mut looked_at = clock.monotonic();
+        let (mut looked_at, mut unmerged) = (clock.monotonic(), BTreeSet::new());
         loop {
             let (log, base) = match self.parts() {
                 Ok((log, base)) => (log, base.lease.base.sequence),
@@ -115,14 +117,26 @@ impl OpenVolume {
             }
             zeroed_looks = if log.backlog().zeroed >= ZEROED_BYTES { zeroed_looks + 1 } else { 0 };
             let is_released = self.life.borrow().is_released;
-            let is_due = progress.borrow_and_update().wanted > base
+            let is_wanted = progress.borrow_and_update().wanted > base;
+            // A log that is merely long waits for the merges, or patches would pile up under constant writes.
+            let is_urgent = is_released
+                || frozen.is_some()
+                || is_wanted && log.backlog().bytes < self.storage.settings.compact_bytes;
+            let is_due = is_wanted
                 || is_released
                 || frozen.is_some()
                 || zeroed_looks > ZEROED_LOOKS
                 || clock.monotonic() >= grew_at + IDLE;
             let done = match self.adopt().await {
                 Ok(true) => Ok(()),
-                Ok(false) if is_due && seen > base => self.compact(&mut frozen).await,
+                Ok(false) if !unmerged.is_empty() && !is_urgent => {
+                    unmerged = self.merge(unmerged).await.unwrap_or_else(|error| {
+                        tracing::warn!(volume = %self.fence.name, %error, "cannot merge the patches of a volume; a later compaction tries again");
+                        BTreeSet::new()
+                    });
+                    Ok(())
+                }
+                Ok(false) if is_due && seen > base => self.compact(&mut frozen, &mut unmerged).await,
                 Ok(false) if is_released => {
                     match self.submit(Command::Close(self.fence.clone()), Bytes::new()).await {
                         Ok(()) => return self.lease_lost(),
@@ -150,7 +164,11 @@ impl OpenVolume {
     }
 
     /// Compacts the log into a new base of the catalog. `frozen` keeps the work of a failed attempt.
-    async fn compact(&self, frozen: &mut Option<(u64, Extents)>) -> Result<(), Error> {
+    async fn compact(
+        &self,
+        frozen: &mut Option<(u64, Extents)>,
+        unmerged: &mut BTreeSet<u32>,
+    ) -> Result<(), Error> {
         let (storage, (log, old)) = (&self.storage, self.parts()?);
         let earlier = frozen.take().filter(|(sequence, _)| *sequence > old.lease.base.sequence);
         let (sequence, extents) = match earlier.filter(|_| log.segment_count() >= SEGMENTS_MAX) {
@@ -161,14 +179,43 @@ impl OpenVolume {
         if self.progress.borrow().problem.is_some() {
             storage.catch_up().await?;
         }
-        let compacted = storage.compact(&old.lease.base.root, extents).await?;
-        let name = &self.fence.name;
-        storage.stage(name, Some(self.fence.clone()), &compacted.root, &compacted.new).await?;
-        let base = Base { root: compacted.root, sequence: *sequence };
-        storage.change(name, Command::Checkpoint { fence: self.fence.clone(), base }).await?;
-        drop(compacted.pin);
+        *unmerged = self.step(&old.lease.base, *sequence, extents, unmerged.clone()).await?;
         *frozen = None;
         Ok(())
+    }
+
+    /// Merges some patches of these pages into their chunks. Returns the pages that are left.
+    async fn merge(&self, pages: BTreeSet<u32>) -> Result<BTreeSet<u32>, Error> {
+        // Frees what the last step has replaced, so that the steps do not add up.
+        self.storage.collect().await?;
+        let old = self.parts()?.1;
+        self.step(&old.lease.base, old.lease.base.sequence, &Extents::default(), pages).await
+    }
+
+    /// Replaces the pinned base `old` by one that ends at `sequence`. Returns the pages that need another step.
+    async fn step(
+        &self,
+        old: &Base,
+        sequence: u64,
+        newer: &Extents,
+        unmerged: BTreeSet<u32>,
+    ) -> Result<BTreeSet<u32>, Error> {
+        let (storage, name) = (&self.storage, &self.fence.name);
+        let step = storage.next_step(&old.root, unmerged).await?;
+        let (is_merge, is_understood) = (sequence == old.sequence, step.policy != Policy::WholeChunks);
+        if is_merge && !is_understood {
+            return Ok(BTreeSet::new());
+        }
+        let compacted = storage.compact(&old.root, newer, step).await?;
+        if is_merge && compacted.root == old.root {
+            return Ok(BTreeSet::new());
+        }
+        storage.stage(name, Some(self.fence.clone()), &compacted.root, &compacted.new).await?;
+        let base = Base { root: compacted.root, sequence, merges: if is_merge { old.merges + 1 } else { 0 } };
+        let after = is_understood.then(|| old.version());
+        storage.change(name, Command::Checkpoint { fence: self.fence.clone(), base, after }).await?;
+        drop(compacted.pin);
+        Ok(compacted.unmerged)
     }
 
     /// Takes a newer base or size from the catalog, and trims the log. Returns whether there was one.

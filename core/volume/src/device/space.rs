@@ -8,7 +8,7 @@ use dockless_runtime::{Allocation, DiskBudget, Priority};
 
 use super::OpenVolume;
 use crate::api::BLOCK_BYTES;
-use crate::chunk::{CHUNK_BLOCKS, PAGE_CHUNKS, Page};
+use crate::chunk::{CHUNK_BLOCKS, PAGE_CHUNKS};
 use crate::error::Error;
 use crate::lock;
 use crate::log::Log;
@@ -87,7 +87,7 @@ impl OpenVolume {
             }
             let Some(id) = base.lease.base.root.page(chunk / PAGE_CHUNKS) else { return Ok(false) };
             let page = self.storage.with_files(move |store| store.page(id)).await?;
-            if !page.0.contains_key(&Page::position(chunk)) {
+            if page.locate(&(chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS)).is_empty() {
                 return Ok(false);
             }
         }

@@ -60,6 +60,9 @@ struct Running {
 pub(super) struct Machine {
     pub(super) disk: Arc<SimDisk>,
     pub(super) is_cut_off: AtomicBool,
+    /// Whether it gets commands, but no files.
+    pub(super) cannot_fetch: AtomicBool,
+    pub(super) id: Mutex<Option<String>>,
     running: Mutex<Option<Arc<Running>>>,
     /// The state from which it applies commands again after a restart, and their number so far.
     saved: Mutex<Option<(Bytes, usize)>>,
@@ -72,6 +75,8 @@ pub(super) struct World {
     is_cluster: AtomicBool,
     /// Whether commands are lost, delayed and repeated.
     pub(super) is_faulty: AtomicBool,
+    /// Whether a member cannot read patches.
+    pub(super) has_old_member: AtomicBool,
     commands: watch::Sender<Vec<Bytes>>,
     random: Mutex<Random>,
 }
@@ -81,6 +86,8 @@ impl World {
         let machine = |_| Machine {
             disk: SimDisk::new(),
             is_cut_off: false.into(),
+            cannot_fetch: false.into(),
+            id: Mutex::default(),
             running: Mutex::default(),
             saved: Mutex::default(),
         };
@@ -90,6 +97,7 @@ impl World {
             settings: Settings { compact_bytes: 2 << 20, ..Settings::new(DIRECTORY.into()) },
             is_cluster: false.into(),
             is_faulty: false.into(),
+            has_old_member: false.into(),
             commands: watch::Sender::default(),
             random: Mutex::new(Random::new(seed)),
         })
@@ -115,6 +123,11 @@ impl World {
         self.running(node).filter(|_| !self.machines[node].is_cut_off.load(Ordering::Relaxed))
     }
 
+    /// The state with which a machine would start.
+    pub(super) fn saved(&self, node: usize) -> Option<Bytes> {
+        lock(&self.machines[node].saved).clone().map(|(state, _)| state)
+    }
+
     pub(super) fn engine(&self, node: usize) -> Arc<Engine> {
         self.running(node).unwrap().engine.clone()
     }
@@ -125,7 +138,8 @@ impl World {
         let spawn = Arc::new(Process { spawn: self.runtime.spawn.clone(), killed });
         let runtime = Runtime { spawn, disk: self.machines[node].disk.clone(), ..self.runtime.clone() };
         let runtime = runtime.with_budget("/data", 16 << 20);
-        let settings = Settings { name: format!("node{node}"), ..self.settings.clone() };
+        let machine = lock(&self.machines[node].id).clone();
+        let settings = Settings { name: format!("node{node}"), machine, ..self.settings.clone() };
         let engine = Engine::open(runtime.clone(), settings, self.is_cluster()).await.unwrap();
         let running = Running { engine: engine.clone(), runtime, applied: watch::Sender::default(), kill };
         *lock(&self.machines[node].running) = Some(Arc::new(running));
@@ -217,6 +231,24 @@ impl Replicas for Member {
         self.node as u64
     }
 
+    fn all_read_patches(&self) -> bool {
+        !self.world.has_old_member.load(Ordering::Relaxed)
+    }
+
+    fn lacks_catalog(&self) -> bool {
+        false
+    }
+
+    async fn save_state(&self) -> Result<(), Error> {
+        let running =
+            self.world.running(self.node).ok_or_else(|| Error::Unavailable("stopped".to_owned()))?;
+        running.engine.sync_files()?;
+        if let Some(last) = running.applied.borrow().keys().next_back() {
+            *lock(&self.world.machines[self.node].saved) = Some((running.engine.state(), last + 1));
+        }
+        Ok(())
+    }
+
     async fn submit(&self, command: Bytes, _: bool) -> Result<Outcome, Error> {
         let world = &self.world;
         let fault = if world.is_faulty.load(Ordering::Relaxed) { world.below(25) } else { usize::MAX };
@@ -252,7 +284,8 @@ impl Replicas for Member {
 
     async fn fetch(&self, file: ChunkId) -> Result<Bytes, Error> {
         self.attempt(async {
-            for other in self.others() {
+            let can_fetch = !self.world.machines[self.node].cannot_fetch.load(Ordering::Relaxed);
+            for other in self.others().into_iter().filter(|_| can_fetch) {
                 if let Some(bytes) = other.engine.file(file).await {
                     return Some(bytes);
                 }

@@ -13,8 +13,9 @@ use super::{name, new_volume};
 use crate::chunk::BLOCK;
 use crate::{BLOCK_BYTES, Device, Error, Volumes as _};
 
-/// The blocks that are written: across the end of a chunk, and across the end of a page.
-const AREAS: [Range<u64>; 2] = [200..300, 262_100..262_200];
+/// The blocks that are written: across the end of a chunk, and across the end of a page. Three of the chunks can get
+/// enough patches to be rewritten, which may take more than one step.
+const AREAS: [Range<u64>; 3] = [110..256, 256..400, 262_000..262_180];
 
 /// The number of the write that each block has; none for zeros.
 type Content = BTreeMap<u64, u64>;
@@ -78,9 +79,9 @@ impl Run {
     /// Writes, zeroes, syncs or waits.
     async fn work(&mut self) -> Result<(), Error> {
         let world = self.world.clone();
-        let area = &AREAS[world.below(2)];
-        let first = area.start + world.below(100) as u64;
-        let longest = [1, 4, 100][world.below(3)];
+        let area = [AREAS[0].start..AREAS[1].end, AREAS[2].clone()][world.below(2)].clone();
+        let first = area.start + world.below(area.clone().count()) as u64;
+        let longest = [1, 4, 160][world.below(3)];
         let blocks = first..area.end.min(first + 1 + world.below(longest) as u64);
         let (mut next, offset) = (self.latest(), first * BLOCK_BYTES);
         let written = match world.below(20) {
@@ -225,6 +226,8 @@ fn run(seed: u64, prepare: impl Fn(&World)) -> Result<(), String> {
             if round == [0, 3, 10][seed as usize % 3] {
                 run.found().await;
             }
+            // A quarter of the clusters has an old member for a while, also after patches were written.
+            world.has_old_member.store(seed % 4 == 3 && (2..6).contains(&round), Ordering::Relaxed);
             run.fault().await?;
         }
         Ok(())
@@ -233,7 +236,7 @@ fn run(seed: u64, prepare: impl Fn(&World)) -> Result<(), String> {
 
 /// As `dockless_testkit::tier::seeds`, which this layer may not use.
 #[expect(clippy::disallowed_methods, reason = "the test runner chooses the tier, the developer the seed")]
-fn seeds(quick: u64, long: u64) -> Range<u64> {
+pub(super) fn seeds(quick: u64, long: u64) -> Range<u64> {
     let chosen = std::env::var("DOCKLESS_SEED").ok().map(|seed| seed.parse().unwrap());
     chosen.map_or(0..if std::env::var_os("DOCKLESS_LONG").is_some() { long } else { quick }, |seed| {
         seed..seed + 1

@@ -113,7 +113,7 @@ async fn only_unchanged_snapshots_of_trusted_nodes_are_accepted() {
     let registry = registry(dockless_registry::Settings::default());
     let (_directory, maker, _device) = node(&registry).await;
     let snapshot = maker.snapshot(&name("v"), &tag("one")).await.unwrap().name;
-    let (directory, key) = (tempfile::tempdir().unwrap(), maker.storage.key.public());
+    let (directory, key) = (tempfile::tempdir().unwrap(), maker.storage.key().public());
     let refused = engine(&registry, &directory, Vec::new()).await.create(clone_of(&snapshot)).await;
     assert!(matches!(refused, Err(Error::Untrusted(why)) if why.contains(&key)));
     let trusting = engine(&registry, &directory, vec![key]).await;
@@ -181,9 +181,70 @@ async fn a_backup_has_a_volume_that_is_in_use_and_keeps_its_last_complete_state(
         assert_eq!(sample(&*engine(&registry, &restored, Vec::new()).await, "v").await, content);
     }
     assert_eq!(back_up(true).await, (1, 0, 0));
-    let checked = check(&disk, backup.path(), false).unwrap();
+    let checked = check(&disk, backup.path(), None, false).unwrap();
     assert!(checked.findings.is_empty() && checked.files == 4);
     assert_eq!(crate::store::Store::new(disk.clone(), backup.path()).list(false).unwrap().len(), 4);
+}
+
+#[tokio::test]
+async fn a_full_volume_as_large_as_its_quota_has_room_for_one_snapshot() {
+    for each in [false, true] {
+        let quota = Quota { repositories: Pattern::parse("volumes/**").unwrap(), bytes: 16 * MIB, each };
+        let registry = registry(dockless_registry::Settings { quotas: vec![quota], ..Default::default() });
+        let directory = tempfile::tempdir().unwrap();
+        let engine = engine(&registry, &directory, Vec::new()).await;
+        engine.create(new_volume("v", 16 * MIB)).await.unwrap();
+        let device = engine.acquire(&name("v")).await.unwrap();
+        for mib in 0..16 {
+            fill(&*device, mib).await.unwrap();
+        }
+        engine.snapshot(&name("v"), &tag("one")).await.unwrap();
+        assert_eq!(registry.quotas().unwrap()[0].used, 16 * MIB);
+        assert!(matches!(engine.resize(&name("v"), 17 * MIB).await, Err(Error::Full(_))));
+        device.write(0, vec![99; MIB as usize].into()).await.unwrap();
+        assert!(matches!(engine.snapshot(&name("v"), &tag("two")).await, Err(Error::Full(_))));
+    }
+}
+
+#[tokio::test]
+async fn snapshots_and_backups_have_the_patches() {
+    let registry = registry(dockless_registry::Settings { gc_grace: Duration::ZERO, ..Default::default() });
+    let (_directory, live, device) = node(&registry).await;
+    live.snapshot(&name("v"), &tag("one")).await.unwrap();
+    device.write(MIB, vec![9; 4096].into()).await.unwrap();
+    let snapshot = live.snapshot(&name("v"), &tag("two")).await.unwrap();
+    registry.collect(Wait::None, Duration::from_secs(60)).await.unwrap();
+    let (disk, directory) = (Runtime::real().disk, tempfile::tempdir().unwrap());
+    let other = engine(&registry, &directory, vec![live.storage.key().public()]).await;
+    other.create(clone_of(&snapshot.name)).await.unwrap();
+    assert_eq!(sample(&other, "clone").await, [1, 9, 3, 0, 0]);
+
+    let (restored, directory) =
+        (tempfile::tempdir().unwrap(), live.freeze_all().await.unwrap().directory.unwrap());
+    let origin = Origin { directory, previous: false };
+    backup::copy(&disk, Some(&origin), &restored.path().join("volumes"), false).unwrap();
+    assert_eq!(sample(&*engine(&registry, &restored, Vec::new()).await, "v").await, [1, 9, 3, 0, 0]);
+}
+
+#[tokio::test]
+async fn a_backup_keeps_a_volume_with_a_lost_chunk_and_names_the_chunk() {
+    let registry = registry(dockless_registry::Settings::default());
+    let (_directory, live, _device) = node(&registry).await;
+    let (disk, earlier, empty) =
+        (Runtime::real().disk, tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let back_up = async |to: &TempDir| {
+        let frozen = live.freeze_all().await.unwrap();
+        let origin = Origin { directory: frozen.directory.unwrap(), previous: false };
+        let copied = backup::copy(&disk, Some(&origin), to.path(), false).unwrap();
+        (copied.volumes, [frozen.left_out, copied.left_out].concat())
+    };
+    back_up(&earlier).await;
+    let lost = super::files(&live).into_iter().max_by_key(|file| disk.stat(file).unwrap().size).unwrap();
+    disk.remove(&lost).unwrap();
+    assert_eq!(back_up(&earlier).await, (1, Vec::new()));
+    let (volumes, left_out) = back_up(&empty).await;
+    let chunk = format!("the chunk {} of the volume v", lost.file_name().unwrap().display());
+    assert_eq!((volumes, left_out), (1, vec![(chunk, "it is missing or damaged".to_owned())]));
 }
 
 #[tokio::test]
@@ -191,7 +252,7 @@ async fn a_check_names_a_log_whose_lease_file_is_damaged() {
     let (disk, directory) = (Runtime::real().disk, tempfile::tempdir().unwrap());
     let log = directory.path().join(crate::storage::LOGS).join("one");
     disk.create_dir_all(&log).unwrap();
-    assert!(check(&disk, directory.path(), false).unwrap().findings.is_empty());
+    assert!(check(&disk, directory.path(), None, false).unwrap().findings.is_empty());
     dockless_runtime::disk::write_file_durable(&*disk, &log.join("lease"), b"damaged", false).unwrap();
-    assert_eq!(check(&disk, directory.path(), false).unwrap().findings[0].file, log.join("lease"));
+    assert_eq!(check(&disk, directory.path(), None, false).unwrap().findings[0].file, log.join("lease"));
 }

@@ -232,4 +232,40 @@ async fn volumes_are_refused_while_a_member_has_an_older_release() {
     second.node.cluster.member().unwrap().survey().await;
     second.create().await.unwrap();
     assert!(member.check_joiner(Versions::BASELINE).unwrap_err().to_string().contains("has volumes"));
+    let without_patches = Versions { volumes: 0, ..Versions::OWN };
+    assert!(member.check_joiner(without_patches).unwrap_err().to_string().contains("has volumes"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_with_nothing_to_copy_has_the_volume_after_a_restart_without_a_quorum() {
+    let first = Host::start().await;
+    first.create().await.unwrap();
+    let device = first.acquire().await.unwrap();
+    write(&*device, 0, MIB).await;
+    device.release().await.unwrap();
+    first.node.cluster.create().await.unwrap();
+    // As on a clone of the first machine.
+    let (node, disk) = (Node::start().await, Runtime::real().disk);
+    let [from, to] = [&first.node, &node].map(|node| node.directory.path().join("volumes"));
+    disk.create_dir_all(&to).unwrap();
+    let key = dockless_volume::KEY_FILE;
+    dockless_runtime::disk::link_file(&from.join(key), &to.join(key)).unwrap();
+    let second = Host::of(node).await;
+    assert_eq!(second.volumes.node().id, first.volumes.node().id);
+    second.node.cluster.join(first.node.cluster.token().unwrap()).await.unwrap();
+    assert_ne!(second.volumes.node().id, first.volumes.node().id);
+
+    let clock = Runtime::real().clock;
+    let is_copied = async {
+        while first.node.cluster.status().await.members.iter().any(|member| member.missing_blobs != Some(0)) {
+            clock.sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(&*clock, Duration::from_secs(60), is_copied).await.unwrap();
+    first.stop().await;
+    let second = second.restart().await;
+    assert!(second.volumes.lacks_first_quorum().await);
+    let frozen = dockless_registry::VolumeStorage::freeze_all(&*second.volumes).await.unwrap();
+    let checked = dockless_volume::check(&disk, &frozen.directory.unwrap(), None, false).unwrap();
+    assert!(frozen.may_be_outdated && checked.findings.is_empty() && checked.files == 2, "{checked:?}");
 }

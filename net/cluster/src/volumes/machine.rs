@@ -6,11 +6,12 @@
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use dockless_runtime::Runtime;
 use dockless_runtime::disk::{read_file, write_file_durable};
+use dockless_runtime::{Disk, Runtime};
 use dockless_volume::{Engine, Outcome};
 use futures_util::{Stream, TryStreamExt as _};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
@@ -33,6 +34,8 @@ pub(super) struct VolumeMachine {
     tickets: Arc<Tickets<Outcome>>,
     meta: Meta,
     applied: watch::Sender<u64>,
+    /// Set to the number of an entry before the engine gets it.
+    pub(super) begun: Arc<AtomicU64>,
 }
 
 /// The last state that is durable. The raft cuts its log up to there.
@@ -58,6 +61,8 @@ impl Saved {
                 return Ok(());
             }
             this.engine.sync_files()?;
+            // Replaced chunks are deleted only after this.
+            this.runtime.budget.release_ballast();
             let progress = to_json(&Progress::new(meta.last_log_id, &meta.last_membership));
             let length = u32::try_from(progress.len()).map_err(io::Error::other)?.to_le_bytes();
             write_file_durable(
@@ -94,6 +99,21 @@ fn decode(bytes: &Bytes) -> Result<(Meta, Bytes), FormatError> {
     Ok((meta, bytes.slice_ref(state)))
 }
 
+fn read_state(disk: &dyn Disk, path: &Path) -> io::Result<Option<(Meta, Bytes)>> {
+    match read_file(disk, path, FILE_BYTES_MAX) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => Ok(Some(decode(&read?.into())?)),
+    }
+}
+
+/// The last [`Engine::state`] that a stopped member has saved in the `directory` of its cluster. Blocks.
+///
+/// # Errors
+/// If the file cannot be read.
+pub fn saved_volumes(disk: &dyn Disk, directory: &Path) -> io::Result<Option<Bytes>> {
+    Ok(read_state(disk, &directory.join(super::DIRECTORY).join(FILE))?.map(|(_, state)| state))
+}
+
 impl VolumeMachine {
     /// Sets the engine to the saved state. Blocks.
     pub(super) fn open(
@@ -105,16 +125,13 @@ impl VolumeMachine {
         let path = directory.join(FILE);
         // The last process may have died before the file was durable.
         runtime.disk.sync_dir(directory)?;
-        let state = match read_file(&*runtime.disk, &path, FILE_BYTES_MAX) {
-            Err(error) if error.kind() == ErrorKind::NotFound => None,
-            read => Some(decode(&read?.into())?),
-        };
+        let state = read_state(&*runtime.disk, &path)?;
         engine.install(state.as_ref().map(|(_, state)| state))?;
         let meta: Meta = state.as_ref().map(|(meta, _)| meta.clone()).unwrap_or_default();
         let applied = watch::Sender::new(meta.last_log_id.map_or(0, |id| id.index));
         let saved =
             Arc::new(Saved { runtime, engine, path, state: Mutex::new(state), writing: Mutex::default() });
-        Ok(Self { saved, tickets, meta, applied })
+        Ok(Self { saved, tickets, meta, applied, begun: Arc::default() })
     }
 
     /// Publishes the number of the last applied entry.
@@ -136,6 +153,7 @@ impl RaftStateMachine<Types> for VolumeMachine {
         S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
+            self.begun.store(entry.log_id.index, Ordering::SeqCst);
             match entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Membership(membership) => {
@@ -161,6 +179,7 @@ impl RaftStateMachine<Types> for VolumeMachine {
 
     async fn install_snapshot(&mut self, meta: &Meta, state: State) -> Result<(), io::Error> {
         let State::Volumes(state) = state else { return Err(FormatError("state of volumes").into()) };
+        self.begun.store(meta.last_log_id.map_or(0, |id| id.index), Ordering::SeqCst);
         self.saved.engine.install(Some(&state))?;
         self.saved.save(meta.clone(), state).await?;
         self.meta = meta.clone();

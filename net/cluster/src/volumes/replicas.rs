@@ -209,6 +209,19 @@ impl Replicas for ClusterReplicas {
         self.id
     }
 
+    fn all_read_patches(&self) -> bool {
+        self.member.upgrade().is_some_and(|member| member.all_read_patches())
+    }
+
+    fn lacks_catalog(&self) -> bool {
+        self.member.upgrade().is_some_and(|member| member.has_volume_group() && member.volumes.applied() == 0)
+    }
+
+    async fn save_state(&self) -> Result<(), Error> {
+        let is_saved = self.running()?.save_applied_volumes().await;
+        is_saved.then_some(()).ok_or_else(|| unavailable("the catalog of volumes was not saved in time"))
+    }
+
     async fn submit(&self, command: Bytes, is_repeatable: bool) -> Result<Outcome, Error> {
         let member = self.running()?;
         member.with_quorum(COMMAND_MAX, member.submit_to_volumes(command, is_repeatable).boxed()).await

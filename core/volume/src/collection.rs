@@ -1,0 +1,181 @@
+//! Garbage collection of the chunk store and the logs. On its way, it finds the files that this node lacks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use dockless_runtime::disk::remove_tree;
+use tokio::sync::OwnedMutexGuard;
+
+use crate::chunk::{ChunkId, Root};
+use crate::error::Error;
+use crate::lease_file::{LeaseFile, directories_in, lock_directory};
+use crate::lock;
+use crate::name::VolumeName;
+use crate::storage::Storage;
+use crate::store::ReadError;
+
+/// Lacking files that one collection returns.
+const LACKING_MAX: usize = 10_000;
+
+/// The files of volumes that are missing or damaged on this node.
+#[derive(Default)]
+pub(crate) struct Lacking {
+    /// Their number, for each volume that has any. Files of a missing page count once it has arrived.
+    pub(crate) by_volume: BTreeMap<VolumeName, u64>,
+    /// The [`State::new_roots`](crate::storage::State::new_roots) that they were counted for.
+    pub(crate) new_roots: u64,
+}
+
+/// A running collection. Files that are used meanwhile stay.
+struct Collection {
+    storage: Arc<Storage>,
+    _alone: OwnedMutexGuard<()>,
+}
+
+impl Drop for Collection {
+    fn drop(&mut self) {
+        self.storage.store.set_collecting(false);
+    }
+}
+
+/// Compares the files of the store with those that are in use.
+struct Marks<'a> {
+    storage: &'a Storage,
+    files: Vec<ChunkId>,
+    is_used: Vec<bool>,
+    damaged: BTreeSet<ChunkId>,
+    /// The pages that were read, each with the number of its files that are lacking.
+    pages: BTreeMap<ChunkId, u64>,
+    lacking: BTreeSet<ChunkId>,
+    /// Whether all that is in use is known.
+    is_complete: bool,
+}
+
+impl Marks<'_> {
+    /// Returns how many of the files are lacking.
+    fn mark_files(&mut self, files: impl IntoIterator<Item = ChunkId>) -> u64 {
+        let mut count = 0;
+        for file in files {
+            let position = self.files.binary_search(&file).inspect(|position| self.is_used[*position] = true);
+            if position.is_err() || self.damaged.contains(&file) {
+                count += 1;
+                self.lacking.extend((self.lacking.len() < LACKING_MAX).then_some(file));
+            }
+        }
+        count
+    }
+
+    /// Returns how many files of a root are lacking. Blocks.
+    fn mark_root(&mut self, root: &Root) -> Result<u64, Error> {
+        let mut count = 0;
+        for (_, id) in root.pages.iter().copied() {
+            if !self.pages.contains_key(&id) {
+                let files = match self.storage.store.read_page(id) {
+                    Ok(page) => page.files().collect(),
+                    // Any file may be one of its chunks.
+                    Err(ReadError::Lacking(_)) => {
+                        self.is_complete = false;
+                        self.damaged.insert(id);
+                        Vec::new()
+                    }
+                    Err(ReadError::Other(error)) => return Err(error),
+                };
+                let lacking = self.mark_files(files.into_iter().chain([id]));
+                self.pages.insert(id, lacking);
+            }
+            count += self.pages[&id];
+        }
+        Ok(count)
+    }
+}
+
+impl Storage {
+    /// Deletes the files and logs that nothing uses, and returns files that are in use but missing or damaged.
+    pub(crate) async fn collect(self: &Arc<Self>) -> Result<Vec<ChunkId>, Error> {
+        let collection =
+            Collection { _alone: self.collecting.clone().lock_owned().await, storage: self.clone() };
+        let mark = move || {
+            collection.storage.store.set_collecting(true);
+            collection.storage.find_unused().map(|found| (collection, found))
+        };
+        let (collection, (unused, lacking)) = self.runtime.blocking("volumes-collect", mark).await??;
+        // After a power cut, a member must not return to a catalog whose files it has deleted.
+        if let Some(replicas) = self.replicas()
+            && let Err(error) = replicas.save_state().await
+        {
+            tracing::debug!(%error, "unused chunks of volumes stay until their catalog is saved");
+            return Ok(lacking);
+        }
+        let sweep = move || {
+            let storage = collection.storage.clone();
+            unused.into_iter().try_for_each(|file| storage.store.delete(file))?;
+            drop(collection);
+            storage.collect_logs()
+        };
+        self.runtime.blocking("volumes-collect", sweep).await??;
+        Ok(lacking)
+    }
+
+    /// The files that are surely unused, and those that are lacking. Blocks.
+    fn find_unused(&self) -> Result<(Vec<ChunkId>, Vec<ChunkId>), Error> {
+        let files = self.store.list(false)?;
+        let (is_complete, new_roots, volumes, staged, pinned) = {
+            let state = self.state.borrow();
+            let staged: Vec<Root> = state.catalog().staged.values().map(|(root, _)| root.clone()).collect();
+            (
+                self.is_current_in(&state),
+                state.new_roots,
+                state.catalog().references(),
+                staged,
+                self.store.pinned(),
+            )
+        };
+        let mut marks = Marks {
+            storage: self,
+            is_used: vec![false; files.len()],
+            files,
+            damaged: self.store.damaged(),
+            pages: BTreeMap::new(),
+            lacking: BTreeSet::new(),
+            is_complete,
+        };
+        let mut by_volume = BTreeMap::new();
+        for (name, root, tail) in volumes {
+            let count = marks.mark_root(&root)? + marks.mark_files(tail);
+            by_volume.extend((count > 0).then_some((name, count)));
+        }
+        staged.iter().try_for_each(|root| marks.mark_root(root).map(drop))?;
+        // A pin may name a file before it is written.
+        let lacking = std::mem::take(&mut marks.lacking);
+        for (root, files) in pinned {
+            marks.mark_root(&root)?;
+            marks.mark_files(files);
+        }
+        *lock(&self.lacking) = Lacking { by_volume, new_roots };
+        let unused =
+            marks.files.iter().zip(&marks.is_used).filter(|(_, is_used)| marks.is_complete && !**is_used);
+        Ok((unused.map(|(file, _)| *file).collect(), lacking.into_iter().collect()))
+    }
+
+    /// Blocks.
+    fn collect_logs(&self) -> Result<(), Error> {
+        let disk = &*self.runtime.disk;
+        // Before the look at the catalog, which has a lease before its directory exists.
+        let directories = directories_in(disk, &self.logs())?;
+        let leased: BTreeSet<String> = {
+            let state = self.state.borrow();
+            if !self.is_current_in(&state) {
+                return Ok(());
+            }
+            state.catalog().volumes.values().filter_map(LeaseFile::of).map(|file| file.directory()).collect()
+        };
+        for directory in
+            directories.iter().filter(|name| !leased.contains(*name)).map(|name| self.logs().join(name))
+        {
+            if let Some(_locked) = lock_directory(disk, &directory)? {
+                remove_tree(disk, &directory)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,243 @@
+//! A page while it is compacted. Decides which chunks are rewritten and which packs are emptied, without I/O.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use crate::chunk::{BLOCK, CHUNK_BLOCKS};
+use crate::extents::Extent;
+use crate::page::{PAGE_BLOCKS, Page, Patch, SizedFile, ZEROS};
+
+/// A chunk is rewritten when this many of its blocks have changed. That writes at most twice their bytes; a higher
+/// number would save writes, and take more space.
+const REWRITE_FROM: u32 = CHUNK_BLOCKS / 2;
+
+/// Fewer new blocks than this do not pay for a file and a sync of their own.
+const OWN_FILE_FROM: u32 = CHUNK_BLOCKS / 8;
+
+/// The packs of a page may have twice the blocks that are in use, and this many more.
+const DEAD_BLOCKS_SLACK: u32 = 16;
+
+/// A page may have a pack for this many blocks in use, and as many packs more.
+const BLOCKS_PER_PACK: u32 = 64;
+
+/// From this many packs on, they are combined whatever the allowance, so that the page fits into its file.
+const PACKS_MAX: usize = 8_192;
+
+/// How changes are stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Policy {
+    /// As patches, until rewriting their chunk pays.
+    Patch,
+    /// The disk is nearly full, and patches take space beside the blocks that they hide.
+    SaveSpace,
+    /// A member of the cluster cannot read patches.
+    WholeChunks,
+}
+
+/// The blocks that one step may write beyond those of the log.
+pub(super) struct Allowance {
+    pub(super) blocks: u64,
+    /// Whether work was left for a later step.
+    pub(super) has_refused: bool,
+}
+
+impl Allowance {
+    fn take(&mut self, blocks: u32) -> bool {
+        let left = self.blocks.checked_sub(blocks.into());
+        self.blocks = left.unwrap_or(self.blocks);
+        self.has_refused |= left.is_none();
+        left.is_some()
+    }
+}
+
+/// Where a block is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Slot {
+    /// In its chunk, or zero if there is none.
+    Unchanged,
+    Zero,
+    Packed {
+        pack: u16,
+        position: u8,
+    },
+    /// In the log, or in a pack that is being emptied.
+    Loose,
+}
+
+pub(super) struct Draft {
+    /// The first block of the page.
+    origin: u32,
+    chunks: BTreeMap<u16, SizedFile>,
+    packs: Vec<SizedFile>,
+    /// The blocks of the chunks that have patches or changes.
+    changed: BTreeMap<u16, Vec<Slot>>,
+}
+
+impl Draft {
+    /// The page `number` with the changes that the log has for it.
+    pub(super) fn new(number: u32, page: &Page, newer: &[Extent]) -> Self {
+        let (origin, chunks, packs) = (number * PAGE_BLOCKS, page.chunks.clone(), page.packs.clone());
+        let mut draft = Self { origin, chunks, packs, changed: BTreeMap::new() };
+        for patch in &page.patches {
+            for (slot, position) in draft.slots(&patch.blocks()).iter_mut().zip(patch.position..=u8::MAX) {
+                *slot = if patch.pack == ZEROS {
+                    Slot::Zero
+                } else {
+                    Slot::Packed { pack: patch.pack, position }
+                };
+            }
+        }
+        for extent in newer {
+            let (mut next, end) = (extent.blocks.start - origin, extent.blocks.end - origin);
+            while next < end {
+                let position = Page::position(next / CHUNK_BLOCKS);
+                let part = next..end.min((next + 1).next_multiple_of(CHUNK_BLOCKS));
+                let slot = match extent.data {
+                    Some(_) => Slot::Loose,
+                    None if draft.chunks.contains_key(&position) => Slot::Zero,
+                    None => Slot::Unchanged,
+                };
+                if slot != Slot::Unchanged || draft.changed.contains_key(&position) {
+                    draft.slots(&part).fill(slot);
+                }
+                next = part.end;
+            }
+        }
+        draft
+    }
+
+    /// The slots of blocks of the page that lie within one chunk.
+    fn slots(&mut self, blocks: &Range<u32>) -> &mut [Slot] {
+        let chunk = self.changed.entry(Page::position(blocks.start / CHUNK_BLOCKS));
+        let slots = chunk.or_insert_with(|| vec![Slot::Unchanged; CHUNK_BLOCKS as usize]);
+        &mut slots[(blocks.start % CHUNK_BLOCKS) as usize..][..blocks.len()]
+    }
+
+    /// The slots of all changed chunks, each with its block in the page.
+    fn all_slots(&self) -> impl Iterator<Item = (u32, Slot)> + '_ {
+        let chunks = self.changed.iter();
+        chunks
+            .flat_map(|(position, slots)| (u32::from(*position) * CHUNK_BLOCKS..).zip(slots.iter().copied()))
+    }
+
+    /// The chunks to rewrite now, by their number in the volume.
+    pub(super) fn chunks_to_rewrite(&self, policy: Policy, allowance: &mut Allowance) -> Vec<u32> {
+        let mut chosen = Vec::new();
+        for (position, slots) in &self.changed {
+            let (mut loose, mut packed, mut zeros) = (0, 0, 0);
+            for slot in slots {
+                match slot {
+                    Slot::Unchanged => {}
+                    Slot::Zero => zeros += 1,
+                    Slot::Packed { .. } => packed += 1,
+                    Slot::Loose => loose += 1,
+                }
+            }
+            let (changed, stored) = (loose + packed + zeros, self.chunks.get(position).map_or(0, blocks_in));
+            let copied = packed + stored.min(CHUNK_BLOCKS - changed);
+            let pays = changed >= REWRITE_FROM
+                || stored > 0 && (2 * zeros >= stored || policy == Policy::SaveSpace)
+                || copied == 0 && (loose == 0 || loose >= OWN_FILE_FROM);
+            if policy == Policy::WholeChunks || pays && allowance.take(copied) {
+                chosen.push(self.origin / CHUNK_BLOCKS + u32::from(*position));
+            }
+        }
+        chosen
+    }
+
+    /// Takes a rewritten chunk; `None` if it has only zeros.
+    pub(super) fn set_chunk(&mut self, chunk: u32, file: Option<SizedFile>) {
+        let position = Page::position(chunk);
+        self.changed.remove(&position);
+        self.chunks.remove(&position);
+        self.chunks.extend(file.map(|file| (position, file)));
+    }
+
+    /// The packs whose blocks should move into new ones, because they are mostly dead or too many.
+    pub(super) fn packs_to_empty(&self, allowance: &mut Allowance) -> Vec<(u16, SizedFile)> {
+        let mut live = vec![0; self.packs.len()];
+        for (_, slot) in self.all_slots() {
+            if let Slot::Packed { pack, .. } = slot {
+                live[usize::from(pack)] += 1;
+            }
+        }
+        let all_live: u32 = live.iter().sum();
+        let packs = live.into_iter().zip((0..).zip(self.packs.iter().copied()));
+        let mut packs: Vec<(u32, (u16, SizedFile))> = packs.filter(|(live, _)| *live > 0).collect();
+        packs.sort_unstable();
+        let dead_in = |live: u32, file: &SizedFile| blocks_in(file).saturating_sub(live);
+        let mut dead: u32 = packs.iter().map(|(live, (_, file))| dead_in(*live, file)).sum();
+        let (count, limit) = (packs.len(), (all_live / BLOCKS_PER_PACK + BLOCKS_PER_PACK) as usize);
+        // Half of the limit, so that the next small pack does not cause this again.
+        let surplus = if count > limit { count - limit / 2 } else { 0 };
+        let mut chosen = Vec::new();
+        for (live, (pack, file)) in packs {
+            let is_needed = chosen.len() < surplus || dead > all_live + DEAD_BLOCKS_SLACK;
+            if !is_needed || count - chosen.len() < PACKS_MAX && !allowance.take(live) {
+                break;
+            }
+            dead -= dead_in(live, &file);
+            chosen.push((pack, file));
+        }
+        chosen
+    }
+
+    /// Makes the blocks of these packs loose, and returns all loose blocks of the volume in order.
+    pub(super) fn loosen(&mut self, mut packs: Vec<u16>) -> Vec<u32> {
+        packs.sort_unstable();
+        for slot in self.changed.values_mut().flatten() {
+            if matches!(slot, Slot::Packed { pack, .. } if packs.binary_search(pack).is_ok()) {
+                *slot = Slot::Loose;
+            }
+        }
+        let loose = self.all_slots().filter(|(_, slot)| *slot == Slot::Loose);
+        loose.map(|(block, _)| self.origin + block).collect()
+    }
+
+    /// Takes a new pack that has these blocks of the volume; `None` if they are all zero.
+    pub(super) fn add_pack(&mut self, blocks: &[u32], file: Option<SizedFile>) {
+        let pack = self.packs.len() as u16;
+        self.packs.extend(file);
+        for (block, position) in blocks.iter().zip(0..=u8::MAX) {
+            let block = block - self.origin;
+            self.slots(&(block..block + 1))
+                .fill(file.map_or(Slot::Zero, |_| Slot::Packed { pack, position }));
+        }
+    }
+
+    /// The new page, without the packs that nothing refers to.
+    pub(super) fn finish(self) -> Page {
+        let (mut packs, mut patches) = (Vec::new(), Vec::<Patch>::new());
+        let mut numbers = vec![None; self.packs.len()];
+        for (block, slot) in self.all_slots() {
+            let (pack, position) = match slot {
+                Slot::Unchanged => continue,
+                Slot::Loose => unreachable!("each loose block was put into a pack"),
+                Slot::Zero => (ZEROS, (block % CHUNK_BLOCKS) as u8),
+                Slot::Packed { pack, position } => {
+                    let number = numbers[usize::from(pack)].get_or_insert_with(|| {
+                        packs.push(self.packs[usize::from(pack)]);
+                        (packs.len() - 1) as u16
+                    });
+                    (*number, position)
+                }
+            };
+            match patches.last_mut() {
+                Some(last)
+                    if (last.blocks().end, last.pack) == (block, pack)
+                        && block % CHUNK_BLOCKS > 0
+                        && position.checked_sub(1) == Some(last.position + last.further) =>
+                {
+                    last.further += 1;
+                }
+                _ => patches.push(Patch { block, pack, position, further: 0 }),
+            }
+        }
+        Page { chunks: self.chunks, packs, patches }
+    }
+}
+
+/// The header of a file is shorter than a block.
+fn blocks_in((_, bytes): &SizedFile) -> u32 {
+    bytes / BLOCK as u32
+}
