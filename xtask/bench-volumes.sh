@@ -1,8 +1,9 @@
 #!/bin/bash
 # Volumes of one node and of three, beside ext4 on a plain loop device, in interleaved rounds.
-# Needs root, curl and Debian's postgresql-15. Usage: bench-volumes.sh DOCKLESS [ROUNDS] [SECONDS]
+# Needs root, curl and Debian's postgresql-15. Usage: bench-volumes.sh DOCKLESS [ROUNDS] [SECONDS] [SCALE]
+# The default scale of pgbench gives a database of 1 GiB.
 set -euo pipefail
-dockless=$(realpath "$1") rounds=${2:-3} seconds=${3:-20}
+dockless=$(realpath "$1") rounds=${2:-3} seconds=${3:-20} scale=${4:-70}
 PATH=/usr/lib/postgresql/15/bin:$PATH
 work=$(mktemp -d /var/tmp/dockless-bench.XXXXXX)
 chmod 755 "$work"
@@ -93,12 +94,12 @@ for place in plain one three; do
     install -d -o postgres "$place/pg" "$place.socket"
     postgres initdb -N -A trust "$place/pg" >/dev/null
     postgres pg_ctl -s -w -t 300 -D "$place/pg" -l "$place.socket/log" -o "-k $work/$place.socket -c listen_addresses=" start
-    pgbench -q -i -s 2 -h "$work/$place.socket" -U postgres postgres 2>/dev/null
+    pgbench -q -i -s "$scale" -h "$work/$place.socket" -U postgres postgres 2>/dev/null
     sync -f "$place"
 done
 
 tar -cf files.tar -C /usr include
-compare "pgbench with 4 clients, transactions per second" bench
+compare "pgbench at scale $scale with 4 clients, transactions per second" bench
 compare "tar -x of $(tar -tf files.tar | wc -l) entries ($(du -m files.tar | cut -f1) MiB) and sync, ms" milliseconds untar
 compare "256 MiB written and synced, ms" write
 

@@ -28,6 +28,7 @@ mod servers;
 mod starts;
 mod swarm;
 mod table;
+mod volumes;
 
 use std::path::{Path, PathBuf};
 
@@ -36,7 +37,7 @@ use table::Table;
 type Measure = fn(&Path, &Plan, &mut Table) -> Result<(), String>;
 
 /// The groups of rows. Their titles are also the headings of `docs/benchmarks/methods.md`.
-const GROUPS: [(&str, Measure); 15] = [
+const GROUPS: [(&str, Measure); 16] = [
     ("Pulls", rows::request_rows),
     ("Pushes", rows::push_rows),
     ("Container engines", engines::rows),
@@ -50,6 +51,7 @@ const GROUPS: [(&str, Measure); 15] = [
     ("Mirror", mirror::rows),
     ("Lazy start", lazy::rows),
     ("Cluster", cluster::rows),
+    ("Volumes", volumes::rows),
     ("Object storage", objects::rows),
     ("Named Data Networking", ndn::rows),
 ];

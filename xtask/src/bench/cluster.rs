@@ -82,7 +82,7 @@ fn changes(name: &str, to: SocketAddr, connections: u64, count: u64) -> Vec<Stri
     words
 }
 
-fn command(root: &Path, node: &Server, words: &[&str]) -> Result<String, String> {
+pub(super) fn command(root: &Path, node: &Server, words: &[&str]) -> Result<String, String> {
     let mut command = Command::new(root.join("target/release/dockless"));
     let output =
         command.args(words).arg("--data").arg(&node.data).output().map_err(|error| error.to_string())?;
@@ -94,7 +94,7 @@ fn command(root: &Path, node: &Server, words: &[&str]) -> Result<String, String>
 }
 
 /// Three nodes of one cluster.
-fn three(root: &Path, folder: &Path) -> Result<Vec<Server>, String> {
+pub(super) fn three(root: &Path, folder: &Path) -> Result<Vec<Server>, String> {
     std::fs::create_dir_all(folder).map_err(|error| error.to_string())?;
     let start = |number: usize| {
         let config = folder.join(format!("{number}.toml"));
