@@ -12,6 +12,7 @@ mod client_files;
 mod cluster;
 mod commit;
 mod completion;
+mod copy;
 mod du;
 mod encryption;
 mod engines;
@@ -20,14 +21,18 @@ mod files;
 mod fsck;
 mod gc;
 mod healthcheck;
+mod history;
 mod hold_mounts;
 mod import;
 mod inspect;
 mod kubernetes;
+mod login;
+mod logins;
 mod ls;
 mod mirror;
 mod missing;
 mod mount;
+mod move_in;
 mod ndn;
 mod org;
 mod prefetch;
@@ -37,6 +42,7 @@ mod public;
 mod pulls;
 mod reach;
 mod reference;
+mod replicate;
 mod rm;
 mod scan;
 mod serve;
@@ -83,7 +89,7 @@ Reach it from other machines:
   dockless trust HOST:5000               on each of them, as root
 
 Manage a node from another machine:
-  docker login HOST:5000                 or podman login
+  docker login HOST:5000                 or podman login, or dockless login
   dockless --host HOST ls
 
 Exit codes:
@@ -138,6 +144,8 @@ enum Commands {
     Snapshotter(snapshotter::Snapshotter),
     /// Add a tag to a manifest
     Tag(tag::Tag),
+    /// List the images that a tag has named, to go back to one
+    History(history::History),
     /// Remove tags, manifests, blobs or repositories
     Rm(rm::Rm),
     /// Sign an image for cosign and notation
@@ -148,6 +156,16 @@ enum Commands {
     Scan(scan::Scan),
     /// Show the disk usage of repositories
     Du(du::Du),
+    /// Copy images between this node and other registries
+    Copy(copy::CopyImages),
+    /// Take over the images of a running registry, without downtime
+    MoveIn(move_in::MoveIn),
+    /// Run a replication rule now, and compare all its tags
+    Replicate(replicate::Replicate),
+    /// Log in to a registry, for `copy`, `move-in` and `--host`
+    Login(login::Login),
+    /// Remove a login of `dockless login`
+    Logout(login::Logout),
     /// Write images to a directory or an archive, for machines without a network
     Export(export::Export),
     /// Import images from a directory, an archive or the storage of another registry
@@ -232,6 +250,8 @@ impl Commands {
                 | Self::Restore(_)
                 | Self::Fsck(_)
                 | Self::Trust(_)
+                | Self::Login(_)
+                | Self::Logout(_)
                 | Self::Client(_)
                 | Self::Mirror(_)
                 | Self::Snapshotter(_)
@@ -369,6 +389,12 @@ fn dispatch(command: Commands) -> Result<(), Failure> {
         Commands::Sign(sign) => block_on(sign.run()),
         Commands::Verify(verify) => block_on(verify.run()),
         Commands::Du(du) => block_on(du.run()),
+        Commands::History(history) => block_on(history.run()),
+        Commands::Copy(copy) => block_on(copy.run()),
+        Commands::MoveIn(move_in) => block_on(move_in.run()),
+        Commands::Replicate(replicate) => block_on(replicate.run()),
+        Commands::Login(login) => block_on(login.run()),
+        Commands::Logout(logout) => logout.run(),
         Commands::Export(export) => block_on(export.run()),
         Commands::Import(import) => block_on(import.run()),
         Commands::Encrypt(encrypt) => block_on(encrypt.run()),

@@ -15,6 +15,7 @@ pub(crate) mod ndn;
 pub(crate) mod openid;
 mod parts;
 pub(crate) mod reference;
+pub(crate) mod replication;
 mod s3;
 pub(crate) mod scan;
 mod secret;
@@ -227,6 +228,7 @@ impl Settings {
         scan::Scan::check(&self.scan)?;
         self.trust.check_scans(!self.scan.is_empty())?;
         sync::Sync::check(self)?;
+        replication::Replication::check(self)?;
         self.access.token.check()?;
         self.ndn.check()?;
         self.index.check()?;

@@ -13,6 +13,8 @@ mod cluster;
 #[cfg(test)]
 mod conformance;
 #[cfg(test)]
+mod copy;
+#[cfg(test)]
 mod encryption;
 #[cfg(test)]
 mod formats;

@@ -2,6 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "writes the configuration of nodes")]
 
 mod older_clients;
+mod replication;
 mod scans;
 mod sync;
 mod webhooks;

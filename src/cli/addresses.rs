@@ -15,11 +15,14 @@ use dockless_runtime::{Disk as _, Runtime, timeout};
 
 use super::NodeArgs;
 use super::admin_client::remote::Remote;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 
 /// The placeholders in `--help` of arguments that name images.
 const IMAGE_ARGUMENTS: [&str; 8] =
     ["IMAGE", "NEW", "PREFIX", "REPOSITORY", "REPOSITORY[:TAG]", "REPOSITORY|DIGEST", "SOURCE", "TARGET"];
+
+/// For `import` and `export` with an address.
+const COPY_HINT: &str = "`dockless copy SOURCE TARGET` copies images from and to other registries";
 
 /// The time limit for resolving a host name. A user waits for it.
 const RESOLVED_WITHIN: Duration = Duration::from_secs(5);
@@ -33,11 +36,14 @@ pub(super) fn check(mut command: &Command, mut matches: &ArgMatches) -> Result<(
         let Some(subcommand) = command.find_subcommand(name) else { break };
         (command, matches) = (subcommand, inner);
     }
-    let mut images = Vec::new();
+    if command.get_name() == "copy" {
+        return Ok(());
+    }
+    let (mut images, is_transfer) = (Vec::new(), matches!(command.get_name(), "import" | "export"));
     for argument in command.get_arguments() {
         let id = argument.get_id().as_str();
         if let Ok(Some(mut paths)) = matches.try_get_many::<PathBuf>(id) {
-            paths.try_for_each(|path| check_path(path))?;
+            paths.try_for_each(|path| check_path(path, is_transfer && matches!(id, "path" | "to")))?;
         } else if names_images(argument) {
             images.extend(matches.get_raw(id).into_iter().flatten().filter_map(|value| value.to_str()));
         }
@@ -49,7 +55,13 @@ pub(super) fn check(mut command: &Command, mut matches: &ArgMatches) -> Result<(
         return Ok(());
     }
     let node = NodeArgs::from_arg_matches(matches).map_err(|error| Failure::usage(error.to_string()))?;
-    super::block_on(check_images(&node, &images))
+    super::block_on(check_images(&node, &images)).map_err(|failure| match &failure.hint {
+        Some(hint) if is_transfer && failure.exit == Exit::Usage => {
+            let hint = format!("{COPY_HINT}; {hint}");
+            failure.hint(hint)
+        }
+        _ => failure,
+    })
 }
 
 fn names_images(argument: &Arg) -> bool {
@@ -113,15 +125,35 @@ async fn resolve(address: &str) -> Vec<SocketAddr> {
     }
 }
 
-/// Refuses an address where a path is expected, unless a local directory of that name exists.
-fn check_path(path: &Path) -> Result<(), Failure> {
+/// Refuses an address where a path is expected, unless a local directory of that name exists. Where the user
+/// `may_mean_registry`, the name of an image with its host counts as an address too.
+fn check_path(path: &Path, may_mean_registry: bool) -> Result<(), Failure> {
     let Some(text) = path.to_str() else { return Ok(()) };
     let first = text.split('/').next().unwrap_or_default();
-    if !looks_like_address(text) || RealDisk.stat(Path::new(first)).is_ok() {
+    if !(looks_like_address(text) || (may_mean_registry && begins_with_host(text)))
+        || RealDisk.stat(Path::new(first)).is_ok()
+    {
         return Ok(());
     }
+    let copy = if may_mean_registry { format!("{COPY_HINT}; here, ") } else { String::new() };
     Err(Failure::usage(format!("`{text}` is an address, but this argument is a path on this machine"))
-        .hint(format!("give a local path; if it really has this name, write `./{text}`")))
+        .hint(format!("{copy}give a local path; if it really has this name, write `./{text}`")))
+}
+
+/// Whether a text is `DOMAIN/...` or `DOMAIN:PORT`.
+fn begins_with_host(text: &str) -> bool {
+    let is_word = |last: &str| last.len() > 1 && last.bytes().all(|byte| byte.is_ascii_lowercase());
+    match (text.split_once('/'), text.split_once(':')) {
+        (Some((first, rest)), _) => {
+            let is_domain =
+                first.rsplit_once('.').is_some_and(|(name, last)| !name.is_empty() && is_word(last));
+            is_domain && !rest.is_empty() && !rest.ends_with(".tar")
+        }
+        (None, Some((host, port))) => {
+            (host.contains('.') || host == "localhost") && port.parse::<u16>().is_ok()
+        }
+        (None, None) => false,
+    }
 }
 
 /// Whether a text is `SCHEME://...`, `HOST:/PATH`, `USER@HOST:PATH` or `HOST:PORT/...`.

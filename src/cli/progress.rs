@@ -16,6 +16,28 @@ impl Progress {
         Self(bar)
     }
 
+    /// Creates a progress bar that counts something else.
+    pub(crate) fn of_items(items: &str) -> Self {
+        let progress = Self::of(0);
+        if let Ok(style) =
+            ProgressStyle::with_template(&format!("{{bar:30}} {{pos}}/{{len}} {items} {{elapsed}}"))
+        {
+            progress.0.set_style(style.progress_chars("=> "));
+        }
+        progress
+    }
+
+    /// Sets the progress of work whose total is still growing.
+    pub(crate) fn set(&self, done: u64, total: u64) {
+        self.0.set_length(total);
+        self.0.set_position(done);
+    }
+
+    /// Lets `print` write lines above the bar.
+    pub(crate) fn above<T>(&self, print: impl FnOnce() -> T) -> T {
+        self.0.suspend(print)
+    }
+
     /// Shows the name of the content that is being copied.
     pub(crate) fn begin(&self, what: impl Into<String>) {
         self.0.set_message(what.into());

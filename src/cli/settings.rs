@@ -18,8 +18,8 @@ use crate::output;
 #[derive(Args)]
 #[command(after_help = "\
 Logins, access rules, immutable tags, retention, quotas, trust policies,
-upstreams, sync rules and webhooks, in the syntax of the configuration file.
-They take effect at once, on all members.
+upstreams, sync and replication rules and webhooks, in the syntax of the
+configuration file. They take effect at once, on all members.
 
   dockless settings show > settings.toml
   dockless settings diff settings.toml

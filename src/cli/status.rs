@@ -68,6 +68,10 @@ fn shown(status: &node::Status, trust: Option<&Trust>) -> String {
         let state = upstream.problem.as_deref().or(upstream.note.as_deref()).unwrap_or("answers");
         lines.push(("mirrors", format!("{}: {state}", upstream.name)));
     }
+    for rule in &status.replication {
+        let now_ms = dockless_runtime::Runtime::real().clock.unix_ms();
+        lines.push(("replication", super::replicate::summary(rule, now_ms)));
+    }
     if let Some(node::DiskStatus { free, reserve }) = status.disk {
         lines.push(("disk", format!("{} free, {} kept free", output::size(free), output::size(reserve))));
     }

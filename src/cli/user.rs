@@ -17,8 +17,8 @@ use crate::output::{self, Table};
 /// The length of generated passwords: 96 bits.
 const PASSWORD_BYTES: usize = 12;
 
-/// The maximum length of a password on standard input.
-const LINE_BYTES_MAX: u64 = 1024;
+/// The maximum length of a password on standard input. The tokens of some registries have several KiB.
+const LINE_BYTES_MAX: u64 = 16 << 10;
 
 /// `dockless user`.
 #[derive(Args)]
@@ -138,6 +138,11 @@ fn password(from_input: bool) -> Result<NewPassword, Failure> {
             is_generated: true,
         });
     }
+    Ok(NewPassword { text: password_from_input()?, is_generated: false })
+}
+
+/// The first line of standard input.
+pub(super) fn password_from_input() -> Result<String, Failure> {
     let unreadable = |error| Failure::failed(format!("cannot read the password: {error}"));
     let (mut input, mut bytes) = (std::io::stdin().lock().take(LINE_BYTES_MAX), Vec::new());
     input.read_until(b'\n', &mut bytes).map_err(unreadable)?;
@@ -147,7 +152,7 @@ fn password(from_input: bool) -> Result<NewPassword, Failure> {
     }
     let text = decode_text(&bytes).map_err(|error| unreadable(std::io::Error::other(error)))?;
     let line = text.split(['\r', '\n']).next().unwrap_or_default();
-    Ok(NewPassword { text: line.to_owned(), is_generated: false })
+    Ok(line.to_owned())
 }
 
 /// Prints a generated password, or else `done`.

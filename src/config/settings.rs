@@ -16,6 +16,7 @@ use super::index::Index;
 use super::issuer::Issuer;
 use super::ndn::Ndn;
 use super::openid::OpenId;
+use super::replication::Replication;
 use super::s3::S3;
 use super::scan::Scan;
 use super::secret::Secret;
@@ -100,6 +101,8 @@ pub(crate) struct Settings {
     pub(crate) upstream: Vec<Upstream>,
     /// Images of mirrored registries that the node prefetches periodically.
     pub(crate) sync: Vec<Sync>,
+    /// Rules that copy images to and from other registries; see `docs/replication.md`.
+    pub(crate) replication: Vec<Replication>,
     /// Webhooks that are notified of pushes and deletions.
     pub(crate) webhook: Vec<Webhook>,
     /// Programs that examine images, such as scanners for vulnerabilities; see `docs/scans.md`.

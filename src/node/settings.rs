@@ -18,6 +18,7 @@ use dockless_meta::{Ledger, LedgerError};
 use dockless_ndn::NdnSource;
 use dockless_registry::access::Access;
 use dockless_registry::{InternalRegistry, Source};
+use dockless_rest::replication::RuleStatus;
 use dockless_rest::settings::{AppliedSettings, NewSettings, StoredSettings};
 use dockless_runtime::{Runtime, timeout};
 use dockless_swarm::Swarm;
@@ -131,7 +132,7 @@ impl Opened {
     ) -> Arc<LiveSettings> {
         let runtime = context.runtime.clone();
         let live = Arc::new(LiveSettings {
-            workers: Workers::new(runtime.clone(), registry.clone(), &cluster),
+            workers: Workers::new(context, registry.clone(), ledger.clone(), &cluster),
             ledger,
             ndn: OnceLock::new(),
             data: context.directory.path().to_owned(),
@@ -286,7 +287,8 @@ impl LiveSettings {
             ndn.set_registries(in_force.public_upstreams());
         }
         if !self.is_agent {
-            self.registry.replace_upstreams(&in_force.upstreams());
+            let moved_in = self.workers.replication.replace(&in_force.rules());
+            self.registry.replace_upstreams(&[in_force.upstreams(), moved_in].concat());
         }
         self.workers.replace(&in_force.webhooks(), &in_force.settings.sync);
         let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
@@ -368,6 +370,14 @@ impl SettingsApi for LiveSettings {
         is_operator: bool,
     ) -> Result<AppliedSettings, SettingsRefusal> {
         change::apply(self, new, is_operator).await
+    }
+
+    fn replication(&self) -> Vec<RuleStatus> {
+        self.workers.replication.statuses()
+    }
+
+    async fn run_rule(&self, name: &str) -> Result<Option<u64>, SettingsRefusal> {
+        self.workers.replication.request(name).await.map_err(unavailable)
     }
 
     async fn problems(&self) -> Vec<String> {

@@ -4,20 +4,24 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use dockless_cluster::Cluster;
+use dockless_meta::Ledger;
 use dockless_registry::{InternalRegistry, Selection};
 use dockless_runtime::{Runtime, ShutdownTrigger, shutdown};
 use dockless_scan::Scanner;
+use dockless_sync::Replication;
 use dockless_webhooks::{Webhook, Webhooks};
 use tokio::sync::watch;
 
+use super::Context;
 use crate::config::Settings;
 use crate::config::sync::Sync;
 
-/// The running webhooks and sync jobs.
+/// The running webhooks, sync jobs and replication rules.
 pub(super) struct Workers {
     runtime: Runtime,
     registry: InternalRegistry,
     webhooks: Arc<Webhooks>,
+    pub(super) replication: Arc<Replication>,
     /// Whether the node has joined its swarm and serves.
     is_serving: watch::Sender<bool>,
     running: Mutex<Running>,
@@ -31,12 +35,25 @@ struct Running {
 }
 
 impl Workers {
-    pub(super) fn new(runtime: Runtime, registry: InternalRegistry, cluster: &Cluster) -> Self {
+    pub(super) fn new(
+        context: &Context<'_>,
+        registry: InternalRegistry,
+        ledger: Arc<dyn Ledger>,
+        cluster: &Cluster,
+    ) -> Self {
+        let (runtime, is_serving) = (context.runtime.clone(), watch::Sender::new(false));
+        let replication = Replication::start(
+            runtime.clone(),
+            registry.clone(),
+            ledger,
+            &context.metrics,
+            is_serving.subscribe(),
+        );
         let mirror = registry.for_clients();
         let is_mirrored = Box::new(move |repository: &_| mirror.is_mirrored(repository));
         let webhooks =
             Webhooks::start(runtime.clone(), cluster.ledger(), registry.jobs().clone(), is_mirrored);
-        Self { runtime, registry, webhooks, is_serving: watch::Sender::new(false), running: Mutex::default() }
+        Self { runtime, registry, webhooks, replication, is_serving, running: Mutex::default() }
     }
 
     /// Lets the sync jobs begin.

@@ -18,6 +18,7 @@ mod cluster;
 mod compose;
 mod console;
 mod containerd;
+mod copy;
 mod crane;
 mod disk;
 mod docker;

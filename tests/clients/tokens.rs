@@ -39,7 +39,7 @@ fn push_and_pull(sandbox: &Sandbox, host: &str, layout: &Path) {
 }
 
 /// A node that issues tokens for the registries `plain` and `second`, by the commands of the manual.
-fn issuer(sandbox: &Sandbox) -> Node {
+pub(crate) fn issuer(sandbox: &Sandbox) -> Node {
     sandbox.tool("openssl").words("ecparam -genkey -name prime256v1 -noout -out token.key").ok();
     sandbox.tool("openssl").words("ec -in token.key -pubout -out token.pub").ok();
     sandbox

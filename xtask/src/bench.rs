@@ -8,6 +8,7 @@ mod cluster;
 mod collecting;
 mod connections;
 mod console;
+mod copy;
 mod driver;
 mod engines;
 mod faults;
@@ -37,7 +38,7 @@ use table::Table;
 type Measure = fn(&Path, &Plan, &mut Table) -> Result<(), String>;
 
 /// The groups of rows. Their titles are also the headings of `docs/benchmarks/methods.md`.
-const GROUPS: [(&str, Measure); 16] = [
+const GROUPS: [(&str, Measure); 17] = [
     ("Pulls", rows::request_rows),
     ("Pushes", rows::push_rows),
     ("Container engines", engines::rows),
@@ -50,6 +51,7 @@ const GROUPS: [(&str, Measure); 16] = [
     ("One image for many hosts", images::rows),
     ("Mirror", mirror::rows),
     ("Lazy start", lazy::rows),
+    ("Copy", copy::rows),
     ("Cluster", cluster::rows),
     ("Volumes", volumes::rows),
     ("Object storage", objects::rows),

@@ -243,7 +243,7 @@ fn write_lines<W: Write>(
     with_orphans: bool,
 ) -> Result<(), SnapshotError> {
     let member = change::member(view.tables())?;
-    let has_accounts = view.tables().get(Table::Accounts, rows::ACCOUNTS_REVISION)?.is_some();
+    let has_accounts = !view.tables().range(Table::Accounts, &[], None, 1)?.is_empty();
     let version = if has_accounts { line::ACCOUNTS_VERSION } else { line::UNUSED_VERSION };
     lines.put(&Line::header(version, view.index(), time_ms))?;
     if let Some(Member { node, accounts }) = member {

@@ -5,13 +5,16 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use dockless_access::{AccountStore, RowChange, RowError, Rows};
 use dockless_meta::command::{Command, Rejection};
-use dockless_meta::{AccountChange, Ledger, WebhookCursor};
+use dockless_meta::{AccountChange, HISTORY_ROWS, Ledger, WebhookCursor};
 
 /// Rows read at once.
-const ROWS_AT_ONCE: usize = 1_000;
+const ROWS_AT_ONCE: usize = 200;
 
 /// The first character of the rows in which a swarm keeps its merge records. They sort after all others.
 const MERGE_STATE: char = '~';
+
+/// The prefixes of rows that are no accounts, and are as many as there are tags.
+const SKIPPED: [&str; 2] = [HISTORY_ROWS, "job/replication/"];
 
 /// Keeps accounts in a ledger.
 pub struct LedgerAccounts(pub Arc<dyn Ledger>);
@@ -31,15 +34,26 @@ impl AccountStore for LedgerAccounts {
         let view = self.0.view().map_err(RowError::store)?;
         let revision = view.accounts_revision().map_err(RowError::store)?;
         let mut rows = Rows { revision, ..Rows::default() };
+        let mut after = String::new();
         loop {
-            let after = rows.rows.last_key_value().map(|(key, _)| key.as_str());
-            let page = view.accounts("", after, ROWS_AT_ONCE).map_err(RowError::store)?;
-            let count = rows.rows.len();
-            rows.rows.extend(page.into_iter().take_while(|(key, _)| !key.starts_with(MERGE_STATE)));
-            let last = rows.rows.len() - count < ROWS_AT_ONCE;
-            if last {
-                rows.rows.retain(|key, _| !WebhookCursor::is_key(key) && key != crate::scans::KEY_ROW);
+            let page = view.accounts("", Some(&after), ROWS_AT_ONCE).map_err(RowError::store)?;
+            let (mut is_last, mut skip_to) = (page.len() < ROWS_AT_ONCE, None);
+            for (key, value) in page {
+                skip_to = SKIPPED.iter().find(|prefix| key.starts_with(**prefix));
+                if key.starts_with(MERGE_STATE) {
+                    is_last = true;
+                    break;
+                }
+                after.clone_from(&key);
+                if skip_to.is_none() && !WebhookCursor::is_key(&key) && key != crate::scans::KEY_ROW {
+                    rows.rows.insert(key, value);
+                }
+            }
+            if is_last {
                 return Ok(rows);
+            }
+            if let Some(prefix) = skip_to {
+                after = format!("{prefix}{}", char::MAX);
             }
         }
     }

@@ -24,6 +24,13 @@ const NAMES_LOOKED_AT_MAX: usize = 100_000;
 const NAMES_AT_ONCE: usize = 1_000;
 
 impl Registry {
+    /// Whether a pattern of repositories to copy includes this one: it is no cache, and holds no volumes or objects.
+    pub fn holds_own_images(&self, repository: &RepositoryName) -> bool {
+        use crate::access::Namespace::{self, Buckets, Decrypted, Volumes};
+        !matches!(Namespace::of(repository.as_str()), Some(Volumes | Buckets | Decrypted))
+            && self.check_not_mirrored(repository).is_ok()
+    }
+
     /// One page of the repositories that have a manifest and that the caller may see, in byte order, after `last`
     /// (which need not exist). It has at most `n` items, and at most [`PAGE_ITEMS_MAX`]. A page can be shorter or even
     /// empty although the list continues. Repositories of sources are included.

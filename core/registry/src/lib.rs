@@ -19,9 +19,11 @@ pub mod conformance;
 mod content;
 mod decryption;
 mod delete;
+mod endpoint;
 mod error;
 mod gate;
 pub mod gc;
+mod history;
 mod internal;
 pub mod jobs;
 mod layers;
@@ -69,9 +71,11 @@ pub use changes::{ChangesPage, PastChange};
 pub use content::{BlobBody, BlobContent, Manifest, ManifestHead};
 pub use decryption::{DECRYPTED_PREFIX, Decrypted};
 pub use delete::Removed;
+pub use endpoint::{BlobUpload, CopyEndpoint, MOVE_IN_VIA, STORED_HEADER, WITH_EARLIER};
 pub use error::Error;
 pub use gate::{Gate, MemberRegistry, ReadBack};
 pub use gc::eviction::ReplicaHolders;
+pub use history::TaggedImage;
 pub use internal::InternalRegistry;
 pub use layout::LayoutFile;
 pub use local::Membership;
@@ -80,6 +84,7 @@ pub use mirror::report::SourceReport;
 pub use names::{Freshness, Names, NamesError};
 pub use page::{PAGE_ITEMS_MAX, Page};
 pub use policy::{Encryption, SignatureReport, TrustReport, Verdict};
+pub use prefetch::may_be as may_be_platform;
 pub use prefetch::{ImagePattern, ImagePatternError, ImagePlan, Matches, PlannedBlob, Progress, Selection};
 pub use pull_counts::PullCount;
 pub use pulled_images::PulledImage;
@@ -99,7 +104,7 @@ pub use settings::{
     Settings,
 };
 pub use shared_rows::{Session, SharedKeys};
-pub use signature_tag::signature_subject;
+pub use signature_tag::{signature_subject, signature_tags};
 pub use source::{
     ArrivingFile, BlobSender, BlobStream, Principal, RequestContext, Source, SourceBlob, SourceError,
     SourceKind, SourceStatus, SourceTraits, StreamedBlob, Upstream, UpstreamName, fits_unconfirmed,
@@ -118,4 +123,4 @@ pub use dockless_spans::{
     PartRequest, SPAN_RANGE_BYTES_MAX, SpanError,
 };
 pub use dockless_store::{Blob, BlobRead, StoreError, UploadId, UploadStatus, UploadWriter};
-pub use dockless_trust::signatures::SIGNATURE_BYTES_MAX;
+pub use dockless_trust::signatures::{SIGNATURE_BYTES_MAX, merge_cosign_manifests};

@@ -85,7 +85,8 @@ impl Selection {
 }
 
 /// Whether an entry of an index is for the platform `wanted`, or does not state one.
-fn may_be(platform: Option<&Platform>, wanted: &str) -> bool {
+#[must_use]
+pub fn may_be(platform: Option<&Platform>, wanted: &str) -> bool {
     let Some(Platform { os, architecture, variant, .. }) = platform else { return true };
     let short = format!("{os}/{architecture}");
     wanted == short || variant.as_ref().is_some_and(|variant| wanted == format!("{short}/{variant}"))

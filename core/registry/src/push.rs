@@ -186,12 +186,13 @@ impl Registry {
     async fn commit_imported(&self, put: PutManifest, pushed_ms: u64) -> Result<(), Error> {
         let held = self.local.view()?.manifest_head(&put.repository, &put.digest)?;
         let changes_type = held.is_some_and(|held| held.media_type != put.media_type);
-        if put.tags.is_empty() || put.only_if.is_some() || changes_type {
+        let needs_tag = put.only_if.as_ref().is_some_and(|condition| *condition != TagCondition::Absent);
+        if put.tags.is_empty() || needs_tag || changes_type {
             return self.commit(put).await;
         }
         // A repeated import is no new push.
-        let is_repeated =
-            self.local.view()?.tag(&put.repository, &put.tags[0])?.as_ref() == Some(&put.digest);
+        let is_repeated = put.only_if.is_none()
+            && self.local.view()?.tag(&put.repository, &put.tags[0])?.as_ref() == Some(&put.digest);
         let condition = if is_repeated {
             TagCondition::MatchOneOf(vec![put.digest.clone()])
         } else {

@@ -14,6 +14,7 @@ use crate::error::Error;
 use crate::gate::RecentPushes;
 use crate::gc::eviction::Evictor;
 use crate::gc::{self, GarbageCollector};
+use crate::history::TagHistory;
 use crate::jobs::Jobs;
 use crate::layers::Layers;
 use crate::local::LocalStorage;
@@ -90,6 +91,7 @@ pub struct Registry {
     pub(crate) policy: Arc<PolicyCaches>,
     pub(crate) recent_pushes: Arc<RecentPushes>,
     pub(crate) jobs: Arc<Jobs>,
+    pub(crate) history: Arc<TagHistory>,
 }
 
 impl std::fmt::Debug for Registry {
@@ -129,7 +131,9 @@ impl Registry {
         let pull_counts = Arc::new(PullCounts::new(&local.settings));
         runtime.spawn("save pull counts", pull_counts::run(pull_counts.clone(), runtime.clone(), stopping()));
         let (promised, gathered) = (Arc::new(Lru::new(PROMISED_MAX)), Arc::new(Lru::new(GATHERED_MAX)));
+        let jobs = Arc::<Jobs>::default();
         Self {
+            history: TagHistory::new(local.clone(), &jobs),
             local,
             mirror,
             pulls,
@@ -148,7 +152,7 @@ impl Registry {
             pulled_from_sources: Arc::new(Lru::new(PULLED_MAX)),
             policy: Arc::default(),
             recent_pushes: Arc::default(),
-            jobs: Arc::default(),
+            jobs,
         }
     }
 
@@ -186,8 +190,13 @@ impl Registry {
         self.local.current_settings.store(Arc::new(settings));
     }
 
-    /// Mirrors these upstream registries from now on. One that it mirrors already keeps its health and caches; running
-    /// downloads finish.
+    /// Whether pulls of missing images fall through to a registry that is being moved in.
+    pub fn is_moving_in(&self) -> bool {
+        self.mirror.is_moving_in()
+    }
+
+    /// Mirrors these upstream registries from now on, and falls through to those that are being moved in. One that it
+    /// has already keeps its health and caches; running downloads finish.
     pub fn replace_upstreams(&self, upstreams: &[Arc<dyn Source>]) {
         self.mirror.replace_upstreams(upstreams, |labels| self.pulls.add_sources(labels));
     }

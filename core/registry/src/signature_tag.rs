@@ -12,9 +12,10 @@ pub fn signature_subject(tag: &Tag) -> Option<Digest> {
     Digest::parse(&format!("sha256:{hex}")).ok()
 }
 
-/// The tags at which clients look for the signatures of a manifest.
-pub(crate) fn signature_tags(subject: &Digest) -> Vec<Tag> {
-    let tag = |suffix| Tag::parse(&format!("{}-{}{suffix}", subject.algorithm(), subject.hex())).ok();
+/// The tags at which clients look for the signatures of a manifest. The first is that of the referrers tag schema.
+#[must_use]
+pub fn signature_tags(subject: &Digest) -> Vec<Tag> {
+    let tag = |suffix| Tag::parse(&format!("{}-{:.64}{suffix}", subject.algorithm(), subject.hex())).ok();
     SUFFIXES.into_iter().filter_map(tag).collect()
 }
 

@@ -59,6 +59,15 @@ pub enum SourceKind {
     Ndn,
     /// A registry that this node mirrors. Its content is copied, including manifests.
     Upstream,
+    /// A registry that is being moved in. Its blobs are copied, and its manifests are passed on.
+    MovedIn,
+}
+
+impl SourceKind {
+    /// Whether the settings can add and remove such sources while the node runs.
+    pub(crate) fn is_replaceable(self) -> bool {
+        matches!(self, Self::Upstream | Self::MovedIn)
+    }
 }
 
 /// The fixed properties of a source.

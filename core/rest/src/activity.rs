@@ -111,3 +111,14 @@ pub struct PullClient {
     /// Its `User-Agent`.
     pub agent: Option<String>,
 }
+
+/// The images that a tag has named, and that still exist.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct History {
+    /// The repository.
+    pub repository: RepositoryName,
+    /// The tag.
+    pub tag: Tag,
+    /// The current image, if the tag exists, and then the earlier ones, the latest first.
+    pub images: Vec<dockless_registry::TaggedImage>,
+}

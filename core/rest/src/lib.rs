@@ -10,6 +10,7 @@ pub mod images;
 pub mod node;
 pub mod nodes;
 pub mod prefetch;
+pub mod replication;
 pub mod repositories;
 pub mod scans;
 pub mod settings;

@@ -76,6 +76,9 @@ pub struct Status {
     pub connections: i64,
     /// The registries that it mirrors.
     pub upstreams: Vec<UpstreamStatus>,
+    /// The rules that copy images to and from other registries.
+    #[serde(default)]
+    pub replication: Vec<crate::replication::RuleStatus>,
     /// The disk of the data directory; null if its free space is unknown.
     pub disk: Option<DiskStatus>,
     /// The quotas and their use.

@@ -1,11 +1,11 @@
-//! The latest pushes and deletions.
+//! The latest pushes and deletions, and the history of a tag.
 
 use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
-use dockless_oci::ErrorCode;
-use dockless_registry::PastChange;
-use dockless_rest::activity::{Change, ChangeAction, Changes};
+use dockless_oci::{ErrorCode, RepositoryName, Tag};
+use dockless_registry::{Error, PastChange};
+use dockless_rest::activity::{Change, ChangeAction, Changes, History};
 use http::Response;
 
 use super::{json, page};
@@ -16,6 +16,15 @@ pub(super) async fn changes(call: &Call<'_>) -> Result<Response<ResponseBody>, A
     let page = call.registry.changes(&call.caller, n, before(after)?).await?;
     let next = page.next.map(|next| next.to_string());
     json(&Changes { changes: page.changes.into_iter().map(row).collect(), next })
+}
+
+/// The images that a tag has named. The caller may pull from the repository.
+pub async fn history(call: &Call<'_>, repository: &RepositoryName, tag: &Tag) -> Result<History, ApiError> {
+    let images = call.registry.tag_history(repository, tag).await?;
+    if images.is_empty() {
+        return Err(Error::ManifestUnknown.into());
+    }
+    Ok(History { repository: repository.clone(), tag: tag.clone(), images })
 }
 
 /// Parses the `next` of the previous page.

@@ -106,12 +106,14 @@ pub enum Place {
     Files(RepositoryName, Reference),
     Content(RepositoryName, Reference),
     Scans(RepositoryName, Reference),
+    History(RepositoryName, Tag),
     Overview,
     Item(RepositoryName, Item),
     Digest(Digest),
     Usage,
     Status,
     Settings,
+    Replication,
     Trust,
     Engines,
     Pulls,
@@ -181,6 +183,9 @@ pub async fn answer(
             json(&Box::pin(scans::request(call, &repository, &reference)).await?)
         }
         (Place::Scans(..), _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
+        (Place::History(repository, tag), _) if reading => {
+            json(&changes::history(call, &repository, &tag).await?)
+        }
         (Place::Overview, _) if reading => {
             let name = repository(call.query.get("repository").unwrap_or_default())?;
             json(&Box::pin(overview::overview(call, &name)).await?)
@@ -198,6 +203,8 @@ pub async fn answer(
         (Place::Settings, _) if reading => json(&settings::show(node, call).await?),
         (Place::Settings, &Method::POST) => settings::post(node, call).await,
         (Place::Settings, _) => Err(ApiError::wrong_method("GET, HEAD, POST")),
+        (Place::Replication, &Method::POST) => settings::run_rule(node, call).await,
+        (Place::Replication, _) => Err(ApiError::wrong_method("POST")),
         (Place::Trust, _) if reading => status::trust(node.tls),
         (Place::Engines, _) if reading => sources::engines(registry).await,
         (Place::Prefetch(step), &Method::POST) => prefetch::answer(registry, step, call.body).await,
@@ -249,6 +256,7 @@ fn place(path: &str) -> Result<Place, ApiError> {
         "overview" => return Ok(Place::Overview),
         "status" => return Ok(Place::Status),
         "settings" => return Ok(Place::Settings),
+        "replication" => return Ok(Place::Replication),
         "trust" => return Ok(Place::Trust),
         "engines" => return Ok(Place::Engines),
         "pulls" => return Ok(Place::Pulls),
@@ -288,6 +296,9 @@ fn place(path: &str) -> Result<Place, ApiError> {
         return Ok(Place::Tags(repository(name)?));
     }
     let (before, last) = rest.rsplit_once('/').ok_or_else(ApiError::no_such_endpoint)?;
+    if let Some(name) = before.strip_suffix("/history") {
+        return Ok(Place::History(repository(name)?, tag(last)?));
+    }
     if let Some((name, view @ ("inspect" | "files" | "content" | "scans"))) = before.rsplit_once('/') {
         let reference = Reference::parse(last)
             .map_err(|error| ApiError::bad(ErrorCode::ManifestInvalid, error.to_string()))?;

@@ -10,7 +10,7 @@ use dockless_common::swarm::Group;
 use dockless_oci::{ErrorCode, RepositoryName};
 use dockless_registry::access::Action;
 use dockless_rest::{
-    accounts, activity, images, node, nodes, repositories, scans, settings, storage, volumes,
+    accounts, activity, images, node, nodes, replication, repositories, scans, settings, storage, volumes,
 };
 use dockless_tls::Trust;
 use http::{Method, StatusCode};
@@ -201,6 +201,15 @@ pub(super) static OPERATIONS: &[Operation] = &[
     },
     Operation {
         method: Method::GET,
+        path: "/repositories/{repository}/history/{tag}",
+        summary: "List the images that a tag has named and that still exist, the latest first",
+        requires: Requirement::Repository(Action::Pull),
+        query: &[],
+        body: None,
+        answer: Some(schema::<activity::History>),
+    },
+    Operation {
+        method: Method::GET,
         path: "/overview",
         summary: "Show a repository: its pulls, who can pull from it, and the manifest of `latest` or the newest tag",
         requires: Requirement::Repository(Action::Pull),
@@ -297,6 +306,15 @@ pub(super) static OPERATIONS: &[Operation] = &[
         query: &[],
         body: Some(schema::<settings::NewSettings>),
         answer: Some(schema::<settings::AppliedSettings>),
+    },
+    Operation {
+        method: Method::POST,
+        path: "/replication",
+        summary: "Have all tags of a replication rule compared and copied now. `/status` has the result",
+        requires: Requirement::Administrator,
+        query: &[],
+        body: Some(schema::<replication::RunRule>),
+        answer: Some(schema::<replication::RequestedRun>),
     },
     Operation {
         method: Method::GET,
@@ -662,6 +680,7 @@ impl Place {
             Self::Item(_, Item::Blob(_)) => "/repositories/{repository}/blobs/{digest}",
             Self::Digest(_) => "/digests/{digest}",
             Self::Scans(..) => "/repositories/{repository}/scans/{reference}",
+            Self::History(..) => "/repositories/{repository}/history/{tag}",
             Self::Overview => "/overview",
             Self::Usage => "/usage",
             Self::Plan => "/gc/plan",
@@ -670,6 +689,7 @@ impl Place {
             Self::Gc => "/gc",
             Self::Status => "/status",
             Self::Settings => "/settings",
+            Self::Replication => "/replication",
             Self::Trust => "/trust",
             Self::Engines => "/engines",
             Self::Pulls => "/pulls",
@@ -689,6 +709,7 @@ impl Place {
             Self::Tags(name)
             | Self::Inspect(name, _)
             | Self::Scans(name, _)
+            | Self::History(name, _)
             | Self::Files(name, _)
             | Self::Content(name, _)
             | Self::Item(name, _) => Some(name.clone()),

@@ -9,6 +9,7 @@ use dockless_common::error::ApiError;
 use dockless_common::telemetry::details::Details;
 use dockless_oci::ErrorCode;
 use dockless_registry::Principal;
+use dockless_rest::replication::{RequestedRun, RuleStatus, RunRule};
 use dockless_rest::settings::{AppliedSettings, NewSettings, StoredSettings};
 use http::{Response, StatusCode};
 
@@ -61,6 +62,12 @@ pub trait SettingsApi: Send + Sync {
         is_operator: bool,
     ) -> Result<AppliedSettings, SettingsRefusal>;
 
+    /// The state of the replication rules.
+    fn replication(&self) -> Vec<RuleStatus>;
+
+    /// Has all tags of a replication rule compared. Returns the number of the request; `None` without such a rule.
+    async fn run_rule(&self, name: &str) -> Result<Option<u64>, SettingsRefusal>;
+
     /// What the operator should correct, also on other members.
     async fn problems(&self) -> Vec<String>;
 }
@@ -91,4 +98,17 @@ pub(super) async fn post(node: &Node<'_>, call: &mut Call<'_>) -> Result<Respons
     let dry_run = new.dry_run;
     let applied = apply(node, call, new).await?;
     Ok(audited(json(&applied)?, &applied, dry_run))
+}
+
+/// `POST replication`
+pub(super) async fn run_rule(
+    node: &Node<'_>,
+    call: &mut Call<'_>,
+) -> Result<Response<ResponseBody>, ApiError> {
+    let RunRule { name } = parse_body(&call.body.collect(BODY_BYTES_MAX).await?)?;
+    let request = node.settings.ok_or_else(ApiError::no_such_endpoint)?.run_rule(&name).await?;
+    let message = format!("there is no replication rule `{name}`; `dockless status` lists them");
+    let request =
+        request.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, ErrorCode::NameUnknown, message))?;
+    json(&RequestedRun { request })
 }

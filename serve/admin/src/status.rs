@@ -63,6 +63,7 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         read_only: node.registry.settings().read_only,
         connections: node.connections,
         upstreams,
+        replication: node.settings.map(|settings| settings.replication()).unwrap_or_default(),
         disk: disk.map(|disk| DiskStatus { free: disk.free, reserve: disk.reserve }),
         quotas,
         scrub: ScrubProgress { began_ms, finished_ms, blobs, bytes, damaged },

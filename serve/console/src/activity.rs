@@ -28,6 +28,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     let pulls = if after.is_none() && call.may_see_state() { Some(pulls(visit).await?) } else { None };
     let content = html! {
         h1 { "Activity" }
+        @if after.is_none() && call.may_see_state() { (super::replication::rules(visit)) }
         h2 { "Pushes and deletions" }
         @if listed.changes.is_empty() {
             p { "There is nothing " @if after.is_some() { "more " } "that you may see." }

@@ -69,6 +69,9 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
             }
         }
         (compare_form(name, &shown))
+        @if matches!(name.reference, Reference::Tag(_)) && shown.source.is_none() {
+            p { a href=(super::history::path(name)) { "History of this tag" } }
+        }
         @if may_delete(visit, &name.repository) && shown.source.is_none() {
             p { a class="danger" href=(with_query("/delete", &[("image", &name.to_string())])) {
                 @if matches!(name.reference, Reference::Tag(_)) { "Delete this tag" }

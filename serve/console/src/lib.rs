@@ -7,12 +7,14 @@ mod delete;
 mod disk;
 mod files;
 mod frame;
+mod history;
 mod image;
 mod login;
 mod nodes;
 mod openid;
 mod organisations;
 mod overview;
+mod replication;
 mod repositories;
 mod repository;
 mod retention;
@@ -60,6 +62,7 @@ pub enum Page {
     Image(ImageName),
     Files(ImageName),
     Scans(ImageName),
+    History(ImageName),
     Compare,
     Delete,
     Retention,
@@ -152,6 +155,7 @@ pub fn page(path: &str, parts: &Parts) -> Option<Page> {
                 "images" => Page::Image(name.parse().ok()?),
                 "files" => Page::Files(name.parse().ok()?),
                 "scans" => Page::Scans(name.parse().ok()?),
+                "history" => Page::History(name.parse().ok()?),
                 "repositories" => Page::Repository(RepositoryName::parse(name).ok()?),
                 "organisations" => Page::Organisation(name.to_owned()),
                 _ => return None,
@@ -243,6 +247,7 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::Organisation(name) if sent => organisations::send(visit, &name).await,
         Page::Repository(name) if sent => repository::send(visit, &name).await,
         Page::Scans(name) if sent => Box::pin(scans::send(visit, &name)).await,
+        Page::History(name) if sent => Box::pin(history::send(visit, &name)).await,
         Page::Logout => Err(ApiError::wrong_method("POST")),
         _ if !reading => Err(ApiError::wrong_method("GET, HEAD")),
         Page::Style => Ok(asset("text/css; charset=utf-8", frame::STYLE)),
@@ -259,6 +264,7 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
         Page::Image(name) => Box::pin(image::show(visit, &name)).await,
         Page::Scans(name) => Box::pin(scans::show(visit, &name)).await,
         Page::Files(name) => Box::pin(files::show(visit, &name)).await,
+        Page::History(name) => Box::pin(history::show(visit, &name)).await,
         Page::Compare => Box::pin(compare::show(visit)).await,
         Page::Delete => delete::ask(visit),
         Page::Login => Ok(login::show(visit)),

@@ -50,7 +50,11 @@ pub(super) fn tag_page(
 pub(super) async fn catalog(call: &Call<'_>) -> Answer {
     call.require_list()?;
     let begun = call.runtime.clock.monotonic();
-    let page = call.registry.catalog(&call.caller, call.query.page_size()?, call.query.get("last")).await?;
+    let mut page =
+        call.registry.catalog(&call.caller, call.query.page_size()?, call.query.get("last")).await?;
+    if call.query.get("stored") == Some("true") {
+        page.items.retain(|repository| call.registry.holds_own_images(repository));
+    }
     let names: Vec<String> = page.items.iter().map(ToString::to_string).collect();
     let body = json(&Catalog { repositories: &names });
     let response = page_response(call, "/v2/_catalog", body, page.next.as_deref());

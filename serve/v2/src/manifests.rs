@@ -9,11 +9,16 @@ use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::reference::ReferenceError;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
-use dockless_registry::{Error, Freshness, PutDone, PutRequest, RequestContext, TAGS_PER_PUT_MAX};
+use dockless_registry::{
+    Error, Freshness, PutDone, PutRequest, RequestContext, STORED_HEADER, TAGS_PER_PUT_MAX, WITH_EARLIER,
+};
 use dockless_runtime::BoxFuture;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 
 use super::{Answer, conditions, meant};
+
+/// The earlier digests of a tag in one header. Proxies accept about 4 KiB of headers.
+const EARLIER_MAX: usize = 32;
 
 /// `GET` and `HEAD /v2/<name>/manifests/<reference>`. `Accept` is ignored: each manifest has one form, and a client
 /// that cannot read it reports that better than a `404` would.
@@ -31,6 +36,9 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
             && call.caller.may(repository, Action::Push)
         {
             call.registry.want_everywhere(repository, digest).await?;
+        }
+        if let Some(asked) = call.header(header::HeaderName::from_static(STORED_HEADER)) {
+            return Box::pin(stored(call, repository, wanted, asked == WITH_EARLIER)).await;
         }
         let read = |context: RequestContext| -> BoxFuture<'_, _> {
             Box::pin(async move {
@@ -74,6 +82,42 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
     }
     response.body_mut().track(delivery);
     Ok(warned(with_headers(call, response, &reference, &manifest.digest), freshness))
+}
+
+/// A copier's `HEAD` at its target. An image that only an engine or another registry has must still be copied.
+async fn stored(
+    call: &Call<'_>,
+    repository: &RepositoryName,
+    reference: &Reference,
+    with_earlier: bool,
+) -> Answer {
+    let registry = call.registry;
+    let digest = match reference {
+        Reference::Tag(tag) => registry.stored_tag(repository, tag).await?.map(|image| image.digest),
+        Reference::Digest(digest) => {
+            let head = registry.snapshot()?.manifest_head(repository, digest).map_err(Error::from)?;
+            head.map(|_| digest.clone())
+        }
+    };
+    let digest = digest.ok_or(Error::ManifestUnknown)?;
+    let (context, gate) = (call.context(repository), call.gate().for_report());
+    let head = gate.manifest_head(&context, &Reference::Digest(digest), &call.client()).await?;
+    let mut response = reply::empty(StatusCode::OK);
+    reply::set(response.headers_mut(), header::CONTENT_TYPE, &head.media_type);
+    response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(head.size));
+    reply::set_digest(response.headers_mut(), &head.digest);
+    reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-store");
+    if let (true, Reference::Tag(tag)) = (with_earlier, reference) {
+        let history = registry.tag_history(repository, tag).await?;
+        let earlier: Vec<_> =
+            history.iter().skip(1).take(EARLIER_MAX).map(|one| one.digest.as_str()).collect();
+        reply::set(
+            response.headers_mut(),
+            header::HeaderName::from_static(STORED_HEADER),
+            &earlier.join(","),
+        );
+    }
+    Ok(response)
 }
 
 /// Whether a `HEAD` is a client's check before it pushes the manifest. These clients give up on 503, so no push would

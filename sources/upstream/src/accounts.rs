@@ -98,6 +98,7 @@ fn path_of(place: &str, address: &UpstreamAddress) -> Option<String> {
     let place = place.split_once("://").map_or(place, |(_, place)| place);
     let (host, path) = place.split_once('/').unwrap_or((place, ""));
     let own = host_of(address);
+    let host = host.strip_suffix(":443").filter(|_| address.url.scheme() == "https").unwrap_or(host);
     let is_own =
         host.eq_ignore_ascii_case(&own) || (address.name() == DOCKER && is_docker(host) && is_docker(&own));
     // The names of old logins contain the version of the protocol after the host.

@@ -42,6 +42,38 @@ impl UpstreamAddress {
     pub fn name(&self) -> &str {
         &self.name
     }
+
+    /// The host with its port, unless that is the default, as in the names of images.
+    #[must_use]
+    pub fn host(&self) -> String {
+        match self.url.host_str() {
+            Some(host) if is_docker(host) => DOCKER.to_owned(),
+            _ => self.url.authority().to_owned(),
+        }
+    }
+
+    /// Scheme, host and port.
+    #[must_use]
+    pub fn origin(&self) -> String {
+        self.url.origin().ascii_serialization()
+    }
+
+    /// Parses a host as docker does, or a URL as curl does. Returns the registry, and the text after it.
+    ///
+    /// # Errors
+    /// If the text does not begin with an address.
+    pub fn split(text: &str) -> Result<(Self, &str), UpstreamAddressError> {
+        let after_scheme = text.find("://").map_or(0, |at| at + 3);
+        let end = text[after_scheme..].find('/').map_or(text.len(), |at| after_scheme + at);
+        let (origin, rest) = (&text[..end], text.get(end + 1..).unwrap_or_default());
+        if origin.contains('=') {
+            return Err(UpstreamAddressError::Unreadable);
+        }
+        let origin = origin.strip_prefix("https://").filter(|host| is_docker(host)).unwrap_or(origin);
+        // Its name on this node is not used, so an IPv6 address needs none.
+        let address = origin.parse().or_else(|_| format!("registry={origin}").parse())?;
+        Ok((address, rest))
+    }
 }
 
 impl FromStr for UpstreamAddress {

@@ -2,6 +2,7 @@
 
 mod absence;
 mod authenticate;
+mod write;
 
 use std::fmt::Display;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,6 +16,7 @@ use futures_util::future::Either;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use reqwest::{ClientBuilder, Response, Url};
 
+pub(crate) use self::write::Write;
 use crate::address::UpstreamAddress;
 use crate::error::{RequestError, UpstreamSetupError};
 use crate::limits::{Limits, Operation, Pulls};
@@ -101,7 +103,7 @@ impl Request<'_> {
         self.repository.is_empty() && self.rest.starts_with(CATALOG)
     }
 
-    fn operation(&self) -> Operation {
+    pub(crate) fn operation(&self) -> Operation {
         match self.rest.split('/').next() {
             Some("manifests") if self.method == Method::HEAD => Operation::HeadManifest,
             Some("manifests") => Operation::GetManifest,
@@ -130,6 +132,12 @@ impl UpstreamClient {
     pub(crate) fn direct(runtime: Runtime, settings: Settings) -> Result<Self, UpstreamSetupError> {
         let builder = dockless_http::direct_client(settings.ca.as_deref())?;
         Ok(Self { is_direct: true, ..Self::build(runtime, settings, UpstreamMetrics::default(), builder)? })
+    }
+
+    /// A client for the admin socket of a node.
+    pub(crate) fn at_socket(runtime: Runtime, socket: &std::path::Path) -> Result<Self, UpstreamSetupError> {
+        let builder = dockless_http::direct_client(None)?.unix_socket(socket);
+        Self::build(runtime, Settings::new("http://localhost".parse()?), UpstreamMetrics::default(), builder)
     }
 
     fn build(
@@ -203,6 +211,15 @@ impl UpstreamClient {
     /// Sends a request; `None` if the registry does not have the content.
     pub(crate) async fn send(&self, request: Request<'_>) -> Result<Option<Response>, SourceError> {
         let answer = self.exchange(&request).await?;
+        self.evaluate(&request, answer).await
+    }
+
+    /// The result of [`UpstreamClient::send`] for this response.
+    pub(crate) async fn evaluate(
+        &self,
+        request: &Request<'_>,
+        answer: Response,
+    ) -> Result<Option<Response>, SourceError> {
         match answer.status() {
             StatusCode::NOT_FOUND => {
                 if !self.is_from_registry(answer).await {

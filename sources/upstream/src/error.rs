@@ -79,8 +79,8 @@ pub enum RequestError {
     InvalidRealm,
     /// The token server on this host must not get the password.
     #[error(
-        "requires sending the password to another host, {0}: if that is correct, set it in `token_server` of this \
-         upstream"
+        "requires sending the password to another host, {0}: if that is correct, set it in `token_server` of its \
+         settings, or with `--token-server`"
     )]
     UntrustedTokenServer(String),
     /// The request to the token server failed.

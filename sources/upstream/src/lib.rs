@@ -1,7 +1,7 @@
 //! Other registries that a node mirrors, each a [`Source`](dockless_registry::Source).
 //!
 //! [`UpstreamRegistry`] implements the source, and [`UpstreamAddress`] is the address of a registry with its name on
-//! this node. [`Beside`] uses the same client for the registry in `swarm.beside`.
+//! this node. [`Beside`] uses the same client for the registry in `swarm.beside`, and [`RemoteRegistry`] for copies.
 
 mod accounts;
 mod address;
@@ -18,6 +18,7 @@ mod members;
 mod name;
 mod parts;
 mod public;
+mod remote;
 mod servers;
 mod settings;
 #[cfg(test)]
@@ -33,6 +34,7 @@ pub use error::{RequestError, UpstreamSetupError};
 pub use login::{Account, AccountFiles, Credentials};
 pub use members::Members;
 pub use public::PublicBlobs;
+pub use remote::RemoteRegistry;
 pub use servers::Servers;
 pub use settings::{FRESH_FOR, Settings, UpstreamMetrics};
 pub use upstream::{CLUSTER, UpstreamRegistry};

@@ -35,6 +35,7 @@ pub(crate) enum Operation {
     HeadManifest,
     Blob,
     List,
+    Write,
 }
 
 /// The pulls that a registry allows.

@@ -53,7 +53,7 @@ const PAGE_BYTES_MAX: usize = 16 << 20;
 const ACCEPTED: [&str; 4] =
     [media_type::OCI_MANIFEST, media_type::OCI_INDEX, media_type::DOCKER_MANIFEST, media_type::DOCKER_LIST];
 
-const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
+pub(crate) const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
 
 /// A registry that this node mirrors.
 pub struct UpstreamRegistry {
@@ -179,7 +179,7 @@ impl UpstreamRegistry {
                 .map_err(|error| client.unavailable(&format!("returned an invalid list: {error}")))?;
             names.extend(read(page).unwrap_or_default());
             let Some(query) = next else { return Ok(Some(names)) };
-            rest = format!("{list}?{query}");
+            rest = format!("{}?{query}", list.split_once('?').map_or(list, |(path, _)| path));
         }
         Err(client.refused(&format!("returned a list that does not end after {} names", names.len())))
     }
@@ -194,7 +194,10 @@ impl UpstreamRegistry {
         let rest = format!("referrers/{subject}");
         let request =
             Request { method: Method::GET, repository: &there, rest: &rest, headers: HeaderMap::new() };
-        let mut answer = self.client.send(request).await?;
+        let mut answer = match self.client.exchange(&request).await? {
+            answer if lacks_referrers_api(&answer) => None,
+            answer => self.client.evaluate(&request, answer).await?,
+        };
         // Where the registry lacks this API, clients keep the list under a tag.
         if answer.is_none()
             && let Ok(tag) = Tag::parse(&format!("{}-{}", subject.algorithm(), subject.hex()))
@@ -203,28 +206,29 @@ impl UpstreamRegistry {
         }
         let Some(answer) = answer else { return Ok(Bytes::new()) };
         if next_page(answer.headers()).is_some() {
-            return self.join_referrer_pages(answer, &there, &rest).await;
+            return Self::join_referrer_pages(&self.client, answer, &there, &rest).await;
         }
         let body = self.client.collect(answer, PAGE_BYTES_MAX).await;
         body.map_err(|why| self.client.unavailable(&why))
     }
 
     /// One index with the referrers of `page` and of all pages after it.
-    async fn join_referrer_pages(
-        &self,
+    pub(crate) async fn join_referrer_pages(
+        client: &UpstreamClient,
         mut page: Response,
         repository: &str,
         list: &str,
     ) -> Result<Bytes, SourceError> {
         let invalid =
-            |error: serde_json::Error| self.client.unavailable(&format!("returned an invalid list: {error}"));
+            |error: serde_json::Error| client.unavailable(&format!("returned an invalid list: {error}"));
         let (mut manifests, mut bytes_left) = (Vec::new(), PAGE_BYTES_MAX);
         for _ in 0..PAGES_MAX {
             let next = next_page(page.headers());
-            let body =
-                self.client.collect(page, bytes_left).await.map_err(|why| self.client.unavailable(&why))?;
+            let body = client.collect(page, bytes_left).await.map_err(|why| client.unavailable(&why))?;
             bytes_left = bytes_left.saturating_sub(body.len());
-            manifests.extend(serde_json::from_slice::<ReferrerPage>(&body).map_err(invalid)?.manifests);
+            manifests.extend(
+                serde_json::from_slice::<ReferrerPage>(&body).map_err(invalid)?.manifests.unwrap_or_default(),
+            );
             let Some(query) = next else {
                 let index =
                     json!({ "schemaVersion": 2, "mediaType": media_type::OCI_INDEX, "manifests": manifests });
@@ -232,13 +236,9 @@ impl UpstreamRegistry {
             };
             let rest = format!("{list}?{query}");
             let request = Request { method: Method::GET, repository, rest: &rest, headers: HeaderMap::new() };
-            page = self
-                .client
-                .send(request)
-                .await?
-                .ok_or_else(|| self.client.refused("lacks a page of a list"))?;
+            page = client.send(request).await?.ok_or_else(|| client.refused("lacks a page of a list"))?;
         }
-        Err(self.client.refused("returned a list of referrers that does not end"))
+        Err(client.refused("returned a list of referrers that does not end"))
     }
 
     async fn get_manifest(
@@ -265,7 +265,7 @@ struct Referrers {
 /// A page of referrers, whose descriptors are passed on as they are.
 #[derive(Deserialize)]
 struct ReferrerPage {
-    manifests: Vec<Value>,
+    manifests: Option<Vec<Value>>,
 }
 
 #[derive(Deserialize)]
@@ -279,8 +279,8 @@ pub(crate) struct Catalog {
 }
 
 #[derive(Deserialize)]
-struct Tags {
-    tags: Option<Vec<String>>,
+pub(crate) struct Tags {
+    pub(crate) tags: Option<Vec<String>>,
 }
 
 #[async_trait]
@@ -530,6 +530,12 @@ impl Source for UpstreamRegistry {
 /// Whether a response describes the requested content. The login page of a gateway also has the status 200.
 fn is_content(answer: &Response) -> bool {
     answer.status().is_success() && !is_web_page(answer)
+}
+
+/// Whether a registry says in another way than 404 that it has no referrers API. Artifactory answers 406.
+pub(crate) fn lacks_referrers_api(answer: &Response) -> bool {
+    let status = answer.status();
+    matches!(status.as_u16(), 400 | 405 | 406 | 501) || (status.is_success() && is_web_page(answer))
 }
 
 /// The query of the next page of a list. Its host is ignored, because it could be another one.

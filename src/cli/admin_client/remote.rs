@@ -1,31 +1,25 @@
-//! Connects to a node on another machine, with the logins and certificates of docker or podman.
+//! Connects to a node on another machine, with the logins and certificates of this user.
 
 use std::fmt;
-use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use dockless_registry::access::read_secret_file;
-use dockless_runtime::disk::{Disk, RealDisk};
-use dockless_runtime::{Runtime, disk};
-use dockless_upstream::{Credentials, accounts};
+use dockless_runtime::Runtime;
+use dockless_upstream::Credentials;
 use http::{HeaderMap, HeaderValue, header};
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
 use super::{AdminClient, unreachable};
+use crate::cli::logins::ClientFiles;
 use crate::cli::trust::host::Host;
-use crate::config;
 use crate::failure::{Failure, InvalidArgument};
 
 /// The time limit for connecting, including the TLS handshake. Short, because a user waits for it.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
-
-/// The maximum size of a file with certificates.
-const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// The address of a node on another machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,13 +40,13 @@ impl FromStr for Remote {
     type Err = InvalidArgument;
 
     fn from_str(text: &str) -> Result<Self, InvalidArgument> {
-        let (host, tls) = match text.strip_prefix("http://") {
-            Some(host) => (host, Some(false)),
-            None => (text, text.starts_with("https://").then_some(true)),
-        };
-        let host: Host = host.parse()?;
-        let tls = tls.unwrap_or(!host.is_loopback());
-        Ok(Self { host, tls })
+        if let Some(host) = text.strip_prefix("http://") {
+            let host =
+                Host::parse(host, 80).ok_or_else(|| InvalidArgument::new(text, "HOST or HOST:PORT"))?;
+            return Ok(Self { host, tls: false });
+        }
+        let host: Host = text.parse()?;
+        Ok(Self { tls: text.starts_with("https://") || !host.is_loopback(), host })
     }
 }
 
@@ -62,51 +56,12 @@ impl fmt::Display for Remote {
     }
 }
 
-/// The files of docker and podman. Those of podman come first, because only it has several.
-struct ClientFiles {
-    logins: Vec<PathBuf>,
-    certificates: Vec<PathBuf>,
-}
-
-impl ClientFiles {
-    fn find(environment: &[(String, String)]) -> Self {
-        let of = |variable: &str, rest: &str| {
-            config::directory(environment, variable).map(|directory| directory.join(rest))
-        };
-        let logins = [
-            environment.iter().find(|(name, _)| name == "REGISTRY_AUTH_FILE").map(|(_, path)| path.into()),
-            of("XDG_RUNTIME_DIR", "containers/auth.json"),
-            of("XDG_CONFIG_HOME", "containers/auth.json"),
-            of("HOME", ".config/containers/auth.json"),
-            of("DOCKER_CONFIG", "config.json"),
-            of("HOME", ".docker/config.json"),
-        ];
-        let certificates = [
-            Some(PathBuf::from("/etc/docker/certs.d")),
-            Some(PathBuf::from("/etc/containers/certs.d")),
-            of("XDG_CONFIG_HOME", "docker/certs.d"),
-            of("HOME", ".config/docker/certs.d"),
-            of("HOME", ".config/containers/certs.d"),
-        ];
-        Self {
-            logins: logins.into_iter().flatten().collect(),
-            certificates: certificates.into_iter().flatten().collect(),
-        }
-    }
-
-    /// The authority that `dockless trust` installed for a host.
-    fn authority(&self, disk: &dyn Disk, host: &Host) -> Option<Vec<u8>> {
-        let mut places = self.certificates.iter().flat_map(|place| host.names().map(|name| place.join(name)));
-        places.find_map(|place| disk::read_file(disk, &place.join("ca.crt"), FILE_BYTES_MAX).ok())
-    }
-}
-
 /// The authority that `dockless trust` installed for the host of an `https` URL.
 pub(in crate::cli) fn installed_authority(url: &str) -> Result<Option<Vec<u8>>, Failure> {
     let url = url.parse::<http::Uri>().ok().filter(|url| url.scheme_str() == Some("https"));
     let host = url.and_then(|url| format!("{}:{}", url.host()?, url.port_u16().unwrap_or(443)).parse().ok());
-    let files = ClientFiles::find(&config::environment()?);
-    Ok(host.and_then(|host| files.authority(&RealDisk, &host)))
+    let files = ClientFiles::find()?;
+    Ok(host.and_then(|host: Host| files.authorities(&host.names().collect::<Vec<_>>())))
 }
 
 impl AdminClient {
@@ -116,12 +71,12 @@ impl AdminClient {
     /// `Unreachable` if it does not answer or its certificate is not trusted.
     pub(in crate::cli) async fn connect_remote(remote: &Remote) -> Result<Self, Failure> {
         let runtime = Runtime::real();
-        let files = ClientFiles::find(&config::environment()?);
+        let files = ClientFiles::find()?;
         let place = remote.to_string();
         let mut headers = HeaderMap::new();
         let host = HeaderValue::from_str(&remote.host.to_string());
         headers.insert(header::HOST, host.map_err(|error| Failure::usage(error.to_string()))?);
-        if let Some(login) = login(&runtime, remote, &files) {
+        if let Some(login) = login(remote, &files) {
             headers.insert(header::AUTHORIZATION, login);
         }
         let connect = async {
@@ -130,7 +85,7 @@ impl AdminClient {
             if !remote.tls {
                 return Self::over(runtime.clone(), stream, place.clone(), "/api/v1", headers).await;
             }
-            let stream = connector(&runtime, remote, &files)?.connect(server_name(remote)?, stream).await;
+            let stream = connector(remote, &files)?.connect(server_name(remote)?, stream).await;
             let stream = stream.map_err(|error| {
                 unreachable(&place, &error.to_string())
                     .hint(format!("if its certificate is not trusted here: dockless trust {}", remote.host))
@@ -149,26 +104,24 @@ fn server_name(remote: &Remote) -> Result<ServerName<'static>, Failure> {
 }
 
 /// Trusts the authorities of this machine, and those that `dockless trust` installed for this host.
-fn connector(runtime: &Runtime, remote: &Remote, files: &ClientFiles) -> Result<TlsConnector, Failure> {
-    let pem = files.authority(&*runtime.disk, &remote.host);
+fn connector(remote: &Remote, files: &ClientFiles) -> Result<TlsConnector, Failure> {
+    let names: Vec<String> = remote.host.names().collect();
+    let pem = files.authorities(&names);
     let trusted = dockless_http::also_trusting(pem.as_deref(), None)
         .map_err(|error| Failure::failed(error.to_string()))?;
     Ok(TlsConnector::from(Arc::new(trusted)))
 }
 
-/// The login of docker or podman that applies to the whole host.
-fn login(runtime: &Runtime, remote: &Remote, files: &ClientFiles) -> Option<HeaderValue> {
+/// The login that applies to the whole host.
+fn login(remote: &Remote, files: &ClientFiles) -> Option<HeaderValue> {
     let address = format!("node=https://{}", remote.host).parse().ok()?;
-    let mut files = files.logins.iter();
-    let (username, password) = files.find_map(|path| {
-        let file = read_secret_file(&*runtime.disk, path).ok()?;
-        accounts(file.as_bytes(), &address).ok()?.into_iter().find_map(|account| match account.credentials {
+    let (username, password) =
+        files.accounts(&address).into_iter().find_map(|account| match account.credentials {
             Credentials::Password { username, password } if account.path.is_empty() => {
                 Some((username, password))
             }
             _ => None,
-        })
-    })?;
+        })?;
     let login = STANDARD.encode(format!("{username}:{password}"));
     let mut value = HeaderValue::from_str(&format!("Basic {login}")).ok()?;
     value.set_sensitive(true);
@@ -184,9 +137,9 @@ mod tests {
         let read = |text: &str| text.parse::<Remote>().map(|remote| remote.to_string());
         assert_eq!(read("registry.lan").unwrap(), "https://registry.lan:5000");
         assert_eq!(read("registry.lan:443").unwrap(), "https://registry.lan:443");
-        assert_eq!(read("http://registry.lan").unwrap(), "http://registry.lan:5000");
+        assert_eq!(read("http://registry.lan").unwrap(), "http://registry.lan:80");
         assert_eq!(read("127.0.0.1:5001").unwrap(), "http://127.0.0.1:5001");
-        assert_eq!(read("https://localhost").unwrap(), "https://localhost:5000");
+        assert_eq!(read("https://localhost").unwrap(), "https://localhost:443");
         assert_eq!(read("[::1]:5000").unwrap(), "http://[::1]:5000");
         assert!(read("registry.lan/team").is_err());
     }

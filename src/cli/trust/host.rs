@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use crate::failure::InvalidArgument;
 
-/// The default port of nodes.
+/// The port of a name without scheme and port: the default of nodes.
 const PORT_DEFAULT: u16 = 5000;
 
 /// A host and port.
@@ -44,12 +44,21 @@ impl FromStr for Host {
 
     fn from_str(text: &str) -> Result<Self, InvalidArgument> {
         let invalid = || InvalidArgument::new(text, "HOST or HOST:PORT");
-        let bare = text.strip_prefix("https://").unwrap_or(text).trim_end_matches('/');
+        let (bare, default_port) =
+            text.strip_prefix("https://").map_or((text, PORT_DEFAULT), |bare| (bare, 443));
+        Self::parse(bare, default_port).ok_or_else(invalid)
+    }
+}
+
+impl Host {
+    /// Parses `HOST` or `HOST:PORT`.
+    pub(in crate::cli) fn parse(text: &str, default_port: u16) -> Option<Self> {
+        let bare = text.trim_end_matches('/');
         let (name, port) = match bare.strip_prefix('[') {
             Some(rest) => {
-                let (name, rest) = rest.split_once(']').ok_or_else(invalid)?;
-                name.parse::<std::net::Ipv6Addr>().map_err(|_| invalid())?;
-                (name, rest.strip_prefix(':').or(rest.is_empty().then_some("")).ok_or_else(invalid)?)
+                let (name, rest) = rest.split_once(']')?;
+                name.parse::<std::net::Ipv6Addr>().ok()?;
+                (name, rest.strip_prefix(':').or(rest.is_empty().then_some(""))?)
             }
             None => bare.split_once(':').unwrap_or((bare, "")),
         };
@@ -57,10 +66,10 @@ impl FromStr for Host {
         let plain = |c: char| c.is_ascii_alphanumeric() || "-._:".contains(c);
         if name.is_empty() || name.starts_with(['.', '-']) || name.contains("..") || !name.chars().all(plain)
         {
-            return Err(invalid());
+            return None;
         }
-        let port = if port.is_empty() { PORT_DEFAULT } else { port.parse().map_err(|_| invalid())? };
-        Ok(Self { name: name.to_owned(), port })
+        let port = if port.is_empty() { default_port } else { port.parse().ok()? };
+        Some(Self { name: name.to_owned(), port })
     }
 }
 
@@ -80,6 +89,7 @@ mod tests {
             ("reg.example.org", &["reg.example.org:5000"][..]),
             ("reg.example.org:5443", &["reg.example.org:5443"]),
             ("https://10.0.0.5:443/", &["10.0.0.5:443", "10.0.0.5"]),
+            ("https://reg.example.org", &["reg.example.org:443", "reg.example.org"]),
             ("[::1]", &["[::1]:5000"]),
             ("[fd00::1]:443", &["[fd00::1]:443", "[fd00::1]"]),
         ];

@@ -24,6 +24,7 @@ impl Settings {
             trust: other.trust,
             upstream: other.upstream,
             sync: other.sync,
+            replication: other.replication,
             webhook: other.webhook,
             ..own
         }
@@ -59,6 +60,7 @@ impl Settings {
             one.address.0.name() == other.address.0.name()
         });
         add_new(&mut all.sync, &shared.sync, PartialEq::eq);
+        add_new(&mut all.replication, &shared.replication, |one, other| one.name == other.name);
         add_new(&mut all.webhook, &shared.webhook, |one, other| one.url == other.url);
         all.access.open &= !all.has_logins();
         all

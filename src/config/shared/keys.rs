@@ -40,7 +40,7 @@ const fn list(name: &'static str) -> SharedKey {
 }
 
 /// A new key, or a new field of one, needs a higher [`LEVEL`](dockless_rest::settings::LEVEL).
-pub(super) static KEYS: [SharedKey; 16] = [
+pub(super) static KEYS: [SharedKey; 17] = [
     scalar("access.accounts"),
     scalar("access.open"),
     list("access.administrators"),
@@ -78,6 +78,14 @@ pub(super) static KEYS: [SharedKey; 16] = [
         ..list("upstream")
     },
     list("sync"),
+    SharedKey {
+        identified_by: Some("name"),
+        secrets: &["password", "proxy", "key"],
+        destination: &["to", "from", "token_server", "proxy", "ca"],
+        files: &["ca", "certificate", "key"],
+        local: &["auth_file"],
+        ..list("replication")
+    },
     SharedKey {
         identified_by: Some("url"),
         secrets: &["authorization"],

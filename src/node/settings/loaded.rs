@@ -6,11 +6,13 @@ use dockless_registry::access::openid::OpenIdProvider;
 use dockless_registry::access::{IdentityProvider, WorkloadIssuer};
 use dockless_registry::{PolicyRule, Source};
 use dockless_runtime::{MetricRegistry, Runtime};
-use dockless_upstream::{UpstreamMetrics, UpstreamRegistry};
+use dockless_sync::Rule;
+use dockless_upstream::{RemoteRegistry, UpstreamMetrics, UpstreamRegistry};
 
 use crate::config::Settings;
 use crate::config::issuer::Issuer;
 use crate::config::openid::OpenId;
+use crate::config::replication::Replication;
 use crate::config::shared::rows::Usable;
 use crate::config::upstream::Upstream;
 use crate::config::webhook::Webhook;
@@ -46,6 +48,7 @@ pub(super) struct Loaded {
     pub(super) policy: Vec<Arc<PolicyRule>>,
     pub(super) upstreams: Vec<Part<Upstream, Arc<dyn Source>>>,
     pub(super) webhooks: Vec<Part<Webhook, Arc<dockless_webhooks::Settings>>>,
+    pub(super) rules: Vec<Part<Replication, Arc<Rule>>>,
     /// Its `ca` and secret. The provider is made of the combined settings.
     pub(super) openid: Option<dockless_registry::access::openid::Settings>,
     /// Why entries were left out.
@@ -113,11 +116,15 @@ impl Loader {
         let upstreams = valid(upstreams.map(|upstream| self.upstream(upstream, previous)), &mut failures);
         let webhooks =
             valid(settings.webhook.iter().map(|webhook| self.webhook(webhook, previous)), &mut failures);
+        let rules = valid(settings.replication.iter().map(|rule| self.rule(rule, previous)), &mut failures);
         let openid = settings.identity_provider(&*self.runtime.disk).map_err(Failure::from).transpose();
         let openid = valid(openid.into_iter(), &mut failures).pop();
         let policy =
             policy.into_iter().map(|rule| Arc::new(PolicyRule { id: self.rule_id(), ..rule })).collect();
-        (Loaded { settings, issuers, policy, upstreams, webhooks, openid, problems: Vec::new() }, failures)
+        (
+            Loaded { settings, issuers, policy, upstreams, webhooks, rules, openid, problems: Vec::new() },
+            failures,
+        )
     }
 
     fn rule_id(&self) -> u64 {
@@ -154,6 +161,18 @@ impl Loader {
             let made =
                 made.map_err(|error| Failure::usage(format!("cannot use the upstream `{name}`: {error}")))?;
             Ok(made as Arc<dyn Source>)
+        })
+    }
+
+    fn rule(&self, rule: &Replication, previous: &Loaded) -> Result<Part<Replication, Arc<Rule>>, Failure> {
+        let settings = rule.client(&*self.runtime.disk, &self.via)?;
+        let (certificate, key) =
+            settings.identity.clone().map(|identity| (identity.certificate, identity.key)).unzip();
+        Part::reuse_or(&previous.rules, rule, vec![settings.ca.clone(), certificate, key], || {
+            let remote = RemoteRegistry::new(self.runtime.clone(), settings).map_err(|error| {
+                Failure::usage(format!("the rule `{}` of `replication`: {error}", rule.name))
+            })?;
+            Ok(Arc::new(rule.rule(Arc::new(remote))?))
         })
     }
 

@@ -110,6 +110,10 @@ impl InForce {
             .collect()
     }
 
+    pub(super) fn rules(&self) -> Vec<Arc<dockless_sync::Rule>> {
+        own_first(&self.file.rules, &self.shared.rules, |rule| &rule.name)
+    }
+
     pub(super) fn webhooks(&self) -> Vec<Arc<dockless_webhooks::Settings>> {
         own_first(&self.file.webhooks, &self.shared.webhooks, |webhook| &webhook.url)
     }

@@ -1,4 +1,9 @@
-//! Regularly fetches images of mirrored registries.
+//! Copies images between registries: once with a [`Copier`], and by the rules of [`Replication`]. [`run`] regularly
+//! fetches images of mirrored registries into the cache.
+
+mod copy;
+mod local;
+mod replication;
 
 use std::time::Duration;
 
@@ -6,6 +11,11 @@ use dockless_oci::{Digest, Reference};
 use dockless_registry::jobs::{Rank, Worker, Workers};
 use dockless_registry::{Error, ImagePattern, Matches, Registry, Selection};
 use dockless_runtime::Runtime;
+
+pub use self::copy::{
+    Copied, Copier, Holders, IMAGES_AT_ONCE, ImageSet, Listed, Listing, Options, Progress, Route,
+};
+pub use self::replication::{Direction, Replication, Rule};
 
 /// How often a member checks whether a rule has fallen to it.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -45,8 +55,13 @@ fn job_name(images: &[ImagePattern], selection: &Selection, pause: Duration) -> 
     format!("sync/{}", Digest::sha256(rule.as_bytes()).hex())
 }
 
+/// Whether a member may run a rule for all.
+fn may_run(worker: &Worker, job: &str) -> bool {
+    worker.shares_state && worker.rank != Rank::Cache && !worker.details(job).is_empty()
+}
+
 fn is_chosen(workers: &Workers, job: &str) -> bool {
-    let has_rule = |one: &Worker| one.shares_state && one.rank != Rank::Cache && !one.details(job).is_empty();
+    let has_rule = |one: &Worker| may_run(one, job);
     // Otherwise the rule is about the cache of this node alone.
     let is_shared = workers.own.shares_state && workers.all().any(has_rule);
     let is_first = || workers.ranked(job, has_rule).first().is_some_and(|first| workers.is_own(first));

@@ -94,6 +94,7 @@ pub(super) fn merge(
             }
             (Reference::Tag(tag), None) => {
                 if let Some(digest) = tag::current(tables, repository, tag)? {
+                    crate::history::note(tables, repository, tag, &digest, time_ms)?;
                     events.push(tag::remove(tables, &mut counts, repository, tag, &digest)?);
                     unused::list_manifest(tables, repository, &digest, time_ms, UnusedCause::Released)?;
                 }

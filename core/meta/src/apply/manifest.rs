@@ -249,6 +249,7 @@ fn erase(
     facts: &ManifestFacts,
 ) -> Result<(), TableError> {
     object::unlist_all(tables, repository, digest)?;
+    crate::history::forget(tables, repository, digest)?;
     let key = key::of_content(repository, digest);
     tables.delete(Table::Manifests, &key)?;
     tables.delete(Table::Facts, &key)?;

@@ -8,6 +8,7 @@ use super::{Outcome, object, unused};
 use crate::answer::UnusedCause;
 use crate::command::{Rejection, TagCondition};
 use crate::event::Event;
+use crate::history;
 use crate::rows::{self, key};
 use crate::tables::{Table, TableError, TableRead, TableWrite};
 
@@ -43,6 +44,7 @@ pub(super) fn point(
             return Ok(None);
         }
         Some(previous) => {
+            history::note(tables, repository, tag, previous, now_ms)?;
             tables.delete(Table::Tagged, &key::of_tagged(repository, previous, tag))?;
             object::unlist(tables, repository, tag, previous)?;
             unused::list_manifest(tables, repository, previous, now_ms, UnusedCause::TagMoved)?;
@@ -109,6 +111,7 @@ pub(super) fn delete(
         return Ok(Err(Rejection::TagChanged { current: Some(digest) }));
     }
     let mut counts = Counts::default();
+    history::note(tables, repository, tag, &digest, time_ms)?;
     let event = remove(tables, &mut counts, repository, tag, &digest)?;
     unused::list_manifest(tables, repository, &digest, time_ms, UnusedCause::Released)?;
     counts.settle(tables, Some(repository))?;

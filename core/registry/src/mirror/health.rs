@@ -79,9 +79,11 @@ impl Health {
             SourceKind::Engine => Some(PAUSE_OF_ENGINE_MAX),
             // A failure is that of some members. The others have other content.
             SourceKind::Member => None,
-            SourceKind::Beside | SourceKind::Cluster | SourceKind::Ndn | SourceKind::Upstream => {
-                Some(PAUSE_MAX)
-            }
+            SourceKind::Beside
+            | SourceKind::Cluster
+            | SourceKind::Ndn
+            | SourceKind::Upstream
+            | SourceKind::MovedIn => Some(PAUSE_MAX),
         };
         let samples = VecDeque::new();
         Self {

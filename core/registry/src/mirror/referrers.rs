@@ -1,4 +1,4 @@
-//! The referrers that the registry beside this node lists. Like its other content, they are not stored.
+//! The referrers that the registry beside this node lists, or one that is being moved in. They are not stored.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use dockless_runtime::{Lru, timeout};
 use super::Mirror;
 use super::health::Availability;
 use super::lookup::unanswered;
+use super::tracked_source::TrackedSource;
 use crate::error::Error;
 use crate::source::{SourceError, SourceKind};
 
@@ -40,9 +41,34 @@ impl Mirror {
         subject: &Digest,
     ) -> Result<(), Error> {
         let sources = self.sources();
-        let Some(tracked) = sources.iter().find(|one| one.traits.kind == SourceKind::Beside) else {
+        let is_asked = |one: &&Arc<TrackedSource>| one.traits.kind == SourceKind::Beside || one.is_moved_in();
+        let asked: Vec<_> = sources.iter().filter(is_asked).collect();
+        let (key, mut all) = ((repository.clone(), subject.clone()), Vec::new());
+        if asked.is_empty() {
+            self.referrer_lists.0.remove(&key);
             return Ok(());
-        };
+        }
+        for tracked in asked {
+            let Some(listed) = self.list_referrers_at(tracked, repository, subject).await? else {
+                return Ok(());
+            };
+            all.extend(listed);
+        }
+        all.sort_by(|one, other| one.digest.cmp(&other.digest));
+        all.dedup_by(|one, other| one.digest == other.digest);
+        all.truncate(DESCRIPTORS_MAX as usize);
+        let cost = all.len() as u64;
+        self.referrer_lists.0.insert_with_cost(key, all.into(), cost);
+        Ok(())
+    }
+
+    /// The list of one source; `None` if it does not respond and is not needed.
+    async fn list_referrers_at(
+        &self,
+        tracked: &Arc<TrackedSource>,
+        repository: &RepositoryName,
+        subject: &Digest,
+    ) -> Result<Option<Vec<Descriptor>>, Error> {
         let clock = &*self.local.runtime.clock;
         let began = clock.monotonic();
         let (availability, _probe) = tracked.admit(began);
@@ -53,14 +79,9 @@ impl Mirror {
                 timeout(clock, LIST_MAX, tracked.source.referrers_in_place(repository, subject)).await;
             let late = |_| Err(SourceError::Unavailable(format!("no list within {LIST_MAX:?}")));
             match listed.unwrap_or_else(late) {
-                Ok(mut listed) => {
+                Ok(listed) => {
                     tracked.delivered();
-                    listed.sort_by(|one, other| one.digest.cmp(&other.digest));
-                    listed.dedup_by(|one, other| one.digest == other.digest);
-                    listed.truncate(DESCRIPTORS_MAX as usize);
-                    let (key, cost) = ((repository.clone(), subject.clone()), listed.len() as u64);
-                    self.referrer_lists.0.insert_with_cost(key, listed.into(), cost);
-                    return Ok(());
+                    return Ok(Some(listed));
                 }
                 Err(error) => {
                     let (now, what) = (clock.monotonic(), format!("the referrers of {repository}@{subject}"));
@@ -78,7 +99,7 @@ impl Mirror {
                     || !view.tags_of(repository, subject, 1)?.is_empty()
             }
         };
-        if is_pushed { Ok(()) } else { Err(unanswered(&[problem])) }
+        if is_pushed { Ok(None) } else { Err(unanswered(&[problem])) }
     }
 
     /// Up to `limit` referrers after a digest: those in the ledger, and those that the registry beside this node has

@@ -291,7 +291,7 @@ impl SourceRequest {
         let repository = self.context.repository;
         let (local, tracked) = (self.local, self.tracked);
         let progress_within = match tracked.traits.kind {
-            _ if tracked.source.upstream().is_some() => UPSTREAM_WITHIN,
+            _ if tracked.source.upstream().is_some() || tracked.is_moved_in() => UPSTREAM_WITHIN,
             SourceKind::Member | SourceKind::Cluster => MEMBERS_WITHIN,
             _ => PROGRESS_WITHIN,
         };

@@ -222,7 +222,8 @@ impl<T: Send + 'static> RunningLookup<T> {
         let was_denied = self.problems.iter().any(|(_, error)| matches!(error, SourceError::Denied(_)));
         let denied = was_denied.then(|| self.key.context.principal.clone());
         // That other sources lack the content of an upstream registry does not mean that it is gone there.
-        let mut upstreams = self.sources.iter().filter(|tracked| tracked.source.upstream().is_some());
+        let mut upstreams =
+            self.sources.iter().filter(|one| one.source.upstream().is_some() || one.is_moved_in());
         let is_unproven =
             upstreams.any(|tracked| self.problems.iter().any(|(label, _)| *label == tracked.traits.label));
         // An engine refuses a tag only if it has the image.

@@ -58,7 +58,7 @@ impl Selection {
         order.sort_unstable();
         for (index, (_, _, source)) in order.iter().enumerate() {
             // An upstream registry may count pulls, so it is asked only if the sources before it take really long.
-            let is_last_here = order.get(index + 1).is_some_and(|next| next.1 == SourceKind::Upstream);
+            let is_last_here = order.get(index + 1).is_some_and(|next| next.1.is_replaceable());
             let alone_for = match key.kind {
                 Kind::Blob if is_last_here => UPSTREAM_BLOB_AFTER,
                 Kind::Manifest if is_last_here => ALONE_MAX,

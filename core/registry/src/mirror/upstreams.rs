@@ -14,13 +14,17 @@ use crate::source::{
 };
 
 impl Mirror {
+    pub(crate) fn is_moving_in(&self) -> bool {
+        self.sources.load().iter().any(|tracked| tracked.is_moved_in())
+    }
+
     /// See [`Registry::replace_upstreams`](crate::Registry::replace_upstreams). `announce` gets the names of all sources
     /// before a new one can answer. Calls must not overlap.
     pub(crate) fn replace_upstreams(&self, upstreams: &[Arc<dyn Source>], announce: impl FnOnce(&[String])) {
         let track = |source: Arc<dyn Source>| TrackedSource::new(source, self.answers.clone());
         let mut sources = self.sources().to_vec();
         let mut is_changed = false;
-        for tracked in sources.iter_mut().filter(|tracked| tracked.source.upstream().is_some()) {
+        for tracked in sources.iter_mut().filter(|one| one.source.upstream().is_some() || one.is_moved_in()) {
             if !upstreams.iter().any(|upstream| Arc::ptr_eq(upstream, &tracked.source)) {
                 *tracked = track(Arc::new(Removed(tracked.traits.clone())));
                 is_changed = true;
@@ -30,7 +34,7 @@ impl Mirror {
             let label = &upstream.traits().label;
             match sources
                 .iter()
-                .position(|one| one.traits.kind == SourceKind::Upstream && one.traits.label == *label)
+                .position(|one| one.traits.kind.is_replaceable() && one.traits.label == *label)
             {
                 Some(at) if sources[at].is_removed() => sources[at] = track(upstream.clone()),
                 Some(_) => continue,
@@ -49,11 +53,14 @@ impl Mirror {
 }
 
 impl TrackedSource {
+    /// Whether it is a registry that is being moved in.
+    pub(super) fn is_moved_in(&self) -> bool {
+        self.traits.kind == SourceKind::MovedIn && self.source.is_present()
+    }
+
     /// Whether it only keeps the position of an upstream registry that is no longer mirrored.
     pub(super) fn is_removed(&self) -> bool {
-        self.traits.kind == SourceKind::Upstream
-            && self.source.upstream().is_none()
-            && !self.source.is_present()
+        self.traits.kind.is_replaceable() && self.source.upstream().is_none() && !self.source.is_present()
     }
 }
 

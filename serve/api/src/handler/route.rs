@@ -144,7 +144,8 @@ impl Handler {
             let message = "this is a node of Dockless: join its swarm instead";
             return Err(ApiError::new(StatusCode::LOOP_DETECTED, ErrorCode::Unsupported, message));
         }
-        if self.is_own(&parts.headers) {
+        let is_move = parts.headers.get(header::VIA).is_some_and(|via| via == dockless_registry::MOVE_IN_VIA);
+        if self.is_own(&parts.headers) || (is_move && self.registry.is_moving_in()) {
             let message = "this node sent a request to itself: it must not be its own upstream";
             return Err(ApiError::new(StatusCode::LOOP_DETECTED, ErrorCode::Unsupported, message));
         }

@@ -25,6 +25,11 @@ impl UpstreamClient {
         matching.min_by_key(|account| Reverse(account.path.len())).cloned()
     }
 
+    /// Whether it has any login.
+    pub(crate) fn has_accounts(&self) -> bool {
+        !lock(&self.accounts).is_empty()
+    }
+
     /// A client for each login that applies only to some repositories, which uses it for the catalog too.
     pub(crate) fn with_each_partial_account(&self) -> Vec<Self> {
         let accounts = lock(&self.accounts).clone();
@@ -47,7 +52,7 @@ impl UpstreamClient {
     }
 
     /// The current credentials for a repository. Files are read and helpers are run each time, because passwords expire.
-    async fn credentials(&self, repository: &str) -> Result<Option<Credentials>, RequestError> {
+    pub(crate) async fn credentials(&self, repository: &str) -> Result<Option<Credentials>, RequestError> {
         if let Some(files) = self.account_files.clone() {
             let disk = self.runtime.disk.clone();
             let read = self.runtime.blocking("upstream logins", move || files.read(&*disk)).await;
@@ -72,6 +77,16 @@ impl UpstreamClient {
         repository: &str,
         refused: &Response,
     ) -> Result<Option<(HeaderValue, Duration)>, RequestError> {
+        self.log_in_for(repository, refused, None).await
+    }
+
+    /// Like [`UpstreamClient::log_in`], for the scopes `wanted` instead of those of the challenge.
+    pub(super) async fn log_in_for(
+        &self,
+        repository: &str,
+        refused: &Response,
+        wanted: Option<&str>,
+    ) -> Result<Option<(HeaderValue, Duration)>, RequestError> {
         let (now, url) = (self.runtime.clock.monotonic(), refused.url());
         let Some(challenge) = Challenge::of(refused.headers()) else { return Ok(None) };
         let credentials = if self.is_own(url) { self.credentials(repository).await? } else { None };
@@ -85,7 +100,8 @@ impl UpstreamClient {
             Challenge::Bearer { realm, service, scope } => {
                 let realm = url.join(&realm).map_err(|_| RequestError::InvalidRealm)?;
                 // In the challenge for `/v2/`, ghcr.io has a placeholder as the scope.
-                let scope = scope.filter(|_| url.path() != "/v2/").unwrap_or_else(|| default_scope(url));
+                let scope = wanted.map(str::to_owned).or(scope.filter(|_| url.path() != "/v2/"));
+                let scope = scope.unwrap_or_else(|| default_scope(url));
                 let issued = self.token(&realm, service.as_deref(), &scope, credentials.as_ref()).await?;
                 let Some(issued) = issued else { return Ok(None) };
                 Ok(Some(issued.authorization(now).ok_or(RequestError::InvalidToken)?))
@@ -131,6 +147,11 @@ impl UpstreamClient {
 
 /// The scope for `/v2/REPOSITORY/KIND/REFERENCE` or the catalog. A redirect may have renamed the repository.
 fn default_scope(url: &Url) -> String {
+    if let Some((repository, _)) =
+        url.path().strip_prefix("/v2/").and_then(|path| path.rsplit_once("/blobs/uploads/"))
+    {
+        return format!("repository:{repository}:pull,push");
+    }
     match url.path().strip_prefix("/v2/").and_then(|path| path.rsplitn(3, '/').nth(2)) {
         Some(repository) => format!("repository:{repository}:pull"),
         None => "registry:catalog:*".to_owned(),
@@ -142,7 +163,7 @@ fn with_scope(realm: &Url, service: Option<&str>, scope: &str) -> Url {
     let mut realm = realm.clone();
     let mut query = realm.query_pairs_mut();
     query.extend_pairs(service.map(|service| ("service", service)));
-    query.extend_pairs(scope.split(' ').map(|scope| ("scope", scope)));
+    query.extend_pairs(scope.split_whitespace().map(|scope| ("scope", scope)));
     drop(query);
     realm
 }

@@ -128,3 +128,20 @@ async fn all_pages_of_referrers_are_read() {
     let listed = dockless_registry::Upstream::referrers(&*node.upstreams[0], &repository, &digests[0]).await;
     assert_eq!(listed.unwrap(), digests);
 }
+
+#[tokio::test]
+async fn the_fallback_tag_is_read_however_the_referrers_api_is_refused() {
+    let (subject, referrer) = (dockless_oci::Digest::sha256(b"a"), dockless_oci::Digest::sha256(b"b"));
+    for status in [400, 405, 406] {
+        let index = format!(r#"{{"manifests":[{{"digest":"{referrer}"}}]}}"#);
+        let mock = Mock::start(move |head| match head.target.contains("/manifests/sha256-") {
+            true => Reply::new(200, index.clone()),
+            false => Reply::new(status, ""),
+        })
+        .await;
+        let node = Node::hurried(vec![settings(&format!("hub={}", mock.url()))], 4);
+        let repository = "hub/app".parse().unwrap();
+        let listed = dockless_registry::Upstream::referrers(&*node.upstreams[0], &repository, &subject).await;
+        assert_eq!(listed.unwrap(), std::slice::from_ref(&referrer), "{status}");
+    }
+}

@@ -1,0 +1,105 @@
+//! The manifests that a tag has pointed to, for as long as the repository has them.
+//!
+//! The snapshot format is frozen, so they are rows of the table that holds the accounts, which earlier releases carry
+//! along. Each has two: `history/REPOSITORY:TAG ORDER DIGEST`, with the latest first, and `history/REPOSITORY@DIGEST TAG`,
+//! which has the key of the other.
+
+use dockless_oci::{Digest, RepositoryName, Tag};
+
+use crate::error::LedgerError;
+use crate::rows::object::is_object_tag;
+use crate::rows::{self, key};
+use crate::tables::{RANGE_ROWS_MAX, Table, TableError, TableWrite};
+use crate::view::View;
+
+/// The prefix of all rows.
+pub const HISTORY_ROWS: &str = "history/";
+
+/// A manifest that a tag pointed to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EarlierTarget {
+    /// The manifest.
+    pub digest: Digest,
+    /// When the tag was set to it, in milliseconds since 1970, if that is known.
+    pub since_ms: Option<u64>,
+    /// When the tag was moved or deleted.
+    pub until_ms: u64,
+}
+
+fn of_tag(repository: &RepositoryName, tag: &Tag) -> String {
+    format!("{HISTORY_ROWS}{repository}:{tag} ")
+}
+
+fn of_manifest(repository: &RepositoryName, digest: &Digest) -> String {
+    format!("{HISTORY_ROWS}{repository}@{digest} ")
+}
+
+/// Notes that a tag is about to leave a manifest. Objects have their own versions.
+pub(crate) fn note(
+    tables: &mut dyn TableWrite,
+    repository: &RepositoryName,
+    tag: &Tag,
+    digest: &Digest,
+    until_ms: u64,
+) -> Result<(), TableError> {
+    if is_object_tag(tag) || tables.get(Table::Manifests, &key::of_content(repository, digest))?.is_none() {
+        return Ok(());
+    }
+    let link = format!("{}{tag}", of_manifest(repository, digest));
+    if let Some(earlier) = tables.get(Table::Accounts, link.as_bytes())? {
+        tables.delete(Table::Accounts, &earlier)?;
+    }
+    let row = format!("{}{:016x} {digest}", of_tag(repository, tag), !until_ms);
+    let since_ms = rows::tagged_since(tables, repository, digest, tag)?.unwrap_or(0);
+    tables.put(Table::Accounts, row.as_bytes(), since_ms.to_string().as_bytes())?;
+    tables.put(Table::Accounts, link.as_bytes(), row.as_bytes())
+}
+
+/// Removes the rows of a manifest that leaves a repository.
+pub(crate) fn forget(
+    tables: &mut dyn TableWrite,
+    repository: &RepositoryName,
+    digest: &Digest,
+) -> Result<(), TableError> {
+    let prefix = of_manifest(repository, digest);
+    loop {
+        let links = rows::starting_with(tables, Table::Accounts, prefix.as_bytes(), RANGE_ROWS_MAX)?;
+        for link in &links {
+            tables.delete(Table::Accounts, &link.key)?;
+            tables.delete(Table::Accounts, &link.value)?;
+        }
+        if links.len() < RANGE_ROWS_MAX {
+            return Ok(());
+        }
+    }
+}
+
+impl View {
+    /// Up to `limit` manifests that a tag has left, the latest first. It may point to one of them again.
+    ///
+    /// # Errors
+    /// See [`View`].
+    pub fn earlier_targets(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        limit: usize,
+    ) -> Result<Vec<EarlierTarget>, LedgerError> {
+        let (prefix, mut targets) = (of_tag(repository, tag), Vec::new());
+        let read = |(key, since_ms): &(String, String)| {
+            let (order, digest) = key[prefix.len()..].split_once(' ')?;
+            Some(EarlierTarget {
+                digest: digest.parse().ok()?,
+                since_ms: since_ms.parse().ok().filter(|since_ms| *since_ms > 0),
+                until_ms: !u64::from_str_radix(order, 16).ok()?,
+            })
+        };
+        for target in self.accounts(&prefix, None, limit)?.iter().filter_map(read) {
+            // An earlier release removes manifests without their rows.
+            if self.manifest_head(repository, &target.digest)?.is_some() {
+                targets.push(target);
+            }
+        }
+        Ok(targets)
+    }
+}

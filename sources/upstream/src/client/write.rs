@@ -1,0 +1,160 @@
+//! Requests that change a registry, and the check of a login.
+
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_registry::{BlobStream, SourceError};
+use dockless_runtime::timeout;
+use futures_util::StreamExt as _;
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use http_body::{Frame, SizeHint};
+use reqwest::{Body, Response, Url};
+
+use super::{ANSWER_MAX, Request, UpstreamClient, lock};
+use crate::challenge::Challenge;
+use crate::error::RequestError;
+use crate::limits::Operation;
+
+/// How long a request may go without sending a byte or getting its response. A registry on object storage copies a
+/// large blob before it confirms the upload.
+const SILENCE_MAX: Duration = Duration::from_secs(5 * 60);
+
+/// A request that needs more than the permission to pull.
+pub(crate) struct Write<'a> {
+    pub(crate) method: Method,
+    pub(crate) url: Url,
+    pub(crate) repository: &'a str,
+    /// Tells apart the tokens for one repository: those to push, to delete, and to mount from each other one.
+    pub(crate) purpose: &'a str,
+    pub(crate) headers: HeaderMap,
+}
+
+/// A body of a known length that counts its bytes.
+struct Streamed {
+    /// Never contended. The HTTP client needs a body that is `Sync`.
+    bytes: Mutex<BlobStream>,
+    left: u64,
+    sent: Arc<AtomicU64>,
+}
+
+impl http_body::Body for Streamed {
+    type Data = Bytes;
+    type Error = SourceError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, SourceError>>> {
+        let next = std::task::ready!(lock(&self.bytes).poll_next_unpin(context));
+        if let Some(Ok(bytes)) = &next {
+            self.left = self.left.saturating_sub(bytes.len() as u64);
+            self.sent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        }
+        Poll::Ready(next.map(|next| next.map(Frame::data)))
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.left)
+    }
+}
+
+impl Write<'_> {
+    fn login_key(&self) -> String {
+        format!("{} {}", self.repository, self.purpose)
+    }
+}
+
+impl UpstreamClient {
+    /// Sends a request with a small body, logs in at most once, and returns the response whatever its status.
+    pub(crate) async fn write(&self, write: &Write<'_>, body: Bytes) -> Result<Response, RequestError> {
+        let (key, url) = (write.login_key(), &write.url);
+        let send = async |authorization: Option<HeaderValue>| {
+            let sending = self.write_once(write, authorization, body.len() as u64, body.clone().into());
+            self.within(SILENCE_MAX, sending).await
+        };
+        let cached = self.logins.find(url, &key, self.runtime.clock.monotonic());
+        let mut answer = send(cached.clone()).await?;
+        if cached.is_some() && is_rejected(&answer) && Challenge::of(answer.headers()).is_none() {
+            answer = send(None).await?;
+        }
+        if !is_rejected(&answer) {
+            return Ok(answer);
+        }
+        self.logins.forget(url, &key);
+        let login = self.within(ANSWER_MAX, self.log_in(write.repository, &answer)).await?;
+        let Some((authorization, until)) = login else { return Ok(answer) };
+        let answer = send(Some(authorization.clone())).await?;
+        if !is_rejected(&answer) {
+            self.logins.keep(url, &key, authorization, until);
+        }
+        Ok(answer)
+    }
+
+    /// Sends a body that cannot be repeated, with the login of an earlier [`UpstreamClient::write`].
+    pub(crate) async fn write_stream(
+        &self,
+        write: &Write<'_>,
+        length: u64,
+        bytes: BlobStream,
+    ) -> Result<Response, RequestError> {
+        // A token that is about to expire is still better than none.
+        let authorization = self.logins.find(&write.url, &write.login_key(), Duration::ZERO);
+        let sent = Arc::<AtomicU64>::default();
+        let body = Body::wrap(Streamed { bytes: Mutex::new(bytes), left: length, sent: sent.clone() });
+        let mut sending = Box::pin(self.write_once(write, authorization, length, body));
+        loop {
+            let before = sent.load(Ordering::Relaxed);
+            match timeout(&*self.runtime.clock, SILENCE_MAX, &mut sending).await {
+                Ok(answer) => return answer,
+                Err(_) if sent.load(Ordering::Relaxed) == before => {
+                    return Err(RequestError::Timeout(SILENCE_MAX));
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    async fn write_once(
+        &self,
+        write: &Write<'_>,
+        authorization: Option<HeaderValue>,
+        length: u64,
+        body: Body,
+    ) -> Result<Response, RequestError> {
+        let mut headers = write.headers.clone();
+        headers.insert(header::CONTENT_LENGTH, length.into());
+        headers.extend(self.via.clone().filter(|_| self.is_own(&write.url)).map(|via| (header::VIA, via)));
+        headers.extend(authorization.map(|value| (header::AUTHORIZATION, value)));
+        let request = self.http.request(write.method.clone(), write.url.clone()).headers(headers).body(body);
+        let answer = request.send().await?;
+        self.learn(Operation::Write, &answer);
+        Ok(answer)
+    }
+
+    /// Asks for `/v2/` with the login that applies to all repositories, if there is one and the registry wants it.
+    /// Returns the response, or [`RequestError::LoginRejected`].
+    pub(crate) async fn greet(&self) -> Result<Response, RequestError> {
+        let greet = async {
+            let ping = Request::ping();
+            let url = self.url(&ping)?;
+            let answer = self.send_once(&ping, &url, None).await?;
+            if Challenge::of(answer.headers()).is_none() {
+                return Ok(answer);
+            }
+            let Some(credentials) = self.credentials("").await? else { return Ok(answer) };
+            let rejected = || RequestError::LoginRejected(credentials.owner());
+            let (authorization, _) = self.log_in_for("", &answer, Some("")).await?.ok_or_else(rejected)?;
+            let answer = self.send_once(&ping, &url, Some(&authorization)).await?;
+            if is_rejected(&answer) { Err(rejected()) } else { Ok(answer) }
+        };
+        self.within(ANSWER_MAX, Box::pin(greet)).await
+    }
+}
+
+fn is_rejected(answer: &Response) -> bool {
+    matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+}

@@ -1,0 +1,199 @@
+//! `dockless move-in`: takes over the images of a running registry, with a replication rule that it adds and removes.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use dockless_registry::access::decode_text;
+use dockless_rest::replication::RuleStatus;
+use dockless_rest::settings::{AppliedSettings, NewSettings, StoredSettings};
+use dockless_runtime::disk::{RealDisk, read_file_or_pipe};
+use dockless_upstream::{Credentials, UpstreamAddress};
+use toml::{Table, Value};
+
+use super::admin_client::AdminClient;
+use super::logins::{self, ClientFiles};
+use super::{NodeArgs, replicate};
+use crate::config::shared::TEXT_BYTES_MAX;
+use crate::failure::{Exit, Failure};
+use crate::output;
+
+/// The key of the rules in the settings.
+const KEY: &str = "replication";
+
+/// `dockless move-in REGISTRY`.
+#[derive(Args)]
+#[command(after_help = "\
+The node copies all images under their names, and the command ends with a
+comparison of all tags. From its start until `--finish`, pulls of what has not
+arrived are served from the old registry, and the node looks there for news every
+ten minutes. A tag that was pushed or deleted here is never changed.
+
+  dockless move-in old.lan:5000             then point the clients at this registry
+  dockless move-in old.lan:5000 --finish    once nobody pushes to the old one
+
+Your login for the old registry is stored in the settings until `--finish`.")]
+pub(crate) struct MoveIn {
+    /// The old registry, as for `docker login`. With a path, only the repositories below it are moved
+    registry: String,
+    /// Repositories or patterns to move instead of all. A registry without a catalog needs the names
+    #[arg(value_name = "NAME")]
+    repositories: Vec<String>,
+    /// A file with such names, one on each line
+    #[arg(long, value_name = "FILE")]
+    names: Option<PathBuf>,
+    /// End the move if nothing fails: the old registry is not asked any more
+    #[arg(long)]
+    finish: bool,
+    /// The host of the registry's token server, which receives the password, if it is another one
+    #[arg(long, value_name = "HOST")]
+    token_server: Option<String>,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+impl MoveIn {
+    /// Adds or updates the rule, runs it, and prints the comparison.
+    pub(crate) async fn run(&self) -> Result<(), Failure> {
+        let (address, path) = logins::split_address(&self.registry).await?;
+        let path = path.trim_end_matches('/');
+        let name = format!("move-in-{}/{path}", address.host());
+        let name =
+            name.trim_end_matches('/').replace(|one: char| !one.is_ascii_alphanumeric() && one != '.', "-");
+        let mut client = self.node.connect().await?;
+        let before = stored_rule(&mut client, &name).await?;
+        if self.finish && before.is_none() {
+            let failure = Failure::failed(format!("no move from `{}` has begun", self.registry));
+            return Err(Failure {
+                exit: Exit::NotFound,
+                ..failure.hint("run the command without `--finish` first")
+            });
+        }
+        let rule = self.rule(&name, address, path, before.clone()).await?;
+        set_rule(&mut client, &name, Some(rule)).await?;
+        let mut status = replicate::compare(&mut client, &name).await?;
+        let copied =
+            |status: &RuleStatus| status.comparison.as_ref().map_or(0, |comparison| comparison.copied);
+        let has_found = status.pending > 0
+            || status.comparison.as_ref().is_some_and(|one| one.equal + one.copied + one.kept > 0);
+        if before.is_none() && !has_found && status.failed > 0 {
+            set_rule(&mut client, &name, None).await?;
+            return Err(Failure::failed(format!(
+                "the move has not begun: {}",
+                output::visible(&status.failures.join("; "))
+            )));
+        }
+        // The old registry may have changed during a long copy.
+        if copied(&status) > 0 {
+            status = replicate::compare(&mut client, &name).await?;
+        }
+        replicate::report(&self.node, &status)
+            .map_err(|failure| failure.hint("the move goes on; repeat the command when the cause is gone"))?;
+        if self.finish {
+            set_rule(&mut client, &name, None).await?;
+            output::note("the move is finished: the old registry is not asked any more");
+        } else {
+            output::note(&format!(
+                "point the clients at this registry; when nobody pushes to the old one: dockless move-in {} --finish",
+                self.registry
+            ));
+        }
+        Ok(())
+    }
+
+    /// The rule with the present login. Fields that are not given again stay as they are `before`.
+    async fn rule(
+        &self,
+        name: &str,
+        address: UpstreamAddress,
+        path: &str,
+        before: Option<Table>,
+    ) -> Result<Table, Failure> {
+        let mut rule = before.unwrap_or_default();
+        let mut set = |field: &str, value: Value| drop(rule.insert(field.to_owned(), value));
+        let from = format!("{}/{path}", address.origin());
+        set("name", name.into());
+        set("from", from.trim_end_matches('/').into());
+        set("move_in", true.into());
+        if !path.is_empty() {
+            set("prefix", path.into());
+        }
+        let names = self.repositories()?;
+        if !names.is_empty() {
+            set("repositories", names.into());
+        }
+        let settings = ClientFiles::find()?.settings(address, self.token_server.as_deref());
+        let (certificate, key) = settings.identity.clone().map(|one| (one.certificate, one.key)).unzip();
+        let token_server = self.token_server.clone().map(String::into_bytes);
+        for (field, bytes) in [
+            ("ca", settings.ca.clone()),
+            ("certificate", certificate),
+            ("key", key),
+            ("token_server", token_server),
+        ] {
+            bytes
+                .into_iter()
+                .for_each(|bytes| set(field, String::from_utf8_lossy(&bytes).into_owned().into()));
+        }
+        let credentials = logins::open(settings)?.credentials(path).await;
+        match credentials.map_err(|why| Failure::failed(format!("`{}` {why}", self.registry)))? {
+            Some(Credentials::Password { username, password }) => {
+                set("username", username.into());
+                set("password", password.into());
+            }
+            Some(_) => {
+                return Err(Failure::failed(format!(
+                    "the login for `{}` is a token, which a rule cannot store",
+                    self.registry
+                ))
+                .hint(format!("log in with a password: dockless login {}", self.registry)));
+            }
+            None => {}
+        }
+        Ok(rule)
+    }
+
+    fn repositories(&self) -> Result<Vec<String>, Failure> {
+        let mut names = self.repositories.clone();
+        let Some(path) = &self.names else { return Ok(names) };
+        let unreadable = |why: String| Failure::usage(format!("cannot read `{}`: {why}", path.display()));
+        let bytes = read_file_or_pipe(&RealDisk, path, TEXT_BYTES_MAX)
+            .map_err(|error| unreadable(error.to_string()))?;
+        let text = decode_text(&bytes).map_err(|error| unreadable(error.to_string()))?;
+        names.extend(
+            text.lines()
+                .map(str::trim)
+                .filter(|line| !line.is_empty() && !line.starts_with('#'))
+                .map(str::to_owned),
+        );
+        if names.is_empty() { Err(unreadable("it has no names".to_owned())) } else { Ok(names) }
+    }
+}
+
+/// The settings of the registry without their rules, these rules, and the version.
+async fn read(client: &mut AdminClient) -> Result<(Table, Vec<Value>, String), Failure> {
+    let stored: StoredSettings = client.get("settings").await?;
+    let unreadable = |error: toml::de::Error| Failure::failed(format!("cannot read the settings: {error}"));
+    let mut settings: Table = stored.text.parse().map_err(unreadable)?;
+    let rules = settings.remove(KEY).and_then(|rules| rules.as_array().cloned());
+    Ok((settings, rules.unwrap_or_default(), stored.version))
+}
+
+fn is_named(rule: &Value, name: &str) -> bool {
+    rule.get("name").and_then(Value::as_str) == Some(name)
+}
+
+async fn stored_rule(client: &mut AdminClient, name: &str) -> Result<Option<Table>, Failure> {
+    let (_, rules, _) = read(client).await?;
+    Ok(rules.iter().find(|rule| is_named(rule, name)).and_then(Value::as_table).cloned())
+}
+
+/// Replaces, adds or removes a rule.
+async fn set_rule(client: &mut AdminClient, name: &str, rule: Option<Table>) -> Result<(), Failure> {
+    let (mut settings, mut rules, version) = read(client).await?;
+    let at = rules.iter().position(|rule| is_named(rule, name)).unwrap_or(rules.len());
+    rules.retain(|rule| !is_named(rule, name));
+    rules.splice(at..at, rule.map(Value::Table));
+    settings.insert(KEY.to_owned(), rules.into());
+    let new = NewSettings { text: settings.to_string(), version: Some(version), dry_run: false };
+    client.post::<AppliedSettings>("settings", &new).await.map(drop)
+}

@@ -1,0 +1,66 @@
+//! Moving in from a running registry.
+
+use dockless_testkit::Process;
+use serde_json::{Value, json};
+
+use super::{assert_blobs, digest, has, image, push, start};
+use crate::cli::{CommandResult, on};
+
+fn move_in(node: &Process, old: &Process, further: &[&str]) -> CommandResult {
+    on(&node.data(), &[&["move-in", &old.address().to_string(), "--json"], further].concat())
+}
+
+fn kept(result: CommandResult) -> Value {
+    result.expect(0).json()["comparison"]["kept_tags"].clone()
+}
+
+#[tokio::test]
+async fn a_move_follows_the_old_registry_but_never_undoes_a_change_here() {
+    let (node, old) = (start(), start());
+    let client = node.client();
+    for tag in ["moves", "before", "pushed", "same", "deleted"] {
+        push(&old, &format!("app:{tag}"), &image(1)).await;
+    }
+    push(&node, "app:before", &image(2)).await;
+    assert_eq!(kept(move_in(&node, &old, &[])), json!(["app:before"]));
+
+    push(&old, "late/app:1", &image(3)).await;
+    assert!(has(&client, "late/app:1", &image(3)).await, "falls through");
+    assert_blobs(&client, "late/app", &image(3)).await;
+    assert_eq!(digest(&client, "late/app:2").await, None);
+
+    push(&node, "app:pushed", &image(2)).await;
+    push(&node, "app:same", &image(1)).await;
+    on(&node.data(), &["rm", "app:deleted"]).expect(0);
+    assert_eq!(digest(&client, "app:deleted").await, None, "does not fall through");
+    for tag in ["moves", "before", "pushed", "same", "deleted"] {
+        push(&old, &format!("app:{tag}"), &image(4)).await;
+    }
+    assert_eq!(kept(move_in(&node, &old, &["--finish"])).as_array().unwrap().len(), 4);
+
+    push(&old, "app:after", &image(5)).await;
+    for (name, seed) in
+        [("app:moves", 4), ("app:before", 2), ("app:pushed", 2), ("app:same", 1), ("late/app:1", 3)]
+    {
+        assert!(has(&client, name, &image(seed)).await, "{name}");
+    }
+    assert_eq!((digest(&client, "app:deleted").await, digest(&client, "app:after").await), (None, None));
+}
+
+#[tokio::test]
+async fn a_move_ends_only_when_nothing_fails() {
+    let (node, old) = (start(), start());
+    push(&old, "app:1", &image(1)).await;
+    push(&old, "other:1", &image(2)).await;
+    move_in(&node, &node, &[]).expect(1).assert_stderr("this registry itself");
+    move_in(&node, &old, &["--finish"]).expect(3);
+    move_in(&node, &old, &["app", "absent"]).expect(1).assert_stderr("absent: the repository does not exist");
+    assert!(has(&node.client(), "app:1", &image(1)).await);
+    assert_eq!(digest(&node.client(), "other:1").await, None);
+    let address = format!("http://{}", old.address());
+    drop(old);
+    assert_eq!(node.client().get("/v2/app/manifests/2").send().await.status, 503, "unknown is not absent");
+    push(&node, "app:3", &image(3)).await;
+    on(&node.data(), &["move-in", &address, "--finish"]).expect(1).assert_stderr("cannot be reached");
+    assert_eq!(super::rule_status(&node)["failed"], 2);
+}

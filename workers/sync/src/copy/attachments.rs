@@ -1,0 +1,208 @@
+//! Referrers and signatures: finds them at the source, and lists them under the tags at which clients of the target look.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use dockless_oci::index::referrers_index;
+use dockless_oci::{Descriptor, Digest, Reference, Tag, media_type};
+use dockless_registry::scans::{REQUEST_TYPE, RESULT_TYPE};
+use dockless_registry::{Manifest, SourceError, merge_cosign_manifests, signature_subject, signature_tags};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::plan::{Part, Plan};
+use super::{Copier, Route, all, unchanged_from};
+
+/// How often a tag is read and written while others change it too.
+const ATTEMPTS_MAX: usize = 5;
+
+#[derive(Default, Deserialize)]
+struct ReferrersIndex {
+    manifests: Vec<Descriptor>,
+}
+
+#[derive(Default, Deserialize)]
+struct Layers {
+    layers: Vec<Value>,
+}
+
+/// The entries of the index under a tag of the referrers tag schema; `None` if it is something else.
+pub(crate) fn fallback_entries(subject: &Digest, manifest: &Manifest) -> Option<Vec<Descriptor>> {
+    let index = serde_json::from_slice::<ReferrersIndex>(&manifest.bytes).ok();
+    index.filter(|_| manifest.digest != *subject).map(|index| index.manifests)
+}
+
+fn new_manifest(media_type: &str, bytes: Bytes) -> Manifest {
+    Manifest { digest: Digest::sha256(&bytes), media_type: media_type.to_owned(), bytes }
+}
+
+impl Copier {
+    /// The manifests that are attached to one, each with its tag if cosign finds it by that.
+    pub(super) async fn attachments(
+        &self,
+        route: &Route,
+        subject: &Digest,
+    ) -> Result<Vec<(Option<Tag>, Digest)>, SourceError> {
+        let mut referrers = Vec::new();
+        if self.source_apis.get(&route.from) != Some(false) {
+            let listed = self.source.ask(|source| source.referrers(&route.from, subject)).await?;
+            self.source_apis.insert(route.from.clone(), listed.is_some());
+            referrers = listed.unwrap_or_default();
+        }
+        let may_exist = |tag: &Tag| route.signature_tags.as_ref().is_none_or(|listed| listed.contains(tag));
+        let tags = signature_tags(subject).into_iter().filter(may_exist);
+        let resolving: Vec<_> = tags.map(|tag| self.source_tag(route, tag)).collect();
+        let mut found = Vec::new();
+        for (tag, digest) in all(resolving).await?.into_iter().flatten() {
+            if tag.as_str().contains('.') {
+                found.push((Some(tag), digest));
+            } else if let Some(index) = self.read(route, &Reference::Digest(digest)).await? {
+                referrers.extend(fallback_entries(subject, &index.manifest).unwrap_or_default());
+            }
+        }
+        // A scan counts only in the registry that made it.
+        referrers.retain(|one| !matches!(one.artifact_type.as_deref(), Some(RESULT_TYPE | REQUEST_TYPE)));
+        found.extend(referrers.into_iter().map(|one| (None, one.digest)));
+        Ok(found)
+    }
+
+    async fn source_tag(&self, route: &Route, tag: Tag) -> Result<Option<(Tag, Digest)>, SourceError> {
+        let name = Reference::Tag(tag.clone());
+        let digest = self.source.ask(|source| source.resolve(&route.from, &name, false)).await?;
+        Ok(digest.map(|digest| (tag, digest)))
+    }
+
+    /// The image to which a tag such as `sha256-HEX.sig` attaches something, if the source has it. Copying that image
+    /// takes care of the tag.
+    ///
+    /// # Errors
+    /// If the source does not answer.
+    pub async fn subject_of(&self, route: &Route, tag: &Tag) -> Result<Option<Digest>, SourceError> {
+        let Some(subject) = signature_subject(tag).filter(|subject| signature_tags(subject).contains(tag))
+        else {
+            return Ok(None);
+        };
+        let name = Reference::Digest(subject.clone());
+        if self.source.ask(|source| source.resolve(&route.from, &name, false)).await?.is_none() {
+            return Ok(None);
+        }
+        if tag.as_str().contains('.') {
+            return Ok(Some(subject));
+        }
+        let Some((_, digest)) = self.source_tag(route, tag.clone()).await? else { return Ok(None) };
+        let index = self.read(route, &Reference::Digest(digest)).await?;
+        Ok(index.and_then(|index| fallback_entries(&subject, &index.manifest)).map(|_| subject))
+    }
+
+    /// Sets the tags for the attachments of an image, whose manifests were copied; returns whether any changed.
+    pub(super) async fn attach(&self, route: &Route, plan: &Plan) -> Result<bool, SourceError> {
+        let mut is_changed = false;
+        for (tag, digest) in &plan.signatures {
+            if let Some(part) = plan.parts.iter().find(|part| part.manifest.digest == *digest)
+                && self.target_tag(route, tag).await?.as_ref() != Some(digest)
+            {
+                is_changed |=
+                    self.update(route, tag, |current| with_signatures(current, &part.manifest)).await?;
+            }
+        }
+        let mut referrers = BTreeMap::<&Digest, Vec<&Part>>::new();
+        for part in &plan.parts {
+            if let Some(subject) = &part.facts.subject {
+                referrers.entry(subject).or_default().push(part);
+            }
+        }
+        for (subject, parts) in referrers {
+            if !self.has_referrers_api(route, subject).await?
+                && let Some(tag) = signature_tags(subject).first()
+            {
+                is_changed |=
+                    self.update(route, tag, |current| with_referrers(subject, current, &parts)).await?;
+            }
+        }
+        Ok(is_changed)
+    }
+
+    /// Some registries send `OCI-Subject` without having the API, so it is tried.
+    async fn has_referrers_api(&self, route: &Route, subject: &Digest) -> Result<bool, SourceError> {
+        if let Some(known) = self.target_apis.get(&route.to) {
+            return Ok(known);
+        }
+        let has_api = self.target.ask(|target| target.referrers(&route.to, subject)).await?.is_some();
+        self.target_apis.insert(route.to.clone(), has_api);
+        Ok(has_api)
+    }
+
+    /// Replaces the manifest under a tag of the target by what `change` makes of it, if anything.
+    async fn update(
+        &self,
+        route: &Route,
+        tag: &Tag,
+        change: impl Fn(Option<&Manifest>) -> Option<Manifest>,
+    ) -> Result<bool, SourceError> {
+        let (name, lock) = (Reference::Tag(tag.clone()), self.tag_lock(route, tag));
+        let _alone = lock.lock().await;
+        for _ in 0..ATTEMPTS_MAX {
+            let digest = self.target_tag(route, tag).await?;
+            let current = match digest.clone().map(Reference::Digest) {
+                Some(stored) => self.target.ask(|target| target.manifest(&route.to, &stored)).await?,
+                None => None,
+            };
+            let Some(new) = change(current.as_ref()) else { return Ok(false) };
+            let only_if = Some(unchanged_from(digest));
+            if self.options.is_dry_run
+                || self
+                    .target
+                    .ask(|target| target.put_manifest(&route.to, &name, &new, only_if.clone()))
+                    .await?
+            {
+                return Ok(true);
+            }
+        }
+        Err(SourceError::Refused(format!("others keep changing {}:{tag}", route.to)))
+    }
+
+    /// Two tags of one image are copied at once, and most registries have no conditional requests.
+    fn tag_lock(&self, route: &Route, tag: &Tag) -> std::sync::Arc<tokio::sync::Mutex<()>> {
+        self.tag_locks.get_or_insert_with(&(route.to.clone(), tag.clone()), 0, Default::default)
+    }
+}
+
+/// cosign's manifest with the signatures of both registries; `None` if the target has all of them.
+fn with_signatures(current: Option<&Manifest>, new: &Manifest) -> Option<Manifest> {
+    let Some(current) = current else { return Some(new.clone()) };
+    let layers =
+        |manifest: &Manifest| serde_json::from_slice::<Layers>(&manifest.bytes).unwrap_or_default().layers;
+    let (had, has) = (layers(current), layers(new));
+    if has.iter().all(|layer| had.contains(layer)) {
+        return None;
+    }
+    if had.iter().all(|layer| has.contains(layer)) {
+        return Some(new.clone());
+    }
+    if let Some(merged) = merge_cosign_manifests(&current.bytes, &new.bytes) {
+        return Some(new_manifest(&new.media_type, merged));
+    }
+    // Attestations and SBOMs, which are lists of layers too.
+    let mut merged: Value = serde_json::from_slice(&current.bytes).ok()?;
+    merged.get_mut("layers")?.as_array_mut()?.extend(has.into_iter().filter(|layer| !had.contains(layer)));
+    Some(new_manifest(&current.media_type, merged.to_string().into()))
+}
+
+/// The index of the referrers tag schema with these referrers too; `None` if it has them.
+fn with_referrers(subject: &Digest, current: Option<&Manifest>, parts: &[&Part]) -> Option<Manifest> {
+    let mut listed = match current {
+        Some(current) => fallback_entries(subject, current)?,
+        None => Vec::new(),
+    };
+    let before = listed.len();
+    for Part { manifest, facts } in parts {
+        if listed.iter().all(|entry| entry.digest != manifest.digest) {
+            listed.push(Descriptor {
+                artifact_type: facts.artifact_type.clone(),
+                annotations: Some(facts.annotations.clone()).filter(|annotations| !annotations.is_empty()),
+                ..Descriptor::new(&manifest.media_type, manifest.digest.clone(), manifest.bytes.len() as u64)
+            });
+        }
+    }
+    (listed.len() > before).then(|| new_manifest(media_type::OCI_INDEX, referrers_index(&listed).into()))
+}

@@ -1,0 +1,186 @@
+//! Finds all manifests of an image at the source: those of its platforms, its referrers and its signatures.
+
+use std::collections::{BTreeSet, HashSet};
+
+use bytes::Bytes;
+use dockless_oci::manifest::{ManifestFacts, ParsedManifest, ReferenceKind};
+use dockless_oci::{Digest, Index, IndexEntry, Reference, Tag};
+use dockless_registry::{Manifest, SourceError, may_be_platform};
+use serde_json::Value;
+
+use super::{Copier, Route, all};
+
+/// The maximum number of manifests of one image, and their size. An index has a few dozen, each with a few referrers.
+const MANIFESTS_MAX: usize = 5_000;
+const BYTES_MAX: usize = 32 << 20;
+
+/// The manifests that are read before these limits are checked again.
+const READ_AT_ONCE: usize = 16;
+
+/// The annotation with which BuildKit names the platform that an attestation in an index is about.
+const ATTESTED: &str = "vnd.docker.reference.digest";
+
+/// A verified manifest.
+pub(super) struct Part {
+    pub(super) manifest: Manifest,
+    pub(super) facts: ManifestFacts,
+}
+
+impl Part {
+    fn new(manifest: Manifest) -> Result<Self, SourceError> {
+        let digest = &manifest.digest;
+        let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type));
+        let parsed =
+            parsed.map_err(|error| SourceError::Damaged(format!("the manifest {digest}: {error}")))?;
+        if Digest::of(digest.algorithm(), &manifest.bytes) != *digest {
+            return Err(SourceError::Damaged(format!("the manifest {digest} does not match its digest")));
+        }
+        Ok(Self { manifest: Manifest { media_type: parsed.media_type, ..manifest }, facts: parsed.facts })
+    }
+
+    fn children(&self) -> impl Iterator<Item = &Digest> {
+        self.facts.references.iter().filter(|one| one.kind == ReferenceKind::Manifest).map(|one| &one.digest)
+    }
+
+    /// Whether it references one of these manifests, or has one as its subject.
+    pub(super) fn needs_any(&self, manifests: &HashSet<&Digest>) -> bool {
+        self.children().chain(&self.facts.subject).any(|digest| manifests.contains(digest))
+    }
+}
+
+/// The manifests of an image.
+pub(crate) struct Plan {
+    /// Never empty. The first is the image itself.
+    pub(super) parts: Vec<Part>,
+    /// The tags of cosign, with their manifests.
+    pub(super) signatures: Vec<(Tag, Digest)>,
+    pub(super) missing: Vec<String>,
+}
+
+impl Plan {
+    /// The digest that the image has at the target.
+    pub(crate) fn digest(&self) -> &Digest {
+        &self.parts[0].manifest.digest
+    }
+
+    /// Changes with the image, and with each of its attachments.
+    pub(crate) fn fingerprint(&self) -> String {
+        let parts: BTreeSet<&str> = self.parts.iter().map(|part| part.manifest.digest.as_str()).collect();
+        let text = format!("{} {parts:?}", self.digest());
+        format!("{:.16}", Digest::sha256(text.as_bytes()).hex())
+    }
+}
+
+impl Copier {
+    /// Reads the manifests of an image; `None` if the source does not have it.
+    pub(crate) async fn plan(&self, route: &Route, image: &Reference) -> Result<Option<Plan>, SourceError> {
+        let Some(whole) = self.read(route, image).await? else { return Ok(None) };
+        let root = self.select_platforms(route, whole).await?;
+        let mut seen = HashSet::from([root.manifest.digest.clone()]);
+        let mut plan = Plan { parts: vec![root], signatures: Vec::new(), missing: Vec::new() };
+        // The manifests to read, and whether each is an attachment.
+        let (mut open, mut searched) = (Vec::<(Digest, bool)>::new(), 0);
+        loop {
+            let new = &plan.parts[searched..];
+            let children = new.iter().flat_map(Part::children).filter(|child| seen.insert((*child).clone()));
+            open.extend(children.map(|child| (child.clone(), false)));
+            let searching: Vec<_> =
+                new.iter().map(|part| self.attachments(route, &part.manifest.digest)).collect();
+            for (tag, digest) in all(searching).await?.into_iter().flatten() {
+                plan.signatures.extend(tag.map(|tag| (tag, digest.clone())));
+                if seen.insert(digest.clone()) {
+                    open.push((digest, true));
+                }
+            }
+            searched = plan.parts.len();
+            if open.is_empty() {
+                return Ok(Some(plan));
+            }
+            let bytes: usize = plan.parts.iter().map(|part| part.manifest.bytes.len()).sum();
+            if seen.len() > MANIFESTS_MAX || bytes > BYTES_MAX {
+                let message = format!(
+                    "the image has more than {MANIFESTS_MAX} manifests, or {BYTES_MAX} bytes of them"
+                );
+                return Err(SourceError::Refused(message));
+            }
+            let next = open.split_off(open.len().saturating_sub(READ_AT_ONCE));
+            let reading: Vec<_> = next
+                .into_iter()
+                .map(|(digest, is_attached)| self.read_part(route, digest, is_attached))
+                .collect();
+            for read in all(reading).await?.into_iter().flatten() {
+                match read {
+                    Ok(part) => plan.parts.push(part),
+                    Err(digest) => plan.missing.push(digest.to_string()),
+                }
+            }
+        }
+    }
+
+    /// A manifest, or the digest of a platform that the source lacks. A missing attachment was deleted, and is `None`.
+    async fn read_part(
+        &self,
+        route: &Route,
+        digest: Digest,
+        is_attached: bool,
+    ) -> Result<Option<Result<Part, Digest>>, SourceError> {
+        Ok(match self.read(route, &Reference::Digest(digest.clone())).await? {
+            Some(part) => Some(Ok(part)),
+            None if is_attached => None,
+            None => Some(Err(digest)),
+        })
+    }
+
+    pub(super) async fn read(&self, route: &Route, name: &Reference) -> Result<Option<Part>, SourceError> {
+        let target = &self.target.endpoint;
+        if self.options.is_target_near
+            && matches!(name, Reference::Digest(_))
+            && let Ok(Some(_)) = target.resolve(&route.to, name, true).await
+            && let Ok(Some(manifest)) = target.manifest(&route.to, name).await
+        {
+            return Part::new(manifest).map(Some);
+        }
+        self.source.ask(|source| source.manifest(&route.from, name)).await?.map(Part::new).transpose()
+    }
+
+    /// Of an index, the selected platform, or a new index if several but not all are selected.
+    async fn select_platforms(&self, route: &Route, whole: Part) -> Result<Part, SourceError> {
+        let wanted = &self.options.platforms;
+        let index: Index = serde_json::from_slice(&whole.manifest.bytes).unwrap_or_default();
+        if wanted.is_empty() || index.manifests.iter().all(|entry| entry.platform.is_none()) {
+            return Ok(whole);
+        }
+        let is = |entry: &IndexEntry, wanted: &str| {
+            entry.platform.is_some() && may_be_platform(entry.platform.as_ref(), wanted)
+        };
+        let is_wanted = |entry: &&IndexEntry| wanted.iter().any(|wanted| is(entry, wanted));
+        if let Some(absent) =
+            wanted.iter().find(|wanted| !index.manifests.iter().any(|entry| is(entry, wanted)))
+        {
+            return Err(SourceError::Refused(format!("the image has no platform {absent}")));
+        }
+        let platforms: Vec<&Digest> =
+            index.manifests.iter().filter(is_wanted).map(|entry| &entry.digest).collect();
+        let is_kept = |entry: &IndexEntry| {
+            let attested = entry.annotations.as_ref().and_then(|annotations| annotations.get(ATTESTED));
+            platforms
+                .iter()
+                .any(|digest| **digest == entry.digest || attested.is_some_and(|one| one == digest.as_str()))
+        };
+        let kept: Vec<bool> = index.manifests.iter().map(is_kept).collect();
+        if !kept.contains(&false) {
+            return Ok(whole);
+        }
+        if let [only] = platforms[..] {
+            let part = self.read(route, &Reference::Digest(only.clone())).await?;
+            return part.ok_or_else(|| SourceError::Damaged(format!("the source lacks the manifest {only}")));
+        }
+        let (mut json, mut kept) =
+            (serde_json::from_slice::<Value>(&whole.manifest.bytes).unwrap_or_default(), kept.into_iter());
+        if let Some(entries) = json.get_mut("manifests").and_then(Value::as_array_mut) {
+            entries.retain(|_| kept.next() == Some(true));
+        }
+        let bytes = Bytes::from(json.to_string());
+        Part::new(Manifest { digest: Digest::sha256(&bytes), bytes, ..whole.manifest })
+    }
+}

@@ -1,0 +1,264 @@
+//! This node as the source or target of a replication rule. What is read from it passes the trust policy.
+
+use std::ops::Range;
+
+use async_trait::async_trait;
+use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
+use dockless_registry::{
+    BlobStream, BlobUpload, Caller, CopyEndpoint, Error, InternalRegistry, Manifest, PAGE_ITEMS_MAX,
+    PutRequest, RequestContext, SourceError, TagCondition, UploadId, signature_subject,
+};
+use futures_util::stream::{self, StreamExt as _};
+
+pub(crate) struct LocalRegistry {
+    registry: InternalRegistry,
+    caller: Caller,
+    /// The time that new tags get. In a swarm, a push at the same moment to another member then wins.
+    pushed_ms: Option<u64>,
+}
+
+impl LocalRegistry {
+    pub(crate) fn new(registry: InternalRegistry, pushed_ms: Option<u64>) -> Self {
+        Self { registry, caller: Caller::administrator(), pushed_ms }
+    }
+
+    async fn receive(
+        &self,
+        upload: &BlobUpload,
+        offset: u64,
+        mut bytes: BlobStream,
+    ) -> Result<(), SourceError> {
+        let (registry, repository, id) = (&self.registry, &upload.repository, id_of(upload)?);
+        let mut writer =
+            registry.append(&self.caller, repository, &id, Some(offset)).await.map_err(failed)?;
+        let mut received = Ok(());
+        while let Some(next) = bytes.next().await {
+            match next {
+                Ok(next) => writer.write(next).await.map_err(failed)?,
+                Err(error) => {
+                    received = Err(error);
+                    break;
+                }
+            }
+        }
+        // Also after a failure of the source, so that the next attempt continues here.
+        writer.close().await.map_err(failed)?;
+        received?;
+        registry.finish(&self.caller, repository, &id, &upload.digest).await.map(drop).map_err(failed)
+    }
+}
+
+fn id_of(upload: &BlobUpload) -> Result<UploadId, SourceError> {
+    upload.location.parse().map_err(|_| failed(Error::BlobUploadUnknown))
+}
+
+pub(crate) fn failed(error: impl Into<Error>) -> SourceError {
+    let error = error.into();
+    let message = format!("this registry: {error}");
+    match error {
+        Error::Denied(_) => SourceError::Denied(message),
+        Error::Unavailable(_) | Error::TooManyUploads => SourceError::Unavailable(message),
+        _ => SourceError::Refused(message),
+    }
+}
+
+fn found<T>(result: Result<T, Error>) -> Result<Option<T>, SourceError> {
+    match result {
+        Ok(content) => Ok(Some(content)),
+        Err(Error::ManifestUnknown | Error::BlobUnknown | Error::NameUnknown) => Ok(None),
+        Err(error) => Err(failed(error)),
+    }
+}
+
+#[async_trait]
+impl CopyEndpoint for LocalRegistry {
+    fn name(&self) -> &str {
+        "this registry"
+    }
+
+    async fn check(&self) -> Result<(), SourceError> {
+        self.registry.snapshot().map(drop).map_err(failed)
+    }
+
+    async fn repositories(&self) -> Result<Vec<RepositoryName>, SourceError> {
+        let (mut all, mut last) = (Vec::new(), None::<String>);
+        loop {
+            let page = self.registry.repositories(PAGE_ITEMS_MAX, last.as_deref()).await.map_err(failed)?;
+            all.extend(page.items.into_iter().filter(|one| self.registry.holds_own_images(one)));
+            let Some(next) = page.next else { return Ok(all) };
+            last = Some(next);
+        }
+    }
+
+    async fn tags(&self, repository: &RepositoryName) -> Result<Option<Vec<Tag>>, SourceError> {
+        let (context, mut all, mut last) = (RequestContext::by_owner(repository), Vec::new(), None::<String>);
+        loop {
+            let Some(page) = found(self.registry.tags(&context, None, last.as_deref()).await)? else {
+                return Ok(None);
+            };
+            all.extend(page.items);
+            let Some(next) = page.next else { return Ok(Some(all)) };
+            last = Some(next);
+        }
+    }
+
+    /// Only what is stored counts, on either side.
+    async fn resolve(
+        &self,
+        repository: &RepositoryName,
+        reference: &Reference,
+        is_stored: bool,
+    ) -> Result<Option<Digest>, SourceError> {
+        match reference {
+            Reference::Tag(tag) => match self.registry.stored_tag(repository, tag).await {
+                // An absent member must not hold up every image. The next comparison finds its signatures.
+                Err(Error::Unavailable(_)) if !is_stored && signature_subject(tag).is_some() => Ok(None),
+                stored => Ok(stored.map_err(failed)?.map(|image| image.digest)),
+            },
+            Reference::Digest(digest) => {
+                let head = self.registry.snapshot().map_err(failed)?.manifest_head(repository, digest);
+                Ok(head.map_err(failed)?.map(|_| digest.clone()))
+            }
+        }
+    }
+
+    async fn earlier(&self, repository: &RepositoryName, tag: &Tag) -> Result<Vec<Digest>, SourceError> {
+        let history = self.registry.tag_history(repository, tag).await.map_err(failed)?;
+        Ok(history.into_iter().filter(|image| image.until_ms.is_some()).map(|image| image.digest).collect())
+    }
+
+    async fn manifest(
+        &self,
+        repository: &RepositoryName,
+        reference: &Reference,
+    ) -> Result<Option<Manifest>, SourceError> {
+        let context = RequestContext::by_owner(repository);
+        Ok(found(self.registry.gate(&self.caller).look_up(&context, reference).await)?
+            .map(|(manifest, _)| manifest))
+    }
+
+    async fn referrers(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+    ) -> Result<Option<Vec<Descriptor>>, SourceError> {
+        self.registry.gather_referrers(repository, subject).await.map_err(failed)?;
+        let (mut all, mut after) = (Vec::new(), None);
+        loop {
+            let page = self.registry.referrers(repository, subject, &[], after.as_ref()).map_err(failed)?;
+            // Annotations can be large, and are not needed.
+            all.extend(page.descriptors.into_iter().map(|one| Descriptor { annotations: None, ..one }));
+            let Some(next) = page.next else { return Ok(Some(all)) };
+            after = Some(next);
+        }
+    }
+
+    async fn blob_size(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Option<u64>, SourceError> {
+        if self.registry.snapshot().map_err(failed)?.blob(repository, digest).map_err(failed)?.is_none() {
+            return Ok(None);
+        }
+        found(self.registry.blob_size(&RequestContext::by_owner(repository), digest).await)
+    }
+
+    async fn read_blob(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        rest: Range<u64>,
+    ) -> Result<Option<BlobStream>, SourceError> {
+        let context = RequestContext::by_owner(repository);
+        found(self.registry.gate(&self.caller).admit_blob(&context, digest).await)?;
+        let Some(content) = found(self.registry.blob(&context, digest).await)? else { return Ok(None) };
+        if content.size != rest.end {
+            return Err(SourceError::Damaged(format!(
+                "{digest} has {} bytes, not {}",
+                content.size, rest.end
+            )));
+        }
+        let bytes = stream::try_unfold((content, rest.start), |(content, offset)| async move {
+            if offset >= content.size {
+                return Ok(None);
+            }
+            let bytes = content.read(offset).await.map_err(failed)?;
+            let next = offset + bytes.len() as u64;
+            Ok(Some((bytes, (content, next))))
+        });
+        Ok(Some(bytes.boxed()))
+    }
+
+    async fn mount_or_begin(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        _: Option<&RepositoryName>,
+    ) -> Result<Option<BlobUpload>, SourceError> {
+        self.registry.check_not_mirrored(repository).map_err(failed)?;
+        if self.registry.gate(&self.caller).mount(repository, digest, None).await.map_err(failed)? {
+            return Ok(None);
+        }
+        let upload = self.registry.begin_upload(&self.caller, repository, Some(digest.algorithm())).await;
+        let location = upload.map_err(failed)?.id.as_str().to_owned();
+        Ok(Some(BlobUpload { repository: repository.clone(), digest: digest.clone(), location, from: None }))
+    }
+
+    async fn upload(
+        &self,
+        upload: &mut BlobUpload,
+        rest: Range<u64>,
+        bytes: BlobStream,
+    ) -> Result<(), SourceError> {
+        self.receive(upload, rest.start, bytes).await
+    }
+
+    async fn upload_offset(&self, upload: &mut BlobUpload) -> Option<u64> {
+        let id = id_of(upload).ok()?;
+        Some(self.registry.upload(&self.caller, &upload.repository, &id).await.ok()?.offset)
+    }
+
+    async fn cancel(&self, upload: &BlobUpload) {
+        if let Ok(id) = id_of(upload) {
+            drop(self.registry.cancel_upload(&self.caller, &upload.repository, &id).await);
+        }
+    }
+
+    async fn put_manifest(
+        &self,
+        repository: &RepositoryName,
+        reference: &Reference,
+        manifest: &Manifest,
+        only_if: Option<TagCondition>,
+    ) -> Result<bool, SourceError> {
+        self.registry.check_not_mirrored(repository).map_err(failed)?;
+        let pushed_ms = self.pushed_ms.filter(|_| only_if == Some(TagCondition::Absent));
+        // By its digest, which a push by tag would change to SHA-256.
+        let request = PutRequest {
+            reference: Reference::Digest(manifest.digest.clone()),
+            tags: if let Reference::Tag(tag) = reference { vec![tag.clone()] } else { Vec::new() },
+            content_type: Some(manifest.media_type.clone()),
+            bytes: manifest.bytes.clone(),
+            if_match: only_if,
+        };
+        match self.registry.put_manifest_at(&RequestContext::by_owner(repository), request, pushed_ms).await {
+            Err(Error::TagChanged) => Ok(false),
+            done => done.map(|_| true).map_err(failed),
+        }
+    }
+
+    async fn delete_tag(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        digest: &Digest,
+    ) -> Result<(), SourceError> {
+        let (context, name) = (RequestContext::by_owner(repository), Reference::Tag(tag.clone()));
+        let only_if = Some(TagCondition::MatchOneOf(vec![digest.clone()]));
+        match self.registry.delete(&context, &name, only_if).await {
+            Err(Error::TagChanged) => Ok(()),
+            deleted => found(deleted).map(drop),
+        }
+    }
+}

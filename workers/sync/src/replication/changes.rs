@@ -1,0 +1,236 @@
+//! Follows the ledger, and tells the rules which tags have changed. In a swarm, a rule may run on another member, whose
+//! ledger does not see the change. Also deletes the rows of rules that no member has any more.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dockless_meta::{ImageChange, LedgerError, Origin, View};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_registry::jobs::{JobError, JobHandler, JobRequest, Topology, Workers};
+use dockless_registry::{Error, signature_subject};
+use dockless_runtime::timeout;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::runner::Runner;
+use super::{JOB_PREFIX, Replication, rows};
+use crate::{CHECK_EVERY, may_run};
+
+/// The kind of the requests between members.
+pub(super) const KIND: &str = "replication";
+
+/// The least time between two reads of the ledger, and the commands that are read at once.
+const READ_EVERY: Duration = Duration::from_millis(100);
+const COMMANDS_AT_ONCE: usize = 1_000;
+
+/// The names in one request to another member, and how long it may take.
+const NAMES_AT_ONCE: usize = 200;
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+/// The names that wait for a member that does not answer. Its next comparison finds the others.
+const UNSENT_MAX: usize = 100_000;
+
+/// The manifests that are searched for the tags above one, and the tags of each.
+const MANIFESTS_MAX: usize = 1_000;
+
+/// Rows are deleted when no member had their rule at two checks that are this far apart.
+const SWEEP_EVERY: Duration = Duration::from_secs(30 * 60);
+
+/// What a member tells the others about a rule.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Offer {
+    pub(super) is_on_push: bool,
+    pub(super) rows: [String; 2],
+}
+
+/// A request: these tags or manifests of the repository have changed.
+#[derive(Serialize, Deserialize)]
+struct Notice {
+    job: String,
+    names: Vec<String>,
+}
+
+type Names = BTreeSet<(RepositoryName, Reference)>;
+
+/// Runs until the ledger ends.
+pub(super) async fn follow(replication: Arc<Replication>) {
+    let (ledger, clock) = (&replication.ledger, &*replication.runtime.clock);
+    let (mut applied, mut after, mut unsent) = (ledger.applied(), None, BTreeMap::<String, Names>::new());
+    let (mut sweep_at, mut unused) = (clock.monotonic() + SWEEP_EVERY, BTreeSet::new());
+    while ledger.check() != Err(LedgerError::Stopped) {
+        applied.mark_unchanged();
+        let workers = replication.registry.jobs().workers();
+        let mut own = replication.runners();
+        own.retain(|runner| runner.rule.is_on_push && runner.is_running());
+        let elsewhere = run_elsewhere(&workers);
+        unsent.retain(|job, _| elsewhere.contains_key(job));
+        let is_idle = own.is_empty() && elsewhere.is_empty();
+        if is_idle {
+            after = ledger.view().ok().map(|view| view.index());
+        } else {
+            let mut news = Names::new();
+            if read(&replication, &mut after, &own, &mut news).is_err() {
+                own.iter().for_each(|runner| runner.note_unknown());
+                after = ledger.view().ok().map(|view| view.index());
+            }
+            for (job, member) in &elsewhere {
+                let names = unsent.entry(job.clone()).or_default();
+                names.extend(news.iter().take(UNSENT_MAX.saturating_sub(names.len())).cloned());
+                send(&replication, job, member, names).await;
+            }
+        }
+        if sweep_at <= clock.monotonic() {
+            sweep_at = clock.monotonic() + SWEEP_EVERY;
+            if let Err(error) = sweep(&replication, &workers, &mut unused).await {
+                tracing::debug!(%error, "cannot delete the state of a removed replication rule; trying again later");
+            }
+        }
+        clock.sleep(if is_idle { CHECK_EVERY } else { READ_EVERY }).await;
+        if !is_idle {
+            let _elapsed = timeout(clock, CHECK_EVERY, applied.changed()).await;
+        }
+    }
+}
+
+fn offers(workers: &Workers) -> impl Iterator<Item = (&String, Offer)> {
+    let all = workers.all().filter_map(|one| one.offers.as_deref()).flatten();
+    let rules = all.filter(|(job, _)| job.starts_with(JOB_PREFIX));
+    rules.flat_map(|(job, entries)| {
+        entries.iter().filter_map(move |entry| Some((job, Offer::deserialize(entry).ok()?)))
+    })
+}
+
+/// The rules that another member of the swarm runs on each push, with that member.
+fn run_elsewhere(workers: &Workers) -> BTreeMap<String, String> {
+    if workers.topology != Topology::Swarm {
+        return BTreeMap::new();
+    }
+    let jobs: BTreeSet<&String> =
+        offers(workers).filter(|(_, offer)| offer.is_on_push).map(|(job, _)| job).collect();
+    let member = |job: &String| {
+        let first = *workers.ranked(job, |one| may_run(one, job)).first()?;
+        (!workers.is_own(first)).then(|| (job.clone(), first.id.clone()))
+    };
+    jobs.into_iter().filter_map(member).collect()
+}
+
+/// Tells the `own` rules of the commands after `after`, and adds the changes that were made on this member to `news`.
+fn read(
+    replication: &Replication,
+    after: &mut Option<u64>,
+    own: &[Arc<Runner>],
+    news: &mut Names,
+) -> Result<(), LedgerError> {
+    let view = replication.ledger.view()?;
+    // A node that joins a cluster gets another ledger.
+    let position =
+        after.filter(|position| *position <= view.index()).ok_or(LedgerError::Trimmed { first: 0 })?;
+    let commands = view.changes_after(position, COMMANDS_AT_ONCE)?;
+    *after = Some(commands.get(COMMANDS_AT_ONCE - 1).map_or(view.index(), |last| last.index));
+    for (change, origin) in commands.iter().flat_map(|command| &command.changes) {
+        for name in changed_names(&view, change)? {
+            if !own.is_empty() {
+                let tags = tags_above(&view, &change.repository, name.clone())?;
+                own.iter().for_each(|runner| runner.note(&change.repository, tags.iter().cloned()));
+            }
+            if matches!(origin, Origin::Own(_)) {
+                news.insert((change.repository.clone(), name));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The tag of a change, and the manifest that has got an attachment or a platform by it.
+fn changed_names(view: &View, change: &ImageChange) -> Result<Vec<Reference>, LedgerError> {
+    let mut names = Vec::from_iter(change.tag.clone().map(Reference::Tag));
+    if let Some(digest) = change.digest.as_ref().filter(|_| !change.deleted) {
+        let subject = view.facts(&change.repository, digest)?.and_then(|facts| facts.subject);
+        let other = match &change.tag {
+            Some(tag) => signature_subject(tag),
+            None => Some(digest.clone()),
+        };
+        names.extend(subject.or(other).map(Reference::Digest));
+    }
+    Ok(names)
+}
+
+/// A tag itself, or the tags of the images that a manifest is part of or attached to.
+fn tags_above(view: &View, repository: &RepositoryName, name: Reference) -> Result<Vec<Tag>, LedgerError> {
+    let mut open: Vec<Digest> = match name {
+        Reference::Tag(tag) => return Ok(vec![tag]),
+        Reference::Digest(digest) => vec![digest],
+    };
+    let (mut tags, mut seen) = (Vec::new(), BTreeSet::new());
+    while let Some(digest) = open.pop() {
+        if seen.len() < MANIFESTS_MAX && seen.insert(digest.clone()) {
+            tags.extend(view.tags_of(repository, &digest, MANIFESTS_MAX)?);
+            open.extend(view.referencing(repository, &digest, MANIFESTS_MAX)?);
+            open.extend(view.facts(repository, &digest)?.and_then(|facts| facts.subject));
+        }
+    }
+    Ok(tags)
+}
+
+/// Sends names to the member that runs a rule, and keeps those that it has not taken.
+async fn send(replication: &Replication, job: &str, member: &str, names: &mut Names) {
+    let (jobs, clock) = (replication.registry.jobs(), &*replication.runtime.clock);
+    while let Some((repository, _)) = names.first().cloned() {
+        let batch: Vec<_> =
+            names.iter().take_while(|(other, _)| *other == repository).take(NAMES_AT_ONCE).cloned().collect();
+        let notice =
+            Notice { job: job.to_owned(), names: batch.iter().map(|(_, name)| name.to_string()).collect() };
+        if jobs.shares_with(member, &repository) {
+            let request = JobRequest { kind: KIND.to_owned(), repository, body: json!(notice) };
+            if !matches!(
+                timeout(clock, ANSWER_WITHIN, jobs.request(member, request)).await,
+                Ok(Ok(_) | Err(JobError::Refused))
+            ) {
+                return;
+            }
+        }
+        for name in &batch {
+            names.remove(name);
+        }
+    }
+}
+
+/// Deletes the rows that were `unused` at the previous check too, and notes those that are now.
+async fn sweep(
+    replication: &Replication,
+    workers: &Workers,
+    unused: &mut BTreeSet<String>,
+) -> Result<(), Error> {
+    let before = std::mem::take(unused);
+    if !workers.is_settled || !workers.knows_all_offers() {
+        return Ok(());
+    }
+    *unused = rows::owners(&replication.ledger.view()?)?;
+    for owner in offers(workers).flat_map(|(_, offer)| offer.rows) {
+        unused.remove(&owner);
+    }
+    for owner in before.iter().filter(|owner| unused.contains(*owner)).collect::<Vec<_>>() {
+        rows::delete(&*replication.ledger, owner).await?;
+    }
+    Ok(())
+}
+
+#[async_trait]
+impl JobHandler for Replication {
+    async fn handle(&self, request: JobRequest) -> Result<Value, JobError> {
+        let Notice { job, names } = serde_json::from_value(request.body).map_err(|_| JobError::Refused)?;
+        let runner = self.runners().into_iter().find(|one| one.rule.job() == job && one.rule.is_on_push);
+        let runner = runner.filter(|runner| runner.is_running());
+        let runner = runner.ok_or_else(|| JobError::failed("this member does not run the rule"))?;
+        let view = self.ledger.view().map_err(JobError::failed)?;
+        for name in names.iter().filter_map(|name| Reference::parse(name).ok()) {
+            runner.note(
+                &request.repository,
+                tags_above(&view, &request.repository, name).map_err(JobError::failed)?,
+            );
+        }
+        Ok(Value::Null)
+    }
+}

@@ -1,0 +1,160 @@
+//! Serves the images that have not been moved in yet from the old registry.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
+use dockless_registry::{
+    BlobStream, Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind,
+    SourceStatus, SourceTraits, StreamedBlob,
+};
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+
+use super::Rule;
+use super::pass::is_attachment;
+use super::rows::Rows;
+use crate::local::failed;
+
+pub(super) struct FallThrough {
+    traits: SourceTraits,
+    rule: Arc<Rule>,
+    rows: Rows,
+}
+
+impl FallThrough {
+    pub(super) fn new(rule: Arc<Rule>, rows: Rows) -> Self {
+        let label = format!("{} ({})", rule.remote.name(), rule.name);
+        // Clients may still push to the old registry.
+        let traits =
+            SourceTraits { label, kind: SourceKind::MovedIn, absence_holds: Duration::ZERO, private: false };
+        Self { traits, rule, rows }
+    }
+
+    /// The name of a repository in the old registry, if it is moved.
+    fn there(&self, repository: &RepositoryName) -> Option<RepositoryName> {
+        self.rule.images.source_of(repository)
+    }
+
+    /// Whether the move has dealt with a tag. If this registry lacks it then, it was deleted here.
+    fn has_arrived(&self, there: &RepositoryName, tag: &Tag) -> Result<bool, SourceError> {
+        let inner = self.rule.images.inner(there).unwrap_or_default();
+        Ok(self.rows.record(inner, tag).map_err(failed)?.is_some())
+    }
+
+    /// Tells the refusals that mean "no such image" from failures.
+    async fn answer<T>(&self, answer: Result<Option<T>, SourceError>) -> Result<Option<T>, SourceError> {
+        let Err(error @ (SourceError::Denied(_) | SourceError::Refused(_))) = answer else { return answer };
+        match (self.rule.remote.check().await, error) {
+            // Many registries deny what does not exist. After the switch, the old address may lead to this registry.
+            (Ok(()), SourceError::Denied(_)) | (Err(SourceError::Refused(_)), _) => Ok(None),
+            (Ok(()), error) => Err(error),
+            (Err(problem), _) => Err(SourceError::Unavailable(problem.to_string())),
+        }
+    }
+}
+
+#[async_trait]
+impl Source for FallThrough {
+    fn traits(&self) -> &SourceTraits {
+        &self.traits
+    }
+
+    async fn manifest(
+        &self,
+        context: &RequestContext,
+        reference: &Reference,
+    ) -> Result<Option<Manifest>, SourceError> {
+        let Some(there) = self.there(&context.repository) else { return Ok(None) };
+        let mut reference = reference.clone();
+        if let Reference::Tag(tag) = &reference {
+            if !self.rule.images.has_tag(tag) && !is_attachment(tag) {
+                return Ok(None);
+            }
+            if self.has_arrived(&there, tag)? {
+                // It may have arrived since the node looked for it.
+                let stored = self.rows.ledger.view().and_then(|view| view.tag(&context.repository, tag));
+                let Some(digest) = stored.map_err(failed)? else { return Ok(None) };
+                reference = Reference::Digest(digest);
+            }
+        }
+        self.answer(self.rule.remote.manifest(&there, &reference).await).await
+    }
+
+    async fn blob(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+    ) -> Result<Option<SourceBlob>, SourceError> {
+        let Some(there) = self.there(&context.repository) else { return Ok(None) };
+        let Some(size) = self.answer(self.rule.remote.blob_size(&there, digest).await).await? else {
+            return Ok(None);
+        };
+        // A client that is about to push wants only the size.
+        let (remote, digest) = (self.rule.remote.clone(), digest.clone());
+        let open = async move {
+            let bytes = remote.read_blob(&there, &digest, 0..size).await?;
+            bytes.ok_or_else(|| SourceError::Refused(format!("{} has deleted the blob", remote.name())))
+        };
+        Ok(Some(SourceBlob::Streamed(StreamedBlob {
+            size,
+            from: self.traits.label.as_str().into(),
+            bytes: stream::once(open).try_flatten().boxed(),
+            arrived: None,
+            ahead: None,
+            file: None,
+            verdict: Box::new(|_| {}),
+        })))
+    }
+
+    async fn resume_blob(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+        rest: Range<u64>,
+    ) -> Result<Option<BlobStream>, SourceError> {
+        let Some(there) = self.there(&context.repository) else { return Ok(None) };
+        self.rule.remote.read_blob(&there, digest, rest).await
+    }
+
+    async fn referrers_in_place(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+    ) -> Result<Vec<Descriptor>, SourceError> {
+        let Some(there) = self.there(repository) else { return Ok(Vec::new()) };
+        let remote = &self.rule.remote;
+        if let Some(listed) = self.answer(remote.referrers(&there, subject).await).await? {
+            return Ok(listed);
+        }
+        let Some(tag) = dockless_registry::signature_tags(subject).into_iter().next() else {
+            return Ok(Vec::new());
+        };
+        let index = self.answer(remote.manifest(&there, &Reference::Tag(tag)).await).await?;
+        Ok(index.and_then(|index| crate::copy::fallback_entries(subject, &index)).unwrap_or_default())
+    }
+
+    async fn tags(&self, context: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {
+        let Some(there) = self.there(&context.repository) else { return Ok(None) };
+        let mut tags = self.answer(self.rule.remote.tags(&there).await).await?.unwrap_or_default();
+        let view = self.rows.ledger.view().map_err(failed)?;
+        tags.retain(|tag| {
+            let is_deleted = || {
+                self.has_arrived(&there, tag) == Ok(true) && view.tag(&context.repository, tag) == Ok(None)
+            };
+            self.rule.images.has_tag(tag) && !is_deleted()
+        });
+        Ok(Some(tags).filter(|tags| !tags.is_empty()))
+    }
+
+    /// They are listed once their first image has arrived.
+    async fn repositories(&self, _: &Principal) -> Result<Vec<RepositoryName>, SourceError> {
+        Ok(Vec::new())
+    }
+
+    /// The status of the rule has the problems.
+    async fn status(&self) -> SourceStatus {
+        SourceStatus { description: self.rule.description(), images: None, problem: None, note: None }
+    }
+}

@@ -1,0 +1,158 @@
+//! What the rules keep in the ledger, where every member has it:
+//!
+//! | key below `job/replication/` | value |
+//! | --- | --- |
+//! | `rule-NAME/status` | the latest [`RuleStatus`] |
+//! | `rule-NAME/request` | the number of the latest request for a comparison |
+//! | `tags-SCOPE/REPOSITORY:TAG` | a [`Record`] |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use dockless_meta::{ACCOUNT_CHANGES_MAX, AccountChange, Command, Ledger, Rejection, View};
+use dockless_oci::{Digest, Tag};
+use dockless_registry::Error;
+use dockless_rest::replication::RuleStatus;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::Rule;
+
+const PREFIX: &str = "job/replication/";
+
+/// How often a change is tried while others change the same rows.
+const ATTEMPTS_MAX: usize = 5;
+
+/// The image that a tag had at the source when a rule last dealt with it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) digest: Digest,
+    /// Of the image with its attachments.
+    pub(super) fingerprint: String,
+    /// When a move set the tag here, in milliseconds since 1970. Only such a tag may be moved again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) moved_ms: Option<u64>,
+}
+
+/// New values of rows by their keys; `None` deletes one.
+pub(super) type Changes = BTreeMap<String, Option<String>>;
+
+/// The rows of one rule.
+#[derive(Clone)]
+pub(super) struct Rows {
+    pub(super) ledger: Arc<dyn Ledger>,
+    /// The second components of its keys.
+    pub(super) owners: [String; 2],
+}
+
+impl Rows {
+    pub(super) fn new(ledger: Arc<dyn Ledger>, rule: &Rule) -> Self {
+        Self { ledger, owners: [format!("rule-{}", rule.name), format!("tags-{}", rule.scope())] }
+    }
+
+    fn rule_key(&self, name: &str) -> String {
+        format!("{PREFIX}{}/{name}", self.owners[0])
+    }
+
+    fn tags_prefix(&self) -> String {
+        format!("{PREFIX}{}/", self.owners[1])
+    }
+
+    fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, Error> {
+        Ok(row(&self.ledger.view()?, key)?.and_then(|text| serde_json::from_str(&text).ok()))
+    }
+
+    pub(super) fn status(&self) -> Result<RuleStatus, Error> {
+        Ok(self.get(&self.rule_key("status"))?.unwrap_or_default())
+    }
+
+    pub(super) fn request(&self) -> Result<u64, Error> {
+        Ok(self.get(&self.rule_key("request"))?.unwrap_or_default())
+    }
+
+    /// `inner` is the name of the repository below the prefixes of the rule.
+    pub(super) fn record(&self, inner: &str, tag: &Tag) -> Result<Option<Record>, Error> {
+        self.get(&format!("{}{inner}:{tag}", self.tags_prefix()))
+    }
+
+    /// The tags that have a record, by repository.
+    pub(super) fn recorded(&self) -> Result<BTreeMap<String, BTreeSet<Tag>>, Error> {
+        let (view, prefix) = (self.ledger.view()?, self.tags_prefix());
+        let (mut all, mut after) = (BTreeMap::<_, BTreeSet<_>>::new(), None::<String>);
+        loop {
+            let mut page = view.accounts(&prefix, after.as_deref(), ACCOUNT_CHANGES_MAX)?;
+            for (inner, tag) in page.iter().filter_map(|(key, _)| key[prefix.len()..].split_once(':')) {
+                all.entry(inner.to_owned()).or_default().extend(Tag::parse(tag));
+            }
+            let Some((last, _)) = page.pop() else { return Ok(all) };
+            after = Some(last);
+        }
+    }
+
+    pub(super) fn set_record(&self, changes: &mut Changes, inner: &str, tag: &Tag, record: Option<&Record>) {
+        changes.insert(
+            format!("{}{inner}:{tag}", self.tags_prefix()),
+            record.map(|record| json!(record).to_string()),
+        );
+    }
+
+    pub(super) fn set_status(&self, changes: &mut Changes, status: &RuleStatus) {
+        changes.insert(self.rule_key("status"), Some(json!(status).to_string()));
+    }
+
+    pub(super) async fn store_request(&self, request: u64) -> Result<(), Error> {
+        self.store(&Changes::from([(self.rule_key("request"), Some(request.to_string()))])).await
+    }
+
+    /// Stores the rows that differ, in one command.
+    pub(super) async fn store(&self, changes: &Changes) -> Result<(), Error> {
+        store(&*self.ledger, changes).await
+    }
+}
+
+fn row(view: &View, key: &str) -> Result<Option<String>, Error> {
+    Ok(view.accounts(key, None, 1)?.pop().filter(|(found, _)| found == key).map(|(_, value)| value))
+}
+
+async fn store(ledger: &dyn Ledger, wanted: &Changes) -> Result<(), Error> {
+    for _ in 0..ATTEMPTS_MAX {
+        let mut changes = Vec::new();
+        for (key, after) in wanted {
+            let before = row(&ledger.view()?, key)?;
+            if before != *after {
+                changes.push(AccountChange { key: key.clone(), before, after: after.clone() });
+            }
+        }
+        if changes.is_empty() {
+            return Ok(());
+        }
+        match ledger.submit(Command::ChangeAccounts { changes }).await?.outcome {
+            Err(Rejection::AccountChanged { .. }) => {}
+            outcome => return Ok(outcome.map(drop)?),
+        }
+    }
+    Err(Error::Unavailable("other members change the state of the rule too".to_owned()))
+}
+
+/// The second components of all keys.
+pub(super) fn owners(view: &View) -> Result<BTreeSet<String>, Error> {
+    let (mut owners, mut after) = (BTreeSet::new(), None::<String>);
+    while let Some((key, _)) = view.accounts(PREFIX, after.as_deref(), 1)?.pop() {
+        let owner = key[PREFIX.len()..].split('/').next().unwrap_or_default();
+        after = Some(format!("{PREFIX}{owner}/{}", char::MAX));
+        owners.insert(owner.to_owned());
+    }
+    Ok(owners)
+}
+
+/// Deletes the rows of a rule that no longer exists.
+pub(super) async fn delete(ledger: &dyn Ledger, owner: &str) -> Result<(), Error> {
+    loop {
+        let page = ledger.view()?.accounts(&format!("{PREFIX}{owner}/"), None, ACCOUNT_CHANGES_MAX)?;
+        if page.is_empty() {
+            return Ok(());
+        }
+        store(ledger, &page.into_iter().map(|(key, _)| (key, None)).collect()).await?;
+    }
+}
