@@ -14,6 +14,7 @@ use super::{Failure, NodeArgs};
 #[command(after_help = "\
 Each line is one image pull, without the layers that the client already had.
 FROM is the source: the node's own `memory` or `store`, or a container engine.
+It also says how many bytes deltas have saved on a slow link.
 The node remembers the latest 1000 requests until it stops; --json prints each
 of them, too.")]
 pub(crate) struct Pulls {
@@ -74,11 +75,12 @@ fn name(ImagePull { repository, kind, tag, digest, .. }: &ImagePull) -> String {
     format!("{kind}{repository}@{}:{}", digest.algorithm(), output::digits(digest))
 }
 
-/// The sources of the bytes. `memory` is only shown if all bytes came from there.
+/// The sources of the bytes, and what deltas saved. `memory` is only shown if all bytes came from there.
 fn origins(image: &ImagePull) -> String {
     let elsewhere: Vec<&str> =
         image.from.iter().map(String::as_str).filter(|from| *from != "memory").collect();
-    if elsewhere.is_empty() { image.from.join(", ") } else { elsewhere.join(", ") }
+    let from = if elsewhere.is_empty() { image.from.join(", ") } else { elsewhere.join(", ") };
+    if image.saved == 0 { from } else { format!("{from} (deltas saved {})", output::size(image.saved)) }
 }
 
 /// The user, address and program of the client, as far as they are known.

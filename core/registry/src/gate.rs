@@ -4,6 +4,7 @@
 //! node's own work uses an [`InternalRegistry`](crate::InternalRegistry) instead.
 
 mod copy;
+mod deltas;
 mod images;
 mod mount;
 mod read_back;

@@ -19,6 +19,7 @@ pub mod conformance;
 mod content;
 mod decryption;
 mod delete;
+mod deltas;
 mod endpoint;
 mod error;
 mod gate;
@@ -71,6 +72,10 @@ pub use changes::{ChangesPage, PastChange};
 pub use content::{BlobBody, BlobContent, Manifest, ManifestHead};
 pub use decryption::{DECRYPTED_PREFIX, Decrypted};
 pub use delete::Removed;
+pub use deltas::{
+    DELTA_BASES_MAX, DELTA_BYTES_MAX, DELTA_MEDIA_TYPE, DELTA_SUFFIX, DeltaAnswer, DeltaRequest, LinkSamples,
+    SIMILAR_SUFFIX, similar_layers,
+};
 pub use endpoint::{BlobUpload, CopyEndpoint, MOVE_IN_VIA, STORED_HEADER, WITH_EARLIER};
 pub use error::Error;
 pub use gate::{Gate, MemberRegistry, ReadBack};

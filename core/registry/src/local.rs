@@ -20,6 +20,7 @@ use dockless_store::BlobStore;
 use tokio::sync::{MutexGuard, RwLock, oneshot};
 
 use crate::cache::Cache;
+use crate::deltas::Deltas;
 use crate::error::Error;
 use crate::settings::Settings;
 use crate::statistics::Statistics;
@@ -64,6 +65,7 @@ pub(crate) struct LocalStorage {
     pub(crate) settings: Settings,
     pub(crate) current_settings: ArcSwap<Settings>,
     cache: Cache,
+    pub(crate) deltas: Deltas,
     pub(crate) statistics: Statistics,
     repository_locks: Vec<tokio::sync::Mutex<()>>,
     file_locks: Vec<RwLock<()>>,
@@ -92,6 +94,7 @@ impl LocalStorage {
         let (stop, stopping) = shutdown();
         Self {
             cache: Cache::new(settings.cache_bytes_max),
+            deltas: Deltas::new(&runtime, &settings),
             current_settings: ArcSwap::from_pointee(settings.clone()),
             ledger,
             blobs,

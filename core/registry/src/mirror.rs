@@ -3,11 +3,13 @@
 //! A lookup asks one source after the other: [`selection`] orders them, [`decision`] decides when the next one is asked,
 //! and [`request`] sends the requests. [`lookup`] lets concurrent requests for the same content share a lookup.
 //! [`verify`] and [`transfer`] check what comes back; [`health`] and [`absence`] remember failures and missing content.
-//! If a download breaks off or is slow, [`race`] continues it at a source that [`failover`] chooses.
+//! If a download breaks off or is slow, [`race`] continues it at a source that [`failover`] chooses, or with a
+//! [`delta`].
 
 mod absence;
 mod adopt;
 mod decision;
+mod delta;
 mod download;
 mod failover;
 mod fetch;

@@ -28,6 +28,8 @@ pub struct PulledImage {
     pub digest: Digest,
     /// Bytes that were sent.
     pub sent: u64,
+    /// The sum of [`Pull::saved`].
+    pub saved: u64,
     /// Where they came from, as in [`Pull::from`]; the origin of most bytes first.
     pub from: Vec<Arc<str>>,
     /// The user.
@@ -106,6 +108,7 @@ impl Gathered {
             first,
             digest: pull.digest.clone(),
             sent: 0,
+            saved: 0,
             from: Vec::new(),
             principal: pull.principal.clone(),
             client: pull.client.clone(),
@@ -145,6 +148,7 @@ impl Gathered {
         });
         self.last_ms = self.last_ms.max(pull.ended_ms.unwrap_or(u64::MAX));
         self.image.sent += pull.sent;
+        self.image.saved += pull.saved;
         match self.bytes_from.iter_mut().find(|(from, _)| *from == pull.from) {
             Some((_, bytes)) => *bytes += pull.sent,
             None => self.bytes_from.push((pull.from.clone(), pull.sent)),
@@ -182,6 +186,7 @@ mod tests {
             took: Duration::ZERO,
             client: ClientInfo { address: None, agent: Some(client.into()) },
             sent: 100,
+            saved: 0,
             ended_ms: Some(at_ms + 10),
         }
     }

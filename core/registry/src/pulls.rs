@@ -45,6 +45,8 @@ pub struct Pull {
     pub client: ClientInfo,
     /// Bytes that were sent so far.
     pub sent: u64,
+    /// Bytes that this node did not have to download for it, thanks to a delta.
+    pub saved: u64,
     /// When the response ended, complete or not, in milliseconds since 1970; `None` while it is being sent.
     pub ended_ms: Option<u64>,
 }
@@ -200,6 +202,7 @@ impl Pulls {
             took,
             client,
             sent: 0,
+            saved: 0,
             ended_ms: None,
         };
         self.push(pull, progress.clone());

@@ -10,6 +10,7 @@ use dockless_runtime::{BoxFuture, Lru, MetricRegistry, Runtime};
 use dockless_store::BlobStore;
 
 use crate::decryption::DecryptionCache;
+use crate::deltas::cache::{self as delta_cache, DeltaCache};
 use crate::error::Error;
 use crate::gate::RecentPushes;
 use crate::gc::eviction::Evictor;
@@ -128,6 +129,12 @@ impl Registry {
         runtime
             .spawn("garbage collector", gc::run(Arc::downgrade(&gc), sources(), runtime.clone(), stopping()));
         runtime.spawn("scrub", scrub::run(Arc::downgrade(&scrubber), sources(), runtime.clone(), stopping()));
+        local.deltas.register(parts.metrics);
+        if let Some(cache) = &local.deltas.cache {
+            runtime.budget.register(Arc::<DeltaCache>::downgrade(cache));
+            runtime
+                .spawn("trim deltas", delta_cache::trim(Arc::downgrade(&local), cache.clone(), stopping()));
+        }
         let pull_counts = Arc::new(PullCounts::new(&local.settings));
         runtime.spawn("save pull counts", pull_counts::run(pull_counts.clone(), runtime.clone(), stopping()));
         let (promised, gathered) = (Arc::new(Lru::new(PROMISED_MAX)), Arc::new(Lru::new(GATHERED_MAX)));
@@ -227,6 +234,8 @@ impl Registry {
 
     /// The latest [`PULLS_MAX`](crate::PULLS_MAX) pulls, newest first. HEAD requests do not count.
     pub fn pulls(&self) -> Vec<Pull> {
-        self.pulls.list()
+        let mut pulls = self.pulls.list();
+        self.local.deltas.add_savings(&mut pulls);
+        pulls
     }
 }

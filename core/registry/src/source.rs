@@ -14,6 +14,7 @@ use dockless_store::{Blob, BlobRead, VerifiedFile};
 use futures_util::stream::BoxStream;
 
 use crate::content::Manifest;
+use crate::deltas::{DeltaAnswer, DeltaRequest};
 use crate::layers::PartRequest;
 
 pub use dockless_access::Principal;
@@ -130,6 +131,12 @@ pub trait ArrivingFile: Send + Sync {
 
     /// A faster sender takes over, so the file will not become complete.
     fn overtaken(&self) {}
+
+    /// A delta takes over, so the file will not become complete. Its senders have done nothing wrong.
+    fn replaced(&self) {}
+
+    /// No further parts are requested while it is paused, because a delta may make them needless.
+    fn set_paused(&self, _is_paused: bool) {}
 
     /// The complete file; `None` if its pieces do not prove its digest.
     fn whole(&self) -> Option<VerifiedFile>;
@@ -311,6 +318,18 @@ pub trait Source: Send + Sync {
         _is_right: &(dyn for<'a> Fn(&'a Bytes) -> bool + Sync),
     ) -> Result<Option<Bytes>, SourceError> {
         Ok(None)
+    }
+
+    /// Asks for a delta to a blob that the machine `sender` is sending, which is named as in [`StreamedBlob::from`].
+    ///
+    /// # Errors
+    /// [`SourceError`]: it gave no answer.
+    async fn delta(
+        &self,
+        _request: &DeltaRequest,
+        _sender: &str,
+    ) -> Result<DeltaAnswer<BlobStream>, SourceError> {
+        Ok(DeltaAnswer::Unsupported)
     }
 
     /// The tags of a repository, unsorted and without duplicates; `None` if the source does not have the repository.

@@ -39,6 +39,8 @@ pub enum DiskContent {
     CachedImages,
     /// The span cache, with the layers of mounted images.
     Spans,
+    /// Deltas between layers.
+    Deltas,
     /// Layers that container engines exported.
     Exports,
     /// The indexes of layers, and what verifies blobs.
@@ -63,6 +65,7 @@ impl DiskContent {
             Self::Volumes => ("volumes", "volumes"),
             Self::CachedImages => ("cached_images", "cache: images of mirrors and other members"),
             Self::Spans => ("spans", "cache: spans of layers, and mounted images"),
+            Self::Deltas => ("deltas", "cache: deltas between layers"),
             Self::Exports => ("exports", "cache: exports of engines"),
             Self::Indexes => ("indexes", "indexes and checksums of layers"),
             Self::Ledger => ("ledger", "ledger: tags, manifests and accounts"),
@@ -82,6 +85,7 @@ impl DiskContent {
             ("store", "quarantine") => Self::Quarantine,
             ("volumes", _) => Self::Volumes,
             ("spans", _) => Self::Spans,
+            ("deltas", _) => Self::Deltas,
             ("engines", _) => Self::Exports,
             ("ledger" | "raft", _) => Self::Ledger,
             (BALLAST_FILE, _) => Self::Ballast,

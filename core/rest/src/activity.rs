@@ -72,6 +72,9 @@ pub struct PullRow {
     pub ended_ms: Option<u64>,
     /// The bytes that were sent.
     pub sent: u64,
+    /// The bytes that the node did not have to download for it, thanks to a delta.
+    #[serde(default)]
+    pub saved: u64,
     /// The client.
     #[serde(flatten)]
     pub client: PullClient,
@@ -94,6 +97,9 @@ pub struct ImagePull {
     pub digest: Digest,
     /// The bytes that were sent.
     pub sent: u64,
+    /// The bytes that the node did not have to download for them, thanks to deltas.
+    #[serde(default)]
+    pub saved: u64,
     /// Their sources.
     pub from: Vec<String>,
     /// The client.

@@ -57,6 +57,8 @@ pub struct Exchange<P> {
     asked: Vec<Option<P>>,
     /// Whether all neighbours are asked for everything until the next piece arrives.
     asks_all: bool,
+    /// Whether no neighbour is asked for anything.
+    is_paused: bool,
     /// What neighbours must learn.
     due: BTreeMap<P, Due>,
     /// How often each piece was sent.
@@ -115,6 +117,7 @@ impl<P: Copy + Ord> Exchange<P> {
             neighbours: BTreeMap::new(),
             asked: vec![None; pieces],
             asks_all: false,
+            is_paused: false,
             due: BTreeMap::new(),
             sent: vec![0; pieces],
             wanted: None,

@@ -1,10 +1,11 @@
-//! Fetches content from other members: a [`manifest`], a [`blob`], or [`ranges`] of a layer.
+//! Fetches content from other members: a [`manifest`], a [`blob`], a [`delta`], or [`ranges`] of a layer.
 //!
 //! For a blob, [`holder`] chooses the member, and the download changes to another one if that fails or misses its
 //! [`timeouts`]. When no member is left, the registry continues at its next source. It also tries other members
 //! and sources against one that is slow.
 
 mod blob;
+mod delta;
 mod holder;
 mod manifest;
 mod ranges;
@@ -16,6 +17,7 @@ use dockless_oci::RepositoryName;
 use dockless_registry::SourceError;
 use dockless_transport::Member;
 
+use self::delta::DeltaTrees;
 use self::holder::Suspects;
 use self::ranges::PartHolders;
 use crate::client::PeerError;
@@ -32,6 +34,7 @@ pub(crate) struct Downloader {
     pieces: Arc<Pieces>,
     suspects: Suspects,
     part_holders: PartHolders,
+    delta_trees: DeltaTrees,
 }
 
 impl Downloader {
@@ -41,8 +44,8 @@ impl Downloader {
         names: Arc<NameResolver>,
         pieces: Arc<Pieces>,
     ) -> Arc<Self> {
-        let (suspects, part_holders) = Default::default();
-        Arc::new(Self { peers, locator, names, pieces, suspects, part_holders })
+        let (suspects, part_holders, delta_trees) = Default::default();
+        Arc::new(Self { peers, locator, names, pieces, suspects, part_holders, delta_trees })
     }
 
     /// Whether an upstream registry has the content as well, so that unresponsive members are not waited for.

@@ -153,6 +153,9 @@ impl Running {
             "layer-part" if request.method == Method::POST => {
                 self.downloader.answer_layer_part(member, &request.body).await
             }
+            "delta-sender" if request.method == Method::POST => {
+                self.downloader.answer_delta_sender(member, &request.body)
+            }
             "summary" if request.method == Method::POST => {
                 Ok(self.replication.on_summary(*node, &request.body).await)
             }

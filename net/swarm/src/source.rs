@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    BlobSender, BlobStream, Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob,
-    SourceError, SourceKind, SourceStatus, SourceTraits,
+    BlobSender, BlobStream, DeltaAnswer, DeltaRequest, Manifest, PartRequest, Principal, RequestContext,
+    Source, SourceBlob, SourceError, SourceKind, SourceStatus, SourceTraits,
 };
 
 use crate::swarm::{Running, Swarm};
@@ -102,6 +102,15 @@ impl Source for SwarmSource {
     ) -> Result<Option<Bytes>, SourceError> {
         let Some(running) = self.about(&request.repository) else { return Ok(None) };
         running.downloader.layer_part(request, is_right).await
+    }
+
+    async fn delta(
+        &self,
+        request: &DeltaRequest,
+        sender: &str,
+    ) -> Result<DeltaAnswer<BlobStream>, SourceError> {
+        let Some(running) = self.about(&request.repository) else { return Ok(DeltaAnswer::Declined) };
+        running.downloader.delta(request, sender).await
     }
 
     /// The ledger already has the tags of other members. This returns the tags of images that only their engines have.

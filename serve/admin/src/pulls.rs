@@ -38,6 +38,7 @@ fn pull_row(pull: &Pull) -> PullRow {
         took_ms: milliseconds(pull.took),
         ended_ms: pull.ended_ms,
         sent: pull.sent,
+        saved: pull.saved,
         client: client(&pull.principal, &pull.client),
     }
 }
@@ -52,6 +53,7 @@ fn image_pull(image: &PulledImage) -> ImagePull {
         tag,
         digest: image.digest.clone(),
         sent: image.sent,
+        saved: image.saved,
         from: image.from.iter().map(ToString::to_string).collect(),
         client: client(&image.principal, &image.client),
     }

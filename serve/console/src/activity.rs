@@ -120,7 +120,7 @@ fn pulled(pull: &PulledImage) -> Markup {
             td class="short" { (date(pull.began_ms)) }
             td class="name" { (image(&name, pull.first != PulledContent::Blob)) }
             td class="number" { (size(pull.sent)) @if pull.ended_ms.is_none() { " so far" } }
-            td class="wide" { (pull.from.join(", ")) }
+            td class="wide" { (pull.from.join(", ")) @if pull.saved > 0 { " (deltas saved " (size(pull.saved)) ")" } }
             td class="wide name" { (client.join(" ")) }
         }
     }

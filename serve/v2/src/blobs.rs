@@ -8,12 +8,13 @@ use dockless_oci::range::{Range, RangeError, parse_range};
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
 use dockless_registry::access::Action;
 use dockless_registry::{
-    BlobBody, BlobContent, Gate, LayerPart, PART_MEDIA_TYPE, RequestContext, SPAN_RANGE_BYTES_MAX,
+    BlobBody, BlobContent, DELTA_SUFFIX, Gate, LayerPart, PART_MEDIA_TYPE, RequestContext, SIMILAR_SUFFIX,
+    SPAN_RANGE_BYTES_MAX,
 };
 use dockless_runtime::BoxFuture;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 
-use super::{Answer, conditions, meant, multipart};
+use super::{Answer, conditions, deltas, meant, multipart};
 
 /// Only manifests know the media type of a blob.
 const CONTENT_TYPE: &str = "application/octet-stream";
@@ -28,6 +29,12 @@ pub(super) async fn get(
     call.require_read(repository)?;
     if let Some((digest, part)) = LayerPart::from_path(digest) {
         return Box::pin(layer_part(call, repository, &digest, &part)).await;
+    }
+    if let Some(digest) = digest.strip_suffix(DELTA_SUFFIX) {
+        return Box::pin(deltas::get(call, gate, repository, digest)).await;
+    }
+    if let Some(digest) = digest.strip_suffix(SIMILAR_SUFFIX) {
+        return Box::pin(deltas::similar(call, gate, repository, digest)).await;
     }
     let digest = super::digest(digest)?;
     let reference = Reference::Digest(digest.clone());

@@ -3,6 +3,7 @@
 mod blobs;
 mod conditions;
 mod decrypted;
+mod deltas;
 mod lists;
 mod manifests;
 pub mod meant;

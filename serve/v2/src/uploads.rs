@@ -8,7 +8,7 @@ use dockless_oci::digest::Algorithm;
 use dockless_oci::range::{Range, parse_content_range};
 use dockless_oci::{Digest, ErrorCode, RepositoryName};
 use dockless_registry::access::{Action, Caller};
-use dockless_registry::{Error, Registry};
+use dockless_registry::{DELTA_BYTES_MAX, DELTA_MEDIA_TYPE, Error, Registry};
 use dockless_runtime::Runtime;
 use dockless_store::{StoreError, UploadId, UploadStatus};
 use http::{Response, StatusCode, header};
@@ -92,6 +92,11 @@ impl Drop for Unfinished {
 /// `PATCH <location>`: appends a chunk with a `Content-Range`, or a stream.
 pub(super) async fn append(call: &mut Call<'_>, repository: &RepositoryName, id: &str) -> Answer {
     let id = known(call, repository, id)?;
+    if call.header(header::CONTENT_TYPE) == Some(DELTA_MEDIA_TYPE) {
+        let (windows, context) = (call.body.collect(DELTA_BYTES_MAX).await?, call.context(repository));
+        let held = call.gate().append_delta(&context, &id, &windows).await.map_err(denied(call))?;
+        return Ok(going_on(StatusCode::ACCEPTED, repository, &id, held));
+    }
     let range = chunk(call)?;
     let at = range.map(|range| range.first).or_else(|| offset_of_location(call));
     let held = receive(call, repository, &id, at, range.map(|range| range.len())).await?;

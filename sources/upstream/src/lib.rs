@@ -11,6 +11,7 @@ mod callers;
 mod challenge;
 mod client;
 mod credential_program;
+mod delta;
 mod error;
 mod limits;
 mod login;

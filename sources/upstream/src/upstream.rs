@@ -10,8 +10,8 @@ use bytes::Bytes;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::{
-    BlobSender, BlobStream, Manifest, PartRequest, Principal, RequestContext, Source, SourceBlob,
-    SourceError, SourceKind, SourceStatus, SourceTraits, StreamedBlob, UpstreamName,
+    BlobSender, BlobStream, DeltaAnswer, DeltaRequest, Manifest, PartRequest, Principal, RequestContext,
+    Source, SourceBlob, SourceError, SourceKind, SourceStatus, SourceTraits, StreamedBlob, UpstreamName,
 };
 use dockless_runtime::Runtime;
 use dockless_runtime::metric::Family;
@@ -501,6 +501,11 @@ impl Source for UpstreamRegistry {
             }
             answer => Ok(answer),
         }
+    }
+
+    async fn delta(&self, request: &DeltaRequest, _: &str) -> Result<DeltaAnswer<BlobStream>, SourceError> {
+        let Some(repository) = self.there(&request.repository) else { return Ok(DeltaAnswer::Declined) };
+        crate::delta::get(&self.client, &repository, request).await
     }
 
     async fn tags(&self, context: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {

@@ -80,7 +80,7 @@ impl Failover {
         None
     }
 
-    async fn resume(&self, source: usize, offset: u64) -> Option<BlobStream> {
+    pub(super) async fn resume(&self, source: usize, offset: u64) -> Option<BlobStream> {
         let (tracked, began) = (&self.sources[source], self.clock.monotonic());
         match tracked.source.resume_blob(&self.context, &self.digest, offset..self.size).await {
             Ok(bytes) => bytes.inspect(|_| tracked.delivered()),

@@ -58,6 +58,8 @@ const LOSERS_MAX: usize = 64;
 pub(super) struct Pace {
     /// The bytes of all downloads, by slot.
     received: VecDeque<(Duration, u64)>,
+    /// The sum of all that was ever recorded.
+    pub(super) total: u64,
     /// The rate that the link was last seen to be capable of, and when.
     capacity: Option<(Duration, u64)>,
     /// Trials run one at a time, so that they do not measure each other. The next may begin then.
@@ -105,6 +107,11 @@ impl Progress {
         Self { sender, is_exchange, began: now, bytes: 0, served, judged_from, was_tried: false }
     }
 
+    /// Its average rate; `None` before its first bytes.
+    pub(super) fn rate(&self, now: Duration) -> Option<u64> {
+        (self.bytes > 0).then(|| rate(self.bytes, now.saturating_sub(self.began)))
+    }
+
     /// The node itself has held the download up, which says nothing about the sender.
     pub(super) fn interrupt(&mut self, now: Duration) {
         self.served = (now, self.bytes);
@@ -117,6 +124,7 @@ impl Pace {
     /// make progress, the turn of this node is coming.
     pub(super) fn record(&mut self, now: Duration, download: &mut Progress, own: u64, of_neighbours: u64) {
         download.bytes += own;
+        self.total += own + of_neighbours;
         match self.received.back_mut() {
             Some((since, bytes)) if now < *since + SLOT => *bytes += own + of_neighbours,
             _ => self.received.push_back((now, own + of_neighbours)),

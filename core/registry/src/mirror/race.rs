@@ -1,6 +1,7 @@
 //! Moves a blob download to a faster sender, at the byte that it has reached. [`Pace`] makes the decisions.
 //!
-//! The current sender goes on during a trial, so a download never gives up a slow sender without a better one.
+//! The current sender goes on during a trial, so a download never gives up a slow sender without a better one. A
+//! delta from the same sender takes over like a winner, when the [`DeltaSwitch`] says so.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -15,6 +16,7 @@ use dockless_store::{BlobRead, VerifiedFile};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::Mutex;
 
+use super::delta::{DeltaSwitch, Offer, Status};
 use super::download::Downloads;
 use super::failover::Failover;
 use super::lock;
@@ -54,6 +56,7 @@ struct Feed {
     source: usize,
     sender: BlobSender,
     offset: u64,
+    is_delta: bool,
 }
 
 /// Measures the current sender, and tries others.
@@ -72,6 +75,8 @@ struct Trials {
     active_at: Duration,
     held_up: Duration,
     round: Option<Round>,
+    /// `None` if the blob must arrive as it is.
+    delta: Option<DeltaSwitch>,
 }
 
 /// The trials of the senders that may have the blob, one after the other.
@@ -108,6 +113,7 @@ impl Race {
         sender: BlobSender,
         arrived: Option<Arc<AtomicU64>>,
         file: Option<Arc<dyn ArrivingFile>>,
+        delta: Option<DeltaSwitch>,
     ) -> (BlobStream, Option<Arc<dyn ArrivingFile>>) {
         let now = failover.clock.monotonic();
         let trials = Trials {
@@ -122,8 +128,9 @@ impl Race {
             active_at: now,
             held_up: Duration::ZERO,
             round: None,
+            delta,
         };
-        let current = Feed { source, sender, offset: 0 };
+        let current = Feed { source, sender, offset: 0, is_delta: false };
         let race = Arc::new(Mutex::new(Self {
             current,
             winner: None,
@@ -179,13 +186,22 @@ impl Race {
     async fn fail_over(&mut self, error: SourceError) -> Result<(), SourceError> {
         let on_trial = self.trials.end(Outcome::Void).filter(|feed| feed.offset <= self.offset);
         let (failover, failed, offset) = (self.trials.failover.clone(), self.current.source, self.offset);
+        if self.current.is_delta
+            && let Some(bytes) = failover.resume(failed, offset).await
+        {
+            let (repository, digest) = (&failover.context.repository, &failover.digest);
+            tracing::info!(%repository, %digest, offset, %error, "a delta cannot be used; downloading the rest of the layer");
+            let sender = BlobSender { name: self.current.sender.name.clone(), bytes };
+            self.change_to(Feed { source: failed, sender, offset, is_delta: false });
+            return Ok(());
+        }
         let next = match on_trial {
             Some(feed) => feed,
             None => {
                 let next = failover.next_source(failed, offset, self.received_at).await;
                 let (source, bytes) = next.ok_or_else(|| error.clone())?;
                 let name = failover.sources[source].traits.label.as_str().into();
-                Feed { source, sender: BlobSender { name, bytes }, offset }
+                Feed { source, sender: BlobSender { name, bytes }, offset, is_delta: false }
             }
         };
         tracing::info!(
@@ -206,6 +222,15 @@ impl Race {
         (trials.source, trials.name) = (next.source, next.sender.name.clone());
         trials.progress = Progress::new(trials.failover.clock.monotonic(), next.sender.name.clone(), false);
         (trials.arrived, trials.file) = (None, None);
+        match &mut trials.delta {
+            // What crosses the link is measured, not what is rebuilt from it.
+            Some(delta) if next.is_delta => {
+                trials.recorded = (delta.arrived.load(Ordering::Relaxed), 0);
+                trials.arrived = Some(delta.arrived.clone());
+            }
+            Some(delta) => delta.restart(),
+            None => {}
+        }
         self.current = next;
     }
 }
@@ -214,7 +239,11 @@ impl Trials {
     /// The caller wants more bytes.
     fn resume(&mut self) {
         let now = self.failover.clock.monotonic();
-        self.held_up += now.saturating_sub(std::mem::replace(&mut self.active_at, now));
+        let held_up = now.saturating_sub(std::mem::replace(&mut self.active_at, now));
+        self.held_up += held_up;
+        if let Some(delta) = &mut self.delta {
+            delta.hold_up(held_up);
+        }
         if self.held_up > HELD_UP_MAX {
             self.excuse(now);
         }
@@ -248,17 +277,55 @@ impl Trials {
         loop {
             self.record(0);
             let now = self.active_at;
-            if self.round.is_none() {
+            self.observe_link(offset);
+            if self.round.is_none() && self.delta.as_ref().is_none_or(DeltaSwitch::allows_trials) {
                 let trial = lock(&self.downloads.pace).begin(now, &self.progress);
                 self.round = trial.map(|trial| self.new_round(trial));
             }
-            if let Ok(Some(winner)) = timeout(&*clock, CHECK_EVERY, self.advance(offset)).await {
+            if let Ok(Some(winner)) = timeout(&*clock, CHECK_EVERY, self.advance_or_patch(offset)).await {
                 return winner;
             }
             if clock.monotonic() > now + CHECK_EVERY + HELD_UP_MAX {
                 self.excuse(clock.monotonic());
             }
         }
+    }
+
+    fn observe_link(&mut self, offset: u64) {
+        let now = self.active_at;
+        let Some((delta, rate)) = self.delta.as_mut().zip(self.progress.rate(now)) else { return };
+        let (total, file) =
+            (lock(&self.downloads.pace).total, self.file.as_ref().filter(|file| file.strong_count() > 0));
+        delta.observe(
+            &self.failover,
+            &Status { now, source: self.source, sender: &self.name, file, offset, rate, total },
+        );
+    }
+
+    /// Takes the next step of the round, unless the answer about a delta comes first.
+    async fn advance_or_patch(&mut self, offset: u64) -> Option<Feed> {
+        let Some(answer) = self.delta.as_ref().and_then(DeltaSwitch::answer) else {
+            return self.advance(offset).await;
+        };
+        tokio::select! {
+            biased;
+            offer = answer => self.on_offer(offer, offset),
+            winner = self.advance(offset) => winner,
+        }
+    }
+
+    fn on_offer(&mut self, offer: Offer, offset: u64) -> Option<Feed> {
+        let bytes = self.delta.as_mut()?.accept(offer, self.failover.clock.monotonic(), offset)?;
+        self.end(Outcome::Void);
+        if let Some(file) = self.file.as_ref().and_then(Weak::upgrade) {
+            file.replaced();
+        }
+        Some(Feed {
+            source: self.source,
+            sender: BlobSender { name: self.name.clone(), bytes },
+            offset,
+            is_delta: true,
+        })
     }
 
     fn new_round(&self, trial: Trial) -> Round {
@@ -297,7 +364,9 @@ impl Trials {
                 let measured = challenger.measure(&failover).await;
                 round.tried.push(challenger.feed.sender.name.clone());
                 let now = failover.clock.monotonic();
-                if measured.is_some_and(|rate| round.trial.is_won(now, &self.progress, rate)) {
+                let least = self.delta.as_ref().map_or(0, DeltaSwitch::rate_to_beat);
+                if measured.is_some_and(|rate| rate >= least && round.trial.is_won(now, &self.progress, rate))
+                {
                     return self.end(Outcome::Won).inspect(|winner| self.on_win(winner));
                 }
                 round.best = round.best.max(measured);
@@ -350,7 +419,7 @@ fn ask(
         let Failover { clock, sources, context, digest, size } = &*failover;
         let asking = sources[source].source.other_sender(context, digest, offset..*size, &tried);
         let sender = timeout(&**clock, ANSWER_MAX, asking).await.ok()?.ok()??;
-        Some(Feed { source, sender, offset })
+        Some(Feed { source, sender, offset, is_delta: false })
     }
     .boxed()
 }

@@ -8,6 +8,7 @@ use dockless_runtime::{BoxFuture, Priority};
 use dockless_store::Blob;
 use futures_util::FutureExt as _;
 
+use super::delta::DeltaSwitch;
 use super::download::{Download, Downloads, HELD_BACK_BYTES};
 use super::failover::Failover;
 use super::in_place::InPlace;
@@ -137,11 +138,19 @@ impl SourceRequest {
             size,
         };
         let sender = BlobSender { name: from.clone(), bytes };
-        let (bytes, file) = Race::begin(failover, downloads.clone(), source, sender, arrived.clone(), file);
+        let is_suspect = downloads.is_suspect(&digest, clock.monotonic());
+        let counter = arrived.clone().unwrap_or_default();
+        // The size in the manifest limits what a delta may give. The wrong bytes of a suspect may have come from one.
+        let delta =
+            (stated.is_some() && !is_suspect).then(|| DeltaSwitch::new(local.clone(), counter.clone()));
+        let (bytes, file) = Race::begin(failover, downloads.clone(), source, sender, arrived, file, delta);
         let is_small = size <= (ITEM_BYTES_MAX as u64).max(HELD_BACK_BYTES);
-        let mut transfer =
-            Transfer { arrived, file, ..self.transfer(digest.clone(), true, Some(size), bytes) };
-        if is_small || downloads.is_suspect(&digest, clock.monotonic()) {
+        let mut transfer = Transfer {
+            arrived: Some(counter),
+            file,
+            ..self.transfer(digest.clone(), true, Some(size), bytes)
+        };
+        if is_small || is_suspect {
             if let Some(file) = &transfer.file {
                 file.awaited();
             }
@@ -178,6 +187,9 @@ impl SourceRequest {
             verdict(!damaged);
             if damaged {
                 downloads.suspect(&digest, local.runtime.clock.monotonic());
+                if let Some(deltas) = &local.deltas.cache {
+                    deltas.remove_to(&digest).await;
+                }
             }
             downloads.remove(&repository, &digest);
             followed.ended(taken.inspect_err(|error| {
@@ -269,7 +281,7 @@ impl SourceRequest {
         let clock = self.local.runtime.clock.clone();
         let failover = Failover { clock, sources: self.sources, context: self.context, digest, size };
         let sender = BlobSender { name, bytes };
-        let (bytes, _) = Race::begin(failover, self.downloads, self.source, sender, None, None);
+        let (bytes, _) = Race::begin(failover, self.downloads, self.source, sender, None, None, None);
         Response::Good(SourceStream { size, offset: 0, bytes, verdict })
     }
 

@@ -3,11 +3,12 @@
 use super::{Exchange, INBOUND_MAX};
 
 impl<P: Copy + Ord> Exchange<P> {
-    /// A neighbour begins to send a piece. Returns `false` if it must stop, because this node has the piece or already
-    /// receives it.
+    /// A neighbour begins to send a piece. Returns `false` if it must stop, because this node has the piece, already
+    /// receives it, or is paused.
     pub fn begun(&mut self, from: P, piece: usize) -> bool {
         let wanted =
             piece < self.have.length() && !self.have.contains(piece) && !self.arriving.contains_key(&piece);
+        let wanted = wanted && !self.is_paused;
         if wanted {
             self.arriving.insert(piece, from);
             let (asked, has_low_latency) = (self.asked[piece], self.has_low_latency());

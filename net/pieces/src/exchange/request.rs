@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Exchange;
+use super::{Due, Exchange};
 use crate::piece_set::PieceSet;
 
 impl<P: Copy + Ord> Exchange<P> {
@@ -21,11 +21,20 @@ impl<P: Copy + Ord> Exchange<P> {
     pub fn asks(&self, neighbour: P) -> PieceSet {
         let mut asks = PieceSet::empty(self.have.length());
         for (piece, asked) in self.asked.iter().enumerate() {
-            if asked.is_none_or(|asked| asked == neighbour) && !self.have.contains(piece) {
+            if !self.is_paused && asked.is_none_or(|asked| asked == neighbour) && !self.have.contains(piece) {
                 asks.insert(piece);
             }
         }
         asks
+    }
+
+    /// Asks for nothing while it is paused. Only the pieces that have begun still arrive.
+    pub fn set_paused(&mut self, is_paused: bool) {
+        if std::mem::replace(&mut self.is_paused, is_paused) != is_paused {
+            for neighbour in self.neighbours.keys() {
+                self.due.insert(*neighbour, Due { status: true, asks: true });
+            }
+        }
     }
 
     /// Asks all neighbours for everything until the next piece arrives, because some do not send what they are asked for.

@@ -54,7 +54,8 @@ impl<P: Copy + Ord> Exchange<P> {
             waits.extend(neighbour.on_way.iter().map(|piece| (Wait::Confirmation, *to, *piece)));
         }
         for piece in 0..self.have.length() {
-            if let Some(asked) = self.asked[piece].filter(|_| self.is_awaited && self.is_missing(piece))
+            if let Some(asked) =
+                self.asked[piece].filter(|_| self.is_awaited && !self.is_paused && self.is_missing(piece))
                 && self.timely_holders(piece).any(|other| other != asked)
                 && self.forwarders(piece).count() <= RARE_HOLDERS_MAX
             {

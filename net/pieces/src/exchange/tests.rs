@@ -20,6 +20,18 @@ fn a_single_receiver_gets_the_pieces_in_order() {
 }
 
 #[test]
+fn a_paused_exchange_takes_no_pieces_until_it_goes_on() {
+    let mut exchange = Exchange::new(PieceSet::empty(8), 1);
+    exchange.on_status('s', status(&[], 0, 0));
+    for (is_paused, asked) in [(true, 0), (false, 8)] {
+        exchange.take_due('s');
+        exchange.set_paused(is_paused);
+        assert_eq!(exchange.take_due('s'), Due { status: true, asks: true });
+        assert_eq!((exchange.asks('s').count(), exchange.begun('s', 0)), (asked, !is_paused));
+    }
+}
+
+#[test]
 fn the_pieces_of_a_source_do_not_count_as_progress() {
     let (mut exchange, all) = (Exchange::new(PieceSet::empty(8), 1), [0, 1, 2, 3, 4, 5, 6, 7]);
     exchange.on_status('a', status(&all, 0, 0));

@@ -314,6 +314,14 @@ impl ArrivingFile for PieceDownload {
         self.discard();
     }
 
+    fn replaced(&self) {
+        self.discard();
+    }
+
+    fn set_paused(&self, is_paused: bool) {
+        self.blob.review(|exchange| exchange.set_paused(is_paused));
+    }
+
     fn whole(&self) -> Option<VerifiedFile> {
         self.blob.whole()
     }

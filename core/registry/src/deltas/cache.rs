@@ -1,0 +1,248 @@
+//! The deltas on the disk: one file for each pair of layers, which gives way when the disk is needed.
+
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_delta::{HEAD_BYTES, Window, WindowHead};
+use dockless_oci::Digest;
+use dockless_runtime::disk::{read_exact_at, write_all_at};
+use dockless_runtime::{
+    BoxFuture, CacheEntry, Disk, DiskFile, Evictable, OpenMode, Priority, Runtime, Shutdown,
+};
+
+use super::{DELTA_WINDOWS_MAX, Pair, RESPONSE_BYTES};
+use crate::local::LocalStorage;
+
+/// How long a delta is kept. A release has reached most nodes by then, and a late one has it made again.
+const KEPT_MS: u64 = 7 * 24 * 3_600 * 1_000;
+
+/// How often old deltas, and those of deleted layers, are removed.
+const TRIM_EVERY: Duration = Duration::from_secs(10 * 60);
+
+/// The state of a delta, which is the extension of its file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stage {
+    Making,
+    Arriving,
+    Complete,
+}
+
+/// The directory `deltas`.
+pub(crate) struct DeltaCache {
+    runtime: Runtime,
+    directory: PathBuf,
+}
+
+/// A delta that is being written. Its file is removed if it is dropped unfinished.
+pub(crate) struct DeltaWriter {
+    cache: Arc<DeltaCache>,
+    pair: Pair,
+    path: PathBuf,
+    file: Arc<dyn DiskFile>,
+    length: u64,
+    is_finished: bool,
+}
+
+struct Listed {
+    path: PathBuf,
+    written_ms: u64,
+    bytes: u64,
+}
+
+impl DeltaCache {
+    pub(super) fn new(runtime: Runtime, directory: PathBuf) -> Arc<Self> {
+        Arc::new(Self { runtime, directory })
+    }
+
+    /// Two whole digests of SHA-512 would be too long for a name.
+    fn path(&self, Pair { base, target }: &Pair, stage: Stage) -> PathBuf {
+        let extension = match stage {
+            Stage::Making => ".making",
+            Stage::Arriving => ".arriving",
+            Stage::Complete => "",
+        };
+        self.directory.join(format!(
+            "{}-{}-{}{extension}",
+            target.algorithm(),
+            target.hex(),
+            &base.hex()[..64]
+        ))
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Disk) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let disk = self.runtime.disk.clone();
+        self.runtime.blocking("delta file", move || work(&*disk)).await.map_err(io::Error::other)?
+    }
+
+    pub(super) async fn has(&self, pair: &Pair) -> bool {
+        let path = self.path(pair, Stage::Complete);
+        self.on_disk(move |disk| disk.stat(&path)).await.is_ok()
+    }
+
+    /// The windows from the one that covers `offset` on; `None` if there are none yet. A damaged file is removed.
+    pub(super) async fn read(&self, pair: &Pair, stage: Stage, size: u64, offset: u64) -> Option<Bytes> {
+        let path = self.path(pair, stage);
+        let read = move |disk: &dyn Disk| {
+            let file = disk.open(&path, OpenMode::Read)?;
+            match read_windows(&*file, size, offset) {
+                Ok(windows) if !windows.is_empty() => Ok(Some(windows.into())),
+                _ if stage != Stage::Complete => Ok(None),
+                _ => {
+                    tracing::warn!(file = %path.display(), "a cached delta is damaged; making it again");
+                    disk.remove(&path).map(|()| None)
+                }
+            }
+        };
+        self.on_disk(read).await.ok()?
+    }
+
+    /// `AlreadyExists` if the delta is being written.
+    pub(crate) async fn create(self: &Arc<Self>, pair: &Pair, stage: Stage) -> io::Result<DeltaWriter> {
+        let (cache, pair, path) = (self.clone(), pair.clone(), self.path(pair, stage));
+        let create = move |disk: &dyn Disk| {
+            disk.create_dir_all(&cache.directory)?;
+            let file = disk.open(&path, OpenMode::CreateNewPrivate)?;
+            Ok(DeltaWriter { cache, pair, path, file, length: 0, is_finished: false })
+        };
+        self.on_disk(create).await
+    }
+
+    /// Removes the deltas to a layer.
+    pub(crate) async fn remove_to(&self, target: &Digest) {
+        self.remove_if(|file| file.target().as_ref() == Some(target)).await;
+    }
+
+    async fn remove_if(&self, is_unwanted: impl Fn(&Listed) -> bool) {
+        for file in self.list().await.into_iter().filter(is_unwanted) {
+            self.remove(file.path).await;
+        }
+    }
+
+    async fn remove(&self, path: PathBuf) -> bool {
+        let removed = self.on_disk(move |disk| disk.remove(&path)).await;
+        if let Some(error) = removed.as_ref().err().filter(|error| error.kind() != ErrorKind::NotFound) {
+            tracing::warn!(%error, "removing a cached delta failed; retrying later");
+        }
+        removed.is_ok()
+    }
+
+    /// The files; none if the directory cannot be read, as before the first delta.
+    async fn list(&self) -> Vec<Listed> {
+        let directory = self.directory.clone();
+        let list = move |disk: &dyn Disk| {
+            let describe = |path: PathBuf| {
+                let stat = disk.stat(&path).ok()?;
+                Some(Listed {
+                    path,
+                    written_ms: u64::try_from(stat.changed_ns / 1_000_000).ok()?,
+                    bytes: stat.size,
+                })
+            };
+            Ok(disk
+                .list(&directory)?
+                .into_iter()
+                .filter_map(|entry| describe(directory.join(entry.name)))
+                .collect())
+        };
+        self.on_disk(list).await.unwrap_or_default()
+    }
+}
+
+impl Listed {
+    fn is_complete(&self) -> bool {
+        self.path.extension().is_none()
+    }
+
+    fn target(&self) -> Option<Digest> {
+        let (target, _base) = self.path.file_name()?.to_str()?.rsplit_once('-')?;
+        Digest::parse(&target.replacen('-', ":", 1)).ok()
+    }
+}
+
+/// Reads and verifies the complete windows from the one that covers `offset` on, for one response.
+fn read_windows(file: &dyn DiskFile, size: u64, offset: u64) -> io::Result<Vec<u8>> {
+    let (length, mut at, mut windows) = (file.stat()?.size, 0, Vec::new());
+    let mut count = 0;
+    while windows.len() < RESPONSE_BYTES && count < DELTA_WINDOWS_MAX && at + HEAD_BYTES as u64 <= length {
+        let mut head = [0; HEAD_BYTES];
+        read_exact_at(file, &mut head, at)?;
+        let head = WindowHead::parse(&head, size).map_err(io::Error::other)?;
+        if at + head.bytes as u64 > length {
+            break;
+        }
+        if head.target.end > offset {
+            let start = windows.len();
+            count += 1;
+            windows.resize(start + head.bytes, 0);
+            read_exact_at(file, &mut windows[start..], at)?;
+            Window::take(&mut &windows[start..], size).map_err(io::Error::other)?;
+        }
+        at += head.bytes as u64;
+    }
+    Ok(windows)
+}
+
+impl DeltaWriter {
+    /// Appends a window. `StorageFull` if caches have no room.
+    pub(crate) async fn append(&mut self, window: Vec<u8>) -> io::Result<()> {
+        let allocation = self.cache.runtime.budget.allocate(Priority::Cache, window.len() as u64).await?;
+        let (file, offset) = (self.file.clone(), self.length);
+        self.length += window.len() as u64;
+        self.cache.on_disk(move |_| write_all_at(&*file, &window, offset).map(|()| drop(allocation))).await
+    }
+
+    /// Nothing is synced: each window is verified whenever it is read.
+    pub(crate) async fn finish(mut self) -> io::Result<()> {
+        let (from, to) = (self.path.clone(), self.cache.path(&self.pair, Stage::Complete));
+        self.cache.on_disk(move |disk| disk.rename(&from, &to)).await?;
+        self.is_finished = true;
+        Ok(())
+    }
+}
+
+impl Drop for DeltaWriter {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            let (cache, path) = (self.cache.clone(), self.path.clone());
+            self.cache.runtime.spawn("remove a delta", async move { _ = cache.remove(path).await });
+        }
+    }
+}
+
+impl Evictable for DeltaCache {
+    fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
+        Box::pin(async move {
+            let entry = |Listed { path, written_ms, bytes }| {
+                let cache = self.clone();
+                let evict = Box::pin(async move { if cache.remove(path).await { bytes } else { 0 } });
+                CacheEntry { used_ms: written_ms, bytes, evict }
+            };
+            self.list().await.into_iter().filter(Listed::is_complete).map(entry).collect()
+        })
+    }
+}
+
+/// Removes what an earlier run has left unfinished, and then regularly the deltas that are old or whose layer is gone.
+pub(crate) async fn trim(local: Weak<LocalStorage>, cache: Arc<DeltaCache>, stopping: Shutdown) {
+    cache.remove_if(|file| !file.is_complete()).await;
+    let clock = &cache.runtime.clock;
+    while let Some(local) = local.upgrade().filter(|_| !stopping.is_requested()) {
+        let is_gone = |target: Digest| {
+            local
+                .view()
+                .is_ok_and(|view| view.blob_holders(&target, None, 1).is_ok_and(|holders| holders.is_empty()))
+        };
+        let is_old = |file: &Listed| file.written_ms + KEPT_MS < clock.unix_ms();
+        cache
+            .remove_if(|file| file.is_complete() && (is_old(file) || file.target().is_none_or(is_gone)))
+            .await;
+        drop(local);
+        futures_util::future::select(clock.sleep(TRIM_EVERY), std::pin::pin!(stopping.requested())).await;
+    }
+}

@@ -1,0 +1,101 @@
+//! Deltas between layers. A delta reveals both of its layers, so the caller must be allowed to read both.
+
+use bytes::Bytes;
+use dockless_delta::Window;
+use dockless_oci::Digest;
+use dockless_runtime::BoxFuture;
+use dockless_store::UploadId;
+
+use super::Gate;
+use crate::deltas::{DELTA_WINDOWS_MAX, DeltaAnswer, DeltaRequest};
+use crate::error::Error;
+use crate::source::RequestContext;
+
+/// The most similar layers that are listed. Another registry may be many releases behind.
+const SIMILAR_MAX: usize = 32;
+
+impl<'a> Gate<'a> {
+    /// A part of the delta to a layer from one of `bases`, for another node.
+    pub fn delta(
+        self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+        bases: &'a [Digest],
+        offset: u64,
+    ) -> BoxFuture<'a, Result<DeltaAnswer<Bytes>, Error>> {
+        Box::pin(async move {
+            self.admit_blob(context, digest).await?;
+            let (repository, bases) = (context.repository.clone(), self.readable(context, bases).await?);
+            self.registry
+                .local
+                .delta(&DeltaRequest { repository, digest: digest.clone(), bases, offset })
+                .await
+        })
+    }
+
+    /// The layers of a repository from which this node may make a delta to `digest`, the most promising first.
+    pub fn similar_layers(
+        self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<Vec<Digest>, Error>> {
+        Box::pin(async move {
+            self.admit_blob(context, digest).await?;
+            let bases = self.registry.local.delta_bases(&context.repository, digest, SIMILAR_MAX).await?;
+            self.readable(context, &bases).await
+        })
+    }
+
+    /// Appends to an upload what consecutive windows rebuild from a layer of its repository. Returns the size of the
+    /// upload, whose digest is checked when it is finished.
+    pub fn append_delta(
+        self,
+        context: &'a RequestContext,
+        upload: &'a UploadId,
+        mut bytes: &'a [u8],
+    ) -> BoxFuture<'a, Result<u64, Error>> {
+        Box::pin(async move {
+            let (local, repository) = (&self.registry.local, &context.repository);
+            let invalid = |why: &str| Error::BlobUploadInvalid(format!("{why}: upload the layer itself"));
+            let mut windows = Vec::new();
+            while !bytes.is_empty() && windows.len() < DELTA_WINDOWS_MAX {
+                windows
+                    .push(Window::take(&mut bytes, u64::MAX).map_err(|error| invalid(&error.to_string()))?);
+            }
+            let follows =
+                |pair: &[Window]| pair[0].target.end == pair[1].target.start && pair[0].base == pair[1].base;
+            let first = windows.first().filter(|_| bytes.is_empty() && windows.windows(2).all(follows));
+            let first = first.ok_or_else(|| {
+                invalid(&format!("a delta needs 1 to {DELTA_WINDOWS_MAX} windows in a row"))
+            })?;
+            let base = self.readable(context, Digest::parse(&first.base).ok().as_slice()).await?.pop();
+            let base = base.filter(|base| matches!(local.patchable_size(repository, base), Ok(Some(_))));
+            let base = base.ok_or_else(|| invalid("the base of the delta is not available"))?;
+            let base = local.blob(repository, &base).await?.0.into_blob();
+            let mut writer =
+                self.registry.append(self.caller, repository, upload, Some(first.target.start)).await?;
+            let (received, mut rebuilt) =
+                (windows.iter().map(|window| window.to_bytes().len() as u64).sum(), 0);
+            for window in windows {
+                let bytes =
+                    local.apply_window(&base, window).await?.map_err(|error| invalid(&error.to_string()))?;
+                rebuilt += bytes.len() as u64;
+                writer.write(bytes).await?;
+            }
+            local.deltas.saved_bytes.inc_by(rebuilt.saturating_sub(received));
+            Ok(writer.close().await?)
+        })
+    }
+
+    /// Those of some blobs that the repository has on this node, and that the trust policy admits.
+    async fn readable(self, context: &RequestContext, blobs: &[Digest]) -> Result<Vec<Digest>, Error> {
+        let mut readable = Vec::new();
+        for blob in blobs {
+            let is_here = self.registry.local.blob_size(&context.repository, blob).is_ok();
+            if is_here && self.blob_refusal(context, blob).await?.is_none() {
+                readable.push(blob.clone());
+            }
+        }
+        Ok(readable)
+    }
+}

@@ -1,0 +1,171 @@
+//! Gets deltas from other members, who answer below `/v2/` as a registry does.
+//!
+//! When many members need one delta, they form a tree: the member with the layer sends it to the first few, and refers
+//! each later one to an earlier one (`POST /peer/v1/delta-sender`).
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_http::ResumedBody;
+use dockless_meta::NodeId;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::{BlobStream, DeltaAnswer, DeltaRequest, Error, SourceError};
+use dockless_runtime::Lru;
+use dockless_transport::Member;
+use futures_util::{StreamExt as _, stream};
+use http::{Method, header};
+use serde::{Deserialize, Serialize};
+
+use super::{Downloader, unavailable};
+use crate::client::{PeerError, post, request};
+use crate::lock;
+use crate::message::Response;
+use crate::peers::label;
+
+/// The time limit for a response, and between two parts of its body.
+const STALL_MAX: Duration = Duration::from_secs(15);
+
+/// The members to which each one passes a delta on.
+const FAN_OUT: usize = 3;
+
+/// How long a tree takes new members, and how long a member keeps its sender: longer than a rollout takes.
+const TREE_HOLDS: Duration = Duration::from_secs(10 * 60);
+
+/// The number of layers whose trees and senders are remembered, and the most members of a tree.
+const LAYERS_MAX: usize = 256;
+const MEMBERS_MAX: usize = 4_096;
+
+/// Asks which member sends a delta. The response is its id, or null for the asked member itself.
+#[derive(Deserialize, Serialize)]
+struct SenderRequest {
+    repository: RepositoryName,
+    digest: Digest,
+    base: Digest,
+}
+
+/// The members of one zone that want one delta: repository, layer, base and zone.
+type TreeKey = (RepositoryName, Digest, Digest, String);
+
+/// The members that have asked for a delta, in their order.
+type Tree = Arc<Mutex<Vec<NodeId>>>;
+
+/// Who passes deltas on to whom. Each entry has the time at which it ends.
+pub(super) struct DeltaTrees {
+    trees: Lru<TreeKey, (Duration, Tree)>,
+    /// The member that this one asks, by the layer and the member that has it.
+    senders: Lru<(Digest, NodeId), (Duration, NodeId)>,
+}
+
+impl Default for DeltaTrees {
+    fn default() -> Self {
+        Self { trees: Lru::new(LAYERS_MAX), senders: Lru::new(LAYERS_MAX) }
+    }
+}
+
+impl DeltaTrees {
+    /// Adds a member to a tree, and returns its parent; `None` for the root.
+    fn join(&self, key: TreeKey, node: NodeId, now: Duration) -> Option<NodeId> {
+        if self.trees.get(&key).is_some_and(|(until, _)| now >= until) {
+            self.trees.remove(&key);
+        }
+        let (_, members) = self.trees.get_or_insert_with(&key, 0, || (now + TREE_HOLDS, Arc::default()));
+        let mut members = lock(&members);
+        let place = members.iter().position(|member| *member == node).unwrap_or(members.len());
+        if place == members.len() && place < MEMBERS_MAX {
+            members.push(node);
+        }
+        Some(members[(place / FAN_OUT).checked_sub(1)?])
+    }
+}
+
+impl Downloader {
+    /// Asks for a delta to a layer that the member with the label `holder` is sending.
+    pub(crate) async fn delta(
+        &self,
+        wanted: &DeltaRequest,
+        holder: &str,
+    ) -> Result<DeltaAnswer<BlobStream>, SourceError> {
+        let holder =
+            self.peers.discovery.select(|member| (label(member) == holder).then(|| member.clone())).pop();
+        let Some(holder) = holder else { return Ok(DeltaAnswer::Declined) };
+        let (key, now) = ((wanted.digest.clone(), holder.node), self.peers.runtime.clock.monotonic());
+        let sender = match self.delta_trees.senders.get(&key).filter(|(until, _)| now < *until) {
+            Some((_, sender)) => sender,
+            None => self.ask_for_sender(&holder, wanted).await.unwrap_or(holder.node),
+        };
+        if sender != holder.node
+            && let Ok(answer @ (DeltaAnswer::Windows(_) | DeltaAnswer::Pending)) =
+                self.delta_from(self.peers.member(&sender), wanted).await
+        {
+            self.delta_trees.senders.insert(key, (now + TREE_HOLDS, sender));
+            return Ok(answer);
+        }
+        self.delta_trees.senders.insert(key, (now + TREE_HOLDS, holder.node));
+        self.delta_from(holder.clone(), wanted).await.map_err(|error| unavailable(&holder, &error))
+    }
+
+    async fn ask_for_sender(&self, holder: &Member, wanted: &DeltaRequest) -> Option<NodeId> {
+        let (repository, digest) = (wanted.repository.clone(), wanted.digest.clone());
+        let asked = SenderRequest { repository, digest, base: wanted.bases.first()?.clone() };
+        let answer =
+            self.peers.client.ask(&holder.node, post("/peer/v1/delta-sender", &asked), STALL_MAX).await;
+        serde_json::from_slice::<String>(&answer.ok()??.1).ok()?.parse().ok()
+    }
+
+    async fn delta_from(
+        &self,
+        member: Member,
+        wanted: &DeltaRequest,
+    ) -> Result<DeltaAnswer<BlobStream>, PeerError> {
+        let path = format!("/v2/{}/{}", wanted.repository, wanted.path());
+        let sending =
+            self.peers.client.send(&member.node, request(Method::GET, &path, Bytes::new()), STALL_MAX);
+        let response = self.ask(&member, &wanted.repository, sending).await?;
+        let (status, content_type) =
+            (response.status(), response.headers().get(header::CONTENT_TYPE).cloned());
+        let state = (ResumedBody::new(response, 0, u64::MAX)?, self.peers.clone(), member);
+        let body = stream::try_unfold(state, |(mut body, peers, member)| async move {
+            let next = body.next(&*peers.runtime.clock, STALL_MAX).await;
+            let next = next.map_err(|error| unavailable(&member, &error.into()))?;
+            peers.received(&member, next.as_ref().map_or(0, Bytes::len) as u64);
+            Ok(next.map(|bytes| (bytes, (body, peers, member))))
+        });
+        Ok(DeltaAnswer::of_response(status.as_u16(), content_type.as_ref().map(AsRef::as_ref), body.boxed()))
+    }
+
+    /// Tells a member whom to ask for a delta.
+    pub(crate) fn answer_delta_sender(
+        &self,
+        member: Option<&Member>,
+        body: &[u8],
+    ) -> Result<Response, Error> {
+        let SenderRequest { repository, digest, base } =
+            serde_json::from_slice(body).map_err(|_| Error::BlobUnknown)?;
+        let member =
+            member.filter(|_| self.peers.sharing.may_read(member, &repository)).ok_or(Error::BlobUnknown)?;
+        let (key, now) =
+            ((repository, digest, base, member.zone.clone()), self.peers.runtime.clock.monotonic());
+        Ok(Response::json(&self.delta_trees.join(key, member.node, now).map(|parent| parent.to_string())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_member_passes_a_delta_on_to_three_of_its_zone() {
+        let trees = DeltaTrees::default();
+        let join = |zone: &str, node: u8, now| {
+            let key =
+                ("app".parse().unwrap(), Digest::sha256(b"new"), Digest::sha256(b"old"), zone.to_owned());
+            trees.join(key, NodeId([node; 32]), now).map(|parent| parent.0[0])
+        };
+        let parents = Vec::from_iter((0..8).map(|node| join("a", node, Duration::ZERO)));
+        assert_eq!(parents, [None, None, None, Some(0), Some(0), Some(0), Some(1), Some(1)]);
+        assert_eq!(join("a", 3, Duration::ZERO), Some(0), "a member keeps its place");
+        assert_eq!(join("b", 8, Duration::ZERO), None);
+        assert_eq!(join("a", 9, TREE_HOLDS), None);
+    }
+}
