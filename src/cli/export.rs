@@ -1,5 +1,7 @@
 //! `dockless export`: images as files, to be carried where no network is.
 
+mod since;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,12 +13,13 @@ use dockless_oci::descriptor::Descriptor;
 use dockless_oci::digest::Hasher;
 use dockless_oci::layout::blob_path;
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
-use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_oci::{Digest, ImageManifest, Reference, RepositoryName, Tag};
 use dockless_registry::{Manifest, signature_subject};
 use dockless_runtime::disk::RealDisk;
 use http_body_util::BodyExt as _;
 use serde_json::json;
 
+use self::since::{Blob, Earlier};
 use super::admin_client::AdminClient;
 use super::progress::Progress;
 use super::target::Target;
@@ -35,7 +38,13 @@ files to 4 GiB: use a directory there.
   dockless export you/app:1 --to /media/stick/images
   dockless import /media/stick/images            on the target machine
 
-docker, podman, skopeo and containerd read the same files.")]
+docker, podman, skopeo and containerd read the same files.
+
+With --since, only the difference from an image that the target machine has is
+written: no blob of that image, and deltas for rebuilt layers. Only
+`dockless import` reads such files.
+
+  dockless export you/app:2 --since you/app:1 --to update.tar")]
 pub(crate) struct Export {
     /// REPOSITORY:TAG, REPOSITORY@DIGEST, or REPOSITORY for all its tags
     #[arg(required_unless_present = "all", value_name = "IMAGE")]
@@ -46,6 +55,9 @@ pub(crate) struct Export {
     /// The directory or archive to write
     #[arg(long, value_name = "PATH")]
     to: PathBuf,
+    /// An image that the target machine has: write only the difference from it (repeatable)
+    #[arg(long, value_name = "IMAGE")]
+    since: Vec<Target>,
     /// Also write images that the trust policy of the node refuses
     #[arg(long)]
     unverified: bool,
@@ -65,6 +77,9 @@ struct Plan {
     /// The names in `images`.
     named: HashSet<String>,
     tags: HashMap<RepositoryName, Arc<Tags>>,
+    earlier: Earlier,
+    /// A manifest that references each blob.
+    parents: HashMap<Digest, Digest>,
 }
 
 /// What the tag list of a repository adds to its images.
@@ -86,8 +101,9 @@ impl Export {
         for target in self.targets(&mut client).await? {
             plan.add(&mut client, target).await?;
         }
+        plan.earlier = Earlier::read(&mut client, &self.since).await?;
         let mut output = Output::open(Arc::new(RealDisk), &self.to)?;
-        let copied = plan.write(&mut client, &mut output, &self.to).await?;
+        let (copied, saved) = plan.write(&mut client, &mut output, &self.to).await?;
         output.finish().map_err(failed(&self.to))?;
         for digest in &plan.missing {
             output::note(&format!("the platform {digest} was omitted, because this node does not have it"));
@@ -96,13 +112,18 @@ impl Export {
         if self.node.json {
             let row = |image: &NamedImage| json!({ "image": image.target.to_string(), "digest": image.manifest.digest });
             return output::json(
-                &json!({ "images": images.map(row).collect::<Vec<_>>(), "copied_bytes": copied }),
+                &json!({ "images": images.map(row).collect::<Vec<_>>(), "copied_bytes": copied, "saved_bytes": saved }),
             );
         }
         for image in images {
             output::line(&format!("exported {}", image.target))?;
         }
-        output::line(&format!("{} written to {}", output::size(copied), self.to.display()))
+        let saved = if self.since.is_empty() {
+            String::new()
+        } else {
+            format!(", {} saved by --since", output::size(saved))
+        };
+        output::line(&format!("{} written to {}{saved}", output::size(copied), self.to.display()))
     }
 
     /// The requested images, each with a tag or digest.
@@ -174,6 +195,7 @@ impl Plan {
                         None => self.missing.push(part.digest),
                     }
                 } else if !part.foreign {
+                    self.parents.insert(part.digest.clone(), digest.clone());
                     self.blobs.insert(part.digest, (part.size, repository.clone()));
                 }
             }
@@ -235,18 +257,27 @@ impl Plan {
         Ok(Some(descriptor))
     }
 
-    /// Writes all content. Returns the number of bytes that did not exist yet.
+    /// Writes all content. Returns the number of bytes that did not exist yet, and of those that differences have saved.
     async fn write(
         &self,
         client: &mut AdminClient,
         output: &mut Output,
         path: &Path,
-    ) -> Result<u64, Failure> {
+    ) -> Result<(u64, u64), Failure> {
         let progress = Progress::of(self.blobs.values().map(|(size, _)| size).sum());
         let failed = failed(path);
-        let mut copied = 0;
+        let (mut copied, mut saved) = (0, 0);
         for (digest, (size, repository)) in &self.blobs {
             progress.begin(repository.to_string());
+            let parent = self.parents.get(digest).and_then(|parent| self.manifests.get(parent));
+            let image: Option<ImageManifest> =
+                parent.and_then(|parent| serde_json::from_slice(&parent.bytes).ok());
+            let blob = Blob { repository, digest, size: *size, image: image.as_ref() };
+            if let Some(written) = self.earlier.write(client, output, &blob, &failed).await? {
+                (copied, saved) = (copied + written, saved + size - written);
+                progress.add(*size);
+                continue;
+            }
             let Some(mut file) = output.begin(&blob_path(digest), *size).map_err(&failed)? else {
                 progress.add(*size);
                 continue;
@@ -281,7 +312,8 @@ impl Plan {
         for image in &self.images {
             output.add(image);
         }
-        if output.is_archive() {
+        // Engines could not load an image that lacks layers.
+        if output.is_archive() && saved == 0 {
             let bytes = |digest: &Digest| self.manifests.get(digest).map(|manifest| &*manifest.bytes);
             let tagged = self.images.iter().filter(|image| image.is_for_engines());
             let saved = tagged.filter_map(|image| {
@@ -291,6 +323,6 @@ impl Plan {
                 serde_json::to_vec(&saved.collect::<Vec<_>>()).map_err(|error| failed(error.into()))?;
             output.put("manifest.json", &list).map_err(&failed)?;
         }
-        Ok(copied)
+        Ok((copied, saved))
     }
 }

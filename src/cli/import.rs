@@ -1,12 +1,14 @@
 //! `dockless import`: imports images from files and from the storage of another registry.
 
+mod rebuild;
+
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use clap::Args;
-use dockless_backup::images::{Bundle, Image};
+use dockless_backup::images::{Base, Bundle, Image};
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::signature_subject;
@@ -32,7 +34,8 @@ registry on the same file system are hard-linked instead, and the old directory
 can be used or deleted afterwards.
 
 Tags keep their push times where PATH has them. A damaged or unsupported image
-is reported and skipped, and the command then exits with 1.
+is reported and skipped, and the command then exits with 1. So is an image of
+`dockless export --since` whose earlier image the node does not have.
 
   dockless import /media/stick/images
   dockless import app.tar --as you/app:1
@@ -76,6 +79,8 @@ struct Parts {
     seen: HashSet<Digest>,
     /// Why platforms of an index are left out.
     omitted: Vec<Defect>,
+    /// The blobs that are made from those of an earlier image.
+    bases: Vec<(Digest, Base)>,
 }
 
 /// Why a manifest cannot be imported.
@@ -107,6 +112,8 @@ struct Done {
     shared: Count,
     /// Images that are incomplete, and the reason.
     left_out: Vec<(String, String)>,
+    /// The manifests of images that need an earlier one, and of their signatures.
+    without_base: HashSet<Digest>,
 }
 
 impl Import {
@@ -126,7 +133,7 @@ impl Import {
         // Files can only be shared with a node on this machine.
         let data = self.node.remote.is_none().then(|| self.node.data()).transpose()?;
         let mut client = self.node.connect().await?;
-        let from = Origin { bundle: &bundle, data: data.as_deref().filter(|_| !self.copy) };
+        let from = Origin { bundle: &bundle, node: &self.node, data: data.as_deref().filter(|_| !self.copy) };
         let mut imported = Vec::new();
         let progress =
             Arc::new(Progress::of(images.iter().map(|planned| size(&bundle, planned.image)).sum()));
@@ -231,11 +238,13 @@ impl Planned<'_> {
 
 /// Whether an entry belongs to another image, by its tag or its subject.
 fn is_signature(bundle: &Bundle, image: &Image) -> bool {
+    subject(bundle, image).is_some()
+}
+
+fn subject(bundle: &Bundle, image: &Image) -> Option<Digest> {
     match &image.reference {
-        Some(Reference::Tag(tag)) => signature_subject(tag).is_some(),
-        _ => {
-            matches!(bundle.manifest(&image.manifest), Ok(Some((_, parsed))) if parsed.facts.subject.is_some())
-        }
+        Some(Reference::Tag(tag)) => signature_subject(tag),
+        _ => bundle.manifest(&image.manifest).ok()??.1.facts.subject,
     }
 }
 
@@ -272,7 +281,11 @@ impl Parts {
                 match bundle.blob(&part.digest) {
                     Ok(Some(found)) if found.size == part.size => {}
                     Ok(Some(_)) => return Err(Defect::Damaged(why())),
-                    Ok(None) => return Err(Defect::Absent(why())),
+                    Ok(None) => match bundle.difference(&part.digest) {
+                        Ok(Some(difference)) => self.bases.push((part.digest.clone(), difference.base)),
+                        Ok(None) => return Err(Defect::Absent(why())),
+                        Err(_) => return Err(Defect::Damaged(why())),
+                    },
                     Err(error) => {
                         return Err(Defect::Damaged(format!("cannot read {}: {error}", part.digest)));
                     }
@@ -292,6 +305,7 @@ impl Parts {
 #[derive(Clone, Copy)]
 struct Origin<'a> {
     bundle: &'a Bundle,
+    node: &'a NodeArgs,
     /// The data directory of the node, if files may be hard-linked into it instead of copied.
     data: Option<&'a Path>,
 }
@@ -307,6 +321,10 @@ impl Done {
     ) -> Result<(), Failure> {
         let (Planned { repository, reference, image }, mut parts) = (planned, Parts::default());
         if let Err(Defect::Absent(why) | Defect::Damaged(why)) = parts.add(from.bundle, &image.manifest) {
+            return Err(Failure::failed(why));
+        }
+        if let Some(why) = self.lacking_base(client, from.bundle, planned, &parts).await? {
+            self.without_base.extend(parts.seen);
             return Err(Failure::failed(why));
         }
         for step in &parts.steps {
@@ -335,11 +353,32 @@ impl Done {
         Ok(())
     }
 
+    /// Why an image cannot be rebuilt, if so. Changes nothing.
+    async fn lacking_base(
+        &self,
+        client: &mut AdminClient,
+        bundle: &Bundle,
+        Planned { repository, image, .. }: &Planned<'_>,
+        parts: &Parts,
+    ) -> Result<Option<String>, Failure> {
+        if subject(bundle, image).is_some_and(|subject| self.without_base.contains(&subject)) {
+            return Ok(Some("the image that it belongs to was not imported".to_owned()));
+        }
+        for (digest, base) in &parts.bases {
+            if rebuild::find(client, repository, base, &base.digest).await?.is_none()
+                && rebuild::find(client, repository, base, digest).await?.is_none()
+            {
+                return Ok(Some(rebuild::lacking(base)));
+            }
+        }
+        Ok(None)
+    }
+
     /// Adds the blobs of a manifest to a repository.
     async fn add_blobs(
         &mut self,
         client: &mut AdminClient,
-        Origin { bundle, data }: Origin<'_>,
+        Origin { bundle, node, data }: Origin<'_>,
         repository: &RepositoryName,
         step: &Step,
         progress: &Arc<Progress>,
@@ -349,9 +388,18 @@ impl Done {
                 continue;
             }
             let lost = || Failure::failed(format!("the file of {} is missing", part.digest));
-            let content = bundle.blob(&part.digest).ok().flatten().ok_or_else(lost)?;
             let Some(upload) = client.mount(repository, &part.digest).await? else {
                 progress.add(part.size);
+                continue;
+            };
+            let Some(content) = bundle.blob(&part.digest).ok().flatten() else {
+                let difference = bundle.difference(&part.digest).ok().flatten().ok_or_else(lost)?;
+                let mut reader = node.connect().await?;
+                // The earlier image is only read to be patched, and the digest of the result is checked.
+                reader.skip_trust_policy();
+                rebuild::upload((client, &mut reader), repository, upload, part, difference, progress)
+                    .await?;
+                self.copied.add(part.size);
                 continue;
             };
             if let Some((data, file)) = data.zip(bundle.shareable(&part.digest))

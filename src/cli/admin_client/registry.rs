@@ -1,6 +1,7 @@
 //! Uses the registry API of a node through its admin socket, which permits everything.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -109,6 +110,38 @@ impl AdminClient {
     ) -> Result<Incoming, Failure> {
         let ask = request(Method::GET, &format!("/v2/{repository}/blobs/{digest}")).body(empty());
         Ok(self.exchange(ask).await?.into_body())
+    }
+
+    /// Whether a repository has a blob.
+    pub(crate) async fn has_blob(
+        &mut self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<bool, Failure> {
+        match self
+            .exchange(request(Method::HEAD, &format!("/v2/{repository}/blobs/{digest}")).body(empty()))
+            .await
+        {
+            Err(failure) if failure.exit == Exit::NotFound => Ok(false),
+            answer => answer.map(|_| true),
+        }
+    }
+
+    /// Ranges of a blob in a row.
+    pub(crate) async fn blob_ranges(
+        &mut self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        ranges: &[Range<u64>],
+    ) -> Result<Vec<u8>, Failure> {
+        let mut bytes = Vec::new();
+        for range in ranges.iter().filter(|range| !range.is_empty()) {
+            let ask = request(Method::GET, &format!("/v2/{repository}/blobs/{digest}"))
+                .header(header::RANGE, format!("bytes={}-{}", range.start, range.end - 1));
+            let body = self.exchange(ask.body(empty())).await?.into_body();
+            bytes.extend_from_slice(&self.whole(body, (range.end - range.start) as usize).await?);
+        }
+        Ok(bytes)
     }
 
     /// Mounts a blob from another repository, or starts an upload if no repository has it.

@@ -1,6 +1,7 @@
 //! Reads and writes images in files: OCI layouts, archives of docker, and the storage of other registries.
 
 mod bundle;
+mod difference;
 mod distribd;
 mod distribution;
 mod docker;
@@ -18,6 +19,7 @@ use self::files::Files;
 use crate::error::Error;
 
 pub use bundle::{Bundle, Image};
+pub use difference::{Base, Difference, difference_path};
 pub use distribution::find as find_distribution;
 pub use docker::Saved;
 pub use files::FileSlice;

@@ -137,7 +137,7 @@ impl FileSlice {
         Ok(Self { file, offset: 0, size })
     }
 
-    fn read(&self, from: u64, length: u64) -> io::Result<Bytes> {
+    pub(super) fn read(&self, from: u64, length: u64) -> io::Result<Bytes> {
         let length = length.min(self.size.saturating_sub(from));
         let mut buffer = vec![0; usize::try_from(length).map_err(io::Error::other)?];
         dockless_runtime::disk::read_exact_at(&*self.file, &mut buffer, self.offset + from)?;

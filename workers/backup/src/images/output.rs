@@ -27,7 +27,7 @@ pub struct Output {
     layout: Layout,
 }
 
-/// A file of known size that is being written.
+/// A file that is being written.
 pub struct NewFile {
     file: Arc<dyn DiskFile>,
     at: u64,
@@ -69,9 +69,7 @@ impl Output {
         match read_file(&*self.disk, &self.path.join(INDEX_FILE), INDEX_BYTES_MAX) {
             Ok(bytes) => self.layout = serde_json::from_slice(&bytes)?,
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                if !self.disk.list(&self.path)?.is_empty()
-                    && self.disk.stat(&self.path.join("blobs")).is_err()
-                {
+                if !self.disk.list(&self.path)?.is_empty() && !self.has("blobs") && !self.has("deltas") {
                     // Do not mix images with other files, for instance on a USB stick.
                     return Err(io::Error::other("the directory contains other files; use a subdirectory"));
                 }
@@ -94,28 +92,49 @@ impl Output {
     /// Starts a file; `None` if it already exists.
     pub fn begin(&mut self, name: &str, size: u64) -> io::Result<Option<NewFile>> {
         if let Some((file, length)) = &mut self.archive {
-            let mut header = tar::Header::new_gnu();
-            header.set_path(name)?;
-            header.set_size(size);
-            header.set_mode(0o644);
-            header.set_entry_type(tar::EntryType::Regular);
-            header.set_cksum();
-            write_all_at(&**file, header.as_bytes(), *length)?;
             let at = *length + BLOCK_BYTES;
-            *length = at + size.next_multiple_of(BLOCK_BYTES);
+            add_header(&**file, length, name, size)?;
             return Ok(Some(NewFile { file: file.clone(), at, names: None }));
         }
-        let path = self.path.join(name);
-        if self.disk.stat(&path).is_ok_and(|stat| stat.size == size) {
+        if self.disk.stat(&self.path.join(name)).is_ok_and(|stat| stat.size == size) {
             return Ok(None);
         }
+        self.begin_unsized(name).map(Some)
+    }
+
+    /// Whether a directory has a file from an earlier export.
+    pub fn has(&self, name: &str) -> bool {
+        self.archive.is_none() && self.disk.stat(&self.path.join(name)).is_ok()
+    }
+
+    /// Starts a file whose size is not known yet. [`Output::end_unsized`] or [`Output::abandon`] must come next.
+    pub fn begin_unsized(&mut self, name: &str) -> io::Result<NewFile> {
+        if let Some((file, length)) = &self.archive {
+            return Ok(NewFile { file: file.clone(), at: length + BLOCK_BYTES, names: None });
+        }
+        let path = self.path.join(name);
         if let Some(folder) = path.parent() {
             self.disk.create_dir_all(folder)?;
         }
         let unfinished = with_suffix(&path);
         remove(&*self.disk, &unfinished)?;
         let file = self.disk.open(&unfinished, OpenMode::CreateNew)?;
-        Ok(Some(NewFile { file, at: 0, names: Some((unfinished, path)) }))
+        Ok(NewFile { file, at: 0, names: Some((unfinished, path)) })
+    }
+
+    /// Finishes a file from [`Output::begin_unsized`], which replaces one of the same name.
+    pub fn end_unsized(&mut self, name: &str, file: &NewFile) -> io::Result<()> {
+        let Some((archive, length)) = &mut self.archive else { return self.end(file) };
+        let size = file.at - *length - BLOCK_BYTES;
+        add_header(&**archive, length, name, size)
+    }
+
+    /// Removes a file from [`Output::begin_unsized`].
+    pub fn abandon(&self, file: &NewFile) -> io::Result<()> {
+        match (&self.archive, &file.names) {
+            (Some((archive, length)), _) => archive.set_len(*length),
+            (None, names) => names.iter().try_for_each(|(unfinished, _)| remove(&*self.disk, unfinished)),
+        }
     }
 
     /// Finishes a file.
@@ -160,6 +179,19 @@ impl NewFile {
         self.at += bytes.len() as u64;
         Ok(())
     }
+}
+
+/// Writes the header of a file at the end of an archive, and moves that end past the file.
+fn add_header(archive: &dyn DiskFile, length: &mut u64, name: &str, size: u64) -> io::Result<()> {
+    let mut header = tar::Header::new_gnu();
+    header.set_path(name)?;
+    header.set_size(size);
+    header.set_mode(0o644);
+    header.set_entry_type(tar::EntryType::Regular);
+    header.set_cksum();
+    write_all_at(archive, header.as_bytes(), *length)?;
+    *length += BLOCK_BYTES + size.next_multiple_of(BLOCK_BYTES);
+    Ok(())
 }
 
 fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
