@@ -26,7 +26,7 @@ fn options(port: u16, knows: Option<u16>, settings: Settings<'_>) -> Options {
     Options { environment: environment.collect(), ..Options::default() }
 }
 
-async fn agents<const N: usize>(settings: Settings<'_>) -> [Member; N] {
+pub(crate) async fn agents<const N: usize>(settings: Settings<'_>) -> [Member; N] {
     let mut first = None;
     let agents = [(); N].map(|()| {
         let port = free_port();
@@ -45,7 +45,7 @@ fn restart(agent: Member, settings: Settings<'_>) -> Process {
 }
 
 /// A cluster of one server with accounts.
-fn server() -> Machine {
+pub(crate) fn server() -> Machine {
     let mut server = Machine::new();
     server.set("ACCESS_ACCOUNTS", "true");
     server.start();
@@ -58,7 +58,7 @@ fn url(machine: &Machine) -> String {
 }
 
 /// Adds a user, and returns a token of theirs, which is faster to check than a password.
-fn user(server: &Machine, name: &str) -> String {
+pub(crate) fn user(server: &Machine, name: &str) -> String {
     server.run(&["user", "add", name]).expect(0);
     token(server, &["login", "--for", name])
 }

@@ -15,6 +15,8 @@ mod conformance;
 #[cfg(test)]
 mod copy;
 #[cfg(test)]
+mod deltas;
+#[cfg(test)]
 mod encryption;
 #[cfg(test)]
 mod formats;

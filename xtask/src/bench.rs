@@ -9,6 +9,7 @@ mod collecting;
 mod connections;
 mod console;
 mod copy;
+mod deltas;
 mod driver;
 mod engines;
 mod faults;
@@ -38,7 +39,7 @@ use table::Table;
 type Measure = fn(&Path, &Plan, &mut Table) -> Result<(), String>;
 
 /// The groups of rows. Their titles are also the headings of `docs/benchmarks/methods.md`.
-const GROUPS: [(&str, Measure); 17] = [
+const GROUPS: [(&str, Measure); 18] = [
     ("Pulls", rows::request_rows),
     ("Pushes", rows::push_rows),
     ("Container engines", engines::rows),
@@ -50,6 +51,7 @@ const GROUPS: [(&str, Measure); 17] = [
     ("One layer for many hosts", pieces::rows),
     ("One image for many hosts", images::rows),
     ("Mirror", mirror::rows),
+    ("Deltas", deltas::rows),
     ("Lazy start", lazy::rows),
     ("Copy", copy::rows),
     ("Cluster", cluster::rows),

@@ -1,0 +1,67 @@
+//! `dockless export --since`, and the import of its files.
+
+use dockless_oci::{Algorithm, media_type};
+use dockless_runtime::disk::{RealDisk, read_file, write_file_durable};
+use dockless_testkit::image::random_bytes;
+use dockless_testkit::layer::Packing;
+use dockless_testkit::{Content, ImageBuilder};
+
+use super::{registry_with, release};
+use crate::cli::on;
+use crate::swarm::pull;
+
+#[tokio::test]
+async fn an_import_rebuilds_the_image_or_names_the_base_and_changes_nothing() {
+    let [old, new] = [1, 2].map(|version| release(Packing::Gzip, version));
+    let (source, site) = (registry_with(&[&old, &new]).await, registry_with(&[]).await);
+    let signature = ImageBuilder::new(5).artifact("a/signature").subject(&new.manifest).build();
+    source.client().push_image("app", None, &signature).await;
+    let folder = tempfile::tempdir().unwrap();
+    let archive = folder.path().join("update.tar");
+    let path = archive.to_str().unwrap();
+    on(&source.data(), &["export", "app:2", "--since", "app", "--to", path]).expect(2);
+    on(&source.data(), &["export", "app:2", "--since", "app:9", "--to", path])
+        .assert_stderr("no image `app:9`");
+    let exported =
+        on(&source.data(), &["export", "app:2", "--since", "app:1", "--to", path, "--json"]).expect(0).json();
+    let size = new.layers[1].bytes.len();
+    assert!(read_file(&RealDisk, &archive, size).unwrap().len() < size / 20);
+    assert!(exported["saved_bytes"].as_u64().unwrap() > size as u64 * 9 / 10, "{exported}");
+
+    on(&site.data(), &["import", path]).expect(1).assert_stderr("`--since app:1`");
+    assert_eq!(site.client().get("/v2/_catalog").send().await.json()["repositories"], serde_json::json!([]));
+    site.client().head(&format!("/v2/app/blobs/{}", new.config.digest)).send().await.expect(404);
+
+    site.client().push_image("app", Some("1"), &old).await;
+    on(&site.data(), &["import", path, "--as", "renamed"]).expect(0);
+    pull(&site.client(), "renamed", "2", &new).await;
+    pull(&site.client(), "renamed", signature.manifest.digest.as_str(), &signature).await;
+}
+
+#[tokio::test]
+async fn a_directory_takes_a_chain_of_releases_and_an_archive_unrelated_layers() {
+    let [first, second, third] = [1, 2, 3].map(|version| release(Packing::Tar, version));
+    let other = Content::new(Algorithm::Sha256, media_type::OCI_LAYER, random_bytes(7, 5_000_000));
+    let unrelated = ImageBuilder::new(1).with_layers(vec![third.layers[1].clone(), other]).build();
+    let source = registry_with(&[&first, &second, &third, &unrelated]).await;
+    let (site, folder) = (registry_with(&[&first]).await, tempfile::tempdir().unwrap());
+    let [stick, archive] = ["stick", "4.tar"].map(|name| folder.path().join(name).display().to_string());
+    for (image, since) in [("app:2", "app:1"), ("app:3", "app:2"), ("app:4", "app:3")] {
+        on(&source.data(), &["export", image, "--since", since, "--to", &stick]).expect(0);
+    }
+    let file = folder.path().join("stick/deltas/sha256").join(second.layers[1].digest.hex());
+    let delta = read_file(&RealDisk, &file, 100_000).unwrap();
+    write_file_durable(&RealDisk, &file, &delta[..delta.len() - 1], false).unwrap();
+    on(&site.data(), &["import", &stick]).expect(1).assert_stderr("the delta is damaged");
+    site.client().head("/v2/app/manifests/2").send().await.expect(404);
+    write_file_durable(&RealDisk, &file, &delta, false).unwrap();
+    on(&site.data(), &["import", &stick]).expect(0);
+    for (tag, image) in [("2", &second), ("3", &third), ("4", &unrelated)] {
+        pull(&site.client(), "app", tag, image).await;
+    }
+
+    on(&source.data(), &["export", "app:4", "--since", "app:1", "--to", &archive]).expect(0);
+    let site = registry_with(&[&first]).await;
+    on(&site.data(), &["import", &archive]).expect(0);
+    pull(&site.client(), "app", "4", &unrelated).await;
+}
