@@ -51,7 +51,7 @@ async fn assert_blobs(client: &Client, repository: &str, image: &Image) {
     }
 }
 
-fn apply(node: &Process, settings: &str) -> CommandResult {
+pub(crate) fn apply(node: &Process, settings: &str) -> CommandResult {
     let file = node.directory().path().join("settings.toml");
     std::fs::write(&file, settings).unwrap();
     on(&node.data(), &["settings", "apply", file.to_str().unwrap()])

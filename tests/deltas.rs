@@ -274,6 +274,43 @@ async fn an_upload_takes_a_delta_only_from_a_layer_of_its_repository() {
     assert!(target.get(&path).send().await.expect(200).body == layer.bytes);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_uses_a_delta_or_else_resumes_the_layer() {
+    let [old, new] = [1, 2].map(|version| release(Packing::Gzip, version));
+    let source = registry_with(&[&old, &new]).await;
+    let attempt = async |replaced| {
+        let (node, link) = (
+            registry_with(&[&old]).await,
+            Arc::new(Link { replaced, is_slow: true.into(), ..Link::default() }),
+        );
+        let (image, data) = (format!("http://{}/app:2", link.to(source.address()).await), node.data());
+        Runtime::real()
+            .blocking("copy", move || on(&data, &["copy", &image, "app:2"]))
+            .await
+            .unwrap()
+            .expect(0);
+        pull(&node.client(), "app", "2", &new).await;
+        link.sent.load(Ordering::Relaxed) * 100 / new.layers[1].bytes.len()
+    };
+    let (intact, damaged) = tokio::join!(attempt(None), attempt(Some((&b"Gsha256:"[..], &b"Gsha512:"[..]))));
+    assert!(intact < 50 && damaged >= 100, "{intact} % and {damaged} %");
+}
+
+#[tokio::test]
+async fn a_rule_with_a_bandwidth_limit_pushes_a_delta() {
+    let [old, new] = [1, 2].map(|version| release(Packing::Gzip, version));
+    let (source, target) = (registry_with(&[&old, &new]).await, registry_with(&[&old]).await);
+    let rule =
+        format!("[[replication]]\nname = 'ship'\nto = 'http://{}'\nbandwidth = '512KiB'", target.address());
+    crate::copy::apply(&source, &rule).expect(0);
+    crate::cluster::until("it is replicated", async || {
+        crate::copy::has(&target.client(), "app:2", &new).await
+    })
+    .await;
+    pull(&target.client(), "app", "2", &new).await;
+    assert!(metric(&target.client(), "delta_saved_bytes_total").await > new.layers[1].bytes.len() / 2);
+}
+
 /// Members that have `app:1`. The first one sends pieces slowly, and has `app:2`.
 async fn swarm_behind_slow_member(secret: u8, zones: &[&str], old: &Image, new: &Image) -> Vec<Member> {
     let (limit, mut members) = (SLOW_RATE.to_string(), Vec::<Member>::new());

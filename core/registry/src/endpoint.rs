@@ -3,10 +3,12 @@
 use std::ops::Range;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use dockless_meta::command::TagCondition;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
 
 use crate::content::Manifest;
+use crate::deltas::{DeltaAnswer, DeltaRequest};
 use crate::source::{BlobStream, SourceError};
 
 /// The header of a `HEAD` for a manifest with which a copier asks for what the registry stores itself. With the value
@@ -89,6 +91,15 @@ pub trait CopyEndpoint: Send + Sync {
         digest: &Digest,
         rest: Range<u64>,
     ) -> Result<Option<BlobStream>, SourceError>;
+
+    /// The layers from which the registry may make a delta to one, the best first; `None` if it knows no deltas.
+    async fn similar_layers(&self, repository: &RepositoryName, digest: &Digest) -> Option<Vec<Digest>>;
+
+    /// A part of a delta.
+    async fn delta(&self, request: &DeltaRequest) -> Result<DeltaAnswer<BlobStream>, SourceError>;
+
+    /// Appends to an upload what windows rebuild. Only for a registry that answers [`CopyEndpoint::similar_layers`].
+    async fn append_delta(&self, upload: &mut BlobUpload, windows: Bytes) -> Result<(), SourceError>;
 
     /// Mounts a blob from the repository `from`, or from any; or else begins its upload.
     async fn mount_or_begin(

@@ -13,7 +13,8 @@ use bytes::Bytes;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag, media_type};
 use dockless_registry::{
-    BlobStream, BlobUpload, CopyEndpoint, Manifest, STORED_HEADER, SourceError, TagCondition, WITH_EARLIER,
+    BlobStream, BlobUpload, CopyEndpoint, DeltaAnswer, DeltaRequest, Manifest, STORED_HEADER, SourceError,
+    TagCondition, WITH_EARLIER,
 };
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
@@ -394,6 +395,18 @@ impl CopyEndpoint for RemoteRegistry {
             ))),
             _ => Err(self.refusal(answer, &format!("read {repository}")).await),
         }
+    }
+
+    async fn similar_layers(&self, repository: &RepositoryName, digest: &Digest) -> Option<Vec<Digest>> {
+        crate::delta::similar_layers(&self.client, repository.as_str(), digest).await
+    }
+
+    async fn delta(&self, request: &DeltaRequest) -> Result<DeltaAnswer<BlobStream>, SourceError> {
+        crate::delta::get(&self.client, request.repository.as_str(), request).await
+    }
+
+    async fn append_delta(&self, upload: &mut BlobUpload, windows: Bytes) -> Result<(), SourceError> {
+        self.send_windows(upload, windows).await
     }
 
     async fn mount_or_begin(

@@ -5,6 +5,7 @@
 
 mod attachments;
 mod blob;
+mod delta;
 mod images;
 mod plan;
 mod side;

@@ -3,10 +3,12 @@
 use std::ops::Range;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    BlobStream, BlobUpload, Caller, CopyEndpoint, Error, InternalRegistry, Manifest, PAGE_ITEMS_MAX,
-    PutRequest, RequestContext, SourceError, TagCondition, UploadId, signature_subject,
+    BlobStream, BlobUpload, Caller, CopyEndpoint, DeltaAnswer, DeltaRequest, Error, InternalRegistry,
+    Manifest, PAGE_ITEMS_MAX, PutRequest, RequestContext, SourceError, TagCondition, UploadId,
+    signature_subject,
 };
 use futures_util::stream::{self, StreamExt as _};
 
@@ -188,6 +190,36 @@ impl CopyEndpoint for LocalRegistry {
             Ok(Some((bytes, (content, next))))
         });
         Ok(Some(bytes.boxed()))
+    }
+
+    async fn similar_layers(&self, repository: &RepositoryName, digest: &Digest) -> Option<Vec<Digest>> {
+        self.registry
+            .gate(&self.caller)
+            .similar_layers(&RequestContext::by_owner(repository), digest)
+            .await
+            .ok()
+    }
+
+    async fn delta(&self, request: &DeltaRequest) -> Result<DeltaAnswer<BlobStream>, SourceError> {
+        let (gate, context) =
+            (self.registry.gate(&self.caller), RequestContext::by_owner(&request.repository));
+        Ok(
+            match gate
+                .delta(&context, &request.digest, &request.bases, request.offset)
+                .await
+                .map_err(failed)?
+            {
+                DeltaAnswer::Windows(windows) => DeltaAnswer::Windows(stream::iter([Ok(windows)]).boxed()),
+                DeltaAnswer::Pending => DeltaAnswer::Pending,
+                DeltaAnswer::Declined | DeltaAnswer::Unsupported => DeltaAnswer::Declined,
+            },
+        )
+    }
+
+    async fn append_delta(&self, upload: &mut BlobUpload, windows: Bytes) -> Result<(), SourceError> {
+        let (gate, context) =
+            (self.registry.gate(&self.caller), RequestContext::by_owner(&upload.repository));
+        gate.append_delta(&context, &id_of(upload)?, &windows).await.map(drop).map_err(failed)
     }
 
     async fn mount_or_begin(

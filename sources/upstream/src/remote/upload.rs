@@ -4,7 +4,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_registry::{BlobStream, BlobUpload, SourceError};
+use dockless_registry::{BlobStream, BlobUpload, DELTA_MEDIA_TYPE, SourceError};
+use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use reqwest::{Response, Url};
 
@@ -72,6 +73,19 @@ impl RemoteRegistry {
             return Ok(());
         }
         Err(self.refusal(answer, &format!("push to {}", upload.repository)).await)
+    }
+
+    pub(super) async fn send_windows(
+        &self,
+        upload: &mut BlobUpload,
+        windows: Bytes,
+    ) -> Result<(), SourceError> {
+        let mut patch = request(Method::PATCH, self.location(upload)?, upload);
+        patch.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(DELTA_MEDIA_TYPE));
+        // In small pieces, because a stream is only given up if it stands still.
+        let pieces = Vec::from_iter(windows.chunks(16 << 10).map(|piece| Ok(windows.slice_ref(piece))));
+        let answer = self.stream(&patch, windows.len() as u64, stream::iter(pieces).boxed()).await?;
+        self.continue_at(upload, answer).await
     }
 
     /// The bytes that an upload has, by its `Range`. `0-0` may mean none or one.

@@ -67,6 +67,14 @@ impl Blobs {
             limit,
         }
     }
+
+    /// Bytes under the bandwidth limit, if there is one.
+    pub(super) fn limited(&self, bytes: BlobStream) -> BlobStream {
+        match self.limit.clone() {
+            Some(limit) => limit.apply(bytes),
+            None => bytes,
+        }
+    }
 }
 
 struct Bandwidth {
@@ -158,18 +166,18 @@ impl Copier {
         let begin = || self.target.ask(|target| target.mount_or_begin(&route.to, &blob.digest, holder));
         let Some(mut upload) = begin().await? else { return Ok(0) };
         let (target, mut backoff) = (&self.target.endpoint, RETRY);
-        let (mut offset, mut furthest, mut attempts) = (0, 0, 0);
+        let (mut furthest, mut attempts) = (0, 0);
+        let mut sent = self.send_or_patch(route, &mut upload, blob).await;
         loop {
-            let Err(error) = self.send(route, &mut upload, offset..blob.size).await else {
-                return Ok(blob.size);
-            };
+            let Err(error) = sent else { return sent };
             attempts += 1;
             if !matches!(error, SourceError::Unavailable(_)) || attempts == ATTEMPTS_MAX {
                 target.cancel(&upload).await;
                 return Err(error);
             }
             self.runtime.clock.sleep(backoff.next_delay(&*self.runtime.entropy)).await;
-            offset = target.upload_offset(&mut upload).await.filter(|held| *held <= blob.size).unwrap_or(0);
+            let offset =
+                target.upload_offset(&mut upload).await.filter(|held| *held <= blob.size).unwrap_or(0);
             if offset > furthest {
                 (furthest, attempts, backoff) = (offset, 0, RETRY);
             } else if offset == 0 {
@@ -177,11 +185,12 @@ impl Copier {
                 let Some(next) = begin().await? else { return Ok(blob.size) };
                 upload = next;
             }
+            sent = self.send(route, &mut upload, offset..blob.size).await.map(|()| blob.size);
         }
     }
 
     /// Streams the `rest` of a blob from the source into an upload.
-    async fn send(
+    pub(super) async fn send(
         &self,
         route: &Route,
         upload: &mut BlobUpload,
@@ -192,12 +201,10 @@ impl Copier {
             true => Some(stream::empty().boxed()),
             false => self.source.ask(|source| source.read_blob(&route.from, &digest, rest.clone())).await?,
         };
-        let mut bytes = bytes.ok_or_else(|| {
+        let bytes = bytes.ok_or_else(|| {
             SourceError::Damaged(format!("{} lacks the blob {digest}", self.source.endpoint.name()))
         })?;
-        if let Some(limit) = self.blobs.limit.clone() {
-            bytes = limit.apply(bytes);
-        }
+        let bytes = self.blobs.limited(bytes);
         self.progress.total.fetch_add(rest.end - rest.start, Ordering::Relaxed);
         // The target only sees that the request broke off.
         let (progress, cause) = (self.progress.clone(), Arc::new(OnceLock::new()));
