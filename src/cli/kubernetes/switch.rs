@@ -1,6 +1,7 @@
 //! `dockless kubernetes switch`: makes the snapshotter that of all pods of a machine, or takes that back.
 //!
-//! The snapshotter becomes a service of the machine. As a pod, it would need itself to start after a reboot.
+//! The snapshotter and the holder become services of the machine. As a pod, the snapshotter would need itself to start
+//! after a reboot, and the holder could not be upgraded.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,9 +15,11 @@ use crate::cli::client_files::refused;
 use crate::cli::snapshotter::containerd::{CONFIG, output};
 use crate::cli::snapshotter::setup::Setup;
 use crate::failure::{Exit, Failure};
+use crate::node::mounts::holder_socket;
 
 const PROGRAM: &str = "/opt/dockless/bin/dockless";
 const SERVICE: &str = "dockless-snapshotter.service";
+const HOLDER: &str = "dockless-holder.service";
 /// Exists while containerd runs with an outdated configuration, so that the next attempt restarts it.
 const RESTART_PENDING: &str = "/run/dockless-snapshotter/restart-containerd";
 /// More than a build with debug information has.
@@ -66,7 +69,7 @@ impl Switch {
         }
         if RealDisk.stat(pending).is_ok() {
             if !self.undo {
-                // It tells containerd's directory only to a containerd that is configured for it.
+                // It links its directory into containerd's root only once containerd is configured for it.
                 systemctl(&["restart", SERVICE])?;
             }
             systemctl(&["restart", "containerd"])?;
@@ -77,20 +80,29 @@ impl Switch {
         Ok(())
     }
 
-    /// Starts the snapshotter as a service, or restarts it in another version. Containers keep running.
+    /// Starts the services, or restarts the snapshotter in another version. Containers keep running.
     fn install(&self, program: &[u8]) -> Result<(), Failure> {
+        let (is_new, data) = (replace(Path::new(PROGRAM), program, 0o755)?, &self.data);
+        enable(HOLDER, "Dockless holder of mounts", "exec", &format!("hold-mounts --stay {data:?}"))?;
+        // A restart of the holder may end the mounts. It is needed only if an uninstall has deleted the socket.
+        let listens = RealDisk.stat(&holder_socket(Path::new(data)).with_extension("stay")).is_ok();
+        systemctl(&[if listens { "start" } else { "restart" }, HOLDER])?;
         let snapshots = self.snapshots.as_ref().map(|path| format!(" --root {path:?}")).unwrap_or_default();
-        let unit = format!(
-            "[Unit]\nDescription=Dockless snapshotter for containerd\nBefore=containerd.service\n\n\
-             [Service]\nType=notify\nExecStart={PROGRAM} snapshotter --data {:?}{snapshots}\nRestart=always\nRestartSec=1s\n\n\
-             [Install]\nWantedBy=multi-user.target containerd.service\n",
-            self.data
-        );
-        let is_new = replace(Path::new(PROGRAM), program, 0o755)?
-            | replace(&Path::new("/etc/systemd/system").join(SERVICE), unit.as_bytes(), 0o644)?;
-        systemctl(&["enable", SERVICE])?;
-        systemctl(&[if is_new { "restart" } else { "start" }, SERVICE])
+        let words = format!("snapshotter --data {data:?}{snapshots}");
+        let is_changed = enable(SERVICE, "Dockless snapshotter for containerd", "notify", &words)?;
+        systemctl(&[if is_new || is_changed { "restart" } else { "start" }, SERVICE])
     }
+}
+
+/// Makes a command a service that starts before containerd. Returns whether its unit has changed.
+fn enable(name: &str, description: &str, kind: &str, words: &str) -> Result<bool, Failure> {
+    let unit = format!(
+        "[Unit]\nDescription={description}\nBefore=containerd.service\n\n\
+         [Service]\nType={kind}\nExecStart={PROGRAM} {words}\nRestart=always\nRestartSec=1s\n\n\
+         [Install]\nWantedBy=multi-user.target containerd.service\n"
+    );
+    let is_changed = replace(&Path::new("/etc/systemd/system").join(name), unit.as_bytes(), 0o644)?;
+    systemctl(&["enable", name]).map(|()| is_changed)
 }
 
 /// Gives a file this content and mode. Returns whether it had another content.

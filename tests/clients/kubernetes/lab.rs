@@ -128,7 +128,7 @@ impl Drop for Lab {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let script = "set +e; kubectl get pods -A -o wide; kubectl get events -A | grep Warning | tail -20
-                tail -n 30 $WORK/*.log $LAB_DIR/1/dockless.log
+                tail -n 30 $WORK/*.log $LAB_DIR/1/dockless-*.log
                 for log in $LAB_DIR/[1-3]/log/pods/*/*/*.log; do echo $log; grep -v request_id $log | tail -n 15; done";
             eprintln!("{}", String::from_utf8_lossy(&self.output(0, script).stdout));
         }

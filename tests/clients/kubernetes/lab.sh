@@ -23,7 +23,7 @@ await() {
 pid() { local p; p=$(pgrep -P "$(cat "$D/$1/pid")") && grep -qzxF "$D/$1" "/proc/$p/cmdline" && echo "$p"; } 2>/dev/null
 on() { local p; p=$(pid "$1") || die "host $1 is not up"; nsenter -t "$p" -m -n -u -i -p env -C "$PWD" -u{http,https,all}_proxy -u{HTTP,HTTPS,ALL}_PROXY "${@:2}"; }
 load() { for n in "$D"/[1-9]; do on "${n##*/}" ctr -n k8s.io images import - <"$1" >/dev/null; done; }
-daemon() { "$@" >>"$H/${1##*/}.log" 2>&1 & echo $! >"$H/${1##*/}.pid"; }
+daemon() { "$@" >>"$H/$1.log" 2>&1 & }
 
 files() (
   cd "$D"; token=$(openssl rand -hex 16)
@@ -174,10 +174,10 @@ service() {
   case $2 in
     containerd) command=(containerd) ready=(ctr version) ;;
     kubelet) command=(kubelet --config /etc/kubelet.yaml --kubeconfig kubeconfig --node-ip "10.88.0.1$I") ;;
-    *) eval "command=($(sed -n 's/^ExecStart=//p' "/etc/systemd/system/$2"))"
-       ready=(grep -q /run/dockless-snapshotter/snapshotter.sock /proc/net/unix) ;;
+    *) eval "command=($(sed -n 's/^ExecStart=//p' "/etc/systemd/system/$2"))" ;;
   esac
-  old=$(cat "$H/${command[0]##*/}.pid" 2>/dev/null) || true
+  [ "$2" != dockless-snapshotter.service ] || ready=(grep -q /run/dockless-snapshotter/snapshotter.sock /proc/net/unix)
+  old=$(cat "$H/$2.pid" 2>/dev/null) || true
   case $1 in
     enable) return 0 ;;
     is-active) test -e "/proc/${old:-none}"; return ;;
@@ -185,7 +185,7 @@ service() {
     restart) if kill "$old" 2>/dev/null; then tail --pid "$old" -s 0.1 -f /dev/null; fi ;;
     *) return 1 ;;
   esac
-  (daemon "${command[@]}"); (await "${ready[@]}")
+  ("${command[@]}" >>"$H/$2.log" 2>&1 & echo $! >"$H/$2.pid"); (await "${ready[@]}")
 }
 
 volumes() {

@@ -67,10 +67,6 @@ fn a_used_machine_starts_pods_lazily_and_can_be_switched_back() {
 
     lab.documented("Snapshotter", 1);
     wait_for_switch(&lab);
-    // kubelet collects images every five minutes, so that begins now.
-    lab.run(1, "sed -i s/Percent:.100/Percent:\\ 1/ /etc/kubelet.yaml
-        printf 'imageGCLowThresholdPercent: 0\\nimageMinimumGCAge: 1s\\n' >>/etc/kubelet.yaml; systemctl restart kubelet");
-    lab.until(0, "kubectl exec before -- true");
     for (pod, name) in [("again", "old"), ("private", "app"), ("greedy", "greedy")] {
         start(&lab, pod, name);
         assert!(is_lazy(&lab, pod), "{pod}");
@@ -80,6 +76,10 @@ fn a_used_machine_starts_pods_lazily_and_can_be_switched_back() {
     lab.enter("kubectl exec greedy -- dd if=/dev/zero of=/tmp/full bs=1M count=40");
     lab.until(0, "kubectl get pod greedy -o jsonpath={.status.reason} | grep Evicted");
     lab.enter("kubectl delete pod greedy");
+    // Five minutes after its start, kubelet collects the unused images that it found then.
+    lab.run(1, "sed -i s/Percent:.100/Percent:\\ 1/ /etc/kubelet.yaml
+        printf 'imageGCLowThresholdPercent: 0\\nimageMinimumGCAge: 1s\\n' >>/etc/kubelet.yaml; systemctl restart kubelet");
+    lab.until(0, "kubectl exec before -- true");
 
     lab.enter(&format!("{UPGRADE} --set image.tag=$VERSION"));
     wait_for_switch(&lab);

@@ -1,49 +1,7 @@
 {{- if and (include "dockless.hasAgents" .) .Values.snapshotter.enabled }}
 {{- $snapshotter := .Values.snapshotter }}
-{{- $isService := include "dockless.switchesMachines" . }}
-apiVersion: apps/v1
-kind: DaemonSet
-metadata: {{- include "dockless.metadata" (list . "-snapshotter" "-snapshotter" nil) | nindent 2 }}
-spec:
-  selector:
-    matchLabels: {{- include "dockless.selector" (list . "-snapshotter") | nindent 6 }}
-  # Containers may depend on this pod, so it is replaced only by hand, on a drained machine.
-  updateStrategy: { type: OnDelete }
-  template:
-    metadata:
-      labels: {{- include "dockless.selector" (list . "-snapshotter") | nindent 8 }}
-    spec:
-      automountServiceAccountToken: false
-      {{- include "dockless.placement" (list . .Values.agents) | nindent 6 }}
-      containers:
-        {{- if not $isService }}
-        - name: snapshotter
-          {{- include "dockless.image" . | nindent 10 }}
-          securityContext: { privileged: true }
-          args: [snapshotter, --data=/var/lib/dockless/agent, --root={{ $snapshotter.root }}]
-          resources: {{- toYaml $snapshotter.resources | nindent 12 }}
-          volumeMounts:
-            - { name: data, mountPath: /var/lib/dockless }
-            - { name: socket, mountPath: /run/dockless-snapshotter }
-            # containerd uses these paths and mounts.
-            - { name: snapshots, mountPath: {{ $snapshotter.root | quote }}, mountPropagation: Bidirectional }
-        {{- end }}
-        # Keeps the mounts open while the agent restarts.
-        - name: holder
-          {{- include "dockless.image" . | nindent 10 }}
-          {{- include "dockless.containerContext" dict | nindent 10 }}
-          args: [hold-mounts, --stay, /var/lib/dockless/agent]
-          resources: {{- toYaml $snapshotter.resources | nindent 12 }}
-          volumeMounts: [{ name: data, mountPath: /var/lib/dockless }]
-      volumes:
-        - { name: data, hostPath: { path: {{ .Values.agents.dataDir | quote }}, type: DirectoryOrCreate } }
-        {{- if not $isService }}
-        - { name: socket, hostPath: { path: /run/dockless-snapshotter, type: DirectoryOrCreate } }
-        - { name: snapshots, hostPath: { path: {{ $snapshotter.root | quote }}, type: DirectoryOrCreate } }
-        {{- end }}
-{{- if $isService }}
----
-# Installs the snapshotter as a service of each machine, in the version of this release.
+{{- if include "dockless.switchesMachines" . }}
+# Installs the snapshotter and the holder as services of each machine.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {{- include "dockless.metadata" (list . "-switch" "-switch" nil) | nindent 2 }}
@@ -65,12 +23,49 @@ spec:
           args: [kubernetes, pause]
           resources: {{- toYaml $snapshotter.resources | nindent 12 }}
       volumes: [{ name: machine, hostPath: { path: / } }]
-{{- end }}
-{{- with and (not $isService) $snapshotter.runtimeHandler }}
+{{- else }}
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {{- include "dockless.metadata" (list . "-snapshotter" "-snapshotter" nil) | nindent 2 }}
+spec:
+  selector:
+    matchLabels: {{- include "dockless.selector" (list . "-snapshotter") | nindent 6 }}
+  # Containers may depend on this pod, so it is replaced only by hand, on a drained machine.
+  updateStrategy: { type: OnDelete }
+  template:
+    metadata:
+      labels: {{- include "dockless.selector" (list . "-snapshotter") | nindent 8 }}
+    spec:
+      automountServiceAccountToken: false
+      {{- include "dockless.placement" (list . .Values.agents) | nindent 6 }}
+      containers:
+        - name: snapshotter
+          {{- include "dockless.image" . | nindent 10 }}
+          securityContext: { privileged: true }
+          args: [snapshotter, --data=/var/lib/dockless/agent, --root={{ $snapshotter.root }}]
+          resources: {{- toYaml $snapshotter.resources | nindent 12 }}
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/dockless }
+            - { name: socket, mountPath: /run/dockless-snapshotter }
+            # containerd uses these paths and mounts.
+            - { name: snapshots, mountPath: {{ $snapshotter.root | quote }}, mountPropagation: Bidirectional }
+        # Keeps the mounts open while the agent restarts.
+        - name: holder
+          {{- include "dockless.image" . | nindent 10 }}
+          {{- include "dockless.containerContext" dict | nindent 10 }}
+          args: [hold-mounts, --stay, /var/lib/dockless/agent]
+          resources: {{- toYaml $snapshotter.resources | nindent 12 }}
+          volumeMounts: [{ name: data, mountPath: /var/lib/dockless }]
+      volumes:
+        - { name: data, hostPath: { path: {{ .Values.agents.dataDir | quote }}, type: DirectoryOrCreate } }
+        - { name: socket, hostPath: { path: /run/dockless-snapshotter, type: DirectoryOrCreate } }
+        - { name: snapshots, hostPath: { path: {{ $snapshotter.root | quote }}, type: DirectoryOrCreate } }
+{{- with $snapshotter.runtimeHandler }}
 ---
 apiVersion: node.k8s.io/v1
 kind: RuntimeClass
 metadata: {{- set (include "dockless.metadata" (list $ "" "-snapshotter" nil) | fromYaml) "name" . | toYaml | nindent 2 }}
 handler: {{ . }}
+{{- end }}
 {{- end }}
 {{- end }}
