@@ -101,11 +101,13 @@ impl Snapshotter {
     /// collects images. So that one is the default, or else becomes a link.
     fn root(&self, runtime: &Runtime) -> Result<PathBuf, Failure> {
         let machine = Machine { disk: &*runtime.disk, root: Path::new("/"), shared: true, user: None };
-        let config = Config::current(&machine)?;
-        let earlier =
-            || machine.exists(&Path::new(EARLIER_ROOT).join("snapshots")).then(|| EARLIER_ROOT.into());
-        let (named, own) = (config.snapshots(), self.root.clone().or_else(earlier));
-        let Some(own) = own else { return Ok(named) };
+        let config = match (Config::current(&machine), &self.root) {
+            (Err(_), Some(root)) => return Ok(root.clone()),
+            (config, _) => config?,
+        };
+        let (named, is_used) = (config.snapshots(), |root: &Path| machine.exists(&root.join("snapshots")));
+        let earlier = (is_used(Path::new(EARLIER_ROOT)) && !is_used(&named)).then(|| EARLIER_ROOT.into());
+        let Some(own) = self.root.clone().or(earlier) else { return Ok(named) };
         if config.plugin_socket() == Some(&self.socket) && !named.ends_with(&own) && !machine.exists(&named) {
             let link = || -> std::io::Result<()> {
                 runtime.disk.create_dir_all(named.parent().unwrap_or(&named))?;

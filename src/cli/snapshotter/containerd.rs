@@ -1,6 +1,6 @@
 //! What the containerd of a machine makes of its configuration file, with its defaults, imports and migrations.
 
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -35,11 +35,12 @@ impl Config {
     pub(super) fn of(machine: &Machine<'_>, text: &str) -> Result<Self, Failure> {
         let path = machine.place(Path::new(CONFIG));
         let mut document = parse(&path, text)?;
-        // containerd reads a copy, which is not beside the files that it imports.
-        let place =
-            |import: &str| machine.place(&Path::new(CONFIG).with_file_name(import)).display().to_string();
-        let imports: Array = strings(document.get("imports")).into_iter().map(place).collect();
-        if !imports.is_empty() {
+        // containerd reads a copy, which is not beside the files that it imports. A dumped file imports itself.
+        if document.contains_key("imports") {
+            let place = |import| machine.place(&Path::new(CONFIG).with_file_name(import));
+            let imports =
+                strings(document.get("imports")).into_iter().map(place).filter(|import| *import != path);
+            let imports: Array = imports.map(|import| import.display().to_string()).collect();
             document["imports"] = value(imports);
         }
         Ok(match dump(&document.to_string()) {
@@ -121,8 +122,10 @@ impl Config {
 /// Runs `containerd config dump` for a file with this text.
 fn dump(text: &str) -> io::Result<String> {
     // containerd 2 reads the file twice, so it cannot be a pipe.
-    let mut file = std::fs::File::from(memfd_create("config.toml", MemfdFlags::CLOEXEC)?);
-    file.write_all(text.as_bytes())?;
+    let file = memfd_create("config.toml", MemfdFlags::CLOEXEC)?;
+    if rustix::io::write(&file, text.as_bytes())? < text.len() {
+        return Err(io::ErrorKind::WriteZero.into());
+    }
     output(Command::new("containerd").args(["--config", "/dev/stdin", "config", "dump"]).stdin(file))
 }
 
