@@ -153,7 +153,8 @@ fn ctr_starts_an_image_without_pulling_its_layers() {
 
 /// Ends the node and its holder, as the end of their container does.
 fn kill_with_holder(node: Node, sandbox: &Sandbox) -> Arc<tempfile::TempDir> {
-    let holder = sandbox.tool("pgrep").arg("-f").arg(format!("hold-mounts {}", node.data().display())).ok();
+    let holder =
+        sandbox.tool("pgrep").arg("-f").arg(format!("^dockless hold-mounts {}", node.data().display())).ok();
     node.signal(Signal::STOP);
     sandbox.tool("kill").words(&format!("-KILL {holder}")).ok();
     node.kill()
@@ -228,6 +229,24 @@ fn images_share_the_mount_of_a_layer_and_a_stopped_node_holds_up_no_other_image(
     let root = engine.root("dockless", &other.image("other:1"));
     node.signal(Signal::CONT);
     assert_eq!(fs::read_to_string(root.join("name")).unwrap(), "other");
+}
+
+#[test]
+fn setup_refuses_a_file_whose_changes_containerd_would_ignore() {
+    let sandbox = Sandbox::new();
+    fs::create_dir_all(sandbox.path("etc/containerd")).unwrap();
+    let text = "version = 2\nimports = ['config.toml', 'more.toml']\n";
+    let path = sandbox.write("etc/containerd/config.toml", text);
+    let setup = |imported: &str| {
+        sandbox.write("etc/containerd/more.toml", &format!("version = 2\n{imported}"));
+        let setup = Tool::new(binary()).words("snapshotter setup --for kubernetes --yes --root");
+        setup.arg(sandbox.path("")).env("PATH", search_path())
+    };
+    let replaces = "[plugins.'io.containerd.grpc.v1.cri']\nsandbox_image = 'pause:1'\n";
+    contains_all(&setup(replaces).fails(), &["would still use overlayfs", "imports"]);
+    assert_eq!(fs::read_to_string(&path).unwrap(), text);
+    setup("").ok();
+    contains_all(&fs::read_to_string(&path).unwrap(), &["snapshotter = \"dockless\"", "runtimes.runc]"]);
 }
 
 #[test]
