@@ -19,6 +19,9 @@ const QUERIES: [&str; 2] =
 /// The output of `htpasswd -nbB -C 4 you secret`.
 const USERS: &str = "you:$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW\n";
 
+/// A layer that is too large to be cached in memory.
+const UNCACHED_BYTES: usize = 2 << 20;
+
 /// The metrics that have not changed yet, each with the value that it had first on each node.
 struct Unmoved(Mutex<BTreeMap<&'static str, BTreeMap<u16, f64>>>);
 
@@ -65,7 +68,8 @@ fn cluster_node(configuration: &str) -> Process {
 async fn every_metric_of_the_dashboard_and_the_alerts_moves() {
     let (unmoved, [first, second]) = (Unmoved::new(), swarm_of(77, &[]).await);
     assert!(unmoved.0.lock().unwrap().len() > 20);
-    let [image, removed, damaged] = [1, 2, 3].map(|seed| ImageBuilder::new(seed).build());
+    let [image, removed, damaged] =
+        [1, 2, 3].map(|seed| ImageBuilder::new(seed).layers(1, UNCACHED_BYTES).build());
 
     // Lookups of members of this release, and connections and requests that stay open.
     let reader = second.process.client();

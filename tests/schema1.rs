@@ -69,10 +69,13 @@ async fn a_push_comes_back_under_its_digest_and_as_schema_2() {
         push.send_layers(&client).await;
         let created = push.put(&client, TAG, push.manifest).await.expect(201);
         assert_eq!(created.header("docker-content-digest"), Some(push.digest));
-        for path in [TAG.to_owned(), format!("/v2/team/app/manifests/{}", push.digest)] {
-            let pulled = push.get(&client, &path).await.expect(200);
-            assert_eq!(payload(&pulled.body), payload(push.manifest.as_bytes()));
-            assert_eq!(pulled.header("docker-content-digest"), Some(push.digest));
+        let pinned = push.get(&client, &format!("/v2/team/app/manifests/{}", push.digest)).await.expect(200);
+        assert_eq!(payload(&pinned.body), payload(push.manifest.as_bytes()));
+        let tagged = push.get(&client, TAG).await.expect(200);
+        assert_eq!(tagged.json()["fsLayers"].as_array().unwrap().len(), 2);
+        for pulled in [pinned, tagged] {
+            let digest = Digest::sha256(payload(&pulled.body).as_bytes());
+            assert_eq!(pulled.header("docker-content-digest"), Some(digest.as_str()));
             // The node checks its own signature like any other.
             push.put(&client, TAG, str::from_utf8(&pulled.body).unwrap()).await.expect(201);
         }
@@ -83,6 +86,16 @@ async fn a_push_comes_back_under_its_digest_and_as_schema_2() {
     }
     let moved = format!("/v2/team/app/manifests/{}", DOCKER_1_6.digest);
     DOCKER_1_6.get(&client, &moved).await.expect_error(404, "MANIFEST_UNKNOWN");
+}
+
+#[tokio::test]
+async fn docker_1_6_gets_the_whole_url_of_an_upload() {
+    let node = Process::start(&Options::default());
+    let client = node.client();
+    for (push, host) in [(DOCKER_1_6, format!("http://{}", node.address())), (DOCKER_1_9, String::new())] {
+        let begun = client.post("/v2/team/app/blobs/uploads/").header("user-agent", push.agent).send().await;
+        assert!(begun.header("location").unwrap().starts_with(&format!("{host}/v2/team/app/blobs/uploads/")));
+    }
 }
 
 #[tokio::test]

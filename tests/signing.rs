@@ -551,7 +551,7 @@ async fn signatures_follow_their_image_through_tag_backup_and_gc() {
     on(&data, &["tag", "app:1", "released/app:1"]).expect(0);
     on(&data, &["rm", "app:1"]).expect(0);
     let path = format!("/v2/app/referrers/{}", image.manifest.digest);
-    crate::cluster::until("the signatures are collected with their image", async || {
+    until("the signatures are collected with their image", async || {
         on(&data, &["gc"]).expect(0);
         client.get(&path).send().await.json()["manifests"] == json!([])
             && manifest(&client, "app", signature_tag(&image.manifest)).await.status == 404

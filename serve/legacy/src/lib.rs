@@ -31,7 +31,7 @@ pub use torrent::{
     Request as TorrentRequest, Subject as TorrentSubject, answer as answer_torrent, caller as torrent_caller,
     make_torrent, request as torrent_request, subject as torrent_subject,
 };
-pub use v1::{answer_schema1, credentials, error as v1_error, is_schema1};
+pub use v1::{answer_schema1, credentials, error as v1_error, is_schema1, needs_absolute_location};
 
 /// Requests that read whole images at the same time before they answer. More would only slow each other down.
 const READERS_MAX: usize = 2;
@@ -80,7 +80,9 @@ pub struct Address {
 }
 
 impl Address {
-    fn url(&self, path: &str) -> String {
+    /// The URL of a path on this registry.
+    #[must_use]
+    pub fn url(&self, path: &str) -> String {
         format!("{}://{}{path}", self.scheme.as_str(), self.host)
     }
 }

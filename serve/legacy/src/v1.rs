@@ -20,7 +20,7 @@ use super::{Legacy, malformed};
 
 pub(super) use chains::Chains;
 pub(super) use schema1::Schema1Caches;
-pub use schema1::{answer as answer_schema1, is_schema1};
+pub use schema1::{answer as answer_schema1, is_schema1, needs_absolute_location};
 pub use token::credentials;
 
 type Answer = Result<Response<ResponseBody>, ApiError>;

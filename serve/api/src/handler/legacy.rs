@@ -111,7 +111,7 @@ impl Handler {
         Ok(call)
     }
 
-    fn address(&self, origin: &RequestOrigin) -> legacy::Address {
+    pub(super) fn address(&self, origin: &RequestOrigin) -> legacy::Address {
         let (scheme, host) = console::address(self.settings.public_url.as_deref(), origin);
         legacy::Address { scheme, host }
     }

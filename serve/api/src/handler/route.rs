@@ -177,6 +177,13 @@ impl Handler {
             }
             _ => v2::answer(&mut call, &endpoint).await?,
         };
+        if legacy::needs_absolute_location(&call)
+            && let Some(path) = response.headers().get(header::LOCATION).and_then(|path| path.to_str().ok())
+            && path.starts_with('/')
+        {
+            let url = self.address(origin).url(path);
+            reply::set(response.headers_mut(), header::LOCATION, &url);
+        }
         if let Some(namespace) = namespace {
             response.headers_mut().insert(reply::OCI_NAMESPACE, namespace);
         }

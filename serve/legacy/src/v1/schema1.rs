@@ -52,6 +52,11 @@ pub fn is_schema1(call: &Call<'_>) -> bool {
     types.all(|kind| [DOCKER_SCHEMA1, DOCKER_SCHEMA1_SIGNED].contains(&kind.trim()))
 }
 
+/// Whether the client is Docker up to 1.7, which cannot follow a `Location` without scheme and host.
+pub fn needs_absolute_location(call: &Call<'_>) -> bool {
+    docker_minor(call).is_some_and(|minor| minor <= 7)
+}
+
 /// The 9 of a client that is Docker 1.9.
 fn docker_minor(call: &Call<'_>) -> Option<u32> {
     call.header(header::USER_AGENT)?.strip_prefix("docker/1.")?.split_once('.')?.0.parse().ok()
@@ -74,10 +79,8 @@ pub async fn answer(
 async fn get(legacy: &Legacy, call: &Call<'_>, repository: &RepositoryName, reference: &str) -> Answer {
     call.require(repository, Action::Pull)?;
     let (stored, tag, layout) = match Reference::parse(reference).map_err(|_| Error::ManifestUnknown)? {
-        Reference::Tag(tag) => {
-            let is_early = docker_minor(call).is_some_and(|minor| minor < 8);
-            (Reference::Tag(tag.clone()), tag, if is_early { Layout::Docker16 } else { Layout::Docker18 })
-        }
+        // Docker 1.6 can fail on the layer that it repeats itself.
+        Reference::Tag(tag) => (Reference::Tag(tag.clone()), tag, Layout::Docker18),
         Reference::Digest(digest) => {
             let (tagged, layout) = find_digest(legacy, call, repository, &digest).await?;
             (Reference::Digest(tagged.digest), tagged.tag, layout)
