@@ -193,7 +193,7 @@ pub(crate) struct Http {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Protocols {
-    /// Docker Registry V1: push and pull of Docker up to 17.11. The search of docker and podman always works.
+    /// Docker Registry V1, and the manifests of schema 1 of Docker 1.6 to 1.9. The search of docker and podman always works.
     pub(crate) docker_v1: bool,
     /// AppC: discovery, images as ACI with signatures, and pushes of signed ones.
     pub(crate) appc: bool,
