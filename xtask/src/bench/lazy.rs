@@ -39,13 +39,13 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
     std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
     let _hosts = Hosts::make(2, MBIT)?;
     let mut origin = Hosts::within(0, &root.join("target/release/dockless").display().to_string());
-    origin.args(["serve", "--plain-http", "--tls-name=10.78.0.1", "--listen=0.0.0.0:5000", "--data"]);
+    origin.args(["serve", "--tls-name=10.78.0.1", "--listen=0.0.0.0:5000", "--data"]);
     origin
         .arg(folder.join("origin"))
         .env("DOCKLESS_INDEX_SOCI", "**")
         .stdout(Stdio::null())
         .stderr(Stdio::null());
-    let _origin = Node::answering(origin, 0, 5000)?;
+    let _origin = Node(origin.spawn().map_err(|error| format!("{origin:?}: {error}"))?);
     let soci_indexes = images::push(&debian, &folder)?;
 
     for (number, (name, script)) in STARTS.into_iter().enumerate() {

@@ -11,7 +11,7 @@ use crate::bench::seed::digest_of;
 use crate::bench::{OCI_MANIFEST, driver};
 
 pub(super) const IMAGES: usize = 20;
-const REPOSITORY: &str = "http://127.0.0.1:5000/v2/app";
+const REPOSITORY: &str = "https://127.0.0.1:5000/v2/app";
 /// How long the registry may take to index the images.
 const INDEXED_WITHIN: Duration = Duration::from_secs(600);
 
@@ -78,6 +78,14 @@ fn soci_index(manifest: &str) -> Result<String, String> {
 
 fn curl(path: &str) -> Command {
     let mut command = Hosts::within(0, "curl");
-    command.args(["-fsS", "--noproxy", "*", &format!("{REPOSITORY}/{path}")]);
+    command.args([
+        "-fsSk",
+        "--retry",
+        "5",
+        "--retry-connrefused",
+        "--noproxy",
+        "*",
+        &format!("{REPOSITORY}/{path}"),
+    ]);
     command
 }

@@ -28,7 +28,7 @@ soci)
     soci-snapshotter-grpc --address /run/proxy.sock --config soci.toml >soci.log 2>&1 &
     ;;
 dockless)
-    dockless serve --data /var/lib/node --upstream origin.test=http://10.78.0.1:5000 >node.log 2>&1 &
+    dockless serve --data /var/lib/node --upstream origin.test=https://10.78.0.1:5000 >node.log 2>&1 &
     await dockless healthcheck --data /var/lib/node
     dockless snapshotter --data /var/lib/node --socket /run/proxy.sock --root /var/lib/snapshots >snapshotter.log 2>&1 &
     SSL_CERT_FILE=/var/lib/node/keys/authority.pem
@@ -74,8 +74,8 @@ pub(super) struct Machine {
 impl Machine {
     /// `folder` has the data directory of the registry as `origin`.
     pub(super) fn start(root: &Path, folder: &Path, way: Way) -> Result<Self, String> {
-        // Only these programs of Debian 13 run with the libraries of this machine.
-        let prepare = r#"rm -rf machine; mkdir -p machine/bin; find origin/index -name order -delete
+        // The previous machine needs a moment to end. Only these programs of Debian 13 run with the libraries of this machine.
+        let prepare = r#"sleep 1; rm -rf machine; mkdir -p machine/bin; find origin/index -name order -delete
             for name in containerd containerd-shim-runc-v2 ctr soci soci-snapshotter-grpc; do
                 ln -s "$0/target/tools/trixie/usr/bin/$name" machine/bin
             done
