@@ -16,6 +16,10 @@ pub const ASKED_MAX: usize = 32;
 /// The number of members that a lookup asks on its way: eight steps of three, and as many that cannot answer.
 const STEPS_MAX: usize = 48;
 
+/// The number of the closest members in each answer that are asked, even if another answer names closer ones. Otherwise
+/// one liar could lead the whole lookup to its accomplices. This has the purpose of the disjoint paths of S/Kademlia.
+const FOLLOWED: usize = 2;
+
 /// The number of members with pulled copies that are asked for names when no replica holder answers.
 const COPIES_ASKED: usize = 8;
 
@@ -103,6 +107,8 @@ pub struct Lookup {
     leasing: Leasing,
     /// The members that were asked for their position.
     stepped: BTreeSet<NodeId>,
+    /// For each answer of those, the members in it that are closer than its sender, the closest first.
+    paths: Vec<Vec<NodeId>>,
     /// The time that is left of each lease that one of those has offered.
     offers: Vec<Duration>,
     /// The closer members that they have named.
@@ -136,6 +142,7 @@ impl Lookup {
             extra: Vec::new(),
             leasing: Leasing::Never,
             stepped: BTreeSet::new(),
+            paths: Vec::new(),
             offers: Vec::new(),
             deferred: Vec::new(),
             away: BTreeSet::new(),
@@ -185,6 +192,7 @@ impl Lookup {
             self.refuse_leases();
         }
         let mut due = self.next_steps();
+        due.extend(self.follow_paths());
         due.append(&mut self.extra);
         let reads_names = matches!(self.purpose, Purpose::Read | Purpose::Change);
         if reads_names {
@@ -238,6 +246,16 @@ impl Lookup {
         due
     }
 
+    /// The members that must still be asked so that each answer is followed.
+    fn follow_paths(&mut self) -> Vec<NodeId> {
+        let may_answer =
+            |node: &&NodeId| !matches!(self.states.get(node), Some(State::Failed | State::Avoided));
+        let next = self.paths.iter().flat_map(|path| path.iter().filter(may_answer).take(FOLLOWED));
+        let mut due: Vec<NodeId> = next.filter(|node| !self.states.contains_key(node)).copied().collect();
+        due.retain(|node| self.stepped.len() < STEPS_MAX && self.stepped.insert(*node));
+        due
+    }
+
     fn replica_holders(&self) -> impl Iterator<Item = NodeId> {
         self.found.holders.iter().filter(|(_, claim)| **claim >= Claim::Replica).map(|(node, _)| *node)
     }
@@ -255,8 +273,14 @@ impl Lookup {
             Leasing::Renews(distance) => self.key.distance(*position) < distance && *left >= LEASE / 2,
         });
         self.states.insert(node, State::Answered { counts });
-        self.deferred
-            .extend(closer.into_iter().take(ASKED_MAX).map(|(node, at)| (self.key.distance(at), node)));
+        let closer = closer.into_iter().take(ASKED_MAX).map(|(node, at)| (self.key.distance(at), node));
+        let closer: BTreeSet<(u64, NodeId)> = closer.collect();
+        if let Some(sender) =
+            self.ranked.iter().find(|(_, known)| *known == node && self.stepped.contains(known))
+        {
+            self.paths.push(closer.range(..*sender).map(|(_, node)| *node).collect());
+        }
+        self.deferred.extend(closer);
         if counts && self.stepped.contains(&node) {
             match lease {
                 Some((left, _)) => self.offers.push(left),
@@ -395,6 +419,18 @@ mod tests {
         [2, 3, 11, 12, 50].into_iter().for_each(|number| lookup.on_reply(id(number), counting()));
         assert!(lookup.due().is_empty() && !lookup.waits(true));
         assert_eq!(lookup.finish().horizon, Some(3));
+    }
+
+    #[test]
+    fn each_answer_is_followed_although_another_names_closer_members() {
+        let mut lookup = read();
+        lookup.due();
+        lookup.on_reply(id(10), Reply { closer: members(1..4), ..counting() });
+        assert_eq!(lookup.due(), [1, 2, 3].map(id));
+        lookup.on_reply(id(11), Reply { closer: members(7..20), ..counting() });
+        assert_eq!(lookup.due(), [7, 8].map(id));
+        lookup.on_failure(id(7));
+        assert_eq!(lookup.due(), [id(9)]);
     }
 
     #[test]

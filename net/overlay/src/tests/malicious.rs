@@ -4,7 +4,7 @@
 //! outdated version.
 
 use super::ZONES;
-use super::network::{Network, id};
+use super::network::{Network, id, index};
 use super::repositories::{Read, key};
 use crate::placement::WINDOW;
 use crate::table::closest;
@@ -31,7 +31,7 @@ impl Network {
         self.nodes[node].names.insert(repository, 1);
         let liars = self.nodes.iter().enumerate().filter(|(_, liar)| liar.conduct == Conduct::Lying);
         let liars = closest(key(repository), liars.map(|(liar, at)| (id(liar), at.position)), WINDOW / 2);
-        let position = |liar| self.nodes[super::network::index(liar)].position;
+        let position = |liar| self.nodes[index(liar)].position;
         Reply {
             counts: true,
             claim: Some(Claim::Replica),
@@ -85,11 +85,22 @@ fn newest_per_mille(targets: usize, seed: u64) -> usize {
     newest * 1_000 / READS
 }
 
-#[test]
 #[expect(clippy::print_stdout, reason = "the figures of the documentation")]
+fn mean_per_mille(targets: usize) -> usize {
+    let newest = [1, 2, 3].map(|seed| newest_per_mille(targets, seed));
+    println!("{targets} targets: {newest:?} of 1000 reads get the newest tag");
+    newest.iter().sum::<usize>() / newest.len()
+}
+
+#[test]
 fn reads_get_the_newest_tag_although_a_fifth_of_the_members_is_malicious() {
-    for targets in [REPOSITORIES, 100, 50, 20] {
-        let newest = [1, 2, 3].map(|seed| newest_per_mille(targets, seed));
-        println!("{targets} targets: {newest:?} of 1000 reads get the newest tag");
+    assert!(mean_per_mille(REPOSITORIES) >= 990);
+}
+
+#[test]
+#[ignore = "long: liars that gather around few repositories"]
+fn liars_hide_a_tag_mostly_where_they_have_all_its_replicas() {
+    for (targets, least) in [(100, 960), (50, 870), (20, 500)] {
+        assert!(mean_per_mille(targets) >= least);
     }
 }
