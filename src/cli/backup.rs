@@ -95,11 +95,6 @@ impl Backup {
         if let Some(volumes) = &volumes {
             let held = dockless_volume::backup::hold_frozen(&Runtime::real(), &volumes.directory).await;
             _held = Some(held.map_err(|error| Failure::failed(error.to_string()))?);
-            if volumes.may_be_outdated {
-                output::note(
-                    "this member has no quorum: the backup lacks what other members wrote to volumes without it",
-                );
-            }
         }
         let origin = Origin::new(disk, &data, &directory, snapshot);
         // An error is ignored, because the snapshot is small and the next backup replaces it.

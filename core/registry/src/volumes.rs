@@ -49,8 +49,6 @@ pub struct FrozenVolumes {
     pub directory: Option<PathBuf>,
     /// The volumes that are not there, and why.
     pub left_out: Vec<(String, String)>,
-    /// Whether other members may have later writes.
-    pub may_be_outdated: bool,
     /// Keeps the node from removing the directory, until the backup takes this lock itself.
     pub lock: Option<Arc<dyn DiskFile>>,
 }

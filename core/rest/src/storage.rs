@@ -189,9 +189,6 @@ pub struct BackupVolumes {
     pub directory: PathBuf,
     /// The volumes that are not there, each with the reason.
     pub left_out: Vec<(String, String)>,
-    /// Whether other members may have later writes.
-    #[serde(default)]
-    pub may_be_outdated: bool,
 }
 
 /// What the data directory takes on its disk.

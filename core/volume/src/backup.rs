@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -43,10 +43,14 @@ const PREVIOUS_FILE: &str = "catalog.previous";
 #[async_trait]
 impl VolumeStorage for Engine {
     fn sizes(&self) -> Vec<VolumeSize> {
+        let exports: Vec<_> = lock(&self.exports).iter().filter_map(Weak::upgrade).collect();
         let size = |(name, entry): (&VolumeName, &Entry)| VolumeSize {
             repository: name.repository(),
             size: entry.volume.size,
-            used: entry.base.root.used,
+            used: exports
+                .iter()
+                .filter(|export| export.0 == *name)
+                .fold(entry.base.root.used, |most, export| most.max(export.1)),
         };
         self.storage.state.borrow().catalog().volumes.iter().map(size).collect()
     }
@@ -88,9 +92,11 @@ impl Engine {
         // A member without a quorum is backed up as it is.
         let has_quorum = storage.catch_up().await.is_ok();
         let live = storage.state.borrow().catalog().clone();
-        if !has_quorum && storage.replicas().is_some_and(|replicas| replicas.lacks_catalog()) {
-            let why = "this member has not received them, and has no quorum: back up another member";
-            result.left_out.push(("the volumes of the cluster".to_owned(), why.to_owned()));
+        if !has_quorum
+            && (!live.volumes.is_empty() || storage.replicas().is_some_and(|all| all.has_catalog()))
+        {
+            let why = "this member has no quorum, so it cannot tell whether there are any that it lacks";
+            result.left_out.push(("the latest changes of volumes".to_owned(), why.to_owned()));
         } else if live.volumes.is_empty() && live.signers.is_empty() {
             return Ok(result);
         }
@@ -109,7 +115,6 @@ impl Engine {
                 Err(error) => result.left_out.push((format!("the volume {name}"), error.to_string())),
             }
         }
-        result.may_be_outdated = !has_quorum;
         let (disk, path) = (runtime.disk.clone(), directory.join(CATALOG_FILE));
         runtime
             .blocking("volumes-backup", move || write_file_durable(&*disk, &path, &catalog.encode(), true))
@@ -136,7 +141,20 @@ impl Engine {
                 (entry, root, vec![pin])
             }
         };
-        let mut failures = 0;
+        if !self.link_root(&root, frozen).await?
+            && let Some((earlier, _pin)) = storage.earlier_whole_root(&entry).await
+            && self.link_root(&earlier, frozen).await?
+        {
+            let why = "this member has not copied them, so the backup has an earlier state";
+            left_out.push((format!("the latest chunks of the volume {name}"), why.to_owned()));
+            return Ok(Entry::new(entry.volume, earlier));
+        }
+        Ok(Entry::new(entry.volume, root))
+    }
+
+    /// Links the files of a pinned root. Returns whether all were there.
+    async fn link_root(&self, root: &Root, frozen: &Arc<Store>) -> Result<bool, Error> {
+        let (storage, mut failures) = (&self.storage, 0);
         for (_, id) in root.pages.iter().copied() {
             let page = storage.with_files(move |store| store.page(id)).await.unwrap_or_default();
             for file in page.files().chain([id]).collect::<Vec<_>>() {
@@ -155,7 +173,7 @@ impl Engine {
                 storage.with_files(link).await?;
             }
         }
-        Ok(Entry::new(entry.volume, root))
+        Ok(failures == 0)
     }
 }
 
@@ -262,7 +280,7 @@ pub fn copy(disk: &Arc<dyn Disk>, from: Option<&Origin>, to: &Path, quick: bool)
     let target = Store::new(disk.clone(), to);
     target.list(true)?;
     for (name, entry) in &catalog.volumes {
-        let mut copy_file = |file: ChunkId| -> io::Result<()> {
+        let mut copy_file = |file: ChunkId, quick: bool| -> io::Result<()> {
             if target.has(file) && (quick || target.get(file).is_ok()) {
                 return Ok(());
             }
@@ -283,9 +301,12 @@ pub fn copy(disk: &Arc<dyn Disk>, from: Option<&Origin>, to: &Path, quick: bool)
             Ok(())
         };
         for (_, id) in &entry.base.root.pages {
-            copy_file(*id)?;
-            if let Ok(page) = target.read_page(*id) {
-                page.files().try_for_each(&mut copy_file)?;
+            // Always verified: with a damaged page, all its chunks would be skipped.
+            copy_file(*id, false)?;
+            match target.read_page(*id) {
+                Ok(page) => page.files().try_for_each(|file| copy_file(file, quick))?,
+                Err(ReadError::Lacking(_)) => {}
+                Err(ReadError::Other(error)) => return Err(error),
             }
         }
         copied.volumes += 1;

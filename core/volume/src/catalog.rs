@@ -226,6 +226,9 @@ pub(crate) struct Catalog {
     /// Set in the saved state of a member that keeps the files of that state. Earlier releases did not.
     #[serde(default)]
     pub(crate) keeps_files: bool,
+    /// Whether a checkpoint was made that may have patches. From then on, all members must read them.
+    #[serde(default)]
+    pub(crate) has_patches: bool,
 }
 
 /// Whether the options and labels of a volume are within their limit.
@@ -356,6 +359,7 @@ impl Catalog {
                 if base.version() > current {
                     require(after.is_none_or(|after| after == current), Refusal::Unstaged)?;
                     self.take_staged(&fence.name, &base.root)?;
+                    self.has_patches |= after.is_some();
                     let entry = self.fenced(&fence)?;
                     entry.tail.trim(base.sequence);
                     entry.base = base;
@@ -396,6 +400,7 @@ impl Catalog {
         }
         self.counter = self.counter.max(other.counter);
         self.signers.extend(other.signers);
+        self.has_patches |= other.has_patches;
         for (name, mut entry) in other.volumes {
             // Another member has taken the name in the moment since the cluster began. Both volumes are kept.
             if self.volumes.contains_key(&name)

@@ -3,19 +3,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dockless_runtime::disk::remove_tree;
+use dockless_runtime::Priority;
+use dockless_runtime::disk::{create_dir_durable, remove_tree, write_file_durable};
 use tokio::sync::OwnedMutexGuard;
 
-use crate::chunk::{ChunkId, Root};
+use crate::catalog::{Catalog, Entry};
+use crate::chunk::{ChunkId, FILE_BYTES_MAX, Root};
 use crate::error::Error;
 use crate::lease_file::{LeaseFile, directories_in, lock_directory};
 use crate::lock;
 use crate::name::VolumeName;
-use crate::storage::Storage;
-use crate::store::ReadError;
+use crate::storage::{Storage, read_catalog};
+use crate::store::{Pin, ReadError};
 
 /// Lacking files that one collection returns.
 const LACKING_MAX: usize = 10_000;
+
+/// On a member: a catalog with the last root of each volume of which it had all files.
+const WHOLE_FILE: &str = "catalog.whole";
+
+/// With less free space, a member may be unable to save its catalog.
+const SAVE_BYTES: u64 = 4 * FILE_BYTES_MAX as u64;
 
 /// The files of volumes that are missing or damaged on this node.
 #[derive(Default)]
@@ -57,7 +65,9 @@ impl Marks<'_> {
         let mut count = 0;
         for file in files {
             let position = self.files.binary_search(&file).inspect(|position| self.is_used[*position] = true);
-            if position.is_err() || self.damaged.contains(&file) {
+            // It may have been stored since the files were listed.
+            let is_missing = || self.storage.runtime.disk.stat(&self.storage.store.path(file)).is_err();
+            if position.is_err() && is_missing() || self.damaged.contains(&file) {
                 count += 1;
                 self.lacking.extend((self.lacking.len() < LACKING_MAX).then_some(file));
             }
@@ -100,14 +110,19 @@ impl Storage {
         };
         let (collection, (unused, lacking)) = self.runtime.blocking("volumes-collect", mark).await??;
         // After a power cut, a member must not return to a catalog whose files it has deleted.
-        if let Some(replicas) = self.replicas()
-            && let Err(error) = replicas.save_state().await
-        {
-            tracing::debug!(%error, "unused chunks of volumes stay until their catalog is saved");
-            return Ok(lacking);
-        }
+        let saved = match self.replicas() {
+            Some(replicas) => replicas.save_state().await,
+            None => Ok(()),
+        };
         let sweep = move || {
             let storage = collection.storage.clone();
+            // On a full disk, only deleting lets it go on. A quorum has what replaces these files.
+            if let Err(error) = saved
+                && storage.runtime.budget.available(Priority::Compaction) >= SAVE_BYTES
+            {
+                tracing::debug!(%error, "unused chunks of volumes stay until their catalog is saved");
+                return Ok(());
+            }
             unused.into_iter().try_for_each(|file| storage.store.delete(file))?;
             drop(collection);
             storage.collect_logs()
@@ -121,11 +136,15 @@ impl Storage {
         let files = self.store.list(false)?;
         let (is_complete, new_roots, volumes, staged, pinned) = {
             let state = self.state.borrow();
+            let volumes =
+                state.catalog().volumes.values().map(|entry| {
+                    (Entry::new(entry.volume.clone(), entry.base.root.clone()), entry.tail.files())
+                });
             let staged: Vec<Root> = state.catalog().staged.values().map(|(root, _)| root.clone()).collect();
             (
                 self.is_current_in(&state),
                 state.new_roots,
-                state.catalog().references(),
+                volumes.collect::<Vec<_>>(),
                 staged,
                 self.store.pinned(),
             )
@@ -139,10 +158,12 @@ impl Storage {
             lacking: BTreeSet::new(),
             is_complete,
         };
-        let mut by_volume = BTreeMap::new();
-        for (name, root, tail) in volumes {
-            let count = marks.mark_root(&root)? + marks.mark_files(tail);
-            by_volume.extend((count > 0).then_some((name, count)));
+        let (mut by_volume, mut roots) = (BTreeMap::new(), Vec::new());
+        for (entry, tail) in volumes {
+            let of_root = marks.mark_root(&entry.base.root)?;
+            let count = of_root + marks.mark_files(tail);
+            by_volume.extend((count > 0).then(|| (entry.volume.name.clone(), count)));
+            roots.push((entry, of_root == 0));
         }
         staged.iter().try_for_each(|root| marks.mark_root(root).map(drop))?;
         // A pin may name a file before it is written.
@@ -151,10 +172,65 @@ impl Storage {
             marks.mark_root(&root)?;
             marks.mark_files(files);
         }
+        if is_complete && self.replicas().is_some() {
+            self.keep_whole_roots(roots, &mut marks)?;
+        }
         *lock(&self.lacking) = Lacking { by_volume, new_roots };
         let unused =
             marks.files.iter().zip(&marks.is_used).filter(|(_, is_used)| marks.is_complete && !**is_used);
         Ok((unused.map(|(file, _)| *file).collect(), lacking.into_iter().collect()))
+    }
+
+    /// Records the current roots that are whole here. For the others, it keeps the files of the last whole one, unless
+    /// the disk needs their space. Blocks.
+    fn keep_whole_roots(&self, roots: Vec<(Entry, bool)>, marks: &mut Marks<'_>) -> Result<(), Error> {
+        let (before, mut whole) = (self.whole_roots(), Catalog::default());
+        let has_room = self.runtime.budget.available(Priority::Volume) > 0;
+        for (current, is_whole) in roots {
+            let earlier = before.volumes.get(&current.volume.name);
+            let kept = match earlier.filter(|earlier| has_room && earlier.volume.id == current.volume.id) {
+                _ if is_whole => current,
+                Some(earlier) => {
+                    // Its pages do not stop the collection if they are lost.
+                    let is_complete = marks.is_complete;
+                    let lacking = marks.mark_root(&earlier.base.root)?;
+                    marks.is_complete = is_complete;
+                    if lacking > 0 {
+                        continue;
+                    }
+                    earlier.clone()
+                }
+                None => continue,
+            };
+            whole.volumes.insert(kept.volume.name.clone(), kept);
+        }
+        if whole.encode() == before.encode() {
+            return Ok(());
+        }
+        let path = self.settings.directory.join(WHOLE_FILE);
+        let written = self.store.sync().and_then(|()| {
+            create_dir_durable(&*self.runtime.disk, &self.settings.directory)?;
+            write_file_durable(&*self.runtime.disk, &path, &whole.encode(), true)
+        });
+        Ok(written.or_else(|error| if has_room { Err(error) } else { Ok(()) })?)
+    }
+
+    /// Blocks.
+    fn whole_roots(&self) -> Catalog {
+        // A damaged file is written again.
+        let read = read_catalog(&*self.runtime.disk, &self.settings.directory.join(WHOLE_FILE));
+        read.ok().flatten().unwrap_or_default()
+    }
+
+    /// The pinned root that a member has kept of a volume, if it is an earlier one than that of `current`.
+    pub(crate) async fn earlier_whole_root(self: &Arc<Self>, current: &Entry) -> Option<(Root, Pin)> {
+        self.replicas()?;
+        let (this, _alone) = (self.clone(), self.collecting.lock().await);
+        let mut whole = self.runtime.blocking("volumes-read", move || this.whole_roots()).await.ok()?;
+        let Entry { volume, base, .. } = whole.volumes.remove(&current.volume.name)?;
+        let is_earlier =
+            volume.id == current.volume.id && base.root != current.base.root && !base.root.pages.is_empty();
+        is_earlier.then(|| (base.root.clone(), self.store.pin(base.root, Vec::new())))
     }
 
     /// Blocks.

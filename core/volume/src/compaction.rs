@@ -120,9 +120,10 @@ impl Writer<'_> {
 }
 
 impl Storage {
-    /// [`Policy::Patch`] if all members can read patches.
+    /// [`Policy::Patch`] if all members can read patches, or must because there are some.
     pub(crate) fn common_policy(&self) -> Policy {
-        let is_understood = self.replicas().is_none_or(|replicas| replicas.all_read_patches());
+        let has_patches = self.state.borrow().catalog().has_patches;
+        let is_understood = has_patches || self.replicas().is_none_or(|replicas| replicas.all_read_patches());
         if is_understood { Policy::Patch } else { Policy::WholeChunks }
     }
 

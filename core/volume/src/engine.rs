@@ -41,6 +41,8 @@ pub struct Engine {
     pub(crate) swarm: OnceLock<Arc<dyn SwarmKeys>>,
     /// Serialises what this node does to the lease of each volume.
     busy: Mutex<BTreeMap<VolumeName, Weak<tokio::sync::Mutex<()>>>>,
+    /// The volume and the bytes of each snapshot that is being made. Its root may be larger than the catalog's.
+    pub(crate) exports: Mutex<Vec<Weak<(VolumeName, u64)>>>,
     /// Held from the check of a quota until the change.
     growing: tokio::sync::Mutex<()>,
     /// The number of the last challenge of each volume, and when this node first saw it.
@@ -78,6 +80,7 @@ impl Engine {
             registry: OnceLock::new(),
             swarm: OnceLock::new(),
             busy: Mutex::default(),
+            exports: Mutex::default(),
             growing: tokio::sync::Mutex::default(),
             challenges: Mutex::default(),
         });

@@ -12,6 +12,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::catalog::{Catalog, Command, Entry, Outcome};
 use crate::chunk::ChunkId;
+use crate::compaction::Policy;
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::name::VolumeName;
@@ -31,6 +32,9 @@ pub trait Replicas: Send + Sync {
 
     /// Whether all members are known to read patches, and to apply the checkpoints that merge them.
     fn all_read_patches(&self) -> bool;
+
+    /// Whether the cluster is known to have a catalog, which it gets with its first volume.
+    fn has_catalog(&self) -> bool;
 
     /// Whether the cluster has a catalog of which this node has applied nothing.
     fn lacks_catalog(&self) -> bool;
@@ -117,6 +121,12 @@ impl Engine {
         !self.storage.state.borrow().catalog().volumes.is_empty()
     }
 
+    /// Whether patches are written, so that a new member must read them.
+    #[must_use]
+    pub fn writes_patches(&self) -> bool {
+        self.storage.common_policy() != Policy::WholeChunks
+    }
+
     /// The files that this member has to copy: at least 1 while it has not counted those of the newest roots, and
     /// while the founder has volumes or writes that it has not handed to the cluster.
     #[must_use]
@@ -191,7 +201,12 @@ impl Engine {
         let pin = storage.store.pin(Default::default(), Vec::new());
         let file = loop {
             let (within, records, pin) = (storage.clone(), records.clone(), pin.clone());
-            let seal = move || within.store.add(&records.concat(), &pin);
+            let seal = move || {
+                within
+                    .store
+                    .add(&records.concat(), &pin)
+                    .inspect_err(|_| within.runtime.budget.release_ballast())
+            };
             match storage.runtime.blocking("volumes-seal", seal).await.map_err(io::Error::other)? {
                 Err(error) if matches!(Error::from(io::Error::from(error.kind())), Error::Full(_)) => {
                     tracing::error!(

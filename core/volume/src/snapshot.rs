@@ -1,6 +1,8 @@
 //! Snapshots as OCI artifacts: an index with one manifest for each page, whose configuration is the page and whose
 //! layers are its chunks and packs. An annotation of the index describes the root, and another one has its signatures.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag, hex};
 use dockless_registry::{Caller, Error as RegistryError, Manifest, PutRequest, RequestContext, TagCondition};
@@ -14,6 +16,7 @@ use crate::chunk::{ChunkId, FILE_BYTES_MAX, Root};
 use crate::compaction::Policy;
 use crate::engine::Engine;
 use crate::error::Error;
+use crate::lock;
 use crate::name::VolumeName;
 use crate::signature::signers;
 use crate::store::Pin;
@@ -92,6 +95,9 @@ impl Engine {
             storage.change(name, Command::Trust { key }).await?;
         }
         let (entry, root, _pins) = self.freeze(name).await?;
+        let export = Arc::new((name.clone(), root.used));
+        lock(&self.exports).retain(|other| other.strong_count() > 0);
+        lock(&self.exports).push(Arc::downgrade(&export));
         let mut manifests = Vec::new();
         for (_, page) in &root.pages {
             manifests.push(self.export_page(&repository, *page).await?);

@@ -4,6 +4,7 @@
 //! node.key          the key that identifies this node and signs its snapshots
 //! machine           a hash of the id of the machine on which that key was last used
 //! catalog           the catalog, unless the node is in a cluster
+//! catalog.whole     on a member, the last roots of which it had all files
 //! chunks/           the chunk store
 //! logs/ID-TOKEN/    the log of a lease
 //! backups/          states that a backup is copying

@@ -71,7 +71,7 @@ impl Member {
         let has_volumes =
             self.has_volume_group() || self.volumes.engine().is_some_and(|engine| engine.has_volumes());
         let is_older = versions.messages < Request::Volumes(VolumeRequest::Found).version()
-            || versions.volumes == 0 && self.all_read_patches();
+            || versions.volumes == 0 && self.volumes.engine().is_none_or(|engine| engine.writes_patches());
         if has_volumes && is_older {
             return Err(MemberError::NotAllowed(
                 "the cluster has volumes, which need a newer release: upgrade the node first",

@@ -74,13 +74,12 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
 /// `POST backup`: writes a snapshot of all names. The caller has access to the data directory and copies the rest.
 pub(super) async fn backup(node: &Node<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let directory = node.facts.data.join("backup");
-    let FrozenVolumes { directory: frozen, left_out, may_be_outdated, lock: _lock } =
-        match node.registry.volumes() {
-            Some(volumes) => volumes.freeze_all().await?,
-            None => FrozenVolumes::default(),
-        };
+    let FrozenVolumes { directory: frozen, left_out, lock: _lock } = match node.registry.volumes() {
+        Some(volumes) => volumes.freeze_all().await?,
+        None => FrozenVolumes::default(),
+    };
     let snapshot = node.registry.write_snapshot(directory.clone()).await?;
-    let volumes = frozen.map(|directory| BackupVolumes { directory, left_out, may_be_outdated });
+    let volumes = frozen.map(|directory| BackupVolumes { directory, left_out });
     json(&BackupSnapshot { directory, snapshot, volumes })
 }
 

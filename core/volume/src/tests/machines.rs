@@ -235,6 +235,10 @@ impl Replicas for Member {
         !self.world.has_old_member.load(Ordering::Relaxed)
     }
 
+    fn has_catalog(&self) -> bool {
+        true
+    }
+
     fn lacks_catalog(&self) -> bool {
         false
     }

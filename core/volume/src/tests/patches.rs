@@ -130,6 +130,9 @@ fn no_patch_is_written_while_a_member_cannot_read_it() {
             compact(&engine).await;
             assert_eq!(page(&engine).patches.len(), patches);
         }
+        // A member that was never heard from does not undo that.
+        world.has_old_member.store(true, Ordering::Relaxed);
+        assert!(engine.writes_patches());
     });
 }
 

@@ -239,6 +239,13 @@ async fn a_backup_keeps_a_volume_with_a_lost_chunk_and_names_the_chunk() {
         (copied.volumes, [frozen.left_out, copied.left_out].concat())
     };
     back_up(&earlier).await;
+    // A quick backup replaces a damaged page.
+    let page = live.storage.entry(&name("v")).unwrap().base.root.page(0).unwrap();
+    let copy = crate::store::Store::new(disk.clone(), earlier.path());
+    dockless_runtime::disk::write_file_durable(&*disk, &copy.path(page), b"damaged", true).unwrap();
+    let origin = Origin { directory: live.freeze_all().await.unwrap().directory.unwrap(), previous: false };
+    backup::copy(&disk, Some(&origin), earlier.path(), true).unwrap();
+    assert!(copy.read_page(page).is_ok());
     let lost = super::files(&live).into_iter().max_by_key(|file| disk.stat(file).unwrap().size).unwrap();
     disk.remove(&lost).unwrap();
     assert_eq!(back_up(&earlier).await, (1, Vec::new()));

@@ -233,6 +233,7 @@ async fn volumes_are_refused_while_a_member_has_an_older_release() {
     second.create().await.unwrap();
     assert!(member.check_joiner(Versions::BASELINE).unwrap_err().to_string().contains("has volumes"));
     let without_patches = Versions { volumes: 0, ..Versions::OWN };
+    member.survey().await;
     assert!(member.check_joiner(without_patches).unwrap_err().to_string().contains("has volumes"));
 }
 
@@ -267,5 +268,5 @@ async fn a_member_with_nothing_to_copy_has_the_volume_after_a_restart_without_a_
     assert!(second.volumes.lacks_first_quorum().await);
     let frozen = dockless_registry::VolumeStorage::freeze_all(&*second.volumes).await.unwrap();
     let checked = dockless_volume::check(&disk, &frozen.directory.unwrap(), None, false).unwrap();
-    assert!(frozen.may_be_outdated && checked.findings.is_empty() && checked.files == 2, "{checked:?}");
+    assert!(frozen.left_out.len() == 1 && checked.findings.is_empty() && checked.files == 2, "{checked:?}");
 }

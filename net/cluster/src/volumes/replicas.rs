@@ -213,6 +213,10 @@ impl Replicas for ClusterReplicas {
         self.member.upgrade().is_some_and(|member| member.all_read_patches())
     }
 
+    fn has_catalog(&self) -> bool {
+        self.member.upgrade().is_some_and(|member| member.has_volume_group())
+    }
+
     fn lacks_catalog(&self) -> bool {
         self.member.upgrade().is_some_and(|member| member.has_volume_group() && member.volumes.applied() == 0)
     }
