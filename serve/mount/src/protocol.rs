@@ -31,7 +31,7 @@ pub(crate) enum Request {
     Serve { form: Form, directory: PathBuf },
     /// Keeps the layer with this chain ID. Answers the name of the pin, or `None` if the layer must be pulled. `image` is
     /// a hint.
-    PinLayer { chain_id: Digest, image: Option<String>, owner: String },
+    PinLayer { chain_id: Digest, is_lowest: bool, image: Option<String>, owner: String },
     /// Releases a pin. Answers nothing.
     Unpin { pin: String },
     /// Answers the names of an owner's pins.

@@ -167,8 +167,8 @@ impl Service {
                 self.begin(opened, form, directory, descriptor).await?;
                 Value::Null
             }
-            Request::PinLayer { chain_id, image, owner } => {
-                json!(self.pins.add(&chain_id, image.as_deref(), owner).await?)
+            Request::PinLayer { chain_id, is_lowest, image, owner } => {
+                json!(self.pins.add(&chain_id, is_lowest, image.as_deref(), owner).await?)
             }
             Request::Unpin { pin } => json!(self.pins.remove(&pin).await?),
             Request::Pins { owner } => json!(self.pins.of_owner(&owner)),

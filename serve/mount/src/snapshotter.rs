@@ -178,7 +178,12 @@ impl Shared {
         }
         let _pinning = self.pinning.read().await;
         let image = named_image(&request.labels).filter(|_| namespace == KUBERNETES);
-        let pin = Request::PinLayer { chain_id: chain_id.clone(), image, owner: self.store.owner() };
+        let pin = Request::PinLayer {
+            chain_id: chain_id.clone(),
+            is_lowest: request.parent.is_empty(),
+            image,
+            owner: self.store.owner(),
+        };
         let Some(pin) = self.node.ask::<Option<String>>(&pin).await.map_err(internal)? else {
             return Ok(false);
         };

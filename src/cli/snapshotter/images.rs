@@ -40,18 +40,21 @@ impl PodImages {
         output(&mut self.ctr(words)).map_err(|error| Failure::failed(error.to_string()))
     }
 
-    /// Whether containers of pods, also stopped ones, have snapshots of this snapshotter.
-    pub(super) fn has_containers(&self) -> bool {
-        let list = self.run(&["snapshots", "--snapshotter", NAME, "ls"]).unwrap_or_default();
-        list.lines().any(|line| line.split_whitespace().last() == Some("Active"))
+    fn is_loaded(&self, snapshotter: &str) -> Result<bool, Failure> {
+        let filter = format!("type==io.containerd.snapshotter.v1,id=={snapshotter}");
+        Ok(self.run(&["plugins", "ls", &filter])?.lines().count() > 1)
+    }
+
+    /// Whether containers of pods, also stopped ones, may have snapshots of this snapshotter.
+    pub(super) fn may_have_containers(&self) -> Result<bool, Failure> {
+        let is_active = |line: &str| line.split_whitespace().last() == Some("Active");
+        let list = || self.run(&["snapshots", "--snapshotter", NAME, "ls"]);
+        Ok(self.is_loaded(NAME)? && list().ok().is_none_or(|list| list.lines().any(is_active)))
     }
 
     /// The names of the images that `snapshotter` has not unpacked, and cannot.
     pub(super) fn unusable(&self, snapshotter: &str) -> Result<Vec<String>, Failure> {
-        let plugins =
-            self.run(&["plugins", "ls", &format!("type==io.containerd.snapshotter.v1,id=={snapshotter}")])?;
-        let is_loaded = plugins.lines().count() > 1;
-        if is_loaded {
+        if self.is_loaded(snapshotter)? {
             // Otherwise all its images would seem not to be unpacked.
             let answer = self.run(&["snapshots", "--snapshotter", snapshotter, "ls"]);
             answer.map_err(|failure| failure.hint(format!("start the snapshotter {snapshotter}")))?;

@@ -85,31 +85,51 @@ impl Setup {
         let (path, out) = (machine.place(Path::new(CONFIG)), &mut std::io::stdout());
         let done =
             subject("Restart containerd, and docker if it used the snapshotter. Then stop the snapshotter.");
-        let record = Record::read(machine, &machine.record(done.command, done.client))?.unwrap_or_default();
-        let original = record.original(&path, &machine.text(&path)?.unwrap_or_default());
-        let after = original.map(|text| Config::of(machine, text)).transpose()?;
-        let images = after.as_ref().and_then(|after| PodImages::of(machine, after));
-        let (Some(original), Some(after), Some(images)) = (original, after, images) else {
-            return self.files.run(machine, done, |_| Ok(Vec::new()), out);
+        let record = Record::read(machine, &machine.record(done.command, done.client))?;
+        let text = machine.text(&path)?.unwrap_or_default();
+        let original = record.as_ref().and_then(|record| record.original(&path, &text));
+        let after = Config::of(machine, original.unwrap_or(&text))?;
+        if after.snapshotter() == NAME && record.is_some() {
+            return Err(Failure::failed(format!(
+                "`{CONFIG}` was changed after the setup, so pods would keep the snapshotter"
+            ))
+            .hint(format!("remove the line `snapshotter = \"{NAME}\"` from it, and repeat this command")));
+        }
+        let images = PodImages::of(machine, &after);
+        let was_for_pods = Config::of(machine, &text)?.snapshotter() == NAME;
+        let is_in_use = match &images {
+            Some(images) => images.may_have_containers()?,
+            // Another root is the file system of an image.
+            None => was_for_pods && machine.root == Path::new("/"),
         };
-        if !self.files.dry_run {
+        if let Some(images) = images.as_ref().filter(|_| !self.files.dry_run) {
             images.complete_sandbox(&after, after.snapshotter())?;
         }
-        if images.has_containers() {
+        match (original, &images) {
             // containerd cannot remove a container whose snapshotter it does not know.
-            let (mut edits, mut writing) = (Edits::new(machine), self.files.clone());
-            edits.set(&path, original.to_owned());
-            writing.undo = false;
-            let plan = |_: &_| self.plan(machine, edits, Client::Containerd, &after);
-            writing.run(machine, subject("Restart containerd."), plan, out)?;
+            (Some(original), _) if is_in_use => {
+                let (mut edits, mut writing) = (Edits::new(machine), self.files.clone());
+                edits.set(&path, original.to_owned());
+                writing.undo = false;
+                let plan = |_: &_| self.plan(machine, edits, Client::Containerd, &after);
+                writing.run(machine, subject("Restart containerd."), plan, out)?;
+            }
+            // Only the images are left from an earlier undo.
+            (_, Some(images)) if record.is_none() && !images.unusable(after.snapshotter())?.is_empty() => {}
+            _ => self.files.run(machine, done, |_| Ok(Vec::new()), out)?,
+        }
+        if was_for_pods {
             output::note(
-                "Containers still use the snapshotter, so only new ones do without it. Keep it running, and repeat \
+                "Repeat `--undo` after the restart: it removes the lazy images, from which pods cannot start any more.",
+            );
+        }
+        if is_in_use {
+            output::note(
+                "Containers may still use the snapshotter, so only new ones do without it. Keep it running, and repeat \
                  `--undo` when their pods are gone.",
             );
-        } else {
-            self.files.run(machine, done, |_| Ok(Vec::new()), out)?;
         }
-        self.remove_unusable(&images, after.snapshotter())
+        images.map_or(Ok(()), |images| self.remove_unusable(&images, after.snapshotter()))
     }
 
     /// Removes the images from which the configured snapshotter cannot start pods.

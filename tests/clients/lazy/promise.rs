@@ -10,7 +10,11 @@ fn is_pinned(node: &Node, sandbox: &Sandbox, (name, image): (&str, &Image), curl
     let url = format!("http://{}/v2/{name}", node.host());
     sandbox.tool("curl").words("-fsS --noproxy *").words(curl).arg(url).ok();
     let config: Value = serde_json::from_slice(&image.config.bytes).unwrap();
-    let request = json!({ "pin_layer": { "chain_id": config["rootfs"]["diff_ids"][0], "owner": "test" } });
+    pins(node, config["rootfs"]["diff_ids"][0].as_str().unwrap(), true)
+}
+
+fn pins(node: &Node, chain_id: &str, is_lowest: bool) -> bool {
+    let request = json!({ "pin_layer": { "chain_id": chain_id, "is_lowest": is_lowest, "owner": "test" } });
     let socket = net::socket(AddressFamily::UNIX, SocketType::SEQPACKET, None).unwrap();
     net::connect(&socket, &SocketAddrUnix::new(node.data().join("mounts.socket")).unwrap()).unwrap();
     net::send(&socket, request.to_string().as_bytes(), SendFlags::empty()).unwrap();
@@ -77,6 +81,17 @@ fn a_layer_is_promised_only_with_room_a_source_and_another_client_than_docker() 
     node.command("files lan.test/away:1").ok();
     drop(origin);
     assert!(!pinned("away", 3, "-A containerd/2"));
+}
+
+#[test]
+fn an_upper_layer_is_not_promised_as_the_lowest() {
+    let (node, sandbox) = (Node::start(), Sandbox::new());
+    let image = image_of(&[(Packing::Tar, &[file("a", "a")]), (Packing::Tar, &[file("b", "b")])]);
+    push(&node, "app", &image);
+    assert!(is_pinned(&node, &sandbox, ("app/manifests/1", &image), "-A containerd/2"));
+    let both = format!("{} {}", image.layers[0].digest, image.layers[1].digest);
+    let chain_id = dockless_oci::Digest::sha256(both.as_bytes());
+    assert!(!pins(&node, chain_id.as_str(), true) && pins(&node, chain_id.as_str(), false));
 }
 
 #[test]

@@ -199,7 +199,8 @@ fn an_image_has_the_files_of_an_ordinary_pull_with_a_new_node_and_without_one() 
 
     let node = Node::within(kill_with_holder(node, &sandbox), &Options::default());
     assert_same(&files("dockless"), &expected, "with a new node");
-    until("the layers are cached", || mounts(&node).len() == 3 && is_complete(&node));
+    let layers = || fs::read_dir(node.data().join("spans")).unwrap().map(|layer| layer.unwrap().path());
+    until("the layers are checked", || layers().all(|layer| layer.join("checked").exists()));
     let _data = kill_with_holder(node, &sandbox);
     assert_same(&files("dockless"), &expected, "without a node");
 }
@@ -240,13 +241,18 @@ fn setup_refuses_a_file_whose_changes_containerd_would_ignore() {
     let setup = |imported: &str| {
         sandbox.write("etc/containerd/more.toml", &format!("version = 2\n{imported}"));
         let setup = Tool::new(binary()).words("snapshotter setup --for kubernetes --yes --root");
-        setup.arg(sandbox.path("")).env("PATH", search_path())
+        setup.arg(sandbox.path("")).env("PATH", "/usr/sbin:/usr/bin")
     };
     let replaces = "[plugins.'io.containerd.grpc.v1.cri']\nsandbox_image = 'pause:1'\n";
     contains_all(&setup(replaces).fails(), &["would still use overlayfs", "imports"]);
     assert_eq!(fs::read_to_string(&path).unwrap(), text);
     setup("").ok();
     contains_all(&fs::read_to_string(&path).unwrap(), &["snapshotter = \"dockless\"", "runtimes.runc]"]);
+
+    fs::write(&path, fs::read_to_string(&path).unwrap() + "# edited\n").unwrap();
+    let undo = Tool::new(binary()).words("snapshotter setup --undo --yes --root").arg(sandbox.path(""));
+    contains_all(&undo.fails(), &["pods would keep the snapshotter"]);
+    assert!(sandbox.path("etc/dockless/snapshotter/containerd.json").exists());
 }
 
 #[test]

@@ -28,6 +28,8 @@ use super::record::RECORD_BYTES_MAX;
 use crate::Error;
 
 const DIRECTORY: &str = "mounts/pins";
+/// A file in a layer's directory of the span cache: all spans are synced, and the index was checked against them.
+const CHECKED_FILE: &str = "checked";
 /// The program in the container image of Dockless.
 const OWN_PROGRAM: &[u8] = b"dockless";
 /// containerd asks for the layers of an image within this time after it has got the manifest.
@@ -63,7 +65,7 @@ pub(crate) struct CachedPin {
 }
 
 impl CachedPin {
-    /// `None` if spans are missing.
+    /// `None` until the node has all spans, and has checked the index: nothing would correct what is unpacked.
     pub(crate) async fn open(runtime: &Runtime, data: &Path, name: &str) -> Result<Option<Self>, Error> {
         let (disk, path) = (runtime.disk.clone(), data.join(DIRECTORY).join(name));
         let bytes =
@@ -72,7 +74,8 @@ impl CachedPin {
         // Long enough to notice that a span is damaged.
         let (opener, pieces) = (Opener::Offline(runtime, data, Duration::from_secs(1)), [pin.piece]);
         let image = opener.image(&pieces).await?;
-        if image.progress().present_bytes < image.progress().bytes {
+        let is_checked = |spans: &PathBuf| runtime.disk.stat(&spans.with_file_name(CHECKED_FILE)).is_ok();
+        if !image.span_files().iter().all(is_checked) {
             return Ok(None);
         }
         Ok(Some(Self { tree: opener.tree(&pieces, &image).await?, image }))
@@ -128,6 +131,7 @@ impl Pins {
     pub(super) async fn add(
         &self,
         chain_id: &Digest,
+        is_lowest: bool,
         image: Option<&str>,
         owner: String,
     ) -> Result<Option<String>, Error> {
@@ -135,6 +139,10 @@ impl Pins {
             let Some((record, position, inherits)) = self.find(repository, digest, chain_id).await else {
                 continue;
             };
+            // An image may list the chain ID of another as its first diff ID. Above that, the hash includes the parent.
+            if is_lowest != (position == 0) {
+                continue;
+            }
             let (image, mut piece) = self.open(&record, position..position + 1).await?;
             if image.allocate_all().await.is_err() {
                 return Ok(None);
@@ -293,7 +301,18 @@ impl Pins {
                 // After a restart the disk may have filled up. The spans then take what room there is.
                 let _: Result<(), _> = image.allocate_all().await;
                 image.complete().await;
+                if image.is_rejected() {
+                    return Err(Error::Failed("the index was wrong".to_owned()));
+                }
                 image.sync().await?;
+                let (disk, spans) = (runtime.disk.clone(), image.span_files());
+                let mark = move || {
+                    let mut marks = spans.iter().map(|file| file.with_file_name(CHECKED_FILE));
+                    marks.try_for_each(|mark| {
+                        disk.stat(&mark).map(drop).or_else(|_| write_file_durable(&*disk, &mark, &[], true))
+                    })
+                };
+                runtime.blocking("mark a checked layer", mark).await??;
                 SpanFiles::of(&runtime, &image).drop_pages_soon();
                 Ok::<_, Error>(())
             };

@@ -108,7 +108,9 @@ impl LowerDirectories {
                 return Ok(cached);
             }
             if self.runtime.clock.monotonic() >= deadline {
-                return Err(Error::Failed("it has not arrived completely".to_owned()));
+                return Err(Error::Failed(
+                    "it has not arrived completely, or was not checked yet".to_owned(),
+                ));
             }
             self.runtime.clock.sleep(POLL).await;
         }
