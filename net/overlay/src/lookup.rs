@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 
+use crate::table::NEIGHBOURS;
 use crate::{Claim, DIRECTORY_MEMBERS, LEASE, Leasing, Listing, Position};
 
 /// The number of members that a lookup asks for one reason, such as being a writer.
@@ -19,6 +20,10 @@ const STEPS_MAX: usize = 48;
 /// The number of the closest members in each answer that are asked, even if another answer names closer ones. Otherwise
 /// one liar could lead the whole lookup to its accomplices. This has the purpose of the disjoint paths of S/Kademlia.
 const FOLLOWED: usize = 2;
+
+/// The number of members that a node asks first if it knows none near the key. Liars name each other, and so take more
+/// than their share of a table: three members of it are too often all liars.
+const FIRST_STEP_WIDE: usize = 6;
 
 /// The number of members with pulled copies that are asked for names when no replica holder answers.
 const COPIES_ASKED: usize = 8;
@@ -105,6 +110,8 @@ pub struct Lookup {
     /// Members to ask whatever their position.
     extra: Vec<NodeId>,
     leasing: Leasing,
+    /// The number of members in the first step, which must all have a lease for it to count.
+    first_step: usize,
     /// The members that were asked for their position.
     stepped: BTreeSet<NodeId>,
     /// For each answer of those, the members in it that are closer than its sender, the closest first.
@@ -129,7 +136,11 @@ impl Lookup {
         reply: Reply,
     ) -> Self {
         let mut ranked: Vec<_> = known.map(|(node, position)| (key.distance(position), node)).collect();
+        let mut first_step = DIRECTORY_MEMBERS;
         if ranked.len() > 2 * STEPS_MAX {
+            if !knows_directory(own, &ranked) {
+                first_step = FIRST_STEP_WIDE;
+            }
             ranked.select_nth_unstable(2 * STEPS_MAX);
             ranked.truncate(2 * STEPS_MAX);
         }
@@ -141,6 +152,7 @@ impl Lookup {
             states: BTreeMap::new(),
             extra: Vec::new(),
             leasing: Leasing::Never,
+            first_step,
             stepped: BTreeSet::new(),
             paths: Vec::new(),
             offers: Vec::new(),
@@ -159,7 +171,7 @@ impl Lookup {
         self.extra.extend(nodes.take(ASKED_MAX));
     }
 
-    /// Lets a read end with a lease, if each of the first three members that answer has one. A single member could end
+    /// Lets a read end with a lease, if each member of the first step has one. A single member could end
     /// every lookup that reaches it, and hide newer names.
     pub fn accept_leases(&mut self, leasing: Leasing) {
         self.leasing = leasing;
@@ -222,11 +234,13 @@ impl Lookup {
     /// The closest members that must still be asked so that enough answers count.
     fn next_steps(&mut self) -> Vec<NodeId> {
         let (mut due, mut counted, mut passed, mut hedges) = (Vec::new(), 0, 0, 0);
+        let is_first = self.stepped.is_empty() || self.leasing != Leasing::Never;
+        let wanted = if is_first { self.first_step } else { DIRECTORY_MEMBERS };
         for (_, node) in &self.ranked {
             // The entry may have been lost with its members, until the holders have noticed that.
             let is_blind = passed >= DIRECTORY_MEMBERS && self.found.holders.is_empty();
             let is_wide = is_blind && self.purpose != Purpose::Register;
-            if counted >= if is_wide { ASKED_MAX } else { DIRECTORY_MEMBERS } {
+            if counted >= if is_wide { ASKED_MAX } else { wanted } {
                 break;
             }
             match self.states.get(node) {
@@ -287,7 +301,7 @@ impl Lookup {
                 None => self.refuse_leases(),
             }
         }
-        if self.offers.len() == DIRECTORY_MEMBERS {
+        if self.offers.len() == self.first_step {
             self.found.lease = self.offers.iter().min().map(|left| (Some(node), *left));
         } else if self.leasing == Leasing::Never {
             self.ranked.extend(self.deferred.drain(..));
@@ -383,6 +397,15 @@ impl Lookup {
             ..self.found
         }
     }
+}
+
+/// Whether a node knows enough members that are as close to a key as its neighbours are to itself. `ranked` has their
+/// distances from the key. A cache is not among them, and cannot tell.
+fn knows_directory(own: NodeId, ranked: &[(u64, NodeId)]) -> bool {
+    let Some((own, _)) = ranked.iter().find(|(_, node)| *node == own) else { return false };
+    let mut from_own: Vec<u64> = ranked.iter().map(|(distance, _)| distance ^ own).collect();
+    let radius = *from_own.select_nth_unstable(NEIGHBOURS / 2).1;
+    ranked.iter().filter(|(distance, _)| *distance <= radius).count() >= DIRECTORY_MEMBERS
 }
 
 #[cfg(test)]
