@@ -2,6 +2,7 @@
 
 use crate::huffman::{BitReader, BlockHeader, Code, CodeLengths, DISTANCES, END_OF_BLOCK, LENGTHS, codes};
 use crate::tokenizer::{BITS, BLOCK, BLOCK_ENDS, BLOCK_GOES_ON, BYTES, LONG_RUN, RESUMED_BLOCK};
+use crate::window_buffer;
 
 /// Writes bits, the lowest of each byte first.
 struct BitWriter {
@@ -43,7 +44,7 @@ impl BitWriter {
 /// The complete bytes that tokens stand for; `None` if they are invalid or stand for more than `bytes_max`. Wrong tokens
 /// can give wrong bytes, so the caller must compare a checksum.
 pub(crate) fn assemble(mut tokens: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
-    let mut writer = BitWriter { bytes: Vec::with_capacity(bytes_max), pending: 0, pending_bits: 0 };
+    let mut writer = BitWriter { bytes: window_buffer(), pending: 0, pending_bits: 0 };
     while let Some(kind) = tokens.split_off_first() {
         match *kind {
             BYTES => {

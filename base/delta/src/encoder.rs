@@ -2,12 +2,12 @@
 
 use std::ops::Range;
 
-use zstd::zstd_safe::{CCtx, CParameter, compress_bound, get_error_name};
+use zstd::zstd_safe::{CCtx, CParameter, get_error_name};
 
-use crate::DeltaError;
 use crate::similarity::{BaseIndex, SEGMENT_TOKENS};
 use crate::tokenizer::{BITS, Cursor, RECORD_BYTES_MAX};
 use crate::window::{TARGET_BYTES_MAX, Window};
+use crate::{DeltaError, window_buffer};
 
 /// The settings of zstd. Long-distance matching finds what is unchanged in the prefix.
 const COMPRESSION: [CParameter; 5] = [
@@ -109,19 +109,21 @@ impl Encoder {
 
     fn begin_window(&mut self, bytes: &[u8]) {
         let (first, shared_bits) = (self.target.byte(), (self.target.bit % 8) as u8);
-        let mut tokens = Vec::with_capacity(TARGET_BYTES_MAX + RECORD_BYTES_MAX);
+        let mut tokens = window_buffer();
         // The window before has left out its incomplete last byte.
         tokens.extend([BITS, shared_bits, bytes[0] & ((1 << shared_bits) - 1)]);
         while self.target.byte() == first {
             self.target.advance(bytes, &mut tokens, TARGET_BYTES_MAX);
         }
         let covered = &bytes[..(self.target.byte() - first) as usize];
+        let mut patch = window_buffer();
+        patch.extend_from_slice(covered);
         let window = Window {
             base: self.base_name.clone(),
             target: first..self.target.byte(),
             checksum: crc32fast::hash(covered),
             excerpts: self.index.similar_to(&tokens),
-            patch: covered.to_vec(),
+            patch,
         };
         self.unpatched = Some((window, tokens));
     }
@@ -134,7 +136,7 @@ fn patch(mut window: Window, tokens: &[u8], base: &[u8]) -> Result<Window, Delta
     }
     let prefix = window.base_tokens(base)?;
     let failed = |code| DeltaError::Compression(get_error_name(code));
-    let (mut context, mut patch) = (CCtx::create(), Vec::with_capacity(compress_bound(tokens.len())));
+    let (mut context, mut patch) = (CCtx::create(), window_buffer());
     for parameter in COMPRESSION {
         context.set_parameter(parameter).map_err(failed)?;
     }

@@ -21,6 +21,15 @@ mod window;
 pub use encoder::{Encoder, Input, Wanted};
 pub use window::{HEAD_BYTES, WINDOW_BYTES_MAX, Window, WindowHead};
 
+/// An empty buffer for the bytes or tokens of a window. Only what is written to it takes memory.
+///
+/// glibc returns an allocation of more than 32 MiB to the system when it is freed. It keeps smaller ones for each thread
+/// that has used them, which added up to several times the memory in use.
+#[must_use]
+pub fn window_buffer() -> Vec<u8> {
+    Vec::with_capacity(33 << 20)
+}
+
 /// Why a delta cannot be made or applied. The whole layer is needed then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeltaError {

@@ -15,10 +15,10 @@ use std::ops::Range;
 
 use zstd::zstd_safe::DCtx;
 
-use crate::DeltaError;
 use crate::assembler::{assemble, take};
 use crate::huffman::BlockHeader;
-use crate::tokenizer::{Cursor, Next, RECORD_BYTES_MAX};
+use crate::tokenizer::{Cursor, Next};
+use crate::{DeltaError, window_buffer};
 
 const MAGIC: [u8; 4] = *b"DLD1";
 
@@ -146,7 +146,7 @@ impl Window {
 
     fn patched(&self, base: &[u8], length: usize) -> Result<Option<Vec<u8>>, DeltaError> {
         let prefix = self.base_tokens(base)?;
-        let mut tokens = Vec::with_capacity(TARGET_BYTES_MAX + RECORD_BYTES_MAX);
+        let mut tokens = window_buffer();
         let mut context = DCtx::create();
         let patched = context.ref_prefix(&prefix).and_then(|_| context.decompress(&mut tokens, &self.patch));
         Ok(patched.ok().and_then(|_| assemble(&tokens, length)))
@@ -154,7 +154,7 @@ impl Window {
 
     /// The tokens of the excerpts, whose bytes are in a row.
     pub(crate) fn base_tokens(&self, mut base: &[u8]) -> Result<Vec<u8>, DeltaError> {
-        let mut tokens = Vec::with_capacity(BASE_BYTES_MAX + RECORD_BYTES_MAX);
+        let mut tokens = window_buffer();
         for excerpt in &self.excerpts {
             let bytes = base.split_off(..excerpt.bytes).ok_or(DeltaError::WrongSize)?;
             excerpt.start.clone().tokenize(bytes, &mut tokens, BASE_BYTES_MAX);

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_delta::{DeltaError, WINDOW_BYTES_MAX, Window};
+use dockless_delta::{DeltaError, WINDOW_BYTES_MAX, Window, window_buffer};
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{Lru, MetricRegistry, Runtime};
@@ -225,7 +225,7 @@ impl LocalStorage {
 
 /// Ranges of a blob in a row. Those beyond its end are cut.
 async fn read_ranges(blob: &Blob, ranges: &[Range<u64>]) -> Result<Vec<u8>, StoreError> {
-    let mut bytes = Vec::with_capacity(ranges.iter().map(|range| (range.end - range.start) as usize).sum());
+    let mut bytes = window_buffer();
     for range in ranges {
         let (mut offset, end) = (range.start, range.end.min(blob.size));
         blob.will_read(offset.min(end)..end);
