@@ -28,8 +28,11 @@ const SLOW_RATE: usize = 600_000;
 
 /// An image of a small layer that never changes, and one of 3 MB with a file that names the version.
 fn release(packing: Packing, version: u8) -> Image {
+    release_of(if packing == Packing::Tar { 30 } else { 55 }, packing, version)
+}
+
+fn release_of(count: u64, packing: Packing, version: u8) -> Image {
     let text = |number| hex::encode(&random_bytes(number, 50_000));
-    let count = if packing == Packing::Tar { 30 } else { 55 };
     let mut files = Vec::from_iter((0..count).map(|number| file(&format!("lib/{number}"), text(number))));
     files.insert(20, file("version", vec![version; 100]));
     image_of(&[(packing, &[file("system", text(99))]), (packing, &files)])
@@ -105,6 +108,11 @@ async fn metric(client: &Client, name: &str) -> usize {
 
 async fn deltas(node: &Process, event: &str) -> usize {
     metric(&node.client(), &format!("deltas_total{{event=\"{event}\"}}")).await
+}
+
+async fn has_made(client: &Client, count: usize) {
+    let made = async || metric(client, "deltas_total{event=\"made\"}").await == count;
+    crate::cluster::until("the delta is complete", made).await;
 }
 
 /// A registry with these images as `app:1` and following.
@@ -207,7 +215,7 @@ async fn a_delta_that_gives_other_bytes_never_completes_a_pull() {
     assert_eq!(delta_status(&registry.client(), "app", &other.digest, base).await, 200);
     let path =
         |target: &Digest| registry.data().join(format!("deltas/sha256-{}-{}", target.hex(), base.hex()));
-    crate::cluster::until("the delta is stored", async || RealDisk.stat(&path(&other.digest)).is_ok()).await;
+    has_made(&registry.client(), 1).await;
     let delta = read_file(&RealDisk, &path(&other.digest), 1 << 20).unwrap();
     write_file_durable(&RealDisk, &path(wanted), &delta, false).unwrap();
 
@@ -222,7 +230,7 @@ async fn a_delta_that_gives_other_bytes_never_completes_a_pull() {
     // A file that is merely damaged is made again.
     write_file_durable(&RealDisk, &path(wanted), &delta[..delta.len() - 1], false).unwrap();
     assert_eq!(delta_status(&registry.client(), "app", wanted, base).await, 200);
-    assert_ne!(read_file(&RealDisk, &path(wanted), 1 << 20).ok(), Some(delta));
+    has_made(&registry.client(), 2).await;
 }
 
 #[tokio::test]
@@ -259,6 +267,7 @@ async fn an_upload_takes_a_delta_only_from_a_layer_of_its_repository() {
         (source.client(), target.client(), format!("/v2/app/blobs/{}", layer.digest));
     assert_eq!(source.get(&format!("{path}.similar")).send().await.expect(200).body, format!("{base}\n"));
     assert_eq!(delta_status(&source, "app", &layer.digest, base).await, 200);
+    has_made(&source, 1).await;
     let delta = source.get(&format!("{path}.delta?base={base}")).send().await.expect(200);
     let append = async |repository: &str, windows: &[u8]| {
         let upload =
@@ -313,10 +322,10 @@ async fn a_rule_with_a_bandwidth_limit_pushes_a_delta() {
 
 /// Members that have `app:1`. The first one sends pieces slowly, and has `app:2`.
 async fn swarm_behind_slow_member(secret: u8, zones: &[&str], old: &Image, new: &Image) -> Vec<Member> {
-    let (limit, mut members) = (SLOW_RATE.to_string(), Vec::<Member>::new());
+    let mut members = Vec::<Member>::new();
     for zone in zones {
         let first = members.first().map(|first| first.port);
-        let limit = if first.is_none() { &*limit } else { "100000000" };
+        let limit = if first.is_none() { "1MiB" } else { "100MiB" };
         let settings = [
             ("DOCKLESS_SWARM_COPIES", "1"),
             ("DOCKLESS_SWARM_UPLOAD_LIMIT", limit),
@@ -334,7 +343,7 @@ async fn swarm_behind_slow_member(secret: u8, zones: &[&str], old: &Image, new: 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_pass_a_delta_on_within_and_between_zones() {
-    let [old, new] = [1, 2].map(|version| release(Packing::Gzip, version));
+    let [old, new] = [1, 2].map(|version| release_of(100, Packing::Tar, version));
     for (secret, zones) in [(59, &["a"; 5][..]), (60, &["a", "b", "b"])] {
         let members = swarm_behind_slow_member(secret, zones, &old, &new).await;
         let clients = Vec::from_iter(members[1..].iter().map(|member| member.process.client()));

@@ -49,6 +49,11 @@ impl LinkSamples {
             .filter(|rate| is_of_link && is_steady && *rate > 0 && !self.was_fast(now))
     }
 
+    /// Whether nothing arrived during the latest sample.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.latest == Some(0)
+    }
+
     pub(crate) fn was_fast(&self, now: Duration) -> bool {
         now < self.fast_until
     }

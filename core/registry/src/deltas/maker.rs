@@ -79,7 +79,7 @@ impl LocalStorage {
     /// Answers a request whose caller may read the layer and all bases.
     pub(crate) async fn delta(self: &Arc<Self>, request: &DeltaRequest) -> Result<DeltaAnswer<Bytes>, Error> {
         let (DeltaRequest { repository, digest, offset, .. }, maker) = (request, &self.deltas.maker);
-        let Some(cache) = self.deltas.cache.as_ref().filter(|_| !request.bases.is_empty()) else {
+        let Some(cache) = self.deltas.cache.as_ref() else {
             return Ok(DeltaAnswer::Declined);
         };
         let clock = &self.runtime.clock;

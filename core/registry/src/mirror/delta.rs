@@ -46,8 +46,9 @@ pub(super) struct Status<'a> {
     /// Set while it is an exchange of pieces.
     pub(super) file: Option<&'a Weak<dyn ArrivingFile>>,
     pub(super) offset: u64,
-    /// Its own rate in bytes per second, and the bytes that the whole node has received.
-    pub(super) rate: u64,
+    /// Its own rate in bytes per second; `None` before its first bytes.
+    pub(super) rate: Option<u64>,
+    /// The bytes that the whole node has received.
     pub(super) total: u64,
 }
 
@@ -60,11 +61,12 @@ pub(super) struct DeltaSwitch {
     /// Counts the bytes of the delta, so that the transfer does not count as stalled.
     pub(super) arrived: Arc<AtomicU64>,
     link: LinkSamples,
-    /// The rate of the link when the sender was asked.
+    /// The latest rate that has shown a slow link, or the one at which the sender was asked; 0 if there was none.
     link_rate: u64,
+    lacks_base: bool,
     state: State,
     retry_after: Duration,
-    /// See [`Deltas::expect`](crate::deltas::Deltas::expect).
+    /// That of the delta, kept until the layer is stored.
     expected: Option<Arc<(RepositoryName, Digest)>>,
 }
 
@@ -79,7 +81,16 @@ enum State {
 impl DeltaSwitch {
     pub(super) fn new(local: Arc<LocalStorage>, arrived: Arc<AtomicU64>) -> Self {
         let (link, state) = (LinkSamples::default(), State::Measuring(Duration::ZERO));
-        Self { local, arrived, link, link_rate: 0, state, retry_after: RETRY_AFTER, expected: None }
+        Self {
+            local,
+            arrived,
+            link,
+            link_rate: 0,
+            lacks_base: false,
+            state,
+            retry_after: RETRY_AFTER,
+            expected: None,
+        }
     }
 
     /// The node itself has held the download up for this long.
@@ -87,19 +98,23 @@ impl DeltaSwitch {
         self.link.hold_up(time);
     }
 
-    /// Measures the link once the download has begun, and asks for a delta if that pays.
+    /// Measures the link and asks for a delta if that pays.
     pub(super) fn observe(&mut self, failover: &Failover, status: &Status<'_>) {
-        let Some(link_rate) = self.link.record(status.now, status.total) else { return };
-        let is_due = matches!(self.state, State::Measuring(from) if from <= status.now);
+        let measured = self.link.record(status.now, status.total);
+        let State::Measuring(due) = self.state else { return };
+        let link_rate = if self.link.was_fast(status.now) { 0 } else { measured.unwrap_or(self.link_rate) };
+        self.link_rate = link_rate;
+        let Some(own_rate) = status.rate.filter(|_| link_rate > 0 && due <= status.now) else { return };
         let is_long = failover.size.saturating_sub(status.offset) / link_rate >= REST_MIN.as_secs();
-        if !is_due
-            || !is_long
-            || self.local.deltas.unsupported.get(status.sender).is_some_and(|until| status.now < until)
-        {
+        // An exchange falls silent while the member that fetches for all waits for a delta. A node without a base then
+        // asks too, only to wait with it instead of turning to the far sender itself.
+        let has_reason = !self.lacks_base || status.file.is_some() && self.link.is_silent();
+        let is_unsupported =
+            || self.local.deltas.unsupported.get(status.sender).is_some_and(|until| status.now < until);
+        if !is_long || !has_reason || is_unsupported() {
             return;
         }
         let (repository, digest) = (failover.context.repository.clone(), failover.digest.clone());
-        self.expected = Some(self.local.deltas.expect(&repository, &digest));
         let download = DeltaDownload {
             local: self.local.clone(),
             source: failover.sources[status.source].source.clone(),
@@ -108,11 +123,11 @@ impl DeltaSwitch {
             size: failover.size,
             arrived: self.arrived.clone(),
             began: (status.now, status.offset),
-            plain_rate: status.rate.clamp(1, link_rate),
+            plain_rate: own_rate.clamp(1, link_rate),
             unread: Arc::default(),
+            expected: None,
         };
-        self.link_rate = link_rate;
-        self.state = State::Asking(ask(download, status.file.cloned()).boxed().shared());
+        self.state = State::Asking(ask(download, status.file.cloned(), self.lacks_base).boxed().shared());
     }
 
     /// The answer of the sender, if it is being asked. It must be passed to [`DeltaSwitch::accept`].
@@ -124,19 +139,19 @@ impl DeltaSwitch {
     pub(super) fn accept(&mut self, offer: Offer, now: Duration, offset: u64) -> Option<BlobStream> {
         match offer {
             Ok((download, batch)) if !self.link.was_fast(now) => {
-                self.state = State::Receiving;
+                (self.state, self.expected) = (State::Receiving, download.expected.clone());
                 return Some(download.into_stream(batch, offset));
             }
             Ok(_) | Err(DeltaFailure::Declined) => {
                 self.state = State::Measuring(now + self.retry_after);
                 self.retry_after *= 2;
             }
+            Err(DeltaFailure::NoBase) => (self.lacks_base, self.state) = (true, State::Measuring(now)),
             Err(error) => {
                 tracing::debug!(%error, "no delta is used for a layer; downloading all of it");
                 self.state = State::Over;
             }
         }
-        self.expected = None;
         None
     }
 
@@ -146,7 +161,7 @@ impl DeltaSwitch {
             State::Measuring(_) | State::Asking(_) => State::Measuring(Duration::ZERO),
             State::Receiving | State::Over => State::Over,
         };
-        (self.link, self.expected) = Default::default();
+        (self.link, self.link_rate, self.expected) = Default::default();
     }
 
     /// The least rate with which another sender can win. A delta is silent while it is made, so any would beat it.
@@ -166,12 +181,18 @@ impl DeltaSwitch {
 
 /// Asks for the delta. A download from one sender can be resumed at any time, so it changes on a promise. An exchange
 /// cannot, and changes only when windows have arrived.
-async fn ask(mut download: DeltaDownload, file: Option<Weak<dyn ArrivingFile>>) -> Offer {
+async fn ask(mut download: DeltaDownload, file: Option<Weak<dyn ArrivingFile>>, lacks_base: bool) -> Offer {
+    if lacks_base {
+        // The sender answers once its own delta has arrived.
+        return download.next_batch().await.and(Err(DeltaFailure::Unrequested));
+    }
     let DeltaRequest { repository, digest, .. } = &download.request;
     download.request.bases = download.local.delta_bases(repository, digest, DELTA_BASES_MAX).await?;
     if download.request.bases.is_empty() {
         return Err(DeltaFailure::NoBase);
     }
+    download.expected =
+        Some(download.local.deltas.expect(&download.request.repository, &download.request.digest));
     let Some(file) = file else { return download.ask().await.map(|()| (download, Batch::default())) };
     let is_shared = || file.upgrade().is_some_and(|file| file.received_by_neighbours() > 0);
     let (pause, clock) = ((!is_shared()).then(|| Pause::begin(&file)), download.local.runtime.clock.clone());

@@ -293,7 +293,7 @@ impl Trials {
 
     fn observe_link(&mut self, offset: u64) {
         let now = self.active_at;
-        let Some((delta, rate)) = self.delta.as_mut().zip(self.progress.rate(now)) else { return };
+        let (Some(delta), rate) = (&mut self.delta, self.progress.rate(now)) else { return };
         let (total, file) =
             (lock(&self.downloads.pace).total, self.file.as_ref().filter(|file| file.strong_count() > 0));
         delta.observe(

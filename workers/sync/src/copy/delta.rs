@@ -26,7 +26,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 const SECONDS_MIN: u64 = 2;
 
 /// The limits of the wait for the next windows, which is half of the time for the layer itself.
-const PATIENCE_MIN: Duration = Duration::from_secs(3);
+const PATIENCE_MIN: Duration = Duration::from_secs(5);
 const PATIENCE_MAX: Duration = Duration::from_secs(600);
 
 /// A layer that both registries have, and how long the source may take to make windows from it.

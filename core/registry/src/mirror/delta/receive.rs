@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_delta::{DeltaError, Window};
+use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::timeout;
 use dockless_store::{Blob, READ_BYTES_MAX};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -29,7 +30,7 @@ const UNSUPPORTED_FOR: Duration = Duration::from_secs(3_600);
 
 /// The limits of the time that a delta may take to begin, which is half of that for the layer itself. A transfer
 /// fails after three silent minutes.
-const PATIENCE_MIN: Duration = Duration::from_secs(3);
+const PATIENCE_MIN: Duration = Duration::from_secs(5);
 const PATIENCE_MAX: Duration = Duration::from_secs(150);
 
 /// Why a layer does not arrive as a delta.
@@ -82,6 +83,8 @@ pub(in crate::mirror) struct DeltaDownload {
     pub(super) began: (Duration, u64),
     /// The bytes per second at which the layer itself arrived.
     pub(super) plain_rate: u64,
+    /// See [`Deltas::expect`](crate::deltas::Deltas::expect).
+    pub(super) expected: Option<Arc<(RepositoryName, Digest)>>,
     /// The windows of a response that has begun.
     pub(super) unread: Arc<Mutex<Option<BlobStream>>>,
 }
