@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use dockless_registry::access::decode_text;
+use dockless_rest::node::Status;
 use dockless_rest::replication::RuleStatus;
 use dockless_rest::settings::{AppliedSettings, NewSettings, StoredSettings};
 use dockless_runtime::disk::{RealDisk, read_file_or_pipe};
@@ -69,6 +70,11 @@ impl MoveIn {
             });
         }
         let rule = self.rule(&name, address, path, before.clone()).await?;
+        if before.is_none() && rule.contains_key("username") && !client.get::<Status>("status").await?.login {
+            output::note(
+                "warning: this node needs no login, so everybody who reaches it can pull the moved images",
+            );
+        }
         set_rule(&mut client, &name, Some(rule)).await?;
         let mut status = replicate::compare(&mut client, &name).await?;
         let copied =

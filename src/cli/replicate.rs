@@ -73,7 +73,7 @@ pub(super) fn report(node: &NodeArgs, status: &RuleStatus) -> Result<(), Failure
             .map(|(count, what)| format!(", {count} {what}"))
             .collect();
         output::line(&format!(
-            "{equal} tags equal, {copied} copied, {kept} differ, {} failed{rare}",
+            "tags: {equal} equal, {copied} copied, {kept} differ, {} failed{rare}",
             status.failed
         ))?;
     }
@@ -87,7 +87,7 @@ pub(super) fn report(node: &NodeArgs, status: &RuleStatus) -> Result<(), Failure
 pub(super) fn summary(status: &RuleStatus, now_ms: u64) -> String {
     let state = match (status.behind_since_ms, &status.comparison) {
         (Some(_), _) => {
-            format!("{} tags pending, {} behind", status.pending, output::elapsed(status.lag_seconds(now_ms)))
+            format!("{} pending, {} behind", status.pending, output::elapsed(status.lag_seconds(now_ms)))
         }
         (None, None) => "has not run yet".to_owned(),
         (None, Some(Comparison { finished_ms, .. })) => {

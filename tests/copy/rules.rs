@@ -40,7 +40,7 @@ async fn changes_during_an_outage_arrive_after_a_restart() {
     push(&node, "team/app:v3", &image(3)).await;
     on(&node.data(), &["rm", "team/app:v1"]).expect(0);
     until("the failures are reported", async || rule_status(&node)["failed"] == 2).await;
-    assert!(on(&node.data(), &["status"]).stdout.contains("2 tags pending"));
+    assert!(on(&node.data(), &["status"]).stdout.contains("2 pending"));
     for (path, text) in
         [("/metrics", "dockless_replication_pending{rule=\"r\"} 2"), ("/activity", "cannot be reached")]
     {

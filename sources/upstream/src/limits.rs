@@ -102,6 +102,11 @@ impl Limits {
         Some(after.saturating_sub(now)).filter(|left| !left.is_zero())
     }
 
+    /// Lets requests of a kind be sent again.
+    pub(crate) fn end_pause(&self, operation: Operation) {
+        self.state().paused_until.remove(&operation);
+    }
+
     /// The remaining pulls, if the registry reports them.
     pub(crate) fn pulls(&self) -> Option<Pulls> {
         self.state().pulls

@@ -16,8 +16,8 @@ use dockless_registry::{
     BlobStream, BlobUpload, CopyEndpoint, DeltaAnswer, DeltaRequest, Manifest, STORED_HEADER, SourceError,
     TagCondition, WITH_EARLIER,
 };
-use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
+use dockless_runtime::{Lru, Runtime};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use reqwest::{Response, Url};
 use serde::Deserialize;
@@ -37,6 +37,9 @@ use crate::upstream::{
 /// The longest pause after 429 that a request waits for. After a longer one, it fails.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
+/// The long pauses that are remembered.
+const PAUSED_MAX: usize = 10_000;
+
 /// How often a request is sent while it gets 429.
 const ATTEMPTS_MAX: usize = 4;
 
@@ -48,6 +51,8 @@ const SHOWN_MAX: usize = 300;
 pub struct RemoteRegistry {
     client: Arc<UpstreamClient>,
     name: String,
+    /// The ends of long pauses after 429, by kind of request and repository.
+    paused_until: Lru<(Operation, String), Duration>,
 }
 
 #[derive(Deserialize)]
@@ -63,7 +68,7 @@ impl RemoteRegistry {
     pub fn new(runtime: Runtime, settings: Settings) -> Result<Self, UpstreamSetupError> {
         let name = settings.address.host();
         let client = UpstreamClient::new(runtime, settings, UpstreamMetrics::default())?;
-        Ok(Self { client: Arc::new(client), name })
+        Ok(Self { client: Arc::new(client), name, paused_until: Lru::new(PAUSED_MAX) })
     }
 
     /// The node with this admin socket.
@@ -72,7 +77,11 @@ impl RemoteRegistry {
     /// If the HTTP client cannot be created.
     pub fn at_socket(runtime: Runtime, socket: &Path) -> Result<Self, UpstreamSetupError> {
         let client = UpstreamClient::at_socket(runtime, socket)?;
-        Ok(Self { client: Arc::new(client), name: "this node".to_owned() })
+        Ok(Self {
+            client: Arc::new(client),
+            name: "this node".to_owned(),
+            paused_until: Lru::new(PAUSED_MAX),
+        })
     }
 
     /// The login that applies to a repository now. A credential helper is asked for it.
@@ -85,7 +94,8 @@ impl RemoteRegistry {
 
     /// Sends a request that changes nothing, and returns the response whatever its status.
     async fn read(&self, request: &Request<'_>) -> Result<Response, SourceError> {
-        self.patiently(request.operation(), || Box::pin(self.client.exchange(request))).await
+        self.patiently((request.operation(), request.repository), || Box::pin(self.client.exchange(request)))
+            .await
     }
 
     /// Sends a request that changes something, and returns the response whatever its status.
@@ -93,32 +103,44 @@ impl RemoteRegistry {
         let send = || async {
             Box::pin(self.client.write(write, body.clone())).await.map_err(|why| self.failed(&why))
         };
-        self.patiently(Operation::Write, send).await
+        self.patiently((Operation::Write, write.repository), send).await
     }
 
-    /// Waits for the short pauses that the registry asks for.
+    /// Waits for the short pauses that the registry asks for. A longer one holds only for the repository that got it,
+    /// because some registries limit each by itself.
     async fn patiently<F: Future<Output = Result<Response, SourceError>>>(
         &self,
-        operation: Operation,
+        (operation, repository): (Operation, &str),
         send: impl Fn() -> F,
     ) -> Result<Response, SourceError> {
-        let (clock, mut attempts) = (&self.client.runtime.clock, 0);
+        let (clock, limits) = (&self.client.runtime.clock, &self.client.limits);
+        let (key, mut attempts) = ((operation, repository.to_owned()), 0);
         loop {
-            if let Some(pause) = self.client.limits.pause(operation, clock.monotonic()) {
-                if pause > PAUSE_MAX {
-                    return Err(SourceError::Refused(format!(
-                        "{} answered 429 Too Many Requests, and accepts no more such requests for {} s",
-                        self.name,
-                        pause.as_secs()
-                    )));
-                }
-                clock.sleep(pause).await;
+            if let Some(left) =
+                self.paused_until.get(&key).and_then(|until| until.checked_sub(clock.monotonic()))
+            {
+                return Err(SourceError::Refused(format!(
+                    "{} answered 429 Too Many Requests, and accepts no more such requests for {} s",
+                    self.name,
+                    left.as_secs()
+                )));
+            }
+            match limits.pause(operation, clock.monotonic()) {
+                Some(pause) if pause > PAUSE_MAX => limits.end_pause(operation),
+                Some(pause) => clock.sleep(pause).await,
+                None => {}
             }
             attempts += 1;
             match send().await {
-                Ok(answer) if answer.status() == StatusCode::TOO_MANY_REQUESTS && attempts < ATTEMPTS_MAX => {
+                Ok(answer) if answer.status() == StatusCode::TOO_MANY_REQUESTS => {
+                    let now = clock.monotonic();
+                    match limits.pause(operation, now).filter(|pause| *pause > PAUSE_MAX) {
+                        Some(pause) => self.paused_until.insert(key.clone(), now + pause),
+                        None if attempts >= ATTEMPTS_MAX => return Ok(answer),
+                        None => {}
+                    }
                 }
-                // Another request has got a longer pause meanwhile.
+                // Another request has got a pause meanwhile.
                 Err(SourceError::Refused(_)) if attempts < ATTEMPTS_MAX => {}
                 sent => return sent,
             }
@@ -269,7 +291,7 @@ impl CopyEndpoint for RemoteRegistry {
                 Ok(Some(listed)) => names.extend(listed),
                 Ok(None) => return Err(SourceError::Refused(format!("{} has no catalog", self.name))),
                 Err(SourceError::Denied(_)) => {
-                    return Err(self.denial("read the catalog", "with a refusal").await);
+                    return Err(self.denial("read the catalog", "401 or 403").await);
                 }
                 Err(error) => return Err(error),
             }
@@ -287,7 +309,7 @@ impl CopyEndpoint for RemoteRegistry {
             .await
         {
             Err(SourceError::Denied(_)) => {
-                Err(self.denial(&format!("read {repository}"), "with a refusal").await)
+                Err(self.denial(&format!("read {repository}"), "401 or 403").await)
             }
             listed => Ok(listed?.map(|names| names.iter().filter_map(|tag| Tag::parse(tag).ok()).collect())),
         }

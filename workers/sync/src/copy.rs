@@ -16,7 +16,7 @@ use std::sync::atomic::AtomicU64;
 
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_registry::{CopyEndpoint, SourceError, TagCondition};
+use dockless_registry::{CopyEndpoint, SourceError, TagCondition, signature_tags};
 use dockless_runtime::{Lru, Runtime};
 use futures_util::stream::{self, StreamExt as _};
 
@@ -191,6 +191,12 @@ impl Copier {
     /// Returns whether the target lacked the manifest.
     async fn copy_manifest(&self, route: &Route, part: &Part) -> Result<bool, SourceError> {
         let name = Reference::Digest(part.manifest.digest.clone());
+        // Some registries lose one of two referrers of a manifest that are pushed at once.
+        let list = part.facts.subject.as_ref().and_then(|subject| signature_tags(subject).into_iter().next());
+        let _alone = match list {
+            Some(tag) => Some(self.tag_lock(route, &tag).lock_owned().await),
+            None => None,
+        };
         if self.target.ask(|target| target.resolve(&route.to, &name, true)).await?.is_some() {
             return Ok(false);
         }

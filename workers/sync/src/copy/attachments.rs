@@ -162,7 +162,7 @@ impl Copier {
     }
 
     /// Two tags of one image are copied at once, and most registries have no conditional requests.
-    fn tag_lock(&self, route: &Route, tag: &Tag) -> std::sync::Arc<tokio::sync::Mutex<()>> {
+    pub(super) fn tag_lock(&self, route: &Route, tag: &Tag) -> std::sync::Arc<tokio::sync::Mutex<()>> {
         self.tag_locks.get_or_insert_with(&(route.to.clone(), tag.clone()), 0, Default::default)
     }
 }
