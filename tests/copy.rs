@@ -173,7 +173,7 @@ async fn a_stored_login_is_used_until_it_expires() {
     let between = as_user(&["copy", &format!("{host}/you/app"), &format!("{host}/you/other"), "--json"]);
     assert_eq!(between.expect(0).json()["bytes"], 0, "mounted");
     send("theirs/app").expect(1).assert_stderr("cannot push to theirs/app");
-    on(&other.data(), &["user", "passwd", "you"]).expect(0);
+    on(&other.data(), &["user", "password", "you"]).expect(0);
     send("you/app").expect(1).assert_stderr("rejects the login of the user you");
     as_user(&["logout", &host]).expect(0);
     as_user(&["logout", &host]).expect(3);
@@ -227,6 +227,16 @@ async fn what_the_target_only_passes_on_is_copied() {
     apply(&node, "# none").expect(0);
     assert!(has(&node.client(), "app:2", &image(2)).await);
     assert_blobs(&node.client(), "app", &image(2)).await;
+}
+
+#[tokio::test]
+async fn naming_a_blob_in_a_manifest_does_not_get_it_mounted() {
+    let (node, other, secret) = (start(), start(), image(1));
+    push(&other, "secret:1", &secret).await;
+    node.client().push_manifest("app", "1", &secret.manifest).await;
+    copy(&node, "app:1", &other.address().to_string(), &[]).expect(1).assert_stderr("lacks the blob");
+    let config = format!("/v2/app/blobs/{}", secret.config.digest);
+    assert_eq!(other.client().get(&config).send().await.status, 404);
 }
 
 #[test]

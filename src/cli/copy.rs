@@ -12,7 +12,7 @@ use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{CopyEndpoint, SourceError, signature_subject};
 use dockless_runtime::Runtime;
 use dockless_store::DataDirectory;
-use dockless_sync::{Copied, Copier, IMAGES_AT_ONCE, Listed, Listing, Options, Route};
+use dockless_sync::{Copied, Copier, IMAGES_AT_ONCE, Listed, Options, Route};
 use dockless_upstream::RemoteRegistry;
 use futures_util::stream::{self, StreamExt as _};
 use serde::Serialize;
@@ -220,21 +220,12 @@ impl Run<'_> {
             Selection::Image(route, image, tag) => {
                 return self.copy_all(vec![Task { route: Arc::new(route), image, tag }], true).await;
             }
-            Selection::Tags(route, tags) => {
-                let from = route.from.clone();
-                match self.copier.list_tags(route, &[tags]).await {
-                    Ok(listed) => Listing { repositories: Vec::from_iter(listed), ..Listing::default() },
-                    Err(error) => Listing { failures: vec![(Some(from), error)], ..Listing::default() },
-                }
-            }
+            Selection::Tags(route, tags) => self.copier.list_repository(route, &[tags]).await,
             Selection::Set(images) => self.copier.list(&images).await,
         };
         for (repository, error) in listing.failures {
-            let (name, hint) = match repository {
-                Some(repository) => (format!("{}{repository}", self.source.prefix), ""),
-                None => (self.command.source.clone(), "; without a catalog, name each repository"),
-            };
-            fail(&mut self.report, name, format!("{error}{hint}"));
+            let name = repository.map(|repository| format!("{}{repository}", self.source.prefix));
+            fail(&mut self.report, name.unwrap_or_else(|| self.command.source.clone()), error.to_string());
         }
         let tasks = listing.repositories.into_iter().flat_map(|Listed { route, tags }| {
             tags.into_iter().map(move |tag| Task {

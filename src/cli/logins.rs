@@ -109,18 +109,18 @@ impl ClientFiles {
     }
 }
 
+/// Whether `HOST` or `HOST:PORT` is this machine.
+pub(super) fn is_loopback(host: &str) -> bool {
+    let name = host.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(host, |(name, _)| name);
+    name == "localhost"
+        || name.trim_matches(['[', ']']).parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+}
+
 /// The registry at the beginning of a text, and the rest. As for docker, one on this machine may lack TLS.
 pub(super) async fn split_address(text: &str) -> Result<(UpstreamAddress, &str), Failure> {
     let split = |text| UpstreamAddress::split(text).map_err(|error| Failure::usage(error.to_string()));
     let (address, rest) = split(text)?;
-    let host = address.host();
-    let name = host
-        .rsplit_once(':')
-        .filter(|(_, port)| !port.ends_with(']'))
-        .map_or(host.as_str(), |(name, _)| name);
-    let is_loopback = name == "localhost"
-        || name.trim_matches(['[', ']']).parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
-    if text.contains("://") || !is_loopback {
+    if text.contains("://") || !is_loopback(&address.host()) {
         return Ok((address, rest));
     }
     let plain = format!("http://{}", text.split('/').next().unwrap_or_default());

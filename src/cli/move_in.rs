@@ -1,5 +1,6 @@
 //! `dockless move-in`: takes over the images of a running registry, with a replication rule that it adds and removes.
 
+use std::collections::HashSet;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -60,6 +61,15 @@ impl MoveIn {
         let name = format!("move-in-{}/{path}", address.host());
         let name =
             name.trim_end_matches('/').replace(|one: char| !one.is_ascii_alphanumeric() && one != '.', "-");
+        if logins::is_loopback(&address.host())
+            && self.node.remote.as_ref().is_some_and(|node| !logins::is_loopback(&node.address()))
+        {
+            return Err(Failure::usage(format!(
+                "for the node of `--host`, `{}` is its own machine",
+                self.registry
+            ))
+            .hint("name the old registry by an address that the node can reach"));
+        }
         let mut client = self.node.connect().await?;
         let before = stored_rule(&mut client, &name).await?;
         if self.finish && before.is_none() {
@@ -114,6 +124,17 @@ impl MoveIn {
         path: &str,
         before: Option<Table>,
     ) -> Result<Table, Failure> {
+        let mut names: Vec<Value> = self.repositories()?.into_iter().map(Value::String).collect();
+        // Names are added to a move. One without any has all repositories already.
+        match before.as_ref().map(|rule| rule.get("repositories").and_then(Value::as_array)) {
+            Some(Some(known)) => {
+                let given: HashSet<_> = known.iter().filter_map(Value::as_str).collect();
+                names.retain(|name| name.as_str().is_none_or(|name| !given.contains(name)));
+                names.splice(..0, known.iter().cloned());
+            }
+            Some(None) => names.clear(),
+            None => {}
+        }
         let mut rule = before.unwrap_or_default();
         let mut set = |field: &str, value: Value| drop(rule.insert(field.to_owned(), value));
         let from = format!("{}/{path}", address.origin());
@@ -123,7 +144,6 @@ impl MoveIn {
         if !path.is_empty() {
             set("prefix", path.into());
         }
-        let names = self.repositories()?;
         if !names.is_empty() {
             set("repositories", names.into());
         }

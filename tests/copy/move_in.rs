@@ -64,3 +64,23 @@ async fn a_move_ends_only_when_nothing_fails() {
     on(&node.data(), &["move-in", &address, "--finish"]).expect(1).assert_stderr("cannot be reached");
     assert_eq!(super::rule_status(&node)["failed"], 2);
 }
+
+#[tokio::test]
+async fn a_repeated_move_adds_names_and_brings_back_nothing_that_was_deleted() {
+    let (node, old) = (start(), start());
+    let (client, signature) = (node.client(), format!("a:sha256-{}.sig", image(1).manifest.digest.hex()));
+    for (name, seed) in [("a:1", 1), (signature.as_str(), 2), ("a:again", 3), ("b:1", 4), ("b:early", 4)] {
+        push(&old, name, &image(seed)).await;
+    }
+    push(&node, "b:early", &image(5)).await;
+    on(&node.data(), &["rm", "b:early"]).expect(0);
+    move_in(&node, &old, &["a"]).expect(0);
+    on(&node.data(), &["rm", &signature]).expect(0);
+    on(&old.data(), &["rm", "a:again"]).expect(0);
+    move_in(&node, &old, &["b"]).expect(0);
+    push(&old, "a:again", &image(6)).await;
+    assert_eq!(digest(&client, "b:early").await, None);
+    move_in(&node, &old, &["--finish"]).expect(0);
+    assert!(has(&client, "a:again", &image(6)).await && has(&client, "b:1", &image(4)).await);
+    assert_eq!((digest(&client, &signature).await, digest(&client, "b:early").await), (None, None));
+}

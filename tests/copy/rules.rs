@@ -122,6 +122,22 @@ async fn a_pull_keeps_its_limit_and_deletes_only_if_asked() {
     assert_eq!(digest(&node.client(), "copy/app:2").await, None);
 }
 
+#[tokio::test]
+async fn going_back_after_a_deletion_is_passed_on() {
+    let (node, other) = (start(), start());
+    apply(&node, &rule("to", &other, "")).expect(0);
+    let run = |words: &[&str]| on(&node.data(), words).expect(0);
+    for seed in [1, 2] {
+        push(&node, "app:1", &image(seed)).await;
+        run(&["replicate", "r"]);
+    }
+    for words in [&["rm", "app:1"][..], &["tag", &format!("app@{}", image(1).manifest.digest), "1"]] {
+        run(words);
+        run(&["replicate", "r"]);
+    }
+    assert!(has(&other.client(), "app:1", &image(1)).await);
+}
+
 #[test]
 fn a_wrong_rule_is_refused_with_its_cause() {
     let node = start();

@@ -46,6 +46,9 @@ pub trait CopyEndpoint: Send + Sync {
     /// Checks that it answers, and accepts the login if there is one.
     async fn check(&self) -> Result<(), SourceError>;
 
+    /// How many of its lists have come with the warning that a member which may have more does not answer.
+    fn incomplete_lists(&self) -> u64;
+
     /// All repositories that it lists.
     async fn repositories(&self) -> Result<Vec<RepositoryName>, SourceError>;
 

@@ -5,6 +5,7 @@ mod authenticate;
 mod write;
 
 use std::fmt::Display;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -69,6 +70,8 @@ pub(crate) struct UpstreamClient {
     pub(crate) limits: Limits,
     metrics: UpstreamMetrics,
     problem: Mutex<Option<String>>,
+    /// The responses of a swarm that warn of missing entries.
+    pub(crate) incomplete_lists: Arc<AtomicU64>,
     /// For the cluster of an agent: its servers, and the login there.
     pub(crate) cluster: Option<(Arc<Servers>, ClusterLogin)>,
     /// For the registry beside a node: no request goes to another address, so redirects and challenges are errors.
@@ -164,6 +167,7 @@ impl UpstreamClient {
             limits,
             metrics,
             problem,
+            incomplete_lists: Arc::default(),
             cluster: None,
             is_direct: false,
         })
@@ -184,6 +188,7 @@ impl UpstreamClient {
             limits: Limits::default(),
             metrics: self.metrics.clone(),
             problem: Mutex::default(),
+            incomplete_lists: self.incomplete_lists.clone(),
             cluster: None,
             is_direct: self.is_direct,
         }
@@ -425,6 +430,9 @@ impl UpstreamClient {
         let (name, status) = (self.address.name(), answer.status());
         let labels = [("upstream", name.to_owned()), ("status", status.as_str().to_owned())];
         self.metrics.requests.get_or_create(&labels).inc();
+        if may_be_incomplete(answer) {
+            self.incomplete_lists.fetch_add(1, Ordering::Relaxed);
+        }
         if self.is_own(answer.url()) {
             let clock = &self.runtime.clock;
             self.limits.learn(operation, status, answer.headers(), clock.monotonic(), clock.unix_ms());
@@ -474,6 +482,13 @@ impl UpstreamClient {
         }
         Ok(all.freeze())
     }
+}
+
+/// Whether a list of Dockless may lack what an absent member has.
+pub(crate) fn may_be_incomplete(answer: &Response) -> bool {
+    let mut warnings =
+        answer.headers().get_all(header::WARNING).iter().filter_map(|value| value.to_str().ok());
+    warnings.any(|warning| warning.contains("may be incomplete"))
 }
 
 /// Whether a response is HTML, which gateways send and registries do not.

@@ -24,7 +24,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::blob::Download;
-use crate::client::{CATALOG, Request, UpstreamClient, Write, is_web_page};
+use crate::client::{CATALOG, Request, UpstreamClient, Write, is_web_page, may_be_incomplete};
 use crate::error::{RequestError, UpstreamSetupError};
 use crate::limits::Operation;
 use crate::login::Credentials;
@@ -281,6 +281,10 @@ impl CopyEndpoint for RemoteRegistry {
         }
     }
 
+    fn incomplete_lists(&self) -> u64 {
+        self.client.incomplete_lists.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     async fn repositories(&self) -> Result<Vec<RepositoryName>, SourceError> {
         let (partial, mut names) = (self.client.with_each_partial_account(), BTreeSet::new());
         let whole = Some(&*self.client).filter(|client| partial.is_empty() || client.account("").is_some());
@@ -289,11 +293,18 @@ impl CopyEndpoint for RemoteRegistry {
         for client in partial.iter().chain(whole) {
             match UpstreamRegistry::list(client, "", &catalog, |page: Catalog| page.repositories).await {
                 Ok(Some(listed)) => names.extend(listed),
-                Ok(None) => return Err(SourceError::Refused(format!("{} has no catalog", self.name))),
-                Err(SourceError::Denied(_)) => {
-                    return Err(self.denial("read the catalog", "401 or 403").await);
+                Ok(None) => {
+                    return Err(SourceError::Refused(format!(
+                        "{} has no catalog: name the repositories",
+                        self.name
+                    )));
                 }
-                Err(error) => return Err(error),
+                Err(SourceError::Denied(_)) => {
+                    return Err(self
+                        .denial("read the catalog (naming the repositories needs none)", "401 or 403")
+                        .await);
+                }
+                Err(error) => return self.check().await.and(Err(error)),
             }
         }
         let parse = |name: &String| {
@@ -376,6 +387,12 @@ impl CopyEndpoint for RemoteRegistry {
         if !answer.status().is_success() {
             return Err(self.refusal(answer, &format!("list the referrers in {repository}")).await);
         }
+        if may_be_incomplete(&answer) {
+            return Err(SourceError::Unavailable(format!(
+                "{} cannot list all referrers at present",
+                self.name
+            )));
+        }
         let index = UpstreamRegistry::join_referrer_pages(&self.client, answer, repository, &rest).await?;
         let invalid =
             |error| SourceError::Refused(format!("{} returned invalid referrers: {error}", self.name));
@@ -391,8 +408,8 @@ impl CopyEndpoint for RemoteRegistry {
         let request = Request { method: Method::HEAD, repository, rest: &rest, headers: HeaderMap::new() };
         let answer = self.read(&request).await?;
         match answer.status().as_u16() {
-            200 if !is_web_page(&answer) => Ok(length(&answer)),
-            401 | 403 | 404 => Ok(None),
+            200 if !is_web_page(&answer) => Ok(Some(length(&answer).unwrap_or(0))),
+            404 => self.client.evaluate(&request, answer).await.map(|_| None),
             _ => Err(self.refusal(answer, &format!("read {repository}")).await),
         }
     }

@@ -1,6 +1,9 @@
 //! This node as the source or target of a replication rule. What is read from it passes the trust policy.
 
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -10,6 +13,7 @@ use dockless_registry::{
     Manifest, PAGE_ITEMS_MAX, PutRequest, RequestContext, SourceError, TagCondition, UploadId,
     signature_subject,
 };
+use dockless_runtime::Clock;
 use futures_util::stream::{self, StreamExt as _};
 
 pub(crate) struct LocalRegistry {
@@ -17,11 +21,34 @@ pub(crate) struct LocalRegistry {
     caller: Caller,
     /// The time that new tags get. In a swarm, a push at the same moment to another member then wins.
     pushed_ms: Option<u64>,
+    /// As the target, it has only the blobs that are linked on this node.
+    is_target: bool,
+    clock: Arc<dyn Clock>,
+    incomplete_lists: AtomicU64,
 }
 
 impl LocalRegistry {
-    pub(crate) fn new(registry: InternalRegistry, pushed_ms: Option<u64>) -> Self {
-        Self { registry, caller: Caller::administrator(), pushed_ms }
+    pub(crate) fn new(
+        registry: InternalRegistry,
+        clock: Arc<dyn Clock>,
+        is_target: bool,
+        pushed_ms: Option<u64>,
+    ) -> Self {
+        Self {
+            registry,
+            caller: Caller::administrator(),
+            pushed_ms,
+            is_target,
+            clock,
+            incomplete_lists: AtomicU64::new(0),
+        }
+    }
+
+    /// Counts a list that was `begun` at this time, if it may lack what an absent member has.
+    fn note_list(&self, repository: Option<&RepositoryName>, begun: Duration) {
+        if !self.registry.is_list_complete(repository, begun) {
+            self.incomplete_lists.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     async fn receive(
@@ -82,24 +109,35 @@ impl CopyEndpoint for LocalRegistry {
         self.registry.snapshot().map(drop).map_err(failed)
     }
 
+    fn incomplete_lists(&self) -> u64 {
+        self.incomplete_lists.load(Ordering::Relaxed)
+    }
+
     async fn repositories(&self) -> Result<Vec<RepositoryName>, SourceError> {
-        let (mut all, mut last) = (Vec::new(), None::<String>);
+        let (mut all, mut last, begun) = (Vec::new(), None::<String>, self.clock.monotonic());
         loop {
             let page = self.registry.repositories(PAGE_ITEMS_MAX, last.as_deref()).await.map_err(failed)?;
             all.extend(page.items.into_iter().filter(|one| self.registry.holds_own_images(one)));
-            let Some(next) = page.next else { return Ok(all) };
+            let Some(next) = page.next else {
+                self.note_list(None, begun);
+                return Ok(all);
+            };
             last = Some(next);
         }
     }
 
     async fn tags(&self, repository: &RepositoryName) -> Result<Option<Vec<Tag>>, SourceError> {
         let (context, mut all, mut last) = (RequestContext::by_owner(repository), Vec::new(), None::<String>);
+        let begun = self.clock.monotonic();
         loop {
             let Some(page) = found(self.registry.tags(&context, None, last.as_deref()).await)? else {
                 return Ok(None);
             };
             all.extend(page.items);
-            let Some(next) = page.next else { return Ok(Some(all)) };
+            let Some(next) = page.next else {
+                self.note_list(Some(repository), begun);
+                return Ok(Some(all));
+            };
             last = Some(next);
         }
     }
@@ -160,7 +198,9 @@ impl CopyEndpoint for LocalRegistry {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Option<u64>, SourceError> {
-        if self.registry.snapshot().map_err(failed)?.blob(repository, digest).map_err(failed)?.is_none() {
+        if self.is_target
+            && self.registry.snapshot().map_err(failed)?.blob(repository, digest).map_err(failed)?.is_none()
+        {
             return Ok(None);
         }
         found(self.registry.blob_size(&RequestContext::by_owner(repository), digest).await)
@@ -226,10 +266,12 @@ impl CopyEndpoint for LocalRegistry {
         &self,
         repository: &RepositoryName,
         digest: &Digest,
-        _: Option<&RepositoryName>,
+        from: Option<&RepositoryName>,
     ) -> Result<Option<BlobUpload>, SourceError> {
         self.registry.check_not_mirrored(repository).map_err(failed)?;
-        if self.registry.gate(&self.caller).mount(repository, digest, None).await.map_err(failed)? {
+        // Not from any repository, whose private blobs the other registry could then ask for.
+        let from = from.or(Some(repository));
+        if self.registry.gate(&self.caller).mount(repository, digest, from).await.map_err(failed)? {
             return Ok(None);
         }
         let upload = self.registry.begin_upload(&self.caller, repository, Some(digest.algorithm())).await;

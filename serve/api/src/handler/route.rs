@@ -144,7 +144,7 @@ impl Handler {
             let message = "this is a node of Dockless: join its swarm instead";
             return Err(ApiError::new(StatusCode::LOOP_DETECTED, ErrorCode::Unsupported, message));
         }
-        let is_move = parts.headers.get(header::VIA).is_some_and(|via| via == dockless_registry::MOVE_IN_VIA);
+        let is_move = has_passed(&parts.headers, dockless_registry::MOVE_IN_VIA);
         if self.is_own(&parts.headers) || (is_move && self.registry.is_moving_in()) {
             let message = "this node sent a request to itself: it must not be its own upstream";
             return Err(ApiError::new(StatusCode::LOOP_DETECTED, ErrorCode::Unsupported, message));
@@ -255,9 +255,7 @@ impl Handler {
 
     /// Whether this node sent the request. Proxies between may have added to the header, or sent another one.
     fn is_own(&self, headers: &HeaderMap) -> bool {
-        let Some(own) = &self.settings.via else { return false };
-        let values = headers.get_all(header::VIA).iter().filter_map(|value| value.to_str().ok());
-        values.flat_map(|value| value.split(',')).any(|hop| hop.trim() == own)
+        self.settings.via.as_ref().is_some_and(|own| has_passed(headers, own))
     }
 
     /// Authenticates the request, or returns a challenge.
@@ -376,4 +374,10 @@ fn warn(doubt: &Doubt, used: &str) {
             "clients that come through a proxy are sent to {used} for a token, so their passwords cross the network unencrypted. If they speak HTTPS to the proxy, let it send `X-Forwarded-Proto`, or set `http.public_url`"
         ),
     }
+}
+
+/// Whether `Via` names this hop.
+fn has_passed(headers: &HeaderMap, hop: &str) -> bool {
+    let values = headers.get_all(header::VIA).iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).any(|passed| passed.trim() == hop)
 }

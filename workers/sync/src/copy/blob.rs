@@ -136,13 +136,18 @@ impl Copier {
         let holder = holder.filter(|holder| *holder != route.to);
         let _first = holder.is_none().then_some(first);
         let _permit = self.blobs.permits.acquire().await;
-        let added = if self.target.ask(|target| target.blob_size(&route.to, digest)).await?.is_some() {
+        let held = match self.target.ask(|target| target.blob_size(&route.to, digest)).await {
+            // Some registries deny a repository until it exists. The answer to the push tells.
+            Err(SourceError::Denied(_)) => None,
+            held => held?,
+        };
+        let added = if held.is_some() {
             None
-        } else if blob.foreign
-            && self.source.ask(|source| source.blob_size(&route.from, digest)).await?.is_none()
-        {
-            // Clients get it from the address in its descriptor.
-            return Ok(None);
+        } else if self.source.ask(|source| source.blob_size(&route.from, digest)).await?.is_none() {
+            // Clients get a foreign layer from the address in its descriptor. Any other must not be mounted, or naming a
+            // blob in a manifest would be enough to get it.
+            let lacks = format!("{} lacks the blob {digest}", self.source.endpoint.name());
+            return if blob.foreign { Ok(None) } else { Err(SourceError::Damaged(lacks)) };
         } else if self.options.is_dry_run {
             Some(if holder.is_some() { 0 } else { blob.size })
         } else {

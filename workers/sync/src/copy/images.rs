@@ -99,7 +99,7 @@ impl ImageSet {
 impl Copier {
     /// Lists the images of a set at the source, as far as that is possible.
     pub async fn list(&self, images: &ImageSet) -> Listing {
-        let mut listing = Listing::default();
+        let (mut listing, incomplete) = (Listing::default(), self.source.endpoint.incomplete_lists());
         let mut repositories: BTreeSet<_> =
             images.names.iter().filter_map(|name| images.source(name)).collect();
         if !images.patterns.is_empty() {
@@ -127,18 +127,32 @@ impl Copier {
                 Err(error) => listing.failures.push((Some(from), error)),
             }
         }
+        self.with_warning(listing, incomplete)
+    }
+
+    /// Lists the tags of one repository that match a pattern.
+    pub async fn list_repository(&self, route: Route, patterns: &[Pattern]) -> Listing {
+        let (mut listing, incomplete) = (Listing::default(), self.source.endpoint.incomplete_lists());
+        let from = route.from.clone();
+        match self.list_tags(route, patterns).await {
+            Ok(listed) => listing.repositories.extend(listed),
+            Err(error) => listing.failures.push((Some(from), error)),
+        }
+        self.with_warning(listing, incomplete)
+    }
+
+    /// Adds a failure if the source has warned of more incomplete lists than `before`.
+    fn with_warning(&self, mut listing: Listing, before: u64) -> Listing {
+        let source = &self.source.endpoint;
+        if source.incomplete_lists() > before {
+            let why = format!("the lists of {} may be incomplete: a member does not answer", source.name());
+            listing.failures.push((None, SourceError::Unavailable(why)));
+        }
         listing
     }
 
     /// The tags of a repository that match a pattern; `None` if the source does not have it.
-    ///
-    /// # Errors
-    /// If the list cannot be read to its end.
-    pub async fn list_tags(
-        &self,
-        mut route: Route,
-        patterns: &[Pattern],
-    ) -> Result<Option<Listed>, SourceError> {
+    async fn list_tags(&self, mut route: Route, patterns: &[Pattern]) -> Result<Option<Listed>, SourceError> {
         let Some(mut tags) = self.source.ask(|source| source.tags(&route.from)).await? else {
             return Ok(None);
         };

@@ -54,7 +54,8 @@ pub(crate) struct Plan {
     pub(super) parts: Vec<Part>,
     /// The tags of cosign, with their manifests.
     pub(super) signatures: Vec<(Tag, Digest)>,
-    pub(super) missing: Vec<String>,
+    /// The manifests that an index lists, and that the source lacks.
+    pub(crate) missing: Vec<String>,
 }
 
 impl Plan {

@@ -37,10 +37,16 @@ impl FallThrough {
         self.rule.images.source_of(repository)
     }
 
-    /// Whether the move has dealt with a tag. If this registry lacks it then, it was deleted here.
-    fn has_arrived(&self, there: &RepositoryName, tag: &Tag) -> Result<bool, SourceError> {
+    /// Whether the move has dealt with a tag, or it was pushed here. If this registry lacks it then, it was deleted here.
+    fn has_arrived(
+        &self,
+        here: &RepositoryName,
+        there: &RepositoryName,
+        tag: &Tag,
+    ) -> Result<bool, SourceError> {
         let inner = self.rule.images.inner(there).unwrap_or_default();
-        Ok(self.rows.record(inner, tag).map_err(failed)?.is_some())
+        Ok(self.rows.record(inner, tag).map_err(failed)?.is_some()
+            || self.rows.has_existed(here, tag).map_err(failed)?)
     }
 
     /// Tells the refusals that mean "no such image" from failures.
@@ -72,7 +78,7 @@ impl Source for FallThrough {
             if !self.rule.images.has_tag(tag) && !is_attachment(tag) {
                 return Ok(None);
             }
-            if self.has_arrived(&there, tag)? {
+            if self.has_arrived(&context.repository, &there, tag)? {
                 // It may have arrived since the node looked for it.
                 let stored = self.rows.ledger.view().and_then(|view| view.tag(&context.repository, tag));
                 let Some(digest) = stored.map_err(failed)? else { return Ok(None) };
@@ -141,7 +147,8 @@ impl Source for FallThrough {
         let view = self.rows.ledger.view().map_err(failed)?;
         tags.retain(|tag| {
             let is_deleted = || {
-                self.has_arrived(&there, tag) == Ok(true) && view.tag(&context.repository, tag) == Ok(None)
+                self.has_arrived(&context.repository, &there, tag) == Ok(true)
+                    && view.tag(&context.repository, tag) == Ok(None)
             };
             self.rule.images.has_tag(tag) && !is_deleted()
         });

@@ -62,8 +62,9 @@ impl<'a> Pass<'a> {
     pub(super) fn new(runner: &'a Runner, is_thorough: bool) -> Self {
         let (rule, runtime) = (&runner.rule, &runner.runtime);
         let pushed_ms = (rule.direction == Direction::MoveIn).then(|| runtime.clock.unix_ms());
-        let local: Arc<dyn CopyEndpoint> = Arc::new(LocalRegistry::new(runner.registry.clone(), pushed_ms));
         let is_push = rule.direction == Direction::Push;
+        let local: Arc<dyn CopyEndpoint> =
+            Arc::new(LocalRegistry::new(runner.registry.clone(), runtime.clock.clone(), !is_push, pushed_ms));
         let (source, target) =
             if is_push { (local, rule.remote.clone()) } else { (rule.remote.clone(), local) };
         let options = Options {
@@ -120,11 +121,12 @@ impl<'a> Pass<'a> {
         }
         failures.extend(listing.failures.iter().map(|(name, error)| match name {
             Some(name) => format!("{name}: {error}"),
-            None => format!("{error}; without a catalog, name the repositories"),
+            None => error.to_string(),
         }));
         if self.is_move() {
-            failures
-                .extend(listing.absent.iter().map(|name| format!("{name}: the repository does not exist")));
+            failures.extend(listing.absent.iter().map(|name| {
+                format!("{name}: the repository does not exist; remove it with `dockless settings`")
+            }));
         }
         (tasks, failures.into_iter().collect())
     }
@@ -132,7 +134,7 @@ impl<'a> Pass<'a> {
     /// The tasks for tags that have a record, but are no longer listed.
     fn former(&self, route: &Arc<Route>, tags: BTreeSet<Tag>) -> Vec<Task> {
         let tags = tags.into_iter().filter(|tag| self.runner.rule.images.has_tag(tag));
-        tags.filter(|tag| self.is_move() || !is_attachment(tag))
+        tags.filter(|tag| !self.is_move() && !is_attachment(tag))
             .map(|tag| Task { route: route.clone(), tag, is_due: true })
             .collect()
     }
@@ -170,11 +172,23 @@ impl<'a> Pass<'a> {
             self.copier.target_tag(route, tag).await?
         };
         let is_tagged = current.as_ref() == Some(&new.digest);
-        if is_tagged && is_unchanged && !self.is_thorough {
+        // What has arrived in a move and is missing now, such as a signature, was deleted on purpose.
+        if is_tagged && is_unchanged && (!self.is_thorough || self.is_move()) {
             return Ok(Some(Done::without_copy(Outcome::Equal, record)));
         }
         if !is_tagged && self.must_keep(task, &plan, current.as_ref(), record.as_ref()).await? {
+            // A rule that pushes back to the old registry shares the records of the move.
+            let same = record.filter(|record| record.digest == new.digest && !self.is_move());
+            new.moved_ms = same.and_then(|record| record.moved_ms);
             return Ok(Some(Done::without_copy(Outcome::Kept, Some(new))));
+        }
+        // Clients may push single platforms here, so only another registry's index counts as damaged.
+        if !is_tagged
+            && rule.direction != Direction::Push
+            && let Some(missing) = plan.missing.first()
+        {
+            let why = format!("the source lacks the platform {missing}; `dockless copy` takes the others");
+            return Err(SourceError::Damaged(why));
         }
         let copied = self.copier.copy_content(route, &plan, subject.is_none()).await?;
         if is_tagged {
@@ -219,7 +233,10 @@ impl<'a> Pass<'a> {
         record: Option<&Record>,
     ) -> Result<bool, SourceError> {
         let Task { route, tag, .. } = task;
-        let Some(current) = current else { return Ok(self.is_move() && record.is_some()) };
+        let Some(current) = current else {
+            return Ok(self.is_move()
+                && (record.is_some() || self.runner.rows.has_existed(&route.to, tag).map_err(failed)?));
+        };
         let copied = record.filter(|record| record.digest == *current);
         if self.is_move() {
             // A push of the same image counts too.
@@ -230,16 +247,25 @@ impl<'a> Pass<'a> {
         if copied.is_some() {
             return Ok(false);
         }
-        // Only the target has changed, or it has had this image already and is ahead.
-        Ok(record.is_some_and(|record| record.digest == *plan.digest())
-            || self.copier.target.ask(|target| target.earlier(&route.to, tag)).await?.contains(plan.digest()))
+        if record.is_some_and(|record| record.digest == *plan.digest()) {
+            return Ok(true);
+        }
+        // The target is ahead if it has had this image already, unless the source has gone back from the target's.
+        let Copier { source, target, .. } = &self.copier;
+        Ok(target.ask(|target| target.earlier(&route.to, tag)).await?.contains(plan.digest())
+            && !source.ask(|source| source.earlier(&route.from, tag)).await?.contains(current))
     }
 
     /// Deletes a tag at the target if the rule says so, and if it still has the image that was copied.
     async fn pass_on_deletion(&self, task: &Task, record: Option<Record>) -> Result<Done, SourceError> {
         let (Task { route, tag, .. }, target) = (task, &self.copier.target);
-        let Some(record) = record.filter(|_| self.runner.rule.deletes) else {
-            return Ok(Done::without_copy(Outcome::Absent, None));
+        let record = match record {
+            Some(record) if self.runner.rule.deletes => record,
+            // A move must still know which tags it has set.
+            record => {
+                let kept = record.filter(|record| self.is_move() || record.moved_ms.is_some());
+                return Ok(Done::without_copy(Outcome::Absent, kept));
+            }
         };
         let outcome = match self.copier.target_tag(route, tag).await? {
             Some(current) if current == record.digest => {

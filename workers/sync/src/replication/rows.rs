@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dockless_meta::{ACCOUNT_CHANGES_MAX, AccountChange, Command, Ledger, Rejection, View};
-use dockless_oci::{Digest, Tag};
+use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_registry::Error;
 use dockless_rest::replication::RuleStatus;
 use serde::de::DeserializeOwned;
@@ -74,6 +74,11 @@ impl Rows {
     /// `inner` is the name of the repository below the prefixes of the rule.
     pub(super) fn record(&self, inner: &str, tag: &Tag) -> Result<Option<Record>, Error> {
         self.get(&format!("{}{inner}:{tag}", self.tags_prefix()))
+    }
+
+    /// Whether a tag of this registry has been moved or deleted, as far as this node knows.
+    pub(super) fn has_existed(&self, repository: &RepositoryName, tag: &Tag) -> Result<bool, Error> {
+        Ok(!self.ledger.view()?.earlier_targets(repository, tag, 1)?.is_empty())
     }
 
     /// The tags that have a record, by repository.
