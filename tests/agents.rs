@@ -69,7 +69,7 @@ fn token(server: &Machine, arguments: &[&str]) -> String {
 }
 
 /// The `Authorization` for pulls from a repository, as a client gets it through an agent.
-async fn bearer(agent: &Client, (user, password): (&str, &str), repository: &str) -> String {
+pub(crate) async fn bearer(agent: &Client, (user, password): (&str, &str), repository: &str) -> String {
     let target = format!("/v2/token?scope=repository:{repository}:pull");
     let issued = agent.with_basic(user, password).get(&target).send().await.expect(200).json();
     format!("Bearer {}", issued["token"].as_str().unwrap())

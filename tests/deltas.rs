@@ -178,6 +178,15 @@ async fn an_agent_gets_a_delta_from_its_servers() {
     pull(&client, "alice/app", "1", &old).await;
     let percent = link.share_of_pull(&client, "alice/app", "2", &new).await;
     assert!(percent < 50, "{percent} %\n{}", agent.process.stderr());
+
+    // Only the cluster knows whether both layers may be read.
+    let token = crate::agents::bearer(&agent.process.client(), ("alice", &password), "alice/app").await;
+    drop(server);
+    let client = agent.process.client();
+    let status = async |path: &str| client.get(path).header("authorization", &token).send().await.status;
+    let layer = format!("/v2/alice/app/blobs/{}", new.layers[1].digest);
+    assert_eq!(status(&layer).await, 200);
+    assert!(status(&format!("{layer}.delta?base={}", old.layers[1].digest)).await >= 500);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,7 +11,7 @@ use dockless_common::auth::credentials::credentials;
 use dockless_common::call::Call;
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_registry::Credentials;
+use dockless_registry::{Credentials, DELTA_SUFFIX, SIMILAR_SUFFIX};
 use futures_util::future::Either;
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 
@@ -72,6 +72,8 @@ impl Agent {
                 let served = match &known {
                     _ if !is_permitted => None,
                     Some(digest) => copies::serve_stale(call, endpoint, copy, digest).await.ok(),
+                    // A delta reveals layers that the cluster may have refused.
+                    None if is_about_deltas(endpoint) => None,
                     // Another agent may know the tag.
                     None => copies::serve(call, endpoint, copy).await.ok(),
                 };
@@ -256,6 +258,10 @@ impl Agent {
 pub(crate) fn parents(call: &Call<'_>, copy: &RepositoryName, digest: &Digest) -> Vec<Digest> {
     let view = call.registry.snapshot().ok();
     view.and_then(|view| view.referencing(copy, digest, PARENTS_MAX).ok()).unwrap_or_default()
+}
+
+fn is_about_deltas(endpoint: &Endpoint) -> bool {
+    matches!(endpoint, Endpoint::Blob { digest, .. } if digest.ends_with(DELTA_SUFFIX) || digest.ends_with(SIMILAR_SUFFIX))
 }
 
 fn has_copy(call: &Call<'_>, copy: &RepositoryName, digest: &Digest) -> bool {
