@@ -8,13 +8,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use dockless_backup::images::{NamedImage, Output, Saved};
+use dockless_backup::images::{Bundle, NamedImage, Output, Saved};
 use dockless_oci::descriptor::Descriptor;
 use dockless_oci::digest::Hasher;
 use dockless_oci::layout::blob_path;
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, ImageManifest, Reference, RepositoryName, Tag};
 use dockless_registry::{Manifest, signature_subject};
+use dockless_runtime::Disk;
 use dockless_runtime::disk::RealDisk;
 use http_body_util::BodyExt as _;
 use serde_json::json;
@@ -103,6 +104,9 @@ impl Export {
         }
         plan.earlier = Earlier::read(&mut client, &self.since).await?;
         let mut output = Output::open(Arc::new(RealDisk), &self.to)?;
+        if !self.since.is_empty() && !output.is_archive() {
+            plan.earlier.exported = Bundle::open(&(Arc::new(RealDisk) as Arc<dyn Disk>), &self.to, None).ok();
+        }
         let (copied, saved) = plan.write(&mut client, &mut output, &self.to).await?;
         output.finish().map_err(failed(&self.to))?;
         for digest in &plan.missing {

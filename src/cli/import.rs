@@ -282,7 +282,11 @@ impl Parts {
                     Ok(Some(found)) if found.size == part.size => {}
                     Ok(Some(_)) => return Err(Defect::Damaged(why())),
                     Ok(None) => match bundle.difference(&part.digest) {
-                        Ok(Some(difference)) => self.bases.push((part.digest.clone(), difference.base)),
+                        Ok(Some(mut difference)) => {
+                            rebuild::check(part, &mut difference)
+                                .map_err(|failure| Defect::Damaged(failure.message))?;
+                            self.bases.push((part.digest.clone(), difference.base));
+                        }
                         Ok(None) => return Err(Defect::Absent(why())),
                         Err(_) => return Err(Defect::Damaged(why())),
                     },

@@ -1,6 +1,7 @@
 //! `dockless export --since`, and the import of its files.
 
 use dockless_oci::{Algorithm, media_type};
+use dockless_runtime::Disk as _;
 use dockless_runtime::disk::{RealDisk, read_file, write_file_durable};
 use dockless_testkit::image::random_bytes;
 use dockless_testkit::layer::Packing;
@@ -49,11 +50,20 @@ async fn a_directory_takes_a_chain_of_releases_and_an_archive_unrelated_layers()
     for (image, since) in [("app:2", "app:1"), ("app:3", "app:2"), ("app:4", "app:3")] {
         on(&source.data(), &["export", image, "--since", since, "--to", &stick]).expect(0);
     }
+    // Neither the same export nor one from a later image replaces the delta that the chain needs.
+    for since in ["app:1", "app:3"] {
+        on(&source.data(), &["export", "app:2", "--since", since, "--to", &stick]).expect(0);
+        let whole = folder.path().join("stick/blobs/sha256").join(second.layers[1].digest.hex());
+        assert_eq!(RealDisk.remove(&whole).is_ok(), since == "app:3");
+    }
+    for (image, since) in [("app:3", "app:2"), ("app:4", "app:3")] {
+        on(&source.data(), &["export", image, "--since", since, "--to", &stick]).expect(0);
+    }
     let file = folder.path().join("stick/deltas/sha256").join(second.layers[1].digest.hex());
     let delta = read_file(&RealDisk, &file, 100_000).unwrap();
     write_file_durable(&RealDisk, &file, &delta[..delta.len() - 1], false).unwrap();
     on(&site.data(), &["import", &stick]).expect(1).assert_stderr("the delta is damaged");
-    site.client().head("/v2/app/manifests/2").send().await.expect(404);
+    site.client().head(&format!("/v2/app/blobs/{}", second.config.digest)).send().await.expect(404);
     write_file_durable(&RealDisk, &file, &delta, false).unwrap();
     on(&site.data(), &["import", &stick]).expect(0);
     for (tag, image) in [("2", &second), ("3", &third), ("4", &unrelated)] {

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 
-use dockless_backup::images::{Base, Output, difference_path};
+use dockless_backup::images::{Base, Bundle, Output, difference_path};
 use dockless_delta::{Encoder, Input, Wanted};
 use dockless_oci::digest::Hasher;
 use dockless_oci::layout::blob_path;
@@ -28,6 +28,8 @@ pub(super) struct Earlier {
     /// Numbered in the order in which they were named.
     images: Vec<(u64, ImageManifest)>,
     blobs: HashMap<Digest, Base>,
+    /// What earlier exports have written into the same directory.
+    pub(super) exported: Option<Bundle>,
 }
 
 /// A blob that is to be written.
@@ -96,6 +98,16 @@ impl Earlier {
                 output.put(&name, &base.line().map_err(failed)?).map_err(failed)?;
             }
             return Ok(Some(0));
+        }
+        if output.has(&name) {
+            let written =
+                self.exported.as_ref().and_then(|exported| exported.difference(blob.digest).ok()?);
+            match written.map(|difference| difference.base.digest) {
+                Some(base) if self.blobs.contains_key(&base) => return Ok(Some(0)),
+                Some(base) if base == *blob.digest => {}
+                // An earlier export needs that delta.
+                _ => return Ok(None),
+            }
         }
         let similar = blob.image.map(|image| similar_layers(image, blob.digest, &self.images));
         for layer in similar.iter().flatten().take(BASES_TRIED) {

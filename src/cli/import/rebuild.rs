@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use dockless_backup::images::{Base, Difference};
+use dockless_delta::Window;
 use dockless_oci::manifest::ReferenceFact;
 use dockless_oci::{Digest, RepositoryName};
 use tokio::sync::mpsc;
@@ -34,6 +35,24 @@ pub(super) fn lacking(Base { digest, image, .. }: &Base) -> String {
     )
 }
 
+/// Checks that the windows of a difference are intact and cover its blob.
+pub(super) fn check(blob: &ReferenceFact, difference: &mut Difference) -> Result<(), Failure> {
+    let mut offset = 0;
+    while offset < blob.size && difference.base.digest != blob.digest {
+        offset = window_at(blob, difference, offset)?.target.end;
+    }
+    Ok(())
+}
+
+fn window_at(blob: &ReferenceFact, difference: &mut Difference, offset: u64) -> Result<Window, Failure> {
+    let window = difference.next_window(blob.size).map_err(|error| damaged(blob, error))?;
+    if window.target.start == offset { Ok(window) } else { Err(damaged(blob, "the delta lacks a part")) }
+}
+
+fn damaged(blob: &ReferenceFact, why: impl std::fmt::Display) -> Failure {
+    Failure::failed(format!("cannot rebuild its blob {}: {why}", blob.digest))
+}
+
 /// Rebuilds a blob of `repository` into an upload, whose digest the node checks. `reader` reads the base meanwhile.
 pub(super) async fn upload(
     (client, reader): (&mut AdminClient, &mut AdminClient),
@@ -47,17 +66,13 @@ pub(super) async fn upload(
     let holder = find(reader, repository, &base, &base.digest)
         .await?
         .ok_or_else(|| Failure::failed(lacking(&base)))?;
-    let damaged = |why: String| Failure::failed(format!("cannot rebuild its blob {}: {why}", blob.digest));
     let (sender, pieces) = mpsc::channel(1);
     let rebuild = async move {
         let mut offset = 0;
         while offset < blob.size {
-            let window = difference.next_window(blob.size).map_err(|error| damaged(error.to_string()))?;
-            if window.target.start != offset {
-                return Err(damaged("the delta lacks a part".to_owned()));
-            }
+            let window = window_at(blob, &mut difference, offset)?;
             let excerpts = reader.blob_ranges(&holder, &base.digest, &window.base_ranges()).await?;
-            let bytes = Bytes::from(window.rebuild(&excerpts).map_err(|error| damaged(error.to_string()))?);
+            let bytes = Bytes::from(window.rebuild(&excerpts).map_err(|error| damaged(blob, error))?);
             offset = window.target.end;
             progress.add(bytes.len() as u64);
             if sender.send(bytes).await.is_err() {
