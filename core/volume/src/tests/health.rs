@@ -56,11 +56,12 @@ fn a_member_keeps_the_files_of_the_state_that_it_would_start_with() {
 fn a_member_keeps_its_last_whole_root_until_it_has_the_next() {
     with_volume(async |world, engine, device| {
         world.found().await;
-        let (member, root) = (world.engine(2), || engine.storage.entry(&name("v")).unwrap().base.root);
+        // The third machine is the one that completes the quorum of the first.
+        let (member, root) = (world.engine(1), || engine.storage.entry(&name("v")).unwrap().base.root);
         fill(&*device, 0).await.unwrap();
         world.sleep_ms(60_000).await;
         let (whole, old_files) = (root(), files(&member));
-        world.machines[2].cannot_fetch.store(true, Ordering::Relaxed);
+        world.machines[1].cannot_fetch.store(true, Ordering::Relaxed);
         device.write(0, vec![9; 1 << 20].into()).await.unwrap();
         world.sleep_ms(120_000).await;
         // It has the new page, but not its chunk.
@@ -70,7 +71,7 @@ fn a_member_keeps_its_last_whole_root_until_it_has_the_next() {
         assert!(member.chunks_to_copy() == 1 && old_files.iter().all(|file| files(&member).contains(file)));
         let current = member.storage.entry(&name("v")).unwrap();
         assert_eq!(member.storage.earlier_whole_root(&current).await.unwrap().0, whole);
-        world.machines[2].cannot_fetch.store(false, Ordering::Relaxed);
+        world.machines[1].cannot_fetch.store(false, Ordering::Relaxed);
         world.sleep_ms(60_000).await;
         assert_eq!(files(&member), files(&engine));
     });
