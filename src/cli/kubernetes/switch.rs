@@ -32,10 +32,10 @@ pub(super) struct Switch {
     root: PathBuf,
     /// The data directory of the agent, on the machine
     #[arg(long, value_name = "DIR")]
-    data: String,
+    data: PathBuf,
     /// The directory for snapshots, on the machine; in containerd's root otherwise
     #[arg(long, value_name = "DIR")]
-    snapshots: Option<String>,
+    snapshots: Option<PathBuf>,
     /// Give pods containerd's own snapshotter again
     #[arg(long)]
     undo: bool,
@@ -85,7 +85,7 @@ impl Switch {
         let (is_new, data) = (replace(Path::new(PROGRAM), program, 0o755)?, &self.data);
         enable(HOLDER, "Dockless holder of mounts", "exec", &format!("hold-mounts --stay {data:?}"))?;
         // A restart of the holder may end the mounts. It is needed only if an uninstall has deleted the socket.
-        let listens = RealDisk.stat(&holder_socket(Path::new(data)).with_extension("stay")).is_ok();
+        let listens = RealDisk.stat(&holder_socket(data).with_extension("stay")).is_ok();
         systemctl(&[if listens { "start" } else { "restart" }, HOLDER])?;
         let snapshots = self.snapshots.as_ref().map(|path| format!(" --root {path:?}")).unwrap_or_default();
         let words = format!("snapshotter --data {data:?}{snapshots}");
