@@ -30,6 +30,7 @@ fn dump(view: &View) -> Vec<(Table, Vec<Row>)> {
     tables.retain(|table| !matches!(table, Table::Orphans | Table::Events | Table::Meta | Table::Unused));
     let rows = |table: &Table| {
         let mut rows = view.tables().range(*table, b"", None, RANGE_ROWS_MAX).unwrap();
+        rows.retain(|row| *table != Table::Accounts || !row.key.starts_with(crate::HISTORY_ROWS.as_bytes()));
         if *table == Table::Tagged {
             rows.iter_mut().for_each(|row| row.value.clear());
         }
