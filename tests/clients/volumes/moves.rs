@@ -70,6 +70,10 @@ fn a_backup_that_lacks_a_volume_says_so_and_keeps_its_good_copy() {
     host.volume("unmount data").ok();
     let (backup, first) = (host.path("backup"), host.path("first"));
     host.command("backup").arg(&backup).ok();
+    // Lost chunks that the backup has would leave it complete. The other backup compacts the new ones.
+    write_synced(&host.mount("data", "mount").join("later"), &noise(2, 3 << 20));
+    host.volume("unmount data").ok();
+    host.command("backup").arg(host.path("other")).ok();
     host.stop();
     let chunks = Tool::new("/usr/bin/find").arg(host.path("data/volumes")).words("-size +900k").ok();
     chunks.lines().for_each(|chunk| fs::remove_file(chunk).unwrap());
