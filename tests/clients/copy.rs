@@ -94,7 +94,9 @@ fn no_request_fails_during_a_move() {
             is_done.store(true, Ordering::SeqCst);
             results
         });
-        while !is_done.load(Ordering::SeqCst) && !node.command("status").ok().contains("moves in") {}
+        while !is_done.load(Ordering::SeqCst) && !node.command("status").ok().contains("moves in") {
+            std::thread::yield_now();
+        }
         let mut round = 0;
         while !is_done.load(Ordering::SeqCst) && round < 1_000 {
             node.block_on(async {
