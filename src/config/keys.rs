@@ -237,7 +237,7 @@ mod tests {
         assert!(secrets.contains(&("s3.keys.secret".to_owned(), true)), "{secrets:?}");
         secrets.retain(|(_, has_twin)| !has_twin);
         // The address of a proxy only may contain a password, and `HTTPS_PROXY` keeps that out of the file.
-        assert_eq!(secrets, [("upstream.proxy".to_owned(), false)]);
+        assert_eq!(secrets, [("replication.proxy".to_owned(), false), ("upstream.proxy".to_owned(), false)]);
     }
 
     #[test]
