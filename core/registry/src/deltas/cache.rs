@@ -113,11 +113,6 @@ impl DeltaCache {
         self.on_disk(create).await
     }
 
-    /// Removes the deltas to a layer.
-    pub(crate) async fn remove_to(&self, target: &Digest) {
-        self.remove_if(|file| file.target().as_ref() == Some(target)).await;
-    }
-
     async fn remove_if(&self, is_unwanted: impl Fn(&Listed) -> bool) {
         for file in self.list().await.into_iter().filter(is_unwanted) {
             self.remove(file.path).await;

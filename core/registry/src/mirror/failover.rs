@@ -80,7 +80,23 @@ impl Failover {
         None
     }
 
-    pub(super) async fn resume(&self, source: usize, offset: u64) -> Option<BlobStream> {
+    /// The source that sends the blob from `offset` on, after a delta from `source` has failed. The link may be down for
+    /// a moment, which a download of the blob itself would outlast too.
+    pub(super) async fn after_delta(&self, source: usize, offset: u64) -> Option<(usize, BlobStream)> {
+        let until = self.clock.monotonic() + MEMBERS_RETRIED_WITHIN;
+        while self.clock.monotonic() < until {
+            if let Some(bytes) = self.resume(source, offset).await {
+                return Some((source, bytes));
+            }
+            if let Some(next) = self.next_source(source, offset, Duration::ZERO).await {
+                return Some(next);
+            }
+            self.clock.sleep(4 * RETRY_AFTER).await;
+        }
+        None
+    }
+
+    async fn resume(&self, source: usize, offset: u64) -> Option<BlobStream> {
         let (tracked, began) = (&self.sources[source], self.clock.monotonic());
         match tracked.source.resume_blob(&self.context, &self.digest, offset..self.size).await {
             Ok(bytes) => bytes.inspect(|_| tracked.delivered()),

@@ -186,13 +186,17 @@ impl Race {
     async fn fail_over(&mut self, error: SourceError) -> Result<(), SourceError> {
         let on_trial = self.trials.end(Outcome::Void).filter(|feed| feed.offset <= self.offset);
         let (failover, failed, offset) = (self.trials.failover.clone(), self.current.source, self.offset);
-        if self.current.is_delta
-            && let Some(bytes) = failover.resume(failed, offset).await
-        {
+        if self.current.is_delta {
+            let (source, bytes) = failover.after_delta(failed, offset).await.ok_or_else(|| error.clone())?;
+            let name = if source == failed {
+                self.current.sender.name.clone()
+            } else {
+                failover.sources[source].traits.label.as_str().into()
+            };
             let (repository, digest) = (&failover.context.repository, &failover.digest);
             tracing::info!(%repository, %digest, offset, %error, "a delta cannot be used; downloading the rest of the layer");
-            let sender = BlobSender { name: self.current.sender.name.clone(), bytes };
-            self.change_to(Feed { source: failed, sender, offset, is_delta: false });
+            let sender = BlobSender { name, bytes };
+            self.change_to(Feed { source, sender, offset, is_delta: false });
             return Ok(());
         }
         let next = match on_trial {

@@ -187,9 +187,6 @@ impl SourceRequest {
             verdict(!damaged);
             if damaged {
                 downloads.suspect(&digest, local.runtime.clock.monotonic());
-                if let Some(deltas) = &local.deltas.cache {
-                    deltas.remove_to(&digest).await;
-                }
             }
             downloads.remove(&repository, &digest);
             followed.ended(taken.inspect_err(|error| {

@@ -88,7 +88,10 @@ impl Downloader {
     ) -> Result<DeltaAnswer<BlobStream>, SourceError> {
         let holder =
             self.peers.discovery.select(|member| (label(member) == holder).then(|| member.clone())).pop();
-        let Some(holder) = holder else { return Ok(DeltaAnswer::Declined) };
+        // The layer of a suspect could not be resumed if its delta failed.
+        let Some(holder) = holder.filter(|_| !self.has_suspects(&wanted.digest)) else {
+            return Ok(DeltaAnswer::Declined);
+        };
         let (key, now) = ((wanted.digest.clone(), holder.node), self.peers.runtime.clock.monotonic());
         let sender = match self.delta_trees.senders.get(&key).filter(|(until, _)| now < *until) {
             Some((_, sender)) => sender,

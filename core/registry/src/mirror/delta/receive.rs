@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_delta::{DeltaError, Window};
+use dockless_oci::digest::Hasher;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::timeout;
 use dockless_store::{Blob, READ_BYTES_MAX};
@@ -139,13 +140,16 @@ impl DeltaDownload {
 
     /// Asks until there are windows.
     pub(super) async fn next_batch(&mut self) -> Result<Batch, DeltaFailure> {
-        let mut pause = Duration::ZERO;
+        let (mut pause, until) = (Duration::ZERO, self.local.runtime.clock.monotonic() + PATIENCE_MAX);
         loop {
             let unread = lock(&self.unread).take();
             if let Some(body) = unread {
                 return self.read(body).await;
             }
             self.check_pace(self.request.offset)?;
+            if self.local.runtime.clock.monotonic() > until {
+                return Err(DeltaFailure::Slow);
+            }
             self.local.runtime.clock.sleep(std::mem::replace(&mut pause, ASK_AGAIN_AFTER)).await;
             self.ask().await?;
         }
@@ -210,8 +214,9 @@ struct Rebuild {
     windows: std::vec::IntoIter<Window>,
     /// Opened with the first window, so that it can be deleted meanwhile.
     base: Option<Blob>,
-    /// The copy for other nodes, if the delta arrives from its beginning and has room.
-    kept: Option<DeltaWriter>,
+    /// The copy for other nodes, if the delta arrives from its beginning and has room. It counts only if it gives
+    /// the digest by itself, without the bytes that came before it.
+    kept: Option<(DeltaWriter, Hasher)>,
     /// Rebuilt bytes that end at `offset`.
     unsent: Bytes,
     first_offset: u64,
@@ -240,14 +245,18 @@ impl Rebuild {
         let (local, target, encoded) =
             (self.download.local.clone(), window.target.clone(), window.to_bytes());
         let base = self.open_base(&window).await?;
-        if target.end > self.offset {
+        if target.end > self.offset || self.kept.is_some() {
             self.download.check_pace(target.end)?;
             let rebuilt = local.apply_window(&base, window).await??;
-            self.unsent = rebuilt.slice(self.offset.saturating_sub(target.start) as usize..);
-            self.offset = target.end;
+            if let Some((_, hasher)) = &mut self.kept {
+                hasher.update(&rebuilt);
+            }
+            let known = self.offset.saturating_sub(target.start) as usize;
+            self.unsent = rebuilt.slice(known.min(rebuilt.len())..);
+            self.offset = self.offset.max(target.end);
         }
         self.received += encoded.len() as u64;
-        if let Some(kept) = &mut self.kept
+        if let Some((kept, _)) = &mut self.kept
             && kept.append(encoded).await.is_err()
         {
             self.kept = None;
@@ -256,7 +265,9 @@ impl Rebuild {
         self.saved = (self.offset - self.first_offset).saturating_sub(self.received).max(before);
         local.deltas.record_saving(request, self.saved - before, self.saved, local.runtime.clock.unix_ms());
         if self.offset == self.download.size {
-            if let Some(kept) = self.kept.take() {
+            if let Some((kept, hasher)) = self.kept.take()
+                && hasher.finish() == request.digest
+            {
                 // It can be made again.
                 let _ = kept.finish().await;
             }
@@ -280,7 +291,8 @@ impl Rebuild {
         let blob = local.blob(&request.repository, base).await?.0.into_blob();
         if let Some(cache) = local.deltas.cache.as_ref().filter(|_| window.target.start == 0) {
             let pair = Pair { base: base.clone(), target: request.digest.clone() };
-            self.kept = cache.create(&pair, Stage::Arriving).await.ok();
+            let hasher = Hasher::new(request.digest.algorithm());
+            self.kept = cache.create(&pair, Stage::Arriving).await.ok().map(|writer| (writer, hasher));
         }
         Ok(self.base.insert(blob).clone())
     }
