@@ -69,8 +69,10 @@ impl Agent {
         let answer = match self.ask_cluster(call, uri, is_permitted || may_log_in).await {
             Ok(answer) if !answer.status().is_server_error() => answer,
             failed => {
+                let is_layer_refused = described_layer(endpoint)
+                    .is_some_and(|layer| self.is_refused(call, copy, &layer, DEPTH_MAX));
                 let served = match &known {
-                    _ if !is_permitted => None,
+                    _ if !is_permitted || is_layer_refused => None,
                     Some(digest) => copies::serve_stale(call, endpoint, copy, digest).await.ok(),
                     // A delta reveals layers that the cluster may have refused.
                     None if is_about_deltas(endpoint) => None,
@@ -258,6 +260,12 @@ impl Agent {
 pub(crate) fn parents(call: &Call<'_>, copy: &RepositoryName, digest: &Digest) -> Vec<Digest> {
     let view = call.registry.snapshot().ok();
     view.and_then(|view| view.referencing(copy, digest, PARENTS_MAX).ok()).unwrap_or_default()
+}
+
+/// The layer of which a request asks for more than its bytes, such as `DIGEST.index` with the names of its files.
+fn described_layer(endpoint: &Endpoint) -> Option<Digest> {
+    let Endpoint::Blob { digest, .. } = endpoint else { return None };
+    Digest::parse(digest.split_once('.')?.0).ok()
 }
 
 fn is_about_deltas(endpoint: &Endpoint) -> bool {
