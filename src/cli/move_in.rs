@@ -22,6 +22,12 @@ use crate::output;
 /// The key of the rules in the settings.
 const KEY: &str = "replication";
 
+/// The beginning of the names of the rules that this command adds.
+const NAME_PREFIX: &str = "move-in-";
+
+const REPLACES_HINT: &str =
+    "if the old registry has another address now: dockless move-in NEW --replaces OLD";
+
 /// `dockless move-in REGISTRY`.
 #[derive(Args)]
 #[command(after_help = "\
@@ -46,6 +52,9 @@ pub(crate) struct MoveIn {
     /// End the move if nothing fails: the old registry is not asked any more
     #[arg(long)]
     finish: bool,
+    /// The address by which the move has known the same registry so far
+    #[arg(long, value_name = "REGISTRY")]
+    replaces: Option<String>,
     /// The host of the registry's token server, which receives the password, if it is another one
     #[arg(long, value_name = "HOST")]
     token_server: Option<String>,
@@ -58,9 +67,6 @@ impl MoveIn {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let (address, path) = logins::split_address(&self.registry).await?;
         let path = path.trim_end_matches('/');
-        let name = format!("move-in-{}/{path}", address.host());
-        let name =
-            name.trim_end_matches('/').replace(|one: char| !one.is_ascii_alphanumeric() && one != '.', "-");
         if logins::is_loopback(&address.host())
             && self.node.remote.as_ref().is_some_and(|node| !logins::is_loopback(&node.address()))
         {
@@ -71,13 +77,21 @@ impl MoveIn {
             .hint("name the old registry by an address that the node can reach"));
         }
         let mut client = self.node.connect().await?;
-        let before = stored_rule(&mut client, &name).await?;
+        let (_, rules, _) = read(&mut client).await?;
+        let (name, before) = self.find(&rules, &address, path)?;
         if self.finish && before.is_none() {
             let failure = Failure::failed(format!("no move from `{}` has begun", self.registry));
             return Err(Failure {
                 exit: Exit::NotFound,
-                ..failure.hint("run the command without `--finish` first")
+                ..failure.hint(format!("run the command without `--finish` first, or, {REPLACES_HINT}"))
             });
+        }
+        if before.is_none()
+            && rules.iter().any(|rule| source_of(rule).is_some_and(|(_, other)| other == path))
+        {
+            output::note(&format!(
+                "warning: another move goes on, and this one knows nothing of its tags; {REPLACES_HINT}"
+            ));
         }
         let rule = self.rule(&name, address, path, before.clone()).await?;
         if before.is_none() && rule.contains_key("username") && !client.get::<Status>("status").await?.login {
@@ -116,6 +130,57 @@ impl MoveIn {
         Ok(())
     }
 
+    /// The name of the move's rule, and that rule if the move has begun. It keeps its name when its address changes.
+    fn find(
+        &self,
+        rules: &[Value],
+        address: &UpstreamAddress,
+        path: &str,
+    ) -> Result<(String, Option<Table>), Failure> {
+        let from = |host: String| {
+            rules
+                .iter()
+                .find(|rule| source_of(rule).is_some_and(|source| source.0 == host && source.1 == path))
+        };
+        let mut found = from(address.host());
+        if let Some(text) = &self.replaces {
+            let (former, rest) =
+                UpstreamAddress::split(text).map_err(|error| Failure::usage(error.to_string()))?;
+            if rest.trim_end_matches('/') != path {
+                return Err(Failure::usage(format!("`{text}` and `{}` have different paths", self.registry))
+                    .hint("`--replaces` changes only the host and port"));
+            }
+            match (from(former.host()), found) {
+                (Some(old), Some(new)) if old != new => {
+                    return Err(Failure::failed(format!("`{}` has a move of its own", self.registry))
+                        .hint("remove its rule with `dockless settings` first"));
+                }
+                (Some(old), _) => found = Some(old),
+                // The command is repeated.
+                (None, Some(_)) => {}
+                (None, None) => {
+                    let message = format!("no move from `{text}` has begun");
+                    let hint = Some("`dockless status` lists the moves".to_owned());
+                    return Err(Failure { exit: Exit::NotFound, message, hint });
+                }
+            }
+        }
+        if let Some(rule) = found {
+            return Ok((name_of(rule).to_owned(), rule.as_table().cloned()));
+        }
+        let name = format!("{NAME_PREFIX}{}/{path}", address.host());
+        let name =
+            name.trim_end_matches('/').replace(|one: char| !one.is_ascii_alphanumeric() && one != '.', "-");
+        if rules.iter().any(|rule| name_of(rule) == name) {
+            return Err(Failure::failed(format!(
+                "the rule `{name}` has another address than `{}`",
+                self.registry
+            ))
+            .hint("use the address that `dockless status` shows for it"));
+        }
+        Ok((name, None))
+    }
+
     /// The rule with the present login. Fields that are not given again stay as they are `before`.
     async fn rule(
         &self,
@@ -136,6 +201,12 @@ impl MoveIn {
             None => {}
         }
         let mut rule = before.unwrap_or_default();
+        // The node sends a stored password to no other address.
+        let needs_login = self.replaces.is_some()
+            && rule.contains_key("password")
+            && rule.get("from").and_then(Value::as_str).is_some_and(|from| {
+                UpstreamAddress::split(from).is_ok_and(|(stored, _)| stored.origin() != address.origin())
+            });
         let mut set = |field: &str, value: Value| drop(rule.insert(field.to_owned(), value));
         let from = format!("{}/{path}", address.origin());
         set("name", name.into());
@@ -173,6 +244,13 @@ impl MoveIn {
                 ))
                 .hint(format!("log in with a password: dockless login {}", self.registry)));
             }
+            None if needs_login => {
+                return Err(Failure::failed(format!(
+                    "the move has a login, but you have none for `{}`",
+                    self.registry
+                ))
+                .hint(format!("log in first: dockless login {}", self.registry)));
+            }
             None => {}
         }
         Ok(rule)
@@ -204,20 +282,21 @@ async fn read(client: &mut AdminClient) -> Result<(Table, Vec<Value>, String), F
     Ok((settings, rules.unwrap_or_default(), stored.version))
 }
 
-fn is_named(rule: &Value, name: &str) -> bool {
-    rule.get("name").and_then(Value::as_str) == Some(name)
+fn name_of(rule: &Value) -> &str {
+    rule.get("name").and_then(Value::as_str).unwrap_or_default()
 }
 
-async fn stored_rule(client: &mut AdminClient, name: &str) -> Result<Option<Table>, Failure> {
-    let (_, rules, _) = read(client).await?;
-    Ok(rules.iter().find(|rule| is_named(rule, name)).and_then(Value::as_table).cloned())
+/// The host and the path of the old registry, if this command has added the rule.
+fn source_of(rule: &Value) -> Option<(String, &str)> {
+    let (address, path) = UpstreamAddress::split(rule.get("from")?.as_str()?).ok()?;
+    name_of(rule).starts_with(NAME_PREFIX).then(|| (address.host(), path.trim_end_matches('/')))
 }
 
 /// Replaces, adds or removes a rule.
 async fn set_rule(client: &mut AdminClient, name: &str, rule: Option<Table>) -> Result<(), Failure> {
     let (mut settings, mut rules, version) = read(client).await?;
-    let at = rules.iter().position(|rule| is_named(rule, name)).unwrap_or(rules.len());
-    rules.retain(|rule| !is_named(rule, name));
+    let at = rules.iter().position(|rule| name_of(rule) == name).unwrap_or(rules.len());
+    rules.retain(|rule| name_of(rule) != name);
     rules.splice(at..at, rule.map(Value::Table));
     settings.insert(KEY.to_owned(), rules.into());
     let new = NewSettings { text: settings.to_string(), version: Some(version), dry_run: false };

@@ -3,7 +3,7 @@
 use dockless_testkit::Process;
 use serde_json::{Value, json};
 
-use super::{assert_blobs, digest, has, image, push, start};
+use super::{apply, assert_blobs, cutting_proxy, digest, has, image, push, start};
 use crate::cli::{CommandResult, on};
 
 fn move_in(node: &Process, old: &Process, further: &[&str]) -> CommandResult {
@@ -83,4 +83,31 @@ async fn a_repeated_move_adds_names_and_brings_back_nothing_that_was_deleted() {
     move_in(&node, &old, &["--finish"]).expect(0);
     assert!(has(&client, "a:again", &image(6)).await && has(&client, "b:1", &image(4)).await);
     assert_eq!((digest(&client, &signature).await, digest(&client, "b:early").await), (None, None));
+}
+
+#[tokio::test]
+async fn a_move_keeps_its_records_when_its_address_is_corrected() {
+    let (node, old) = (start(), start());
+    let (client, first) = (node.client(), old.address().to_string());
+    let [second, third] = [(); 2].map(|()| format!("http://{}", cutting_proxy(old.address(), usize::MAX).0));
+    let run = |words: &[&str]| on(&node.data(), &[&["move-in", "--json"], words].concat());
+    push(&old, "app:moves", &image(1)).await;
+    push(&old, "app:deleted", &image(2)).await;
+    run(&[&second, "--replaces", &first]).expect(3);
+    move_in(&node, &old, &[]).expect(0);
+    on(&node.data(), &["rm", "app:deleted"]).expect(0);
+
+    push(&old, "app:moves", &image(3)).await;
+    run(&[&second, "--finish"]).expect(3).assert_stderr("--replaces");
+    assert_eq!(kept(run(&[&second, "--replaces", &first])), json!(["app:deleted"]));
+    assert!(has(&client, "app:moves", &image(3)).await);
+    move_in(&node, &old, &[]).expect(1).assert_stderr("has another address");
+
+    push(&old, "app:moves", &image(4)).await;
+    let name = super::rule_status(&node)["name"].clone();
+    apply(&node, &format!("[[replication]]\nname = {name}\nmove_in = true\nfrom = '{third}'\n")).expect(0);
+    assert_eq!(digest(&client, "app:deleted").await, None, "does not fall through");
+    assert_eq!(kept(run(&[&third, "--finish"])), json!(["app:deleted"]));
+    assert!(has(&client, "app:moves", &image(4)).await);
+    assert_eq!((digest(&client, "app:deleted").await, super::rule_status(&node)), (None, Value::Null));
 }

@@ -63,12 +63,21 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// The same for all rules between the same repositories, in either direction. They share what they know about tags,
-    /// so that one does not send back what the other has brought.
-    fn scope(&self) -> String {
+    /// The same for all rules between the same repositories, in either direction.
+    fn ends(&self) -> String {
         let (from, to) = self.images.prefixes();
         let (own, other) = if self.direction == Direction::Push { (from, to) } else { (to, from) };
-        format!("{:.16}", Digest::sha256(format!("{own} {}/{other}", self.remote.name()).as_bytes()).hex())
+        format!("{own} {}/{other}", self.remote.name())
+    }
+
+    /// Names the records of its tags. Rules with the same ends share them, so that one does not send back what the other
+    /// has brought. A move has its own, which outlast a change of the address.
+    fn scope(&self) -> String {
+        let text = match self.direction {
+            Direction::MoveIn => format!("move {} {}", self.name, self.images.prefixes().1),
+            Direction::Push | Direction::Pull => self.ends(),
+        };
+        format!("{:.16}", Digest::sha256(text.as_bytes()).hex())
     }
 
     fn job(&self) -> String {
@@ -128,6 +137,14 @@ impl Replication {
             if !started.iter().any(|one| Arc::ptr_eq(rule, &one.runner.rule)) {
                 started.push(self.start_rule(rule.clone()));
             }
+        }
+        for Started { runner, .. } in
+            started.iter().filter(|one| one.runner.rule.direction == Direction::Push)
+        {
+            let ends = runner.rule.ends();
+            let moves =
+                rules.iter().filter(|rule| rule.direction == Direction::MoveIn && rule.ends() == ends);
+            *lock(&runner.moves) = moves.map(|rule| Rows::new(self.ledger.clone(), rule)).collect();
         }
         started.iter().filter_map(|one| one.fall_through.clone()).collect()
     }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{CopyEndpoint, SourceError, signature_subject, signature_tags};
 
-use super::Direction;
 use super::rows::Record;
 use super::runner::Runner;
+use super::{Direction, lock};
 use crate::copy::{Copier, Listed, Options, Plan, Route, unchanged_from};
 use crate::local::{LocalRegistry, failed};
 
@@ -177,9 +177,6 @@ impl<'a> Pass<'a> {
             return Ok(Some(Done::without_copy(Outcome::Equal, record)));
         }
         if !is_tagged && self.must_keep(task, &plan, current.as_ref(), record.as_ref()).await? {
-            // A rule that pushes back to the old registry shares the records of the move.
-            let same = record.filter(|record| record.digest == new.digest && !self.is_move());
-            new.moved_ms = same.and_then(|record| record.moved_ms);
             return Ok(Some(Done::without_copy(Outcome::Kept, Some(new))));
         }
         // Clients may push single platforms here, so only another registry's index counts as damaged.
@@ -247,13 +244,28 @@ impl<'a> Pass<'a> {
         if copied.is_some() {
             return Ok(false);
         }
-        if record.is_some_and(|record| record.digest == *plan.digest()) {
+        if record.is_some_and(|record| record.digest == *plan.digest())
+            || self.was_moved_in(task, plan.digest())?
+        {
             return Ok(true);
         }
         // The target is ahead if it has had this image already, unless the source has gone back from the target's.
         let Copier { source, target, .. } = &self.copier;
         Ok(target.ask(|target| target.earlier(&route.to, tag)).await?.contains(plan.digest())
             && !source.ask(|source| source.earlier(&route.from, tag)).await?.contains(current))
+    }
+
+    /// Whether a move has brought this image of a tag from the target.
+    fn was_moved_in(&self, task: &Task, digest: &Digest) -> Result<bool, SourceError> {
+        let inner = self.runner.rule.images.inner(&task.route.from).unwrap_or_default();
+        let moves = lock(&self.runner.moves).clone();
+        for rows in moves {
+            let record = rows.record(inner, &task.tag).map_err(failed)?;
+            if record.is_some_and(|record| record.digest == *digest && record.moved_ms.is_some()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Deletes a tag at the target if the rule says so, and if it still has the image that was copied.
@@ -263,7 +275,7 @@ impl<'a> Pass<'a> {
             Some(record) if self.runner.rule.deletes => record,
             // A move must still know which tags it has set.
             record => {
-                let kept = record.filter(|record| self.is_move() || record.moved_ms.is_some());
+                let kept = record.filter(|_| self.is_move());
                 return Ok(Done::without_copy(Outcome::Absent, kept));
             }
         };

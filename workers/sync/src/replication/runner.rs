@@ -68,6 +68,8 @@ pub(super) struct Runner {
     pub(super) registry: InternalRegistry,
     pub(super) rule: Arc<Rule>,
     pub(super) rows: Rows,
+    /// The rows of the moves from the registry to which this rule pushes.
+    pub(super) moves: Mutex<Vec<Rows>>,
     pub(super) holders: Holders,
     changed: Mutex<Changed>,
     wake: Notify,
@@ -77,8 +79,8 @@ pub(super) struct Runner {
 
 impl Runner {
     pub(super) fn new(runtime: Runtime, registry: InternalRegistry, rule: Arc<Rule>, rows: Rows) -> Self {
-        let (holders, changed, wake, state) = Default::default();
-        Self { runtime, registry, rule, rows, holders, changed, wake, state }
+        let (moves, holders, changed, wake, state) = Default::default();
+        Self { runtime, registry, rule, rows, moves, holders, changed, wake, state }
     }
 
     /// Whether this member runs the rule now.
