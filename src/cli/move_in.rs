@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use dockless_registry::access::decode_text;
 use dockless_rest::node::Status;
+use dockless_rest::nodes::{ClusterStatus, SwarmStatus};
 use dockless_rest::replication::RuleStatus;
 use dockless_rest::settings::{AppliedSettings, NewSettings, StoredSettings};
 use dockless_runtime::disk::{RealDisk, read_file_or_pipe};
@@ -77,6 +78,13 @@ impl MoveIn {
             .hint("name the old registry by an address that the node can reach"));
         }
         let mut client = self.node.connect().await?;
+        if logins::is_loopback(&address.host()) && spans_machines(&member_addresses(&mut client).await?) {
+            return Err(Failure::usage(format!(
+                "other members take part in a move, and for each of them `{}` is its own machine",
+                self.registry
+            ))
+            .hint("name the old registry by an address that all members can reach"));
+        }
         let (_, rules, _) = read(&mut client).await?;
         let (name, before) = self.find(&rules, &address, path)?;
         if self.finish && before.is_none() {
@@ -273,6 +281,25 @@ impl MoveIn {
     }
 }
 
+/// The addresses of the node and of each other member of its cluster or swarm.
+async fn member_addresses(client: &mut AdminClient) -> Result<Vec<Vec<String>>, Failure> {
+    let cluster = client.get_optional::<ClusterStatus>("cluster").await?.unwrap_or_default();
+    let mut all: Vec<_> = cluster.members.into_iter().map(|member| member.addresses).collect();
+    if let Some(swarm) = client.get_optional::<SwarmStatus>("swarm").await?.and_then(|swarm| swarm.membership)
+    {
+        all.push(swarm.addresses);
+        all.extend(swarm.members.into_iter().map(|member| member.addresses));
+    }
+    Ok(all)
+}
+
+/// Whether members with these addresses may be on several machines. One that has just connected has told none yet, but
+/// has reached one of the others.
+fn spans_machines(members: &[Vec<String>]) -> bool {
+    members.len() > 1
+        && (members[0].is_empty() || members.iter().flatten().any(|address| !logins::is_loopback(address)))
+}
+
 /// The settings of the registry without their rules, these rules, and the version.
 async fn read(client: &mut AdminClient) -> Result<(Table, Vec<Value>, String), Failure> {
     let stored: StoredSettings = client.get("settings").await?;
@@ -301,4 +328,26 @@ async fn set_rule(client: &mut AdminClient, name: &str, rule: Option<Table>) -> 
     settings.insert(KEY.to_owned(), rules.into());
     let new = NewSettings { text: settings.to_string(), version: Some(version), dry_run: false };
     client.post::<AppliedSettings>("settings", &new).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_is_only_for_members_that_are_all_on_it() {
+        for (members, expected) in [
+            ("", false),
+            ("a.lan:1", false),
+            ("127.0.0.1:1,[::1]:2 localhost:2,", false),
+            ("127.0.0.1:1,b.lan:1", true),
+            ("127.0.0.1:1,127.0.0.1:2 192.0.2.1:2", true),
+            ("a.lan:1,", true),
+            (",127.0.0.1:1", true),
+        ] {
+            let addresses: Vec<Vec<String>> =
+                members.split(',').map(|one| one.split_whitespace().map(str::to_owned).collect()).collect();
+            assert_eq!(spans_machines(&addresses), expected, "{members}");
+        }
+    }
 }
