@@ -104,7 +104,7 @@ impl Export {
         }
         plan.earlier = Earlier::read(&mut client, &self.since).await?;
         let mut output = Output::open(Arc::new(RealDisk), &self.to)?;
-        if !self.since.is_empty() && !output.is_archive() {
+        if !output.is_archive() && (!self.since.is_empty() || output.has_differences()) {
             plan.earlier.exported = Bundle::open(&(Arc::new(RealDisk) as Arc<dyn Disk>), &self.to, None).ok();
         }
         let (copied, saved) = plan.write(&mut client, &mut output, &self.to).await?;
@@ -313,7 +313,10 @@ impl Plan {
         for (digest, manifest) in &self.manifests {
             output.put(&blob_path(digest), &manifest.bytes).map_err(&failed)?;
         }
-        for image in &self.images {
+        // A difference may need the image that a tag has had before.
+        let replaced =
+            if output.has_differences() { self.earlier.replaced_by(&self.images) } else { Vec::new() };
+        for image in replaced.iter().chain(&self.images) {
             output.add(image);
         }
         // Engines could not load an image that lacks layers.

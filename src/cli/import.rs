@@ -137,15 +137,29 @@ impl Import {
         let mut imported = Vec::new();
         let progress =
             Arc::new(Progress::of(images.iter().map(|planned| size(&bundle, planned.image)).sum()));
-        for planned in &images {
-            progress.begin(planned.name());
-            match done.add_image(&mut client, from, planned, &progress).await {
-                Ok(()) => imported.push((planned.name(), planned.image.manifest.clone())),
-                Err(failure) => {
+        let mut waiting: Vec<_> = images.iter().collect();
+        while !waiting.is_empty() {
+            let (before, mut later) = (imported.len(), Vec::new());
+            for planned in std::mem::take(&mut waiting) {
+                progress.begin(planned.name());
+                let Err(failure) = done.add_image(&mut client, from, planned, &progress).await else {
+                    imported.push((planned.name(), planned.image.manifest.clone()));
+                    continue;
+                };
+                if done.without_base.contains(&planned.image.manifest) {
+                    later.push((planned, failure.message));
+                } else {
                     done.left_out.push((planned.name(), failure.message));
-                    // A failed upload ends the connection. If the node is gone, so does the import.
-                    client = self.node.connect().await?;
                 }
+                // A failed upload ends the connection. If the node is gone, so does the import.
+                client = self.node.connect().await?;
+            }
+            if imported.len() == before {
+                done.left_out.extend(later.into_iter().map(|(planned, why)| (planned.name(), why)));
+            } else {
+                // The earlier image that one needs may have come after it.
+                done.without_base.clear();
+                waiting.extend(later.into_iter().map(|(planned, _)| planned));
             }
         }
         drop(progress);

@@ -75,3 +75,27 @@ async fn a_directory_takes_a_chain_of_releases_and_an_archive_unrelated_layers()
     on(&site.data(), &["import", &archive]).expect(0);
     pull(&site.client(), "app", "4", &unrelated).await;
 }
+
+#[tokio::test]
+async fn a_directory_takes_a_chain_of_a_moving_tag() {
+    let [first, second, third] = [1, 2, 3].map(|version| release(Packing::Tar, version));
+    let (source, site) = (registry_with(&[&first]).await, registry_with(&[&first]).await);
+    let folder = tempfile::tempdir().unwrap();
+    let stick = folder.path().join("stick").display().to_string();
+    let export = |image: &str, since: &str| {
+        on(&source.data(), &["export", image, "--since", since, "--to", &stick]).expect(0);
+    };
+    let [one, two] = [&first, &second].map(|image| format!("app@{}", image.manifest.digest));
+    for (image, since) in [(&second, &one), (&third, &two)] {
+        source.client().push_image("app", Some("latest"), image).await;
+        export("app:latest", since);
+    }
+    on(&site.data(), &["import", &stick]).expect(0);
+    pull(&site.client(), "app", "latest", &third).await;
+
+    // Exported again, an image is listed after the one that needs it.
+    export(&two, &one);
+    let site = registry_with(&[&first]).await;
+    on(&site.data(), &["import", &stick]).expect(0);
+    pull(&site.client(), "app", "latest", &third).await;
+}

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 
-use dockless_backup::images::{Base, Bundle, Output, difference_path};
+use dockless_backup::images::{Base, Bundle, NamedImage, Output, difference_path};
 use dockless_delta::{Encoder, Input, Wanted};
 use dockless_oci::digest::Hasher;
 use dockless_oci::layout::blob_path;
@@ -78,6 +78,27 @@ impl Earlier {
             self.blobs.insert(digest.clone(), base);
         }
         self.images.push((number, image));
+    }
+
+    /// The images of earlier exports that lose their tags to these, named by their digests.
+    pub(super) fn replaced_by(&self, images: &[NamedImage]) -> Vec<NamedImage> {
+        let Some(exported) = &self.exported else { return Vec::new() };
+        let tagged: HashMap<String, &Digest> = images
+            .iter()
+            .filter(|image| image.is_for_engines())
+            .map(|image| (image.target.to_string(), &image.manifest.digest))
+            .collect();
+        let replaced = exported.images.iter().filter_map(|old| {
+            let mut target = Target { repository: old.repository.clone()?, reference: old.reference.clone() };
+            if **tagged.get(&target.to_string())? == old.manifest {
+                return None;
+            }
+            let (bytes, parsed) = exported.manifest(&old.manifest).ok()??;
+            target.reference = Some(Reference::Digest(old.manifest.clone()));
+            let manifest = Descriptor::new(&parsed.media_type, old.manifest.clone(), bytes.len() as u64);
+            Some(NamedImage { target, manifest, pushed_ms: None })
+        });
+        replaced.collect()
     }
 
     /// Writes the difference for a blob, and returns its size; `None` if the blob itself must be written.

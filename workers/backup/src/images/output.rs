@@ -69,7 +69,7 @@ impl Output {
         match read_file(&*self.disk, &self.path.join(INDEX_FILE), INDEX_BYTES_MAX) {
             Ok(bytes) => self.layout = serde_json::from_slice(&bytes)?,
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                if !self.disk.list(&self.path)?.is_empty() && !self.has("blobs") && !self.has("deltas") {
+                if !self.disk.list(&self.path)?.is_empty() && !self.has("blobs") && !self.has_differences() {
                     // Do not mix images with other files, for instance on a USB stick.
                     return Err(io::Error::other("the directory contains other files; use a subdirectory"));
                 }
@@ -105,6 +105,11 @@ impl Output {
     /// Whether a directory has a file from an earlier export.
     pub fn has(&self, name: &str) -> bool {
         self.archive.is_none() && self.disk.stat(&self.path.join(name)).is_ok()
+    }
+
+    /// Whether a directory has blobs as their difference from other images.
+    pub fn has_differences(&self) -> bool {
+        self.has("deltas")
     }
 
     /// Starts a file whose size is not known yet. [`Output::end_unsized`] or [`Output::abandon`] must come next.
