@@ -53,6 +53,20 @@ fn signatures_go_there_and_back_with_the_login_of_skopeo() {
 }
 
 #[test]
+fn a_copy_fails_if_an_image_has_the_tag_for_its_referrers() {
+    let (sandbox, node, image) = (Sandbox::new(), Node::start(), ImageBuilder::new(1).build());
+    let (registry, tag) =
+        (DockerRegistry::start(&sandbox), format!("sha256-{}", image.manifest.digest.hex()));
+    let sbom = ImageBuilder::new(2).artifact("application/spdx+json").subject(&image.manifest).build();
+    node.block_on(node.client().push_image("app", Some("1"), &image));
+    node.block_on(node.client().push_image("app", None, &sbom));
+    node.block_on(registry.client().push_image("app", Some(&tag), &image));
+    let copy = dockless(&sandbox, &node, &format!("copy app:1 {}/app", registry.host()));
+    contains_all(&copy.fails(), &["no referrers API", &tag]);
+    assert_eq!(node.block_on(manifest(&registry.client(), "app", &tag)).body, image.manifest.bytes);
+}
+
+#[test]
 fn a_deletion_spares_the_other_tags_of_an_image() {
     let (sandbox, node, image) = (Sandbox::new(), Node::start(), ImageBuilder::new(1).build());
     let registry = DockerRegistry::start(&sandbox);

@@ -161,7 +161,7 @@ impl RemoteRegistry {
         let message = format!("{} {why}", self.name);
         match why {
             RequestError::LoginRejected(_) => {
-                SourceError::Denied(format!("{message}: it may have expired, so log in again"))
+                SourceError::Denied(format!("{message}: it is wrong or has expired, so log in again"))
             }
             RequestError::UntrustedTokenServer(_)
             | RequestError::PasswordRequired

@@ -102,7 +102,7 @@ impl Copier {
                 && self.target_tag(route, tag).await?.as_ref() != Some(digest)
             {
                 is_changed |=
-                    self.update(route, tag, |current| with_signatures(current, &part.manifest)).await?;
+                    self.update(route, tag, |current| Ok(with_signatures(current, &part.manifest))).await?;
             }
         }
         let mut referrers = BTreeMap::<&Digest, Vec<&Part>>::new();
@@ -115,8 +115,19 @@ impl Copier {
             if !self.has_referrers_api(route, subject).await?
                 && let Some(tag) = signature_tags(subject).first()
             {
-                is_changed |=
-                    self.update(route, tag, |current| with_referrers(subject, current, &parts)).await?;
+                let change = |current: Option<&Manifest>| {
+                    let listed =
+                        current.map_or(Some(Vec::new()), |current| fallback_entries(subject, current));
+                    let listed = listed.ok_or_else(|| {
+                        SourceError::Refused(format!(
+                            "the target has no referrers API, and an image has the tag {}:{tag} that would list \
+                             them: remove that tag",
+                            route.to
+                        ))
+                    })?;
+                    Ok(with_referrers(listed, &parts))
+                };
+                is_changed |= self.update(route, tag, change).await?;
             }
         }
         Ok(is_changed)
@@ -137,7 +148,7 @@ impl Copier {
         &self,
         route: &Route,
         tag: &Tag,
-        change: impl Fn(Option<&Manifest>) -> Option<Manifest>,
+        change: impl Fn(Option<&Manifest>) -> Result<Option<Manifest>, SourceError>,
     ) -> Result<bool, SourceError> {
         let (name, lock) = (Reference::Tag(tag.clone()), self.tag_lock(route, tag));
         let _alone = lock.lock().await;
@@ -147,7 +158,7 @@ impl Copier {
                 Some(stored) => self.target.ask(|target| target.manifest(&route.to, &stored)).await?,
                 None => None,
             };
-            let Some(new) = change(current.as_ref()) else { return Ok(false) };
+            let Some(new) = change(current.as_ref())? else { return Ok(false) };
             let only_if = Some(unchanged_from(digest));
             if self.options.is_dry_run
                 || self
@@ -189,11 +200,7 @@ fn with_signatures(current: Option<&Manifest>, new: &Manifest) -> Option<Manifes
 }
 
 /// The index of the referrers tag schema with these referrers too; `None` if it has them.
-fn with_referrers(subject: &Digest, current: Option<&Manifest>, parts: &[&Part]) -> Option<Manifest> {
-    let mut listed = match current {
-        Some(current) => fallback_entries(subject, current)?,
-        None => Vec::new(),
-    };
+fn with_referrers(mut listed: Vec<Descriptor>, parts: &[&Part]) -> Option<Manifest> {
     let before = listed.len();
     for Part { manifest, facts } in parts {
         if listed.iter().all(|entry| entry.digest != manifest.digest) {
