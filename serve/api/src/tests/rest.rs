@@ -309,6 +309,9 @@ fn every_described_operation_answers_as_described() {
             if path == "/settings" {
                 node.send(&line, &headers[..1], r##"{"text":"# none"}"##).expect(404);
                 continue;
+            } else if path == "/replication" {
+                node.send(&line, &headers[..1], r#"{"name":"backup"}"#).expect(404);
+                continue;
             } else if path.starts_with("/volumes") {
                 node.send(&line, &headers[..1], "{}").expect_error(404, "UNSUPPORTED");
                 continue;
@@ -333,7 +336,7 @@ fn every_described_operation_answers_as_described() {
             answered += 1;
         }
     }
-    assert_eq!(answered, 43);
+    assert_eq!(answered, 44);
 }
 
 #[test]
