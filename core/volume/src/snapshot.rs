@@ -120,9 +120,18 @@ impl Engine {
     /// Pushes a page with the chunks that the repository lacks; returns the descriptor of its manifest.
     async fn export_page(&self, repository: &RepositoryName, id: ChunkId) -> Result<Value, Error> {
         let page = self.storage.with_files(move |store| store.page(id)).await?;
-        let pushing: Vec<_> =
-            page.files().chain([id]).map(|file| self.export_file(repository, file)).collect();
-        stream::iter(pushing).buffer_unordered(BLOBS_AT_ONCE).try_collect::<()>().await?;
+        let push = |file| async move {
+            match self.export_file(repository, file).await {
+                Err(Error::Full(_)) => Ok(Some(file)),
+                pushed => pushed.map(|()| None),
+            }
+        };
+        let pushing: Vec<_> = page.files().chain([id]).map(push).collect();
+        let refused: Vec<_> = stream::iter(pushing).buffer_unordered(BLOBS_AT_ONCE).try_collect().await?;
+        // A quota counts an upload twice while it ends, so the last files may fit only one at a time.
+        for file in refused.into_iter().flatten() {
+            self.export_file(repository, file).await?;
+        }
         let layers: Vec<_> =
             page.sized_files().map(|(id, size)| descriptor(CHUNK, &id.digest(), size as usize)).collect();
         let config = descriptor(PAGE, &id.digest(), page.encode().len());
