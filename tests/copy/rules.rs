@@ -39,11 +39,17 @@ async fn changes_during_an_outage_arrive_after_a_restart() {
     let stopped = other.kill();
     push(&node, "team/app:v3", &image(3)).await;
     on(&node.data(), &["rm", "team/app:v1"]).expect(0);
-    until("the failures are reported", async || rule_status(&node)["failed"] == 2).await;
-    assert!(on(&node.data(), &["status"]).stdout.contains("2 pending"));
-    for (path, text) in
-        [("/metrics", "dockless_replication_pending{rule=\"r\"} 2"), ("/activity", "cannot be reached")]
-    {
+    until("the failures are reported", async || {
+        let failures = rule_status(&node)["failures"].to_string();
+        failures.contains("team/app:v1") && failures.contains("team/app:v3")
+    })
+    .await;
+    // The push of v2 may be noticed after the first comparison, and then waits too.
+    let pending = rule_status(&node)["pending"].as_u64().unwrap();
+    assert!((2..=3).contains(&pending), "{pending}");
+    assert!(on(&node.data(), &["status"]).stdout.contains(&format!("{pending} pending")));
+    let metric = format!("dockless_replication_pending{{rule=\"r\"}} {pending}");
+    for (path, text) in [("/metrics", metric.as_str()), ("/activity", "cannot be reached")] {
         let page = node.client().get(path).send().await.expect(200);
         assert!(String::from_utf8_lossy(&page.body).contains(text), "{path}");
     }

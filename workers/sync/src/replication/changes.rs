@@ -61,6 +61,8 @@ pub(super) async fn follow(replication: Arc<Replication>) {
     let (mut sweep_at, mut unused) = (clock.monotonic() + SWEEP_EVERY, BTreeSet::new());
     while ledger.check() != Err(LedgerError::Stopped) {
         applied.mark_unchanged();
+        // Read first: a rule that starts afterwards compares all tags up to here itself.
+        let position = ledger.view().ok().map(|view| view.index());
         let workers = replication.registry.jobs().workers();
         let mut own = replication.runners();
         own.retain(|runner| runner.rule.is_on_push && runner.is_running());
@@ -68,12 +70,12 @@ pub(super) async fn follow(replication: Arc<Replication>) {
         unsent.retain(|job, _| elsewhere.contains_key(job));
         let is_idle = own.is_empty() && elsewhere.is_empty();
         if is_idle {
-            after = ledger.view().ok().map(|view| view.index());
+            after = position;
         } else {
             let mut news = Names::new();
             if read(&replication, &mut after, &own, &mut news).is_err() {
                 own.iter().for_each(|runner| runner.note_unknown());
-                after = ledger.view().ok().map(|view| view.index());
+                after = position;
             }
             for (job, member) in &elsewhere {
                 let names = unsent.entry(job.clone()).or_default();
