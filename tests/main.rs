@@ -13,6 +13,10 @@ mod cluster;
 #[cfg(test)]
 mod conformance;
 #[cfg(test)]
+mod copy;
+#[cfg(test)]
+mod deltas;
+#[cfg(test)]
 mod encryption;
 #[cfg(test)]
 mod formats;
@@ -22,6 +26,8 @@ mod guests;
 mod kill;
 #[cfg(test)]
 mod lazy;
+#[cfg(test)]
+mod metrics;
 #[cfg(test)]
 mod mirror;
 #[cfg(test)]
@@ -40,6 +46,8 @@ mod pieces;
 mod retention;
 #[cfg(test)]
 mod scans;
+#[cfg(test)]
+mod schema1;
 #[cfg(test)]
 mod settings;
 #[cfg(test)]

@@ -16,6 +16,7 @@ use super::index::Index;
 use super::issuer::Issuer;
 use super::ndn::Ndn;
 use super::openid::OpenId;
+use super::replication::Replication;
 use super::s3::S3;
 use super::scan::Scan;
 use super::secret::Secret;
@@ -100,6 +101,8 @@ pub(crate) struct Settings {
     pub(crate) upstream: Vec<Upstream>,
     /// Images of mirrored registries that the node prefetches periodically.
     pub(crate) sync: Vec<Sync>,
+    /// Rules that copy images to and from other registries; see `docs/replication.md`.
+    pub(crate) replication: Vec<Replication>,
     /// Webhooks that are notified of pushes and deletions.
     pub(crate) webhook: Vec<Webhook>,
     /// Programs that examine images, such as scanners for vulnerabilities; see `docs/scans.md`.
@@ -190,7 +193,7 @@ pub(crate) struct Http {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Protocols {
-    /// Docker Registry V1: push and pull of Docker up to 17.11. The search of docker and podman always works.
+    /// Docker Registry V1, and the manifests of schema 1 of Docker 1.6 to 1.9. The search of docker and podman always works.
     pub(crate) docker_v1: bool,
     /// AppC: discovery, images as ACI with signatures, and pushes of signed ones.
     pub(crate) appc: bool,

@@ -8,12 +8,15 @@ mod cluster;
 mod collecting;
 mod connections;
 mod console;
+mod copy;
+mod deltas;
 mod driver;
 mod engines;
 mod faults;
 mod holders;
 mod hosts;
 mod images;
+mod lazy;
 mod measure;
 mod mirror;
 mod ndn;
@@ -27,6 +30,7 @@ mod servers;
 mod starts;
 mod swarm;
 mod table;
+mod volumes;
 
 use std::path::{Path, PathBuf};
 
@@ -35,7 +39,7 @@ use table::Table;
 type Measure = fn(&Path, &Plan, &mut Table) -> Result<(), String>;
 
 /// The groups of rows. Their titles are also the headings of `docs/benchmarks/methods.md`.
-const GROUPS: [(&str, Measure); 14] = [
+const GROUPS: [(&str, Measure); 18] = [
     ("Pulls", rows::request_rows),
     ("Pushes", rows::push_rows),
     ("Container engines", engines::rows),
@@ -47,7 +51,11 @@ const GROUPS: [(&str, Measure); 14] = [
     ("One layer for many hosts", pieces::rows),
     ("One image for many hosts", images::rows),
     ("Mirror", mirror::rows),
+    ("Deltas", deltas::rows),
+    ("Lazy start", lazy::rows),
+    ("Copy", copy::rows),
     ("Cluster", cluster::rows),
+    ("Volumes", volumes::rows),
     ("Object storage", objects::rows),
     ("Named Data Networking", ndn::rows),
 ];

@@ -10,10 +10,12 @@ use dockless_runtime::{BoxFuture, Lru, MetricRegistry, Runtime};
 use dockless_store::BlobStore;
 
 use crate::decryption::DecryptionCache;
+use crate::deltas::cache::{self as delta_cache, DeltaCache};
 use crate::error::Error;
 use crate::gate::RecentPushes;
 use crate::gc::eviction::Evictor;
 use crate::gc::{self, GarbageCollector};
+use crate::history::TagHistory;
 use crate::jobs::Jobs;
 use crate::layers::Layers;
 use crate::local::LocalStorage;
@@ -90,6 +92,7 @@ pub struct Registry {
     pub(crate) policy: Arc<PolicyCaches>,
     pub(crate) recent_pushes: Arc<RecentPushes>,
     pub(crate) jobs: Arc<Jobs>,
+    pub(crate) history: Arc<TagHistory>,
 }
 
 impl std::fmt::Debug for Registry {
@@ -126,10 +129,18 @@ impl Registry {
         runtime
             .spawn("garbage collector", gc::run(Arc::downgrade(&gc), sources(), runtime.clone(), stopping()));
         runtime.spawn("scrub", scrub::run(Arc::downgrade(&scrubber), sources(), runtime.clone(), stopping()));
+        local.deltas.register(parts.metrics);
+        if let Some(cache) = &local.deltas.cache {
+            runtime.budget.register(Arc::<DeltaCache>::downgrade(cache));
+            runtime
+                .spawn("trim deltas", delta_cache::trim(Arc::downgrade(&local), cache.clone(), stopping()));
+        }
         let pull_counts = Arc::new(PullCounts::new(&local.settings));
         runtime.spawn("save pull counts", pull_counts::run(pull_counts.clone(), runtime.clone(), stopping()));
         let (promised, gathered) = (Arc::new(Lru::new(PROMISED_MAX)), Arc::new(Lru::new(GATHERED_MAX)));
+        let jobs = Arc::<Jobs>::default();
         Self {
+            history: TagHistory::new(local.clone(), &jobs),
             local,
             mirror,
             pulls,
@@ -148,7 +159,7 @@ impl Registry {
             pulled_from_sources: Arc::new(Lru::new(PULLED_MAX)),
             policy: Arc::default(),
             recent_pushes: Arc::default(),
-            jobs: Arc::default(),
+            jobs,
         }
     }
 
@@ -186,8 +197,13 @@ impl Registry {
         self.local.current_settings.store(Arc::new(settings));
     }
 
-    /// Mirrors these upstream registries from now on. One that it mirrors already keeps its health and caches; running
-    /// downloads finish.
+    /// Whether pulls of missing images fall through to a registry that is being moved in.
+    pub fn is_moving_in(&self) -> bool {
+        self.mirror.is_moving_in()
+    }
+
+    /// Mirrors these upstream registries from now on, and falls through to those that are being moved in. One that it
+    /// has already keeps its health and caches; running downloads finish.
     pub fn replace_upstreams(&self, upstreams: &[Arc<dyn Source>]) {
         self.mirror.replace_upstreams(upstreams, |labels| self.pulls.add_sources(labels));
     }
@@ -218,6 +234,8 @@ impl Registry {
 
     /// The latest [`PULLS_MAX`](crate::PULLS_MAX) pulls, newest first. HEAD requests do not count.
     pub fn pulls(&self) -> Vec<Pull> {
-        self.pulls.list()
+        let mut pulls = self.pulls.list();
+        self.local.deltas.add_savings(&mut pulls);
+        pulls
     }
 }

@@ -14,6 +14,7 @@ use dockless_store::{Blob, BlobRead, VerifiedFile};
 use futures_util::stream::BoxStream;
 
 use crate::content::Manifest;
+use crate::deltas::{DeltaAnswer, DeltaRequest};
 use crate::layers::PartRequest;
 
 pub use dockless_access::Principal;
@@ -59,6 +60,15 @@ pub enum SourceKind {
     Ndn,
     /// A registry that this node mirrors. Its content is copied, including manifests.
     Upstream,
+    /// A registry that is being moved in. Its blobs are copied, and its manifests are passed on.
+    MovedIn,
+}
+
+impl SourceKind {
+    /// Whether the settings can add and remove such sources while the node runs.
+    pub(crate) fn is_replaceable(self) -> bool {
+        matches!(self, Self::Upstream | Self::MovedIn)
+    }
 }
 
 /// The fixed properties of a source.
@@ -121,6 +131,12 @@ pub trait ArrivingFile: Send + Sync {
 
     /// A faster sender takes over, so the file will not become complete.
     fn overtaken(&self) {}
+
+    /// A delta takes over, so the file will not become complete. Its senders have done nothing wrong.
+    fn replaced(&self) {}
+
+    /// No further parts are requested while it is paused, because a delta may make them needless.
+    fn set_paused(&self, _is_paused: bool) {}
 
     /// The complete file; `None` if its pieces do not prove its digest.
     fn whole(&self) -> Option<VerifiedFile>;
@@ -304,6 +320,18 @@ pub trait Source: Send + Sync {
         Ok(None)
     }
 
+    /// Asks for a delta to a blob that the machine `sender` is sending, which is named as in [`StreamedBlob::from`].
+    ///
+    /// # Errors
+    /// [`SourceError`]: it gave no answer.
+    async fn delta(
+        &self,
+        _request: &DeltaRequest,
+        _sender: &str,
+    ) -> Result<DeltaAnswer<BlobStream>, SourceError> {
+        Ok(DeltaAnswer::Unsupported)
+    }
+
     /// The tags of a repository, unsorted and without duplicates; `None` if the source does not have the repository.
     ///
     /// # Errors
@@ -366,6 +394,11 @@ pub trait Upstream: Send + Sync {
 
     /// Whether this node uses credentials there, and must not share what only they give access to.
     fn may_be_private(&self) -> bool;
+
+    /// Whether this node reads the repository with the login of a client, which it has only for a short time.
+    fn needs_client_login(&self, _repository: &RepositoryName) -> bool {
+        false
+    }
 
     /// Whether the registry shows a manifest to callers without credentials.
     ///

@@ -72,6 +72,9 @@ pub struct PullRow {
     pub ended_ms: Option<u64>,
     /// The bytes that were sent.
     pub sent: u64,
+    /// The bytes that the node did not have to download for it, thanks to a delta.
+    #[serde(default)]
+    pub saved: u64,
     /// The client.
     #[serde(flatten)]
     pub client: PullClient,
@@ -94,6 +97,9 @@ pub struct ImagePull {
     pub digest: Digest,
     /// The bytes that were sent.
     pub sent: u64,
+    /// The bytes that the node did not have to download for them, thanks to deltas.
+    #[serde(default)]
+    pub saved: u64,
     /// Their sources.
     pub from: Vec<String>,
     /// The client.
@@ -110,4 +116,15 @@ pub struct PullClient {
     pub address: Option<String>,
     /// Its `User-Agent`.
     pub agent: Option<String>,
+}
+
+/// The images that a tag has named, and that still exist.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct History {
+    /// The repository.
+    pub repository: RepositoryName,
+    /// The tag.
+    pub tag: Tag,
+    /// The current image, if the tag exists, and then the earlier ones, the latest first.
+    pub images: Vec<dockless_registry::TaggedImage>,
 }

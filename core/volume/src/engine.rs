@@ -41,6 +41,8 @@ pub struct Engine {
     pub(crate) swarm: OnceLock<Arc<dyn SwarmKeys>>,
     /// Serialises what this node does to the lease of each volume.
     busy: Mutex<BTreeMap<VolumeName, Weak<tokio::sync::Mutex<()>>>>,
+    /// The volume and the bytes of each snapshot that is being made. Its root may be larger than the catalog's.
+    pub(crate) exports: Mutex<Vec<Weak<(VolumeName, u64)>>>,
     /// Held from the check of a quota until the change.
     growing: tokio::sync::Mutex<()>,
     /// The number of the last challenge of each volume, and when this node first saw it.
@@ -78,6 +80,7 @@ impl Engine {
             registry: OnceLock::new(),
             swarm: OnceLock::new(),
             busy: Mutex::default(),
+            exports: Mutex::default(),
             growing: tokio::sync::Mutex::default(),
             challenges: Mutex::default(),
         });
@@ -90,6 +93,24 @@ impl Engine {
         registry.set_volumes(Arc::<Self>::downgrade(self));
         // A second call has no effect.
         let _ = (self.registry.set(registry.clone()), self.swarm.set(swarm));
+    }
+
+    /// Stores the id of this node, which otherwise happens with its first volume.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub async fn keep_identity(&self) -> Result<(), Error> {
+        self.storage.keep_key().await
+    }
+
+    /// Gives a node without volumes another id before it joins a cluster, whose members may be clones of the same
+    /// machine. Two nodes with one id would take each other's leases for their own.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub async fn renew_identity(&self) -> Result<(), Error> {
+        let storage = self.storage.clone();
+        self.storage.runtime.blocking("volumes-key", move || storage.replace_key()).await?
     }
 
     pub(crate) fn registry(&self) -> Result<&InternalRegistry, Error> {
@@ -135,11 +156,11 @@ impl Engine {
     }
 
     pub(crate) fn is_own(&self, lease: &Lease) -> bool {
-        lease.node.id == self.storage.node.id
+        lease.node.id == self.storage.node().id
     }
 
     fn claim_of(&self, entry: &Entry, challenge: Option<u64>) -> Claim {
-        Claim { fence: entry.fence(), node: self.storage.node.clone(), challenge }
+        Claim { fence: entry.fence(), node: self.storage.node(), challenge }
     }
 
     /// The right to end the lease of a volume, unless its holder is alive. The caller has locked the volume.
@@ -245,7 +266,11 @@ impl Engine {
 #[async_trait]
 impl Volumes for Engine {
     fn node(&self) -> Node {
-        self.storage.node.clone()
+        self.storage.node()
+    }
+
+    fn missing_chunks(&self, name: &VolumeName) -> u64 {
+        lock(&self.storage.lacking).by_volume.get(name).copied().unwrap_or(0)
     }
 
     fn scope(&self) -> Scope {
@@ -355,7 +380,7 @@ impl Volumes for Engine {
         let (storage, lost) = (&self.storage, || Error::LeaseLost(name.clone()));
         let _locked = self.lock_volume(name).await;
         if storage.device(name).is_some_and(|device| device.is_in_use() && device.fence.token == token) {
-            return Err(Error::Held { name: name.clone(), node: storage.node.name.clone() });
+            return Err(Error::Held { name: name.clone(), node: storage.node().name });
         }
         let (disk, logs) = (storage.runtime.disk.clone(), storage.logs());
         let files =

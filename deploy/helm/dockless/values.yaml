@@ -113,9 +113,11 @@ agents:
   podSecurityContext: {}
   securityContext: {}
 
-# Lazy start, beside each agent. It is privileged, and containerd must be told of it.
+# Lazy start, beside each agent. It is privileged.
 snapshotter:
   enabled: false
+  setup: none                # apply: install it on each machine for all pods, and restart containerd; undo: take that back;
+                             # none: run it in a pod, and leave containerd's configuration to you
   root: /var/lib/dockless-snapshotter
   runtimeHandler: dockless   # the runtime of containerd that uses it, for the RuntimeClass; none if empty
   resources: {}
@@ -134,6 +136,8 @@ csi:
   kubelet: /var/lib/kubelet
   provisionerImage: registry.k8s.io/sig-storage/csi-provisioner:v5.3.0
   resizerImage: registry.k8s.io/sig-storage/csi-resizer:v1.14.0
+  snapshots: false        # needs the definitions and the snapshot controller of external-snapshotter
+  snapshotterImage: registry.k8s.io/sig-storage/csi-snapshotter:v8.4.0
 
 # The servers read `replicas` from their own StatefulSet. Agents have no access to Kubernetes.
 serviceAccount:

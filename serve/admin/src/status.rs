@@ -4,6 +4,7 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::swarm::Group;
 use dockless_oci::ErrorCode;
+use dockless_registry::FrozenVolumes;
 use dockless_registry::{QuotaUse, ScrubStatus, SourceKind};
 use dockless_rest::node::{DiskStatus, QuotaStatus, ScrubProgress, Status, UpstreamStatus};
 use dockless_rest::storage::{BackupSnapshot, BackupVolumes};
@@ -62,6 +63,7 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         read_only: node.registry.settings().read_only,
         connections: node.connections,
         upstreams,
+        replication: node.settings.map(|settings| settings.replication()).unwrap_or_default(),
         disk: disk.map(|disk| DiskStatus { free: disk.free, reserve: disk.reserve }),
         quotas,
         scrub: ScrubProgress { began_ms, finished_ms, blobs, bytes, damaged },
@@ -72,12 +74,12 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
 /// `POST backup`: writes a snapshot of all names. The caller has access to the data directory and copies the rest.
 pub(super) async fn backup(node: &Node<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let directory = node.facts.data.join("backup");
-    let volumes = match node.registry.volumes() {
+    let FrozenVolumes { directory: frozen, left_out, lock: _lock } = match node.registry.volumes() {
         Some(volumes) => volumes.freeze_all().await?,
-        None => dockless_registry::FrozenVolumes::default(),
+        None => FrozenVolumes::default(),
     };
     let snapshot = node.registry.write_snapshot(directory.clone()).await?;
-    let volumes = volumes.directory.map(|directory| BackupVolumes { directory, left_out: volumes.left_out });
+    let volumes = frozen.map(|directory| BackupVolumes { directory, left_out });
     json(&BackupSnapshot { directory, snapshot, volumes })
 }
 

@@ -11,7 +11,7 @@ use dockless_common::auth::credentials::credentials;
 use dockless_common::call::Call;
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_registry::Credentials;
+use dockless_registry::{Credentials, DELTA_SUFFIX, SIMILAR_SUFFIX};
 use futures_util::future::Either;
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 
@@ -69,9 +69,13 @@ impl Agent {
         let answer = match self.ask_cluster(call, uri, is_permitted || may_log_in).await {
             Ok(answer) if !answer.status().is_server_error() => answer,
             failed => {
+                let is_layer_refused = described_layer(endpoint)
+                    .is_some_and(|layer| self.is_refused(call, copy, &layer, DEPTH_MAX));
                 let served = match &known {
-                    _ if !is_permitted => None,
+                    _ if !is_permitted || is_layer_refused => None,
                     Some(digest) => copies::serve_stale(call, endpoint, copy, digest).await.ok(),
+                    // A delta reveals layers that the cluster may have refused.
+                    None if is_about_deltas(endpoint) => None,
                     // Another agent may know the tag.
                     None => copies::serve(call, endpoint, copy).await.ok(),
                 };
@@ -256,6 +260,16 @@ impl Agent {
 pub(crate) fn parents(call: &Call<'_>, copy: &RepositoryName, digest: &Digest) -> Vec<Digest> {
     let view = call.registry.snapshot().ok();
     view.and_then(|view| view.referencing(copy, digest, PARENTS_MAX).ok()).unwrap_or_default()
+}
+
+/// The layer of which a request asks for more than its bytes, such as `DIGEST.index` with the names of its files.
+fn described_layer(endpoint: &Endpoint) -> Option<Digest> {
+    let Endpoint::Blob { digest, .. } = endpoint else { return None };
+    Digest::parse(digest.split_once('.')?.0).ok()
+}
+
+fn is_about_deltas(endpoint: &Endpoint) -> bool {
+    matches!(endpoint, Endpoint::Blob { digest, .. } if digest.ends_with(DELTA_SUFFIX) || digest.ends_with(SIMILAR_SUFFIX))
 }
 
 fn has_copy(call: &Call<'_>, copy: &RepositoryName, digest: &Digest) -> bool {

@@ -28,6 +28,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     let pulls = if after.is_none() && call.may_see_state() { Some(pulls(visit).await?) } else { None };
     let content = html! {
         h1 { "Activity" }
+        @if after.is_none() && call.may_see_state() { (super::replication::rules(visit)) }
         h2 { "Pushes and deletions" }
         @if listed.changes.is_empty() {
             p { "There is nothing " @if after.is_some() { "more " } "that you may see." }
@@ -119,7 +120,7 @@ fn pulled(pull: &PulledImage) -> Markup {
             td class="short" { (date(pull.began_ms)) }
             td class="name" { (image(&name, pull.first != PulledContent::Blob)) }
             td class="number" { (size(pull.sent)) @if pull.ended_ms.is_none() { " so far" } }
-            td class="wide" { (pull.from.join(", ")) }
+            td class="wide" { (pull.from.join(", ")) @if pull.saved > 0 { " (deltas saved " (size(pull.saved)) ")" } }
             td class="wide name" { (client.join(" ")) }
         }
     }

@@ -2,19 +2,22 @@
 
 mod absence;
 mod authenticate;
+mod write;
 
 use std::fmt::Display;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dockless_http::{ClientOptions, DownloadError};
 use dockless_registry::SourceError;
-use dockless_runtime::{Runtime, timeout};
+use dockless_runtime::{Lru, Runtime, timeout};
 use futures_util::future::Either;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use reqwest::{ClientBuilder, Response, Url};
 
+pub(crate) use self::write::Write;
 use crate::address::UpstreamAddress;
 use crate::error::{RequestError, UpstreamSetupError};
 use crate::limits::{Limits, Operation, Pulls};
@@ -49,6 +52,9 @@ pub(crate) const CATALOG: &str = "_catalog";
 /// The maximum number of redirects for a request. Storage services need one or two.
 const REDIRECTS_MAX: usize = 5;
 
+/// The maximum number of repositories with a borrowed token: as many as there are cached tokens.
+const BORROWED_MAX: usize = 1_000;
+
 /// Sends requests to one registry.
 pub(crate) struct UpstreamClient {
     http: reqwest::Client,
@@ -59,9 +65,13 @@ pub(crate) struct UpstreamClient {
     token_server: Option<String>,
     via: Option<HeaderValue>,
     logins: Logins,
+    /// Until when repositories are read with the token of a client.
+    borrowed: Lru<String, Duration>,
     pub(crate) limits: Limits,
     metrics: UpstreamMetrics,
     problem: Mutex<Option<String>>,
+    /// The responses of a swarm that warn of missing entries.
+    pub(crate) incomplete_lists: Arc<AtomicU64>,
     /// For the cluster of an agent: its servers, and the login there.
     pub(crate) cluster: Option<(Arc<Servers>, ClusterLogin)>,
     /// For the registry beside a node: no request goes to another address, so redirects and challenges are errors.
@@ -96,7 +106,7 @@ impl Request<'_> {
         self.repository.is_empty() && self.rest.starts_with(CATALOG)
     }
 
-    fn operation(&self) -> Operation {
+    pub(crate) fn operation(&self) -> Operation {
         match self.rest.split('/').next() {
             Some("manifests") if self.method == Method::HEAD => Operation::HeadManifest,
             Some("manifests") => Operation::GetManifest,
@@ -127,6 +137,12 @@ impl UpstreamClient {
         Ok(Self { is_direct: true, ..Self::build(runtime, settings, UpstreamMetrics::default(), builder)? })
     }
 
+    /// A client for the admin socket of a node.
+    pub(crate) fn at_socket(runtime: Runtime, socket: &std::path::Path) -> Result<Self, UpstreamSetupError> {
+        let builder = dockless_http::direct_client(None)?.unix_socket(socket);
+        Self::build(runtime, Settings::new("http://localhost".parse()?), UpstreamMetrics::default(), builder)
+    }
+
     fn build(
         runtime: Runtime,
         settings: Settings,
@@ -147,9 +163,11 @@ impl UpstreamClient {
             token_server,
             via,
             logins,
+            borrowed: Lru::new(BORROWED_MAX),
             limits,
             metrics,
             problem,
+            incomplete_lists: Arc::default(),
             cluster: None,
             is_direct: false,
         })
@@ -166,9 +184,11 @@ impl UpstreamClient {
             token_server: self.token_server.clone(),
             via: self.via.clone(),
             logins: Logins::new(),
+            borrowed: Lru::new(1),
             limits: Limits::default(),
             metrics: self.metrics.clone(),
             problem: Mutex::default(),
+            incomplete_lists: self.incomplete_lists.clone(),
             cluster: None,
             is_direct: self.is_direct,
         }
@@ -181,12 +201,30 @@ impl UpstreamClient {
             && let Some(authorization) = other.logins.find(url, repository, now)
         {
             self.logins.keep(url, repository, authorization, now + time);
+            self.borrowed.insert(repository.to_owned(), now + time);
         }
+    }
+
+    /// Whether a repository is read with the login of a client.
+    pub(crate) fn has_borrowed_login(&self, repository: &str) -> bool {
+        if let Some((_, ClusterLogin::Guest(members))) = &self.cluster {
+            return members.login(repository).is_some();
+        }
+        self.borrowed.get(&repository.to_owned()).is_some_and(|until| self.runtime.clock.monotonic() < until)
     }
 
     /// Sends a request; `None` if the registry does not have the content.
     pub(crate) async fn send(&self, request: Request<'_>) -> Result<Option<Response>, SourceError> {
         let answer = self.exchange(&request).await?;
+        self.evaluate(&request, answer).await
+    }
+
+    /// The result of [`UpstreamClient::send`] for this response.
+    pub(crate) async fn evaluate(
+        &self,
+        request: &Request<'_>,
+        answer: Response,
+    ) -> Result<Option<Response>, SourceError> {
         match answer.status() {
             StatusCode::NOT_FOUND => {
                 if !self.is_from_registry(answer).await {
@@ -392,6 +430,9 @@ impl UpstreamClient {
         let (name, status) = (self.address.name(), answer.status());
         let labels = [("upstream", name.to_owned()), ("status", status.as_str().to_owned())];
         self.metrics.requests.get_or_create(&labels).inc();
+        if may_be_incomplete(answer) {
+            self.incomplete_lists.fetch_add(1, Ordering::Relaxed);
+        }
         if self.is_own(answer.url()) {
             let clock = &self.runtime.clock;
             self.limits.learn(operation, status, answer.headers(), clock.monotonic(), clock.unix_ms());
@@ -441,6 +482,13 @@ impl UpstreamClient {
         }
         Ok(all.freeze())
     }
+}
+
+/// Whether a list of Dockless may lack what an absent member has.
+pub(crate) fn may_be_incomplete(answer: &Response) -> bool {
+    let mut warnings =
+        answer.headers().get_all(header::WARNING).iter().filter_map(|value| value.to_str().ok());
+    warnings.any(|warning| warning.contains("may be incomplete"))
 }
 
 /// Whether a response is HTML, which gateways send and registries do not.

@@ -35,6 +35,7 @@ pub(crate) enum Operation {
     HeadManifest,
     Blob,
     List,
+    Write,
 }
 
 /// The pulls that a registry allows.
@@ -99,6 +100,11 @@ impl Limits {
     pub(crate) fn pause(&self, operation: Operation, now: Duration) -> Option<Duration> {
         let after = *self.state().paused_until.get(&operation)?;
         Some(after.saturating_sub(now)).filter(|left| !left.is_zero())
+    }
+
+    /// Lets requests of a kind be sent again.
+    pub(crate) fn end_pause(&self, operation: Operation) {
+        self.state().paused_until.remove(&operation);
     }
 
     /// The remaining pulls, if the registry reports them.

@@ -1,5 +1,29 @@
 {{- if and (include "dockless.hasAgents" .) .Values.snapshotter.enabled }}
 {{- $snapshotter := .Values.snapshotter }}
+{{- if include "dockless.switchesMachines" . }}
+# Installs the snapshotter and the holder as services of each machine.
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {{- include "dockless.metadata" (list . "-switch" "-switch" nil) | nindent 2 }}
+spec:
+  selector:
+    matchLabels: {{- include "dockless.selector" (list . "-switch") | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "dockless.selector" (list . "-switch") | nindent 8 }}
+    spec:
+      automountServiceAccountToken: false
+      hostPID: true
+      {{- include "dockless.placement" (list . .Values.agents) | nindent 6 }}
+      initContainers: {{- include "dockless.switch" (list . (eq $snapshotter.setup "undo")) | nindent 8 }}
+      containers:
+        - name: done
+          {{- include "dockless.image" . | nindent 10 }}
+          {{- include "dockless.containerContext" dict | nindent 10 }}
+          args: [kubernetes, pause]
+          resources: {{- toYaml $snapshotter.resources | nindent 12 }}
+      volumes: [{ name: machine, hostPath: { path: / } }]
+{{- else }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {{- include "dockless.metadata" (list . "-snapshotter" "-snapshotter" nil) | nindent 2 }}
@@ -42,5 +66,6 @@ apiVersion: node.k8s.io/v1
 kind: RuntimeClass
 metadata: {{- set (include "dockless.metadata" (list $ "" "-snapshotter" nil) | fromYaml) "name" . | toYaml | nindent 2 }}
 handler: {{ . }}
+{{- end }}
 {{- end }}
 {{- end }}

@@ -144,7 +144,8 @@ impl Handler {
             let message = "this is a node of Dockless: join its swarm instead";
             return Err(ApiError::new(StatusCode::LOOP_DETECTED, ErrorCode::Unsupported, message));
         }
-        if self.is_own(&parts.headers) {
+        let is_move = has_passed(&parts.headers, dockless_registry::MOVE_IN_VIA);
+        if self.is_own(&parts.headers) || (is_move && self.registry.is_moving_in()) {
             let message = "this node sent a request to itself: it must not be its own upstream";
             return Err(ApiError::new(StatusCode::LOOP_DETECTED, ErrorCode::Unsupported, message));
         }
@@ -168,7 +169,21 @@ impl Handler {
         let namespace = query.get("ns").and_then(head::namespace);
         let mut call = self.call(query, parts, caller, origin, body);
         (call.wanted, call.realm) = (wanted, realm);
-        let mut response = v2::answer(&mut call, &endpoint).await?;
+        let mut response = match &endpoint {
+            Endpoint::Manifest { repository, reference }
+                if self.settings.protocols.docker_v1 && legacy::is_schema1(&call) =>
+            {
+                Box::pin(legacy::answer_schema1(&self.legacy, &mut call, repository, reference)).await?
+            }
+            _ => v2::answer(&mut call, &endpoint).await?,
+        };
+        if legacy::needs_absolute_location(&call)
+            && let Some(path) = response.headers().get(header::LOCATION).and_then(|path| path.to_str().ok())
+            && path.starts_with('/')
+        {
+            let url = self.address(origin).url(path);
+            reply::set(response.headers_mut(), header::LOCATION, &url);
+        }
         if let Some(namespace) = namespace {
             response.headers_mut().insert(reply::OCI_NAMESPACE, namespace);
         }
@@ -240,9 +255,7 @@ impl Handler {
 
     /// Whether this node sent the request. Proxies between may have added to the header, or sent another one.
     fn is_own(&self, headers: &HeaderMap) -> bool {
-        let Some(own) = &self.settings.via else { return false };
-        let values = headers.get_all(header::VIA).iter().filter_map(|value| value.to_str().ok());
-        values.flat_map(|value| value.split(',')).any(|hop| hop.trim() == own)
+        self.settings.via.as_ref().is_some_and(|own| has_passed(headers, own))
     }
 
     /// Authenticates the request, or returns a challenge.
@@ -361,4 +374,10 @@ fn warn(doubt: &Doubt, used: &str) {
             "clients that come through a proxy are sent to {used} for a token, so their passwords cross the network unencrypted. If they speak HTTPS to the proxy, let it send `X-Forwarded-Proto`, or set `http.public_url`"
         ),
     }
+}
+
+/// Whether `Via` names this hop.
+fn has_passed(headers: &HeaderMap, hop: &str) -> bool {
+    let values = headers.get_all(header::VIA).iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).any(|passed| passed.trim() == hop)
 }
