@@ -17,6 +17,8 @@ pub struct Lease {
     until: Duration,
     /// The earliest time of the next renewal; the maximum while one is running.
     next_renewal: Duration,
+    /// The member that passed it on, which is asked first the next time.
+    pub giver: Option<NodeId>,
 }
 
 /// What a read does about leases.
@@ -24,7 +26,7 @@ pub struct Lease {
 pub enum Leasing {
     /// It asks the replica holders.
     Never,
-    /// It ends with leases of any length.
+    /// It ends with any lease.
     Takes,
     /// It gets a lease for other members: from the replica holders, or a long one from a member that is closer than
     /// this distance.
@@ -61,6 +63,7 @@ impl Lease {
 
     /// Takes the result of a lookup that began at a time.
     pub fn extend(&mut self, begun: Duration, granted: Option<(Option<NodeId>, Duration)>) {
+        self.giver = granted.and_then(|(giver, _)| giver);
         self.until = self.until.max(granted.map_or(Duration::ZERO, |(_, left)| begun + left.min(LEASE)));
     }
 }

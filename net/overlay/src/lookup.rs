@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 
-use crate::table::NEIGHBOURS;
 use crate::{Claim, DIRECTORY_MEMBERS, LEASE, Leasing, Listing, Position};
 
 /// The number of members that a lookup asks for one reason, such as being a writer.
@@ -16,14 +15,6 @@ pub const ASKED_MAX: usize = 32;
 
 /// The number of members that a lookup asks on its way: eight steps of three, and as many that cannot answer.
 const STEPS_MAX: usize = 48;
-
-/// The number of the closest members in each answer that are asked, even if another answer names closer ones. Otherwise
-/// one liar could lead the whole lookup to its accomplices. This has the purpose of the disjoint paths of S/Kademlia.
-const FOLLOWED: usize = 2;
-
-/// The number of members that a node asks first if it knows none near the key. Liars name each other, and so take more
-/// than their share of a table: three members of it are too often all liars.
-const FIRST_STEP_WIDE: usize = 6;
 
 /// The number of members with pulled copies that are asked for names when no replica holder answers.
 const COPIES_ASKED: usize = 8;
@@ -110,16 +101,9 @@ pub struct Lookup {
     /// Members to ask whatever their position.
     extra: Vec<NodeId>,
     leasing: Leasing,
-    /// The number of members in the first step, which must all have a lease for it to count.
-    first_step: usize,
-    /// The members that were asked for their position.
-    stepped: BTreeSet<NodeId>,
-    /// For each answer of those, the members in it that are closer than its sender, the closest first.
-    paths: Vec<Vec<NodeId>>,
-    /// The time that is left of each lease that one of those has offered.
-    offers: Vec<Duration>,
-    /// The closer members that they have named.
-    deferred: Vec<(u64, NodeId)>,
+    /// The member that is asked alone at first.
+    first: Option<NodeId>,
+    steps: usize,
     away: BTreeSet<NodeId>,
     has_replica_holder: bool,
     is_all_hot: bool,
@@ -136,11 +120,7 @@ impl Lookup {
         reply: Reply,
     ) -> Self {
         let mut ranked: Vec<_> = known.map(|(node, position)| (key.distance(position), node)).collect();
-        let mut first_step = DIRECTORY_MEMBERS;
         if ranked.len() > 2 * STEPS_MAX {
-            if !knows_directory(own, &ranked) {
-                first_step = FIRST_STEP_WIDE;
-            }
             ranked.select_nth_unstable(2 * STEPS_MAX);
             ranked.truncate(2 * STEPS_MAX);
         }
@@ -152,11 +132,8 @@ impl Lookup {
             states: BTreeMap::new(),
             extra: Vec::new(),
             leasing: Leasing::Never,
-            first_step,
-            stepped: BTreeSet::new(),
-            paths: Vec::new(),
-            offers: Vec::new(),
-            deferred: Vec::new(),
+            first: None,
+            steps: 0,
             away: BTreeSet::new(),
             has_replica_holder: false,
             is_all_hot: true,
@@ -171,17 +148,9 @@ impl Lookup {
         self.extra.extend(nodes.take(ASKED_MAX));
     }
 
-    /// Lets a read end with a lease, if each member of the first step has one. A single member could end
-    /// every lookup that reaches it, and hide newer names.
-    pub fn accept_leases(&mut self, leasing: Leasing) {
-        self.leasing = leasing;
-    }
-
-    /// Goes on to the directory.
-    fn refuse_leases(&mut self) {
-        self.leasing = Leasing::Never;
-        self.offers.clear();
-        self.ranked.extend(self.deferred.drain(..));
+    /// Lets a read end with a lease. `giver` passed on the last one.
+    pub fn accept_leases(&mut self, leasing: Leasing, giver: Option<NodeId>) {
+        (self.leasing, self.first) = (leasing, giver.filter(|_| leasing != Leasing::Never));
     }
 
     /// Passes over a member that is silent or lost.
@@ -194,17 +163,15 @@ impl Lookup {
         if self.found.lease.is_some() {
             return Vec::new();
         }
-        if self.leasing != Leasing::Never && !(self.offers.is_empty() && self.deferred.is_empty()) {
-            // Members that an answer names may be its accomplices, so they are not asked to confirm a lease.
-            let due = self.next_steps();
-            self.states.extend(due.iter().map(|node| (*node, State::Asked)));
-            if self.has(State::Asked) {
-                return due;
+        match self.first.map(|first| (first, self.states.get(&first))) {
+            Some((first, None)) => {
+                self.states.insert(first, State::Asked);
+                return vec![first];
             }
-            self.refuse_leases();
+            Some((_, Some(State::Asked))) => return Vec::new(),
+            _ => {}
         }
         let mut due = self.next_steps();
-        due.extend(self.follow_paths());
         due.append(&mut self.extra);
         let reads_names = matches!(self.purpose, Purpose::Read | Purpose::Change);
         if reads_names {
@@ -234,21 +201,18 @@ impl Lookup {
     /// The closest members that must still be asked so that enough answers count.
     fn next_steps(&mut self) -> Vec<NodeId> {
         let (mut due, mut counted, mut passed, mut hedges) = (Vec::new(), 0, 0, 0);
-        let is_first = self.stepped.is_empty() || self.leasing != Leasing::Never;
-        let wanted = if is_first { self.first_step } else { DIRECTORY_MEMBERS };
         for (_, node) in &self.ranked {
             // The entry may have been lost with its members, until the holders have noticed that.
             let is_blind = passed >= DIRECTORY_MEMBERS && self.found.holders.is_empty();
             let is_wide = is_blind && self.purpose != Purpose::Register;
-            if counted >= if is_wide { ASKED_MAX } else { wanted } {
+            if counted >= if is_wide { ASKED_MAX } else { DIRECTORY_MEMBERS } {
                 break;
             }
             match self.states.get(node) {
-                None if self.stepped.len() == STEPS_MAX => break,
+                None if self.steps == STEPS_MAX => break,
                 None => {
                     due.push(*node);
-                    self.stepped.insert(*node);
-                    counted += 1;
+                    (self.steps, counted) = (self.steps + 1, counted + 1);
                 }
                 Some(State::Asked | State::Answered { counts: true }) => counted += 1,
                 Some(State::Overdue) if hedges == HEDGES_MAX => counted += 1,
@@ -257,16 +221,6 @@ impl Lookup {
                 Some(State::Answered { counts: false }) => {}
             }
         }
-        due
-    }
-
-    /// The members that must still be asked so that each answer is followed.
-    fn follow_paths(&mut self) -> Vec<NodeId> {
-        let may_answer =
-            |node: &&NodeId| !matches!(self.states.get(node), Some(State::Failed | State::Avoided));
-        let next = self.paths.iter().flat_map(|path| path.iter().filter(may_answer).take(FOLLOWED));
-        let mut due: Vec<NodeId> = next.filter(|node| !self.states.contains_key(node)).copied().collect();
-        due.retain(|node| self.stepped.len() < STEPS_MAX && self.stepped.insert(*node));
         due
     }
 
@@ -286,26 +240,10 @@ impl Lookup {
             Leasing::Takes => true,
             Leasing::Renews(distance) => self.key.distance(*position) < distance && *left >= LEASE / 2,
         });
+        self.found.lease = self.found.lease.or(lease.map(|(left, _)| (Some(node), left)));
         self.states.insert(node, State::Answered { counts });
-        let closer = closer.into_iter().take(ASKED_MAX).map(|(node, at)| (self.key.distance(at), node));
-        let closer: BTreeSet<(u64, NodeId)> = closer.collect();
-        if let Some(sender) =
-            self.ranked.iter().find(|(_, known)| *known == node && self.stepped.contains(known))
-        {
-            self.paths.push(closer.range(..*sender).map(|(_, node)| *node).collect());
-        }
-        self.deferred.extend(closer);
-        if counts && self.stepped.contains(&node) {
-            match lease {
-                Some((left, _)) => self.offers.push(left),
-                None => self.refuse_leases(),
-            }
-        }
-        if self.offers.len() == self.first_step {
-            self.found.lease = self.offers.iter().min().map(|left| (Some(node), *left));
-        } else if self.leasing == Leasing::Never {
-            self.ranked.extend(self.deferred.drain(..));
-        }
+        self.ranked
+            .extend(closer.into_iter().take(ASKED_MAX).map(|(node, at)| (self.key.distance(at), node)));
         self.away.extend(away.into_iter().take(ASKED_MAX));
         self.has_replica_holder |= claim >= Some(Claim::Replica);
         self.is_all_hot &= listing.is_hot;
@@ -399,15 +337,6 @@ impl Lookup {
     }
 }
 
-/// Whether a node knows enough members that are as close to a key as its neighbours are to itself. `ranked` has their
-/// distances from the key. A cache is not among them, and cannot tell.
-fn knows_directory(own: NodeId, ranked: &[(u64, NodeId)]) -> bool {
-    let Some((own, _)) = ranked.iter().find(|(_, node)| *node == own) else { return false };
-    let mut from_own: Vec<u64> = ranked.iter().map(|(distance, _)| distance ^ own).collect();
-    let radius = *from_own.select_nth_unstable(NEIGHBOURS / 2).1;
-    ranked.iter().filter(|(distance, _)| *distance <= radius).count() >= DIRECTORY_MEMBERS
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -442,36 +371,6 @@ mod tests {
         [2, 3, 11, 12, 50].into_iter().for_each(|number| lookup.on_reply(id(number), counting()));
         assert!(lookup.due().is_empty() && !lookup.waits(true));
         assert_eq!(lookup.finish().horizon, Some(3));
-    }
-
-    #[test]
-    fn each_answer_is_followed_although_another_names_closer_members() {
-        let mut lookup = read();
-        lookup.due();
-        lookup.on_reply(id(10), Reply { closer: members(1..4), ..counting() });
-        assert_eq!(lookup.due(), [1, 2, 3].map(id));
-        lookup.on_reply(id(11), Reply { closer: members(7..20), ..counting() });
-        assert_eq!(lookup.due(), [7, 8].map(id));
-        lookup.on_failure(id(7));
-        assert_eq!(lookup.due(), [id(9)]);
-    }
-
-    #[test]
-    fn a_lease_ends_a_read_only_if_the_first_three_members_have_one() {
-        let offer = |left| Reply { lease: Some((left, Position(0))), closer: members(1..9), ..counting() };
-        for last in [offer(LEASE / 2), counting()] {
-            let (mut lookup, is_confirmed) = (read(), last.lease.is_some());
-            lookup.accept_leases(Leasing::Takes);
-            assert_eq!(lookup.due(), [10, 11, 12].map(id));
-            lookup.on_reply(id(10), offer(LEASE));
-            lookup.on_failure(id(11));
-            assert_eq!(lookup.due(), [id(13)]);
-            lookup.on_reply(id(12), offer(LEASE));
-            assert!(lookup.due().is_empty() && lookup.waits(false));
-            lookup.on_reply(id(13), last);
-            assert_eq!(lookup.due().len(), if is_confirmed { 0 } else { 3 });
-            assert_eq!(lookup.finish().lease.map(|(_, left)| left), is_confirmed.then_some(LEASE / 2));
-        }
     }
 
     #[test]

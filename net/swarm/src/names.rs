@@ -113,7 +113,9 @@ impl NameResolver {
     async fn look_up_names(&self, subject: LookupRequest<'_>) -> NameLookup {
         let LookupRequest { repository, names, purpose, .. } = subject;
         let begun = self.peers.runtime.clock.monotonic();
-        let mut outcome = self.locator.look_up(LookupRequest { merged: Some(&self.merged), ..subject }).await;
+        let lease_giver = if let Some([name]) = names { self.leases.giver(repository, name) } else { None };
+        let mut outcome =
+            self.locator.look_up(LookupRequest { lease_giver, merged: Some(&self.merged), ..subject }).await;
         if let (Some(writer), Some([name, ..])) = (outcome.writer, names) {
             self.note_writer(writer, repository, name);
         }

@@ -116,7 +116,7 @@ impl Network {
         let mut lookup =
             Lookup::new(id(node), at, purpose, self.storage_members(node).chain(lost.clone()), reply);
         lost.iter().for_each(|(member, _)| lookup.avoid(*member));
-        lookup.accept_leases(leasing);
+        lookup.accept_leases(leasing, own.leases.get(&repository).and_then(|lease| lease.giver));
         let (mut sent, mut named, mut newest) = (VecDeque::new(), BTreeSet::new(), None);
         let mut renewing = Vec::new();
         loop {

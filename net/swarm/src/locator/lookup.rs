@@ -50,6 +50,8 @@ pub(crate) struct LookupRequest<'a> {
     pub(crate) names: Option<&'a [Reference]>,
     pub(crate) purpose: Purpose,
     pub(crate) leasing: Leasing,
+    /// The member from which this node has its lease on the name.
+    pub(crate) lease_giver: Option<NodeId>,
     /// Up to where the changes of each member are merged, so that it only sends later ones.
     pub(crate) merged: Option<&'a Positions>,
 }
@@ -60,7 +62,7 @@ impl<'a> LookupRequest<'a> {
         names: Option<&'a [Reference]>,
         purpose: Purpose,
     ) -> Self {
-        Self { repository, names, purpose, leasing: Leasing::Never, merged: None }
+        Self { repository, names, purpose, leasing: Leasing::Never, lease_giver: None, merged: None }
     }
 
     fn reads_names(&self) -> bool {
@@ -200,7 +202,7 @@ impl Locator {
         claim: Option<Claim>,
         known: Vec<(NodeId, Position)>,
     ) -> (Lookup, BTreeSet<NodeId>) {
-        let LookupRequest { repository, names, purpose, leasing, .. } = subject;
+        let LookupRequest { repository, names, purpose, leasing, lease_giver, .. } = subject;
         let (own, key) = (self.peers.discovery.id(), position(repository));
         let query = Query {
             claim,
@@ -225,7 +227,7 @@ impl Locator {
         let mut lookup = Lookup::new(own, key, purpose, known.into_iter().chain(lost), reply);
         avoided.iter().for_each(|node| lookup.avoid(*node));
         if let Some([_]) = names {
-            lookup.accept_leases(leasing);
+            lookup.accept_leases(leasing, lease_giver);
         }
         if subject.reads_names() {
             let unregistered = self.unregistered(|_| false);
