@@ -302,19 +302,18 @@ impl Follower {
     /// Where a new webhook begins. This node learns of those of other members a moment after they were started.
     fn first_position(&self, workers: &Workers, view: &View) -> Result<u64, LedgerError> {
         let mut position = view.index();
-        if workers.topology == Topology::Cluster {
-            return Ok(position);
-        }
-        if let Some(since_ms) =
-            workers.others.iter().flat_map(|one| self.filters(one)).map(|one| one.since_ms).min()
-        {
+        let (own, is_cluster) = (self.webhooks.receivers(&self.job), workers.topology == Topology::Cluster);
+        // A node that joins a cluster gets another ledger, so there its own webhooks go by their time too.
+        let own_times = own.iter().filter(|_| is_cluster).map(|one| one.filter.since_ms);
+        let times = workers.others.iter().flat_map(|one| self.filters(one)).map(|one| one.since_ms);
+        if let Some(since_ms) = times.chain(own_times).min() {
             let now_ms = self.webhooks.runtime.clock.unix_ms();
             let since_ms = since_ms.max(now_ms.saturating_sub(REPLICATED_WITHIN_MS));
             let past = view.past_commands(None, usize::MAX)?.commands;
             let first = past.iter().take_while(|command| command.time_ms >= Some(since_ms)).last();
             position = first.map_or(position, |command| command.index - 1);
         }
-        Ok(self.webhooks.receivers(&self.job).iter().map(|one| one.begun_after).fold(position, u64::min))
+        Ok(own.iter().filter(|_| !is_cluster).map(|one| one.begun_after).fold(position, u64::min))
     }
 
     async fn save(&mut self, index: u64) -> Result<(), Ended> {
