@@ -21,6 +21,7 @@ mod files;
 mod fsck;
 mod gc;
 mod healthcheck;
+mod help;
 mod history;
 mod hold_mounts;
 mod import;
@@ -441,7 +442,7 @@ fn block_on(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failu
 
 /// The command line as clap sees it, for completion and the reference page.
 fn command() -> clap::Command {
-    Cli::command()
+    help::grouped(Cli::command())
 }
 
 #[cfg(test)]
