@@ -75,6 +75,9 @@ mod tests {
     #[test]
     fn a_long_description_continues_in_its_column() {
         let (first, second) = ("x".repeat(60), "y".repeat(20));
-        assert_eq!(row("ls", 4, &format!("{first} {second} z")), format!("  ls    {first}\n        {second} z\n"));
+        assert_eq!(
+            row("ls", 4, &format!("{first} {second} z")),
+            format!("  ls    {first}\n        {second} z\n")
+        );
     }
 }

@@ -55,7 +55,7 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
     (&["tonic"], &["base/grpc"]),
     (&["toml"], &["", "xtask"]),
     (&["prometheus-client", "getrandom"], &["base/runtime"]),
-    (&["bcrypt", "hmac"], &["core/access"]),
+    (&["bcrypt", "hmac", "ldap3"], &["core/access"]),
     (&["object_store"], &["core/store"]),
     (&["openraft"], &["net/cluster"]),
     (&["libp2p", "libp2p-stream"], &["net/transport"]),
