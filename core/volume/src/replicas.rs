@@ -146,7 +146,8 @@ impl Engine {
     /// Whether this node is in a cluster that has volumes, and has not reached a quorum since it started.
     pub async fn lacks_first_quorum(&self) -> bool {
         let Some(replicas) = self.storage.replicas() else { return false };
-        (self.has_volumes() || replicas.lacks_catalog())
+        // The saved catalog may be from before the first volume.
+        (self.has_volumes() || replicas.has_catalog())
             && !self.storage.is_current()
             && self.storage.catch_up().await.is_err()
     }
