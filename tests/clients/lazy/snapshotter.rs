@@ -139,6 +139,10 @@ fn ctr_starts_an_image_without_pulling_its_layers() {
     until("the rest has arrived", || is_complete(&node));
     drop((origin, running));
     running = snapshotter(&node, &sandbox);
+    // After a refused connection, containerd fails its calls until it has dialled again.
+    until("containerd has reconnected", || {
+        engine.ctr("snapshots --snapshotter dockless ls").run().succeeded()
+    });
     let expected = dockless_oci::Digest::sha256(&random_bytes(2, LARGE_BYTES));
     contains_all(&run("lan.test/app:1", "sha256sum /b"), &[expected.hex()]);
 
