@@ -2,16 +2,16 @@
 
 use std::sync::LazyLock;
 
-use dockless_admin::about::{FLUX_ARTIFACT, HELM_CHART, IMAGE};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use dockless_common::body::response::ResponseBody;
-use dockless_common::connection::Scheme;
 use dockless_common::error::ApiError;
 use dockless_common::query::encode_into;
-use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_oci::{Digest, RepositoryName};
 use http::{Response, StatusCode};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-use super::{ImageName, Visit};
+use super::Visit;
 
 pub(super) const STYLE: &str = include_str!("style.css");
 pub(super) const ICON: &str = include_str!("icon.svg");
@@ -23,11 +23,28 @@ static ADDRESSES: LazyLock<[String; 3]> = LazyLock::new(|| {
     [address("/style.css", STYLE), address("/icon.svg", ICON), address("/live.js", SCRIPT)]
 });
 
+/// The script of every page. It is part of the page, so that the content security policy can allow it by its hash.
+const PAGE_SCRIPT: &str = include_str!("page.js");
+
+static PAGE_SCRIPT_HASH: LazyLock<String> =
+    LazyLock::new(|| STANDARD.encode(Vec::from_iter(Digest::sha256(PAGE_SCRIPT.as_bytes()).bytes())));
+
+/// A page loads the stylesheet and the icon, runs [`PAGE_SCRIPT`], and sends forms to this node only. One that `is_live`
+/// also loads [`live_script`], which loads the page again.
+pub(super) fn security_policy(is_live: bool) -> String {
+    let live = if is_live { " 'self'; connect-src 'self'" } else { "" };
+    format!(
+        "default-src 'none'; style-src 'self'; img-src 'self'; script-src 'sha256-{}'{live}; form-action 'self'; \
+         base-uri 'none'; frame-ancestors 'none'",
+        *PAGE_SCRIPT_HASH
+    )
+}
+
 /// A whole page.
 pub(super) fn page(visit: &Visit<'_>, title: &str, content: &Markup) -> Markup {
     let [style, icon, _] = &*ADDRESSES;
     let query = visit.call.query.get("q").filter(|_| visit.path == "/").unwrap_or_default();
-    html! {
+    let whole = html! {
         (DOCTYPE)
         html lang="en" {
             head {
@@ -42,17 +59,19 @@ pub(super) fn page(visit: &Visit<'_>, title: &str, content: &Markup) -> Markup {
                 header class="top" {
                     a class="brand" href="/" { img src=(icon) alt="" width="24" height="24"; (visit.host) }
                     form class="search" role="search" action="/" {
-                        input type="search" name="q" value=(query) placeholder="Search repositories"
-                            aria-label="Search repositories";
+                        input type="search" name="q" value=(query) placeholder="Name, tag or digest"
+                            aria-label="Search by name, tag or digest";
                         button { "Search" }
                     }
                     (account(visit))
                 }
                 (places(visit))
                 main id="content" { (content) }
+                script { (PreEscaped(PAGE_SCRIPT)) }
             }
         }
-    }
+    };
+    visit.prefix.add_to_page(whole)
 }
 
 /// Links to the pages about everything, for those who may see them.
@@ -134,38 +153,6 @@ pub(super) fn error(visit: &Visit<'_>, error: ApiError) -> Response<ResponseBody
     let again = error.headers.into_iter().filter(|(name, _)| *name == http::header::RETRY_AFTER);
     response.headers_mut().extend(again);
     response
-}
-
-/// The commands that pull an artifact of this kind.
-pub(super) fn pull_commands(visit: &Visit<'_>, name: &ImageName, kind: &str) -> Markup {
-    // Clients need to be told that a registry has no certificate that they trust. docker is told in its configuration.
-    let flag = |flag| if visit.scheme == Scheme::Http { flag } else { "" };
-    let (host, plain) = (&visit.host, flag(" --plain-http"));
-    let commands = match (kind, &name.reference) {
-        (IMAGE, _) => vec![
-            ("docker", format!("docker pull {host}/{name}")),
-            ("podman", format!("podman pull{} {host}/{name}", flag(" --tls-verify=false"))),
-            ("containerd", format!("ctr images pull{plain} {host}/{name}")),
-        ],
-        // Helm writes the `+` of a version as `_` in its tag.
-        (HELM_CHART, Reference::Tag(tag)) => {
-            let (chart, version) = (&name.repository, tag.as_str().replace('_', "+"));
-            vec![("Helm", format!("helm pull{plain} oci://{host}/{chart} --version {version}"))]
-        }
-        (HELM_CHART, _) => vec![("Helm", format!("helm pull{plain} oci://{host}/{name}"))],
-        (FLUX_ARTIFACT, _) => {
-            vec![(
-                "Flux",
-                format!("flux pull artifact{} oci://{host}/{name} --output .", flag(" --insecure-registry")),
-            )]
-        }
-        _ => vec![("ORAS", format!("oras pull{plain} {host}/{name}"))],
-    };
-    html! {
-        dl class="commands" {
-            @for (tool, command) in commands { dt { (tool) } dd { pre { code { (command) } } } }
-        }
-    }
 }
 
 /// A link to an address that a pusher or a scanner chose; only text unless it is one of the web.

@@ -13,7 +13,8 @@ use dockless_rest::images::{Details, ImageConfiguration, ReferenceRow, ReferrerR
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
-use super::frame::{bar, page, pull_commands, repository_path, short, with_query};
+use super::commands::pull_commands;
+use super::frame::{bar, page, repository_path, short, with_query};
 use super::repository::may_delete;
 use super::{ImageName, Visit, html as respond, overview, scans, trust};
 

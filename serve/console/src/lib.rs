@@ -2,6 +2,7 @@
 
 mod account;
 mod activity;
+mod commands;
 mod compare;
 mod delete;
 mod disk;
@@ -14,6 +15,7 @@ mod nodes;
 mod openid;
 mod organisations;
 mod overview;
+mod prefix;
 mod replication;
 mod repositories;
 mod repository;
@@ -43,12 +45,8 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use maud::Markup;
 
+pub use prefix::PathPrefix;
 pub use session::caller;
-
-/// Nothing but the stylesheet and the icon is loaded, no script runs, and forms are sent to this node only.
-const CONTENT_SECURITY_POLICY: HeaderValue = HeaderValue::from_static(
-    "default-src 'none'; style-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
-);
 
 /// The largest form: names and a password.
 const FORM_BYTES_MAX: usize = 64 << 10;
@@ -127,8 +125,12 @@ impl FromStr for ImageName {
     }
 }
 
-/// The page at a path. Registry clients, which do not ask for HTML, get none at `/`.
-pub fn page(path: &str, parts: &Parts) -> Option<Page> {
+/// The page at a path, which may begin with the prefix. Registry clients, which do not ask for HTML, get none at `/`.
+pub fn page(path: &str, parts: &Parts, prefix: &PathPrefix) -> Option<Page> {
+    prefix.strip(path).and_then(|rest| page_at(rest, parts)).or_else(|| page_at(path, parts))
+}
+
+fn page_at(path: &str, parts: &Parts) -> Option<Page> {
     Some(match path {
         "/" if wants_html(&parts.method, &parts.headers) => Page::Repositories,
         "/compare" => Page::Compare,
@@ -178,8 +180,10 @@ pub struct Visit<'a> {
     pub call: Call<'a>,
     /// The state of the node.
     pub node: Node<'a>,
-    /// The path as the browser sent it.
+    /// The path of the request.
     pub path: &'a str,
+    /// What a proxy puts in front of all paths.
+    pub prefix: PathPrefix,
     /// The name of the registry for clients.
     pub host: String,
     /// Whether the browser uses TLS.
@@ -226,10 +230,15 @@ pub fn address(public_url: Option<&str>, origin: &RequestOrigin) -> (Scheme, Str
 
 /// Answers a request for a page. Errors become pages as well.
 pub async fn answer(mut visit: Visit<'_>, page: Page) -> Response<ResponseBody> {
-    match try_answer(&mut visit, page).await {
+    visit.path = visit.prefix.strip(visit.path).unwrap_or(visit.path);
+    // Image names have no room for the path of the public URL.
+    visit.host.truncate(visit.host.find('/').unwrap_or(visit.host.len()));
+    let mut response = match try_answer(&mut visit, page).await {
         Ok(response) => response,
         Err(error) => frame::error(&visit, error),
-    }
+    };
+    visit.prefix.add_to_headers(response.headers_mut());
+    response
 }
 
 async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<ResponseBody>, ApiError> {
@@ -281,7 +290,7 @@ async fn try_answer(visit: &mut Visit<'_>, page: Page) -> Result<Response<Respon
 fn html(status: StatusCode, markup: Markup) -> Response<ResponseBody> {
     let mut response = reply::content(status, "text/html; charset=utf-8", Bytes::from(markup.into_string()));
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY);
+    reply::set(headers, header::CONTENT_SECURITY_POLICY, &frame::security_policy(false));
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("same-origin"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::VARY, HeaderValue::from_static("Accept, Cookie"));

@@ -39,6 +39,7 @@ async function refresh() {
         }
         before = now;
         live.replaceChildren(...fresh.childNodes);
+        addCopyButtons(live);
       }
     } catch {
       // The node does not answer; the next try may succeed.

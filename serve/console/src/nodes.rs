@@ -7,21 +7,16 @@ use dockless_admin::nodes::get;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::size;
+use dockless_common::reply;
 use dockless_common::swarm::Group;
 use dockless_rest::nodes::{
     ClusterMember, ClusterStatus, Membership, SwarmMember, SwarmStatus, Transfer, Transfers,
 };
-use http::{HeaderValue, Response, StatusCode, header};
+use http::{Response, StatusCode, header};
 use maud::{Markup, html};
 
-use super::frame::{bar, live_script, page};
+use super::frame::{bar, live_script, page, security_policy};
 use super::{Visit, html as respond};
-
-/// The page may load its script, and the script this page again.
-const CONTENT_SECURITY_POLICY: HeaderValue = HeaderValue::from_static(
-    "default-src 'none'; style-src 'self'; img-src 'self'; script-src 'self'; connect-src 'self'; form-action 'self'; \
-     base-uri 'none'; frame-ancestors 'none'",
-);
 
 /// Nodes on the map. More could not be told apart; the table has all of them.
 const MAP_NODES_MAX: usize = 12;
@@ -121,7 +116,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
         (live_script())
     };
     let mut response = respond(StatusCode::OK, page(visit, "Nodes", &content));
-    response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY);
+    reply::set(response.headers_mut(), header::CONTENT_SECURITY_POLICY, &security_policy(true));
     Ok(response)
 }
 

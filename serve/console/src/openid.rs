@@ -46,7 +46,7 @@ pub(super) async fn begin(visit: &Visit<'_>) -> Result<Response<ResponseBody>, A
 
 /// The address of [`CALLBACK`] as the browser reaches it.
 fn callback(visit: &Visit<'_>) -> String {
-    format!("{}://{}{CALLBACK}", visit.scheme.as_str(), visit.host)
+    format!("{}://{}{}{CALLBACK}", visit.scheme.as_str(), visit.host, visit.prefix.as_str())
 }
 
 /// The browser comes back from the provider.

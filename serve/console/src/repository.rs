@@ -13,7 +13,8 @@ use dockless_rest::repositories::TagRow;
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
-use super::frame::{page, pull_commands, repository_path, short, with_query};
+use super::commands::pull_commands;
+use super::frame::{page, repository_path, short, with_query};
 use super::overview::{about, answers};
 use super::{ImageName, Visit, html as respond, scans, see_other, trust};
 

@@ -90,7 +90,7 @@ impl Handler {
             path if path == "/volume" || path.starts_with("/volume/") => {
                 self.answer_dockyard(path, query, request).await
             }
-            path => match console::page(path, parts) {
+            path => match console::page(path, parts, &self.path_prefix(parts)) {
                 Some(page) => self.answer_console(page, query, request).await,
                 None => Err(ApiError::no_such_endpoint()),
             },
@@ -239,8 +239,13 @@ impl Handler {
         record.identify(&caller);
         let (scheme, host) = console::address(self.settings.public_url.as_deref(), origin);
         let call = self.call(query, parts, caller, origin, body);
-        let visit = console::Visit { host, scheme, path: parts.uri.path(), call, node: self.node() };
+        let (path, prefix) = (parts.uri.path(), self.path_prefix(parts));
+        let visit = console::Visit { host, scheme, path, prefix, call, node: self.node() };
         Ok(console::answer(visit, page).await)
+    }
+
+    fn path_prefix(&self, parts: &Parts) -> console::PathPrefix {
+        console::PathPrefix::of(self.settings.public_url.as_deref(), &parts.headers)
     }
 
     /// `GET /v1/search`, for docker and podman.

@@ -25,7 +25,7 @@ fn browse_as(node: &Node, cookie: &str, target: &str) -> (Answer, String) {
     let answer = node.send(&format!("GET {target}"), &headers, "").expect(200);
     assert_eq!(answer.header("content-type"), "text/html; charset=utf-8");
     let text = text(&answer);
-    assert!(!text.contains("<script") && !text.contains(" style="), "{text}");
+    assert!(text.matches("<script").count() == 1 && !text.contains(" style="), "{text}");
     (answer, text)
 }
 
@@ -220,10 +220,20 @@ fn a_login_ends_with_logout_or_a_wrong_password() {
 }
 
 #[test]
-fn the_public_address_is_escaped() {
-    let public_url = Some("https://registry.example/<b>".to_owned());
+fn pages_redirects_and_cookies_stay_below_a_path_prefix() {
+    let public_url = Some("https://example.org/tools/registry/".to_owned());
     let node = Node::guarded_with(Settings { public_url, ..Settings::default() });
-    assert!(browse(&node, "/").1.contains("docker login registry.example/&lt;b&gt;<"));
+    // The second path is that of a browser that bypasses the proxy.
+    for path in ["/", "/tools/registry"] {
+        let (_, page) = browse(&node, path);
+        assert!(page.contains("docker login example.org<"), "{page}");
+        assert_eq!(page.matches("=\"/").count(), page.matches("=\"/tools/registry/").count(), "{page}");
+    }
+    let answer = node.send("POST /login", &[], "user=bob&password=hunter2&next=/disk").expect(303);
+    assert_eq!(answer.header("location"), "/tools/registry/disk");
+    assert!(answer.header("set-cookie").contains("; Path=/tools/registry;"));
+    let forwarded = Node::open().send("GET /login", &[("x-forwarded-prefix", "/r")], "").expect(200);
+    assert!(text(&forwarded).contains("href=\"/r/style.css"));
 }
 
 #[test]
@@ -305,7 +315,7 @@ fn activity_and_disk_space_show_what_their_user_may_see() {
     assert!(browse_as(&node, &alice, "/disk").1.contains("Everything is in use"));
     node.send("GET /nodes", &[("cookie", &bob)], "").expect(404);
     let nodes = node.send("GET /nodes", &[("cookie", &alice)], "").expect(200);
-    assert!(nodes.header("content-security-policy").contains("script-src 'self'"));
+    assert!(nodes.header("content-security-policy").contains("connect-src 'self'"));
     let nodes = text(&nodes);
     assert!(nodes.contains("This node works alone") && nodes.contains("href=\"/nodes\""), "{nodes}");
     let script = nodes.split("script src=\"").nth(1).unwrap().split('"').next().unwrap();
