@@ -1,4 +1,4 @@
-//! The four traits and the disk budget in one handle.
+//! The four traits, the disk budget and the jobs in one handle.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use crate::budget::DiskBudget;
 use crate::clock::{Clock, real::RealClock};
 use crate::disk::{Disk, RealDisk};
 use crate::entropy::{Entropy, real::RealEntropy};
+use crate::job::RunningJobs;
 use crate::spawn::{Spawn, real::RealSpawn};
 
 /// Access to the machine for all parts of the node.
@@ -25,6 +26,8 @@ pub struct Runtime {
     pub disk: Arc<dyn Disk>,
     /// The free space of the data directory.
     pub budget: Arc<DiskBudget>,
+    /// The long work that is running.
+    pub jobs: Arc<RunningJobs>,
 }
 
 impl std::fmt::Debug for Runtime {
@@ -60,6 +63,7 @@ impl Runtime {
             spawn: Arc::new(RealSpawn::new(handle)),
             disk: Arc::new(RealDisk),
             budget: Arc::default(),
+            jobs: Arc::default(),
         }
     }
 

@@ -65,6 +65,7 @@ impl Simulation {
             spawn: Arc::new(SimSpawn::new(self.executor.clone())),
             disk: self.disk.clone(),
             budget: Arc::default(),
+            jobs: Arc::default(),
         }
     }
 

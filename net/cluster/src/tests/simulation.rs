@@ -241,6 +241,7 @@ impl World {
             spawn: process.clone(),
             disk: self.disks[&id].clone(),
             budget: Arc::default(),
+            jobs: Arc::default(),
         };
         let port = Port {
             from: id,

@@ -1,0 +1,44 @@
+//! Views that report their scans to a job.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dockless_runtime::Job;
+
+use super::View;
+use crate::tables::{Row, Table, TableError, TableRead};
+
+struct Reporting {
+    tables: Arc<dyn TableRead + Send + Sync>,
+    job: Job,
+}
+
+impl View {
+    /// The same view. Its lists count as the progress of a job, and fail once that is cancelled.
+    #[must_use]
+    pub fn for_job(&self, job: &Job) -> Self {
+        let tables = Arc::new(Reporting { tables: self.tables.clone(), job: job.clone() });
+        Self { tables, index: self.index }
+    }
+}
+
+impl TableRead for Reporting {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
+        self.tables.get(table, key)
+    }
+
+    fn range(
+        &self,
+        table: Table,
+        from: &[u8],
+        until: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Row>, TableError> {
+        if self.job.is_cancelled() {
+            return Err(TableError::Closed);
+        }
+        let rows = self.tables.range(table, from, until, limit)?;
+        self.job.read_rows(rows.len());
+        Ok(rows)
+    }
+}
