@@ -96,7 +96,8 @@ pub enum Command {
     /// Store a copy of a manifest of another node, unless it is known to be deleted. This does not count as a change of
     /// a name.
     CopyManifest(PutManifest),
-    /// Forget deletions from before this time, which every node must know by now. One command forgets some thousand.
+    /// Forget deletions from before this time, which every node must know by now. One command looks at the next
+    /// thousand changes, so that it does not hold up other commands.
     ForgetDeletions {
         /// Milliseconds since 1970.
         before_ms: u64,

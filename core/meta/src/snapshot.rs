@@ -31,7 +31,7 @@ use crate::rows::{self, ManifestRow, key, meta};
 use crate::tables::{Row, Table, TableError, TableRead, TableWrite, Tables};
 use crate::view::View;
 
-/// Speed matters more than size: few snapshots are kept, and stopping the node waits for one.
+/// Speed matters more than size: few snapshots are kept, and backups and new members wait for one.
 const COMPRESSION_LEVEL: i32 = 1;
 
 /// Lines that are loaded into the tables in one transaction.
@@ -156,6 +156,17 @@ pub fn load(
     index: u64,
     tables: &dyn Tables,
 ) -> Result<(), SnapshotError> {
+    load_counting(disk, directory, index, tables, &|_| ())
+}
+
+/// As [`load`]. `loaded` gets the number of further lines that are in the tables.
+pub(crate) fn load_counting(
+    disk: &Arc<dyn Disk>,
+    directory: &Path,
+    index: u64,
+    tables: &dyn Tables,
+    loaded: &dyn Fn(usize),
+) -> Result<(), SnapshotError> {
     let path = path_of(directory, index);
     let file = disk.open(&path, OpenMode::Read).map_err(failed("open", &path))?;
     let decoder = zstd::Decoder::new(DiskReader::new(file)).map_err(failed("read", &path))?;
@@ -189,6 +200,7 @@ pub fn load(
             return Err(error);
         }
         written?;
+        loaded(LINES_PER_WRITE);
     }
     Ok(())
 }

@@ -1,5 +1,7 @@
 //! Truth at one moment, and every question that may be asked of it.
 
+mod job;
+
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -664,6 +666,27 @@ impl View {
             changes.extend(row.map(|row| named(repository, name, row)));
         }
         Ok((changes, end.map(|end| key::name(&end[prefix.len()..])).transpose()?))
+    }
+
+    /// Whether [`Command::ForgetDeletions`](crate::Command::ForgetDeletions) would find one. Reads all changes.
+    ///
+    /// # Errors
+    /// See [`View`].
+    pub fn has_deletions_before(&self, before_ms: u64) -> Result<bool, LedgerError> {
+        let mut found = false;
+        rows::each(&*self.tables, Table::Changes, &[], None, &mut |row| {
+            found = change::is_deletion_before(&row, before_ms)?;
+            Ok(if found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        Ok(found)
+    }
+
+    /// Whether the last [`Command::ForgetDeletions`](crate::Command::ForgetDeletions) has left changes for the next.
+    ///
+    /// # Errors
+    /// See [`View`].
+    pub fn is_forgetting_deletions(&self) -> Result<bool, LedgerError> {
+        Ok(self.tables.get(Table::Meta, meta::FORGET_FROM)?.is_some())
     }
 
     /// One page of the rows whose keys begin with `prefix`, after the key `after`.

@@ -1,7 +1,5 @@
 //! Timestamps of this node's changes, and merging the changes of other nodes of a swarm.
 
-use std::ops::ControlFlow;
-
 use dockless_oci::Reference;
 use dockless_oci::digest::Digest;
 use dockless_oci::name::{RepositoryName, Tag};
@@ -13,11 +11,11 @@ use crate::change::{Member, NameChange, Stamp};
 use crate::command::Command;
 use crate::event::Event;
 use crate::rows::change::{self as row, ChangeRow};
-use crate::rows::{self, key, meta};
-use crate::tables::{Table, TableError, TableRead, TableWrite};
+use crate::rows::{key, meta};
+use crate::tables::{Row, Table, TableError, TableRead, TableWrite};
 
-/// The maximum number of deletions that one command forgets.
-const FORGOTTEN_MAX: usize = 10_000;
+/// The number of changes that one `ForgetDeletions` looks at, which takes some milliseconds.
+const LOOKED_AT_MAX: usize = 1_000;
 
 /// The node that stamps its changes; `None` outside a swarm.
 pub(crate) fn member(tables: &dyn TableRead) -> Result<Option<Member>, TableError> {
@@ -114,18 +112,24 @@ pub(super) fn merge(
 
 /// `ForgetDeletions`.
 pub(super) fn forget(tables: &mut dyn TableWrite, before_ms: u64) -> Result<Outcome, TableError> {
-    let mut old = Vec::new();
-    rows::each(tables, Table::Changes, &[], None, &mut |row| {
-        let change = ChangeRow::decode(&row.value)?;
-        if change.target.is_none() && change.stamp.time_ms < before_ms {
-            old.push(row.key);
+    let from = tables.get(Table::Meta, meta::FORGET_FROM)?.unwrap_or_default();
+    let page = tables.range(Table::Changes, &from, None, LOOKED_AT_MAX)?;
+    for row in &page {
+        if is_deletion_before(row, before_ms)? {
+            tables.delete(Table::Changes, &row.key)?;
         }
-        Ok(if old.len() < FORGOTTEN_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
-    })?;
-    for key in old {
-        tables.delete(Table::Changes, &key)?;
+    }
+    match page.last().filter(|_| page.len() == LOOKED_AT_MAX) {
+        Some(last) => tables.put(Table::Meta, meta::FORGET_FROM, &key::successor(&last.key))?,
+        None => drop(tables.delete(Table::Meta, meta::FORGET_FROM)?),
     }
     Ok(Ok(Vec::new()))
+}
+
+/// Whether a row of the changes is a deletion from before a time.
+pub(crate) fn is_deletion_before(row: &Row, before_ms: u64) -> Result<bool, TableError> {
+    let change = ChangeRow::decode(&row.value)?;
+    Ok(change.target.is_none() && change.stamp.time_ms < before_ms)
 }
 
 /// Forgets the push of a manifest that was removed as unused. A deletion is kept.

@@ -10,9 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 
 use bytes::Bytes;
-use dockless_runtime::Priority;
-use dockless_runtime::Runtime;
 use dockless_runtime::disk::{remove_durable, rename_durable};
+use dockless_runtime::{Job, Priority, Runtime};
 use tokio::sync::watch;
 
 use super::local::open::{OpenError, TABLES, TABLES_UNFINISHED, upgrade};
@@ -51,6 +50,9 @@ impl std::fmt::Debug for Replica {
 }
 
 impl Replica {
+    /// The name of the job of [`Replica::install`].
+    pub const INSTALL_JOB: &str = "installing the state of the cluster";
+
     /// Opens the tables in the directory of a ledger. The caller makes sure that nobody else has them open.
     ///
     /// # Errors
@@ -206,8 +208,9 @@ impl Replica {
         };
         remove_durable(&**disk, &unfinished).map_err(io("prepare for", &unfinished))?;
         let fresh = RedbTables::open(&**disk, &unfinished, self.settings.cache_bytes)?;
-        snapshot::load(disk, directory, index, &fresh)?;
-        self.keep_own_files(&fresh)?;
+        let job = self.runtime.job(Self::INSTALL_JOB);
+        snapshot::load_counting(disk, directory, index, &fresh, &|lines| job.read_rows(lines))?;
+        self.keep_own_files(&fresh, &job)?;
         fresh.write(&mut |tables| tables.put(Table::Meta, meta::PROGRESS, progress))?;
         fresh.close()?;
         rename_durable(&**disk, &unfinished, &place).map_err(io("keep the tables of", &place))?;
@@ -217,7 +220,7 @@ impl Replica {
     }
 
     /// Lists the files of this node for removal that `fresh` does not link.
-    fn keep_own_files(&self, fresh: &RedbTables) -> Result<(), TableError> {
+    fn keep_own_files(&self, fresh: &RedbTables, job: &Job) -> Result<(), TableError> {
         let (old, now_ms) = (self.tables.read()?, self.runtime.clock.unix_ms());
         for table in [Table::Orphans, Table::Blobs] {
             let mut from = Vec::new();
@@ -225,6 +228,7 @@ impl Replica {
                 let page = old.range(table, &from, None, RANGE_ROWS_MAX)?;
                 let Some(last) = page.last() else { break };
                 from = rows::key::successor(&last.key);
+                job.read_rows(page.len());
                 fresh.write(&mut |tables| {
                     for row in &page {
                         if tables.get(Table::Blobs, &row.key)?.is_some() {

@@ -176,3 +176,19 @@ fn old_deletions_are_removed() {
     node.submit(60, Command::ForgetDeletions { before_ms: 51 }).unwrap();
     assert_eq!(node.changes().len(), 9);
 }
+
+#[test]
+fn each_command_forgets_the_deletions_of_one_page() {
+    let mut node = Node::member(US);
+    for page in 0..3 {
+        let tags: Vec<String> = (0..500).map(|number| format!("v{page}-{number}")).collect();
+        node.submit(1, put("a", "x", &tags.iter().map(String::as_str).collect::<Vec<_>>())).unwrap();
+    }
+    node.submit(50, delete_tag("a", "v2-7")).unwrap();
+    assert!(!node.view().has_deletions_before(50).unwrap());
+    for is_left in [true, false] {
+        node.submit(60, Command::ForgetDeletions { before_ms: 51 }).unwrap();
+        assert_eq!(node.view().has_deletions_before(51).unwrap(), is_left);
+        assert_eq!(node.view().is_forgetting_deletions().unwrap(), is_left);
+    }
+}

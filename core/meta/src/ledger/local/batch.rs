@@ -191,7 +191,7 @@ fn count(shared: &Shared, applied: &[Applied], records: &[Vec<u8>]) {
     shared.changed.notify_one();
 }
 
-/// Stops the ledger: writes a checkpoint and a snapshot, and closes the tables. Blocks.
+/// Stops the ledger: writes a checkpoint, and of small tables a snapshot, and closes the tables. Blocks.
 fn stop(shared: &Shared) -> Result<(), LedgerError> {
     if let Err(error) = shared.check() {
         // Waits for a running recovery and prevents another one.
@@ -202,7 +202,7 @@ fn stop(shared: &Shared) -> Result<(), LedgerError> {
         }
         return Err(error);
     }
-    let kept = keeper::snapshot(shared);
+    let kept = keeper::last_snapshot(shared);
     *shared.state() = State::Stopped;
     let closed = match shared.handed_over.load(Ordering::Relaxed) {
         true => shared.tables.checkpoint(),

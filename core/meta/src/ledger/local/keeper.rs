@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
-use dockless_runtime::Shutdown;
+use dockless_runtime::{Job, Shutdown};
 
 use super::recovery;
 use super::shared::{SNAPSHOTS, Shared};
@@ -12,6 +12,15 @@ use crate::apply::trim_events;
 use crate::error::LedgerError;
 use crate::snapshot::{self, SnapshotError};
 use crate::tables::{RANGE_ROWS_MAX, Tables};
+
+/// The name of the job that writes a snapshot.
+const JOB: &str = "snapshot of the ledger";
+
+/// A stop writes a snapshot only of tables with at most so many manifests, tags and blobs, which takes about a second.
+const STOP_SNAPSHOT_ITEMS_MAX: u64 = 200_000;
+
+/// After so many commands without a snapshot, a start writes one. The node may never run for a whole interval.
+pub(super) const UNSAVED_COMMANDS_MAX: u64 = 1_000_000;
 
 /// Writes a checkpoint some time after each change, until the ledger ends.
 pub(super) async fn checkpoints(shared: Arc<Shared>, ending: Shutdown) {
@@ -48,8 +57,14 @@ pub(super) async fn snapshots(shared: Arc<Shared>, ending: Shutdown, mut due: bo
             }
         }
         due = false;
-        let worker = shared.clone();
-        match shared.runtime.blocking("ledger-snapshot", move || snapshot(&worker)).await {
+        let job = shared.runtime.job(JOB);
+        let (worker, own) = (shared.clone(), job.clone());
+        let written = tokio::select! {
+            biased;
+            written = shared.runtime.blocking("ledger-snapshot", move || snapshot_for(&worker, &own)) => written,
+            () = ending.requested() => return job.cancel(),
+        };
+        match written {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 tracing::warn!(%error, "cannot write a snapshot of the ledger; the journal is kept for longer")
@@ -59,16 +74,31 @@ pub(super) async fn snapshots(shared: Arc<Shared>, ending: Shutdown, mut due: bo
     }
 }
 
+/// The snapshot of a stop. Large tables get none, so that the time to stop does not grow with them. Blocks.
+pub(super) fn last_snapshot(shared: &Shared) -> Result<(), SnapshotError> {
+    let totals = shared.view().totals().map_err(|error| tables_error(&error))?;
+    if totals.manifests + totals.tags + totals.blobs <= STOP_SNAPSHOT_ITEMS_MAX {
+        return snapshot(shared);
+    }
+    // Waits until a cancelled snapshot has left the tables.
+    drop(shared.snapshotting.lock());
+    Ok(())
+}
+
 /// Writes a snapshot unless the newest one is of the same command or the ledger has ended, and deletes the snapshots
 /// and the part of the journal that are no longer needed. Blocks, also while another snapshot is written.
 pub(super) fn snapshot(shared: &Shared) -> Result<(), SnapshotError> {
+    snapshot_for(shared, &shared.runtime.job(JOB))
+}
+
+fn snapshot_for(shared: &Shared, job: &Job) -> Result<(), SnapshotError> {
     let _alone = shared.snapshotting.lock().unwrap_or_else(PoisonError::into_inner);
-    if shared.check().is_err() {
+    if shared.check().is_err() || job.is_cancelled() {
         return Ok(());
     }
     let directory = directory(shared);
     let disk = &shared.runtime.disk;
-    let view = shared.view();
+    let view = shared.view().for_job(job);
     let newest = snapshot::list(&**disk, &directory)?.last().copied();
     if newest == Some(view.index()) || view.index() == 0 {
         return Ok(());
@@ -87,7 +117,7 @@ pub(super) fn snapshot(shared: &Shared) -> Result<(), SnapshotError> {
         journal.first()
     };
     let mut more = true;
-    while more {
+    while more && !job.is_cancelled() {
         shared.tables.write(&mut |tables| {
             more = trim_events(tables, first, RANGE_ROWS_MAX)?;
             Ok(())

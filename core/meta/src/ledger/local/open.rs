@@ -71,7 +71,8 @@ pub(super) fn open(
     }
     let view = View::new(tables.read()?)?;
     let newest = snapshot::list(&**disk, &directory.join(SNAPSHOTS))?.last().copied().unwrap_or(0);
-    let snapshot_due = journal.first() > newest + 1;
+    let snapshot_due =
+        journal.first() > newest + 1 || view.index() > newest + super::keeper::UNSAVED_COMMANDS_MAX;
     Ok(Opened { journal, tables, view, replayed: found.replayed, snapshot_due })
 }
 

@@ -28,7 +28,7 @@ pub(super) struct Opened {
     pub(super) tables: RedbTables,
     pub(super) view: View,
     pub(super) replayed: u64,
-    /// True if the tables could not be rebuilt from what is on the disk.
+    /// True if the tables could not be rebuilt from what is on the disk, or only from a very long journal.
     pub(super) snapshot_due: bool,
 }
 
