@@ -64,11 +64,11 @@ const PARTS_AT_ONCE: usize = 4;
 /// Blobs that are copied to the bucket at the same time; others wait.
 const BLOBS_AT_ONCE: usize = 4;
 
-/// Objects that are deleted at the same time.
-const DELETED_AT_ONCE: usize = 16;
+/// Blobs that are deleted at the same time, by all callers together. Each takes two round trips.
+const DELETED_AT_ONCE: usize = 64;
 
-/// The number of locks for digests: pushes of different blobs rarely share one.
-const LOCKS: usize = 64;
+/// The number of locks for digests: pushes and deletions of different blobs rarely share one.
+const LOCKS: usize = 4096;
 
 /// How often a copy within the bucket is looked at until it is complete, and the pause in between: a minute together.
 const COPY_LOOKS_MAX: usize = 600;
@@ -83,6 +83,9 @@ const RETRIED_AT_START: Duration = Duration::from_secs(3);
 /// The codes of the three services for an object that does not exist.
 const ABSENT: [&str; 2] = ["NoSuchKey", "BlobNotFound"];
 
+/// The one check of the owner that the blobs of a deletion share.
+type OwnerCheck = tokio::sync::OnceCell<Result<(), StoreError>>;
+
 /// Blobs in a bucket, with a local disk for uploads.
 pub struct BucketStore {
     inside: Arc<Inside>,
@@ -91,6 +94,7 @@ pub struct BucketStore {
     /// Whether new blobs are kept elsewhere, so that the bucket is only read and emptied.
     leaving: bool,
     copying: tokio::sync::Semaphore,
+    deleting: tokio::sync::Semaphore,
     locks: Vec<tokio::sync::Mutex<()>>,
 }
 
@@ -163,13 +167,15 @@ impl BucketStore {
         let inside =
             Arc::new(Inside { runtime, disk, bucket, prefix, owner, read_ahead, opened: Mutex::default() });
         let locks = (0..LOCKS).map(|_| tokio::sync::Mutex::default()).collect();
-        Self { inside, connector: None, leaving, copying: tokio::sync::Semaphore::new(BLOBS_AT_ONCE), locks }
+        let [copying, deleting] = [BLOBS_AT_ONCE, DELETED_AT_ONCE].map(tokio::sync::Semaphore::new);
+        Self { inside, connector: None, leaving, copying, deleting, locks }
     }
 
     /// Serialises changes of one blob.
     async fn lock(&self, digest: &Digest) -> tokio::sync::MutexGuard<'_, ()> {
-        let first = digest.bytes().next().unwrap_or_default();
-        self.locks[usize::from(first) % LOCKS].lock().await
+        // Not by the first byte, which the blobs of one deletion share.
+        let number = digest.bytes().skip(1).take(2).fold(0, |number, byte| (number << 8) | usize::from(byte));
+        self.locks[number % LOCKS].lock().await
     }
 
     /// Copies a blob from the disk to the bucket and removes it from the disk; its size, or `None` if it is not there.
@@ -194,10 +200,12 @@ impl BucketStore {
     }
 
     /// Deletes a blob in both places; the freed bytes.
-    async fn delete_one(&self, digest: Digest) -> Result<u64, StoreError> {
+    async fn delete_one(&self, digest: Digest, owned: &OwnerCheck) -> Result<u64, StoreError> {
+        // Never closed.
+        let _permit = self.deleting.acquire().await;
         let _alone = self.lock(&digest).await;
         let here = self.inside.disk.delete(std::slice::from_ref(&digest)).await?;
-        let there = self.inside.delete(&digest).await?;
+        let there = self.inside.delete(&digest, owned).await?;
         Ok(here.max(there))
     }
 
@@ -232,7 +240,8 @@ impl BucketStore {
         // An open blob would be copied for its reader.
         drop(blob);
         let _alone = self.lock(digest).await;
-        self.inside.delete(digest).await?;
+        self.inside.delete(digest, &OwnerCheck::new()).await?;
+        self.inside.release_if_empty().await?;
         Ok(Some(size))
     }
 }
@@ -454,25 +463,25 @@ impl Inside {
     }
 
     /// Deletes a blob from the bucket; its size, or 0. Its readers go on with a copy.
-    async fn delete(self: &Arc<Self>, digest: &Digest) -> Result<u64, StoreError> {
+    async fn delete(self: &Arc<Self>, digest: &Digest, owned: &OwnerCheck) -> Result<u64, StoreError> {
         if digest.algorithm() != Algorithm::Sha256 {
             return Ok(0);
         }
-        let Some(size) = self.size(digest).await? else {
+        let (size, owned) = tokio::join!(self.size(digest), owned.get_or_init(|| self.check_owner()));
+        let Some(size) = size? else {
             self.opened().remove(digest);
             return Ok(0);
         };
-        self.check_owner().await?;
+        owned.clone()?;
         let opened = self.opened().remove(digest).and_then(|object| object.upgrade());
         if let Some(object) = opened {
             let place = Path::from(format!("{}/{}", self.deleted(), hex_id(&*self.runtime.entropy, 16)));
             self.copy(&self.blob(digest), &place, size).await?;
             object.copy.get_or_init(|| place);
         }
-        self.remove(&self.blob(digest)).await?;
-        self.remove(&self.chain(digest)).await?;
-        self.release_if_empty().await?;
-        Ok(size)
+        let (blob, chain) = (self.blob(digest), self.chain(digest));
+        let (blob, chain) = tokio::join!(self.remove(&blob), self.remove(&chain));
+        blob.and(chain).map(|()| size)
     }
 }
 
@@ -634,11 +643,13 @@ impl BlobStore for BucketStore {
     }
 
     async fn delete(&self, digests: &[Digest]) -> Result<u64, StoreError> {
-        let deleting = digests.iter().cloned().map(|digest| self.delete_one(digest));
-        let mut freed = 0;
-        let mut deleted = stream::iter(deleting).buffer_unordered(DELETED_AT_ONCE);
-        while let Some(bytes) = deleted.next().await {
-            freed += bytes?;
+        let owned = OwnerCheck::new();
+        let deleting = digests.iter().cloned().map(|digest| self.delete_one(digest, &owned));
+        // All are awaited, also after an error: a request that outlives its lock could delete a blob that is pushed again.
+        let deleted: Vec<_> = stream::iter(deleting).buffer_unordered(DELETED_AT_ONCE).collect().await;
+        let freed = deleted.into_iter().sum::<Result<u64, StoreError>>()?;
+        if owned.get() == Some(&Ok(())) {
+            self.inside.release_if_empty().await?;
         }
         Ok(freed)
     }
