@@ -14,6 +14,7 @@ use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt as _, StreamExt as _};
 
 use crate::entry::{Members, Node};
+use crate::file_check::{self, FileCheck};
 use crate::member::Member;
 use crate::member_error::MemberError;
 use crate::message::{APPLIED_WITHIN, Request};
@@ -21,9 +22,6 @@ use crate::settings::Acknowledge;
 
 /// Blobs that are copied at the same time.
 const AT_ONCE: usize = 4;
-
-/// Blobs of the ledger that are looked at together.
-const PAGE: usize = 1_000;
 
 /// Digests in one request to another node.
 const HELD_AT_ONCE: usize = 1_000;
@@ -50,7 +48,7 @@ enum Held {
     DiskFull,
 }
 
-/// Copies what this node lacks: first of everything in the ledger, then of each push.
+/// Copies the blobs of each push, and those that a [`file_check`] has left.
 pub(crate) async fn run(member: Arc<Member>) {
     while member.content.get().is_none() {
         member.pause(Duration::from_millis(50)).await;
@@ -59,51 +57,56 @@ pub(crate) async fn run(member: Arc<Member>) {
         }
     }
     let mut applied = member.replica.applied();
-    let (mut missing, mut after) = (BTreeSet::new(), None);
+    let (mut missing, mut after, mut check) = (BTreeSet::new(), None, None);
     while !member.stopping.is_requested() {
         let view = member.replica.view();
-        let wanted = match after {
-            None => all(&member, &view).await,
-            Some(after) => linked_since(&view, after),
-        };
-        // What was linked before is no longer told apart: everything is looked at.
-        let Some((wanted, until)) = wanted else {
-            after = None;
-            member.pause(RETRY_AFTER).await;
-            continue;
-        };
+        let until = view.index();
+        match after.and_then(|after| linked_since(&view, after)) {
+            Some(linked) => missing.extend(linked),
+            // The events do not tell what was linked so far.
+            None => {
+                member.compared.store(0, Ordering::Relaxed);
+                check = (!has_no_blobs(&view)).then(|| file_check::begin(&member));
+            }
+        }
         drop(view);
-        let is_idle = after == Some(until);
         after = Some(until);
-        missing.extend(wanted);
         missing.extend(member.content.get().into_iter().flat_map(|content| content.registry.damaged_blobs()));
         member.missing.store(missing.len() as u64, Ordering::Relaxed);
         missing = member.copy_all(missing).await;
         member.missing.store(missing.len() as u64, Ordering::Relaxed);
-        member.compared.store(until, Ordering::Relaxed);
-        if !is_idle {
-            continue;
+        if check.is_none() {
+            member.compared.store(until, Ordering::Relaxed);
         }
         tokio::select! {
             () = member.stopping.requested() => {}
+            left = end_of(&mut check) => match left {
+                Some(left) => missing.extend(left),
+                None => after = None,
+            },
             _ = applied.changed() => {}
             () = member.runtime.clock.sleep(MISSING_RETRY) => {}
         }
     }
 }
 
-/// The blobs of the ledger whose files are missing here, and the number of the last command that was looked at.
-async fn all(member: &Member, view: &View) -> Option<(Vec<Digest>, u64)> {
-    let blobs = &member.content.get()?.blobs;
+/// Waits for a check, if there is one, and removes it. `None` if it has ended without a result.
+async fn end_of(check: &mut Option<FileCheck>) -> Option<BTreeSet<Digest>> {
+    let Some(running) = check.as_mut() else { return std::future::pending().await };
+    let left = running.await.ok();
+    *check = None;
+    left
+}
+
+/// The blobs of the ledger whose files are missing here.
+async fn all(member: &Member) -> Option<Vec<Digest>> {
     let (mut wanted, mut after) = (Vec::new(), None);
     loop {
-        let page = view.blobs(after.as_ref(), PAGE).ok()?;
-        let Some((last, _)) = page.last() else { return Some((wanted, view.index())) };
-        after = Some(last.clone());
-        for (digest, _) in page {
-            if !matches!(blobs.open(&digest).await, Ok(Some(_))) {
-                wanted.push(digest);
-            }
+        let page = member.check_page(after.as_ref()).await?;
+        wanted.extend(page.missing);
+        after = page.last;
+        if after.is_none() {
+            return Some(wanted);
         }
     }
 }
@@ -113,14 +116,14 @@ pub(crate) fn has_no_blobs(view: &View) -> bool {
 }
 
 /// The blobs that were linked after a command; `None` if that is no longer known.
-fn linked_since(view: &View, mut after: u64) -> Option<(Vec<Digest>, u64)> {
+fn linked_since(view: &View, mut after: u64) -> Option<Vec<Digest>> {
     if view.index() < after {
         return None;
     }
     let mut wanted = Vec::new();
     loop {
         let events = view.events(after, EVENTS_PAGE_MAX).ok()?;
-        let Some((last, _)) = events.last() else { return Some((wanted, view.index())) };
+        let Some((last, _)) = events.last() else { return Some(wanted) };
         after = *last;
         wanted.extend(events.into_iter().filter_map(|(_, event)| match event {
             Event::BlobLinked { digest, .. } => Some(digest),
@@ -131,7 +134,7 @@ fn linked_since(view: &View, mut after: u64) -> Option<(Vec<Digest>, u64)> {
 
 impl Member {
     /// Copies blobs that this node lacks; returns those that no node could give.
-    async fn copy_all(&self, wanted: BTreeSet<Digest>) -> BTreeSet<Digest> {
+    pub(crate) async fn copy_all(&self, wanted: BTreeSet<Digest>) -> BTreeSet<Digest> {
         let copying: Vec<_> = wanted.into_iter().map(|digest| self.try_copy(digest).boxed()).collect();
         let left: Vec<_> = stream::iter(copying).buffer_unordered(AT_ONCE).collect().await;
         left.into_iter().flatten().collect()
@@ -196,11 +199,12 @@ impl Member {
             return Ok(());
         }
         let recent = slow_check.filter(|(at, _)| began.saturating_sub(*at) < SLOW_CHECK_VALID);
-        let (mut wanted, index) = match recent.and_then(|(_, index)| linked_since(&view, index)) {
-            Some(since) => since,
-            None => all(self, &view).await.ok_or(MemberError::NotReady("this node cannot list its blobs"))?,
-        };
+        let (index, since) = (view.index(), recent.and_then(|(_, index)| linked_since(&view, index)));
         drop(view);
+        let mut wanted = match since {
+            Some(since) => since,
+            None => all(self).await.ok_or(MemberError::NotReady("this node cannot list its blobs"))?,
+        };
         wanted.extend(self.content.get().into_iter().flat_map(|content| content.registry.damaged_blobs()));
         let missing = self.copy_all(wanted.into_iter().collect()).await;
         if !missing.is_empty() {

@@ -8,6 +8,7 @@
 mod cluster;
 mod copies;
 mod entry;
+mod file_check;
 mod founding;
 pub mod fuzz;
 mod identity;
@@ -15,6 +16,7 @@ mod jobs;
 mod keyring;
 mod ledger;
 mod log;
+mod log_hold;
 mod machine;
 mod member;
 mod member_error;

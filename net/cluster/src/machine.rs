@@ -15,6 +15,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, Snapsh
 use tokio::sync::{oneshot, watch};
 
 use crate::entry::{Entry, LogId, Progress, StoredMembership, Types, from_json, to_json};
+use crate::log_hold::LogHold;
 
 /// Most entries that one transaction applies.
 const BATCH_ENTRIES: usize = 512;
@@ -71,6 +72,7 @@ pub(crate) struct Machine {
     pub(crate) replica: Arc<Replica>,
     pub(crate) snapshots: PathBuf,
     pub(crate) tickets: Arc<Tickets>,
+    pub(crate) log_hold: Arc<LogHold>,
     applied: Option<LogId>,
     members: StoredMembership,
     /// The term of the last applied entry; updated after the caller has its outcome.
@@ -111,7 +113,7 @@ impl Machine {
             progress.map(|row| from_json(&row, "progress in the tables")).transpose()?.unwrap_or_default();
         let (applied, members) = (progress.applied.map(LogId::from), progress.membership()?);
         let term = watch::Sender::new(applied.map_or(0, |id| id.leader_id.term));
-        Ok(Self { runtime, replica, snapshots, tickets, applied, members, term })
+        Ok(Self { runtime, replica, snapshots, tickets, log_hold: Arc::default(), applied, members, term })
     }
 
     /// Publishes the term of the last applied entry.
@@ -181,6 +183,11 @@ impl RaftStateMachine<Types> for Machine {
             self.apply_batch(batch.into_iter().collect::<Result<_, _>>()?).await?;
         }
         Ok(())
+    }
+
+    /// The raft cuts its log after each snapshot, and asks again later if it gets none.
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
+        (force || !self.log_hold.is_held(self.runtime.clock.monotonic())).then(|| self.builder())
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {

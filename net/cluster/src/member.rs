@@ -23,6 +23,7 @@ use crate::copies;
 use crate::entry::{LeaderId, Members, Node, Progress, Proposal, from_json};
 use crate::keyring::Keyring;
 use crate::log::RaftLog;
+use crate::log_hold::LogHold;
 use crate::machine::{Machine, Raft, Tickets};
 use crate::message::{Answer, Proposed, Request, Seen};
 use crate::network::Network;
@@ -129,6 +130,7 @@ pub(crate) struct Member {
     pub(crate) peers: Arc<Peers>,
     pub(crate) raft: Raft,
     pub(crate) log: RaftLog,
+    log_hold: Arc<LogHold>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) tickets: Arc<Tickets>,
     /// The term of the last applied entry.
@@ -227,12 +229,12 @@ impl Member {
         let log = log.map_err(io::Error::other)?;
         let (tickets, snapshots) = (Arc::new(Tickets::default()), directory.join("snapshots"));
         let machine = Machine::new(runtime.clone(), replica.clone(), snapshots.clone(), tickets.clone())?;
-        let term = machine.term();
+        let (term, log_hold) = (machine.term(), machine.log_hold.clone());
         let network = Network {
             runtime: runtime.clone(),
             peers: peers.clone(),
             election_floor: election_floor.clone(),
-            ledger: Some((replica.clone(), directory.join("outgoing"))),
+            ledger: Some((replica.clone(), directory.join("outgoing"), log_hold.clone())),
         };
         let config = config().map_err(io::Error::other)?;
         let raft = Raft::new(id, config, network, log.clone(), machine).await.map_err(io::Error::other)?;
@@ -266,6 +268,7 @@ impl Member {
             peers,
             raft,
             log,
+            log_hold,
             replica,
             tickets,
             term,
@@ -555,6 +558,7 @@ impl Member {
         let mut applied = self.replica.applied();
         while !self.stopping.is_requested() {
             self.pause(CHECKPOINT_EVERY).await;
+            self.review_log_hold();
             if !applied.has_changed().unwrap_or(false) || self.stopping.is_requested() {
                 continue;
             }
@@ -564,12 +568,23 @@ impl Member {
             if let Ok(Err(error)) = done {
                 tracing::error!(%error, "cannot write a checkpoint of the tables; the raft log still has the changes");
             }
-            if self.log.bytes() > CUT_AFTER_BYTES {
+            if self.log.bytes() > CUT_AFTER_BYTES && !self.log_hold.is_held(self.runtime.clock.monotonic()) {
                 // Errors mean that the raft has ended, which `check` reports.
                 let _ = self.raft.trigger().snapshot().await;
                 let _ = self.raft.trigger().purge_log(index.saturating_sub(KEPT_ENTRIES_MIN)).await;
             }
         }
+    }
+
+    fn review_log_hold(&self) {
+        let matched = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let members = metrics.replication.iter().flatten();
+            members.map(|(id, at)| (*id, at.map_or(0, |at| at.index))).collect()
+        };
+        let kept_from = self.applied().saturating_sub(KEPT_ENTRIES);
+        self.log_hold.review(matched, kept_from, self.log.bytes(), self.runtime.clock.monotonic());
     }
 
     /// Waits, but not beyond the stop.

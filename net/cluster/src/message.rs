@@ -41,8 +41,15 @@ pub(crate) enum Request {
     Append { vote: Ballot, previous: Option<Position>, committed: Option<Position> },
     /// Raft: vote for a node, or say whether this one would.
     Vote { vote: Ballot, last: Option<Position>, transfer: bool, only_asked: bool },
-    /// Raft: take over the state of the leader. The snapshot follows, `bytes` long.
-    Install { vote: Ballot, progress: Progress, bytes: u64 },
+    /// Raft: take over the state of the leader. The snapshot follows, `bytes` long. With `reports`, the sender
+    /// understands [`Answer::Installing`].
+    Install {
+        vote: Ballot,
+        progress: Progress,
+        bytes: u64,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        reports: bool,
+    },
     /// Raft: become the leader.
     Lead { vote: Ballot, node: u64, last: Option<Position> },
     /// Put the command in the parts into the log, if the leader is still the one of this term. The same ticket gets there
@@ -133,6 +140,8 @@ pub(crate) enum Answer {
         granted: bool,
         last: Option<Position>,
     },
+    /// The installation of a snapshot has advanced. Another answer follows.
+    Installing,
     Installed {
         vote: Ballot,
     },

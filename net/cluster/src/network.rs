@@ -21,6 +21,7 @@ use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::entry::{Node, Progress, Types, Vote, encode_entry};
+use crate::log_hold::LogHold;
 use crate::machine::State;
 use crate::message::{self, Answer, Appended, Request};
 use crate::peers::{Peers, exchange};
@@ -30,10 +31,13 @@ use crate::volumes::VolumeRequest;
 /// How long a node may take to store entries.
 const APPEND_MAX: Duration = Duration::from_secs(10);
 
+/// Bytes per second of the slowest link over which the longest entries still arrive.
+const SLOWEST_RATE: usize = 128 << 10;
+
 /// How long it may take to answer anything else.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// How long it may take to install a snapshot after the last byte of it: minutes for some million tags.
+/// How long it may report no progress while it installs a snapshot. Earlier releases report none until they are done.
 const INSTALL_MAX: Duration = Duration::from_secs(600);
 
 /// How long a connection may take no more bytes of a snapshot.
@@ -48,8 +52,8 @@ pub(crate) struct Network {
     pub(crate) runtime: Runtime,
     pub(crate) peers: Arc<Peers>,
     pub(crate) election_floor: Arc<ElectionFloor>,
-    /// The tables, and where snapshots are written before they are sent. `None` for the raft of volumes.
-    pub(crate) ledger: Option<(Arc<Replica>, PathBuf)>,
+    /// The tables, where snapshots are written before they are sent, and the hold on the log. `None` for the raft of volumes.
+    pub(crate) ledger: Option<(Arc<Replica>, PathBuf, Arc<LogHold>)>,
 }
 
 /// The raft's way to one node.
@@ -132,16 +136,20 @@ impl Link {
     async fn send_state(&self, vote: Vote, snapshot: SnapshotOf<Types, State>) -> io::Result<Vote> {
         let Network { runtime, ledger, .. } = &self.network;
         let progress = Progress::new(snapshot.meta.last_log_id, &snapshot.meta.last_membership);
-        let (State::View(view), Some((replica, outgoing))) = (snapshot.snapshot, ledger) else {
+        let (State::View(view), Some((replica, outgoing, log_hold))) = (snapshot.snapshot, ledger) else {
             return Err(io::Error::other("only a snapshot of this node can be sent"));
         };
+        // Otherwise the state would be written again and again for a member that is down.
+        drop(self.network.peers.connect(&self.node).await?);
+        let (hold, job) = (log_hold.for_snapshot(), runtime.job("sending the state of the cluster"));
         // Two nodes may get the same state at the same time.
         let mut unique = [0; 8];
         runtime.entropy.fill(&mut unique);
         let directory = outgoing.join(u64::from_le_bytes(unique).to_string());
         let (disk, replica, place) = (runtime.disk.clone(), replica.clone(), directory.clone());
+        let writing = job.clone();
         let write = move || -> io::Result<_> {
-            let index = replica.write_snapshot(&view, &place).map_err(io::Error::other)?;
+            let index = replica.write_snapshot(&view.for_job(&writing), &place).map_err(io::Error::other)?;
             let path = snapshot::path_of(&place, index);
             let file = disk.open(&path, OpenMode::Read)?;
             // It stays readable until it is closed.
@@ -153,7 +161,13 @@ impl Link {
         let clock = &*runtime.clock;
         let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "sending the snapshot timed out");
         let mut stream = self.network.peers.connect(&self.node).await?;
-        message::send(&mut stream, &Request::Install { vote: vote.into(), progress, bytes }, &[]).await?;
+        message::send(
+            &mut stream,
+            &Request::Install { vote: vote.into(), progress, bytes, reports: true },
+            &[],
+        )
+        .await?;
+        job.begin_step("bytes sent", Some(bytes));
         let mut sent = 0;
         while sent < bytes {
             let file = file.clone();
@@ -169,13 +183,21 @@ impl Link {
             }
             timeout(clock, STALL_MAX, stream.write_all(&piece)).await.map_err(stalled)??;
             sent += piece.len() as u64;
+            job.advance(piece.len());
         }
         timeout(clock, STALL_MAX, stream.flush()).await.map_err(stalled)??;
-        let answer = timeout(clock, INSTALL_MAX, message::receive(&mut stream)).await.map_err(stalled)??;
-        match answer.0 {
-            Answer::Installed { vote } => Ok(vote.into()),
-            Answer::Refused { why } => Err(io::Error::other(why)),
-            _ => Err(io::Error::other("the node sent an unexpected response")),
+        loop {
+            let answer =
+                timeout(clock, INSTALL_MAX, message::receive(&mut stream)).await.map_err(stalled)??;
+            match answer.0 {
+                Answer::Installing => job.advance(0),
+                Answer::Installed { vote } => {
+                    hold.installed(clock.monotonic());
+                    return Ok(vote.into());
+                }
+                Answer::Refused { why } => return Err(io::Error::other(why)),
+                _ => return Err(io::Error::other("the node sent an unexpected response")),
+            }
         }
     }
 }
@@ -189,7 +211,9 @@ impl RaftNetworkV2<Types> for Link {
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let entries: Vec<Bytes> = request.entries.iter().map(|entry| encode_entry(entry).into()).collect();
-        let limit = if entries.is_empty() { ANSWER_MAX } else { APPEND_MAX };
+        let transfer =
+            Duration::from_secs((entries.iter().map(Bytes::len).sum::<usize>() / SLOWEST_RATE) as u64);
+        let limit = if entries.is_empty() { ANSWER_MAX } else { APPEND_MAX + transfer };
         let request = Request::Append {
             vote: request.vote.into(),
             previous: request.prev_log_id.map(Into::into),
@@ -232,7 +256,11 @@ impl RaftNetworkV2<Types> for Link {
         if let State::Volumes(state) = snapshot.snapshot {
             let progress = Progress::new(snapshot.meta.last_log_id, &snapshot.meta.last_membership);
             return match self
-                .ask(&Request::Install { vote: vote.into(), progress, bytes: 0 }, &[state], APPEND_MAX)
+                .ask(
+                    &Request::Install { vote: vote.into(), progress, bytes: 0, reports: false },
+                    &[state],
+                    APPEND_MAX,
+                )
                 .await?
             {
                 Answer::Installed { vote } => Ok(SnapshotResponse::new(vote.into())),

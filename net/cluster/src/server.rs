@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_meta::snapshot;
+use dockless_meta::{Replica, snapshot};
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::disk::{create_dir_durable, remove_durable, write_all_at};
 use dockless_runtime::{OpenMode, timeout};
@@ -40,6 +40,9 @@ const STALL_MAX: Duration = Duration::from_secs(20);
 
 /// Bytes of a snapshot that are written at once.
 const PIECE_BYTES: usize = 1 << 20;
+
+/// How often the sender of a snapshot is told that its installation advances.
+const REPORT_EVERY: Duration = Duration::from_secs(5);
 
 /// Accepts connections until the node leaves the cluster or stops.
 pub(crate) async fn run(member: Arc<Member>, listener: TcpListener) {
@@ -204,8 +207,8 @@ impl Member {
             Request::Vote { .. } | Request::Lead { .. } => {
                 answer_raft(&self.raft, &self.election_floor, request, Vec::new()).await?
             }
-            Request::Install { vote, progress, bytes } => {
-                let installed = self.install(stream, vote.into(), &progress, bytes).await;
+            Request::Install { vote, progress, bytes, reports } => {
+                let installed = Box::pin(self.install(stream, vote.into(), &progress, bytes, reports)).await;
                 Answer::Installed { vote: installed?.into() }
             }
             Request::Propose { term, leader, ticket } => {
@@ -291,6 +294,7 @@ impl Member {
         vote: Vote,
         progress: &Progress,
         bytes: u64,
+        reports: bool,
     ) -> io::Result<Vote> {
         let _alone = self.installing.lock().await;
         let index = progress.applied.map_or(0, |position| position.index);
@@ -302,6 +306,8 @@ impl Member {
             disk.open(&place, OpenMode::CreateNewPrivate)
         };
         let file = self.runtime.blocking("raft-install", make).await.map_err(io::Error::other)??;
+        let job = self.runtime.job("receiving the state of the cluster");
+        job.begin_step("bytes received", Some(bytes));
         let mut received = 0;
         while received < bytes {
             let length = usize::try_from(bytes - received).unwrap_or(usize::MAX).min(PIECE_BYTES);
@@ -312,15 +318,26 @@ impl Member {
             let write = move || write_all_at(&*file, &piece, offset);
             self.runtime.blocking("raft-install", write).await.map_err(io::Error::other)??;
             received += length as u64;
+            job.advance(length);
         }
-        drop(file);
+        drop((file, job));
         tracing::info!(bytes, "got the state of the cluster as a snapshot from its leader");
         let meta: SnapshotMetaOf<Types> = SnapshotMeta {
             last_log_id: progress.applied.map(LogId::from),
             last_membership: progress.membership()?,
         };
         let snapshot = Snapshot { meta, snapshot: State::File(index) };
-        let answer = self.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
+        let mut installing = std::pin::pin!(self.raft.install_full_snapshot(vote, snapshot));
+        let answer = loop {
+            if let Ok(answer) = timeout(&*self.runtime.clock, REPORT_EVERY, &mut installing).await {
+                break answer.map_err(io::Error::other)?;
+            }
+            let jobs = self.runtime.jobs.list();
+            if reports && jobs.iter().any(|job| job.name == Replica::INSTALL_JOB && job.idle < REPORT_EVERY) {
+                // The snapshot is of use even if its sender is gone.
+                let _ = message::send(stream, &Answer::Installing, &[]).await;
+            }
+        };
         let disk = self.runtime.disk.clone();
         self.runtime
             .blocking("raft-install", move || remove_durable(&*disk, &path))

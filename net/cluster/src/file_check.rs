@@ -1,0 +1,94 @@
+//! The check after a start or a snapshot: finds the blobs of the ledger whose files this node lacks, and copies them.
+//! It runs beside the copies of new pushes, which do not wait for it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_oci::Digest;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use tokio::sync::oneshot;
+
+use crate::member::Member;
+
+/// Blobs of the ledger that are looked at together.
+const PAGE: usize = 256;
+
+/// Files that are looked up at the same time. In a bucket, each takes a round trip.
+const AT_ONCE: usize = 32;
+
+/// The maximum number of blobs that are remembered because no member could give them. With more, the check is repeated.
+const LEFT_MAX: usize = 10_000;
+
+/// The pause before that, and after a failure of the tables.
+const REPEAT_AFTER: Duration = Duration::from_secs(5);
+
+/// A running check, whose result is the blobs that no member could give. Dropping it ends the check.
+pub(crate) type FileCheck = oneshot::Receiver<BTreeSet<Digest>>;
+
+/// Begins to check all blobs that the ledger has now.
+pub(crate) fn begin(member: &Arc<Member>) -> FileCheck {
+    let (mut done, check) = oneshot::channel();
+    let own = member.clone();
+    member.runtime.spawn("cluster file check", async move {
+        let left = tokio::select! {
+            () = own.stopping.requested() => return,
+            () = done.closed() => return,
+            left = check_all(&own).boxed() => left,
+        };
+        // A later check may have replaced this one.
+        let _ = done.send(left);
+    });
+    check
+}
+
+async fn check_all(member: &Member) -> BTreeSet<Digest> {
+    let job = member.runtime.job("copies of the cluster's blobs");
+    loop {
+        job.begin_step("blobs checked", member.replica.view().totals().ok().map(|totals| totals.blobs));
+        let (mut left, mut after) = (BTreeSet::new(), None);
+        let mut has_more_left = false;
+        while let Some(page) = member.check_page(after.as_ref()).await {
+            if page.last.is_none() {
+                if has_more_left {
+                    break;
+                }
+                return left;
+            }
+            let failed = member.copy_all(page.missing.into_iter().collect()).await;
+            has_more_left |= left.len() + failed.len() > LEFT_MAX;
+            left.extend(failed.into_iter().filter(|_| !has_more_left));
+            job.advance(page.checked);
+            after = page.last;
+        }
+        member.pause(REPEAT_AFTER).await;
+    }
+}
+
+/// The result for some blobs of the ledger.
+pub(crate) struct CheckedPage {
+    checked: usize,
+    pub(crate) missing: Vec<Digest>,
+    /// `None` behind the last blob.
+    pub(crate) last: Option<Digest>,
+}
+
+impl Member {
+    /// Looks for the files of the next blobs; `None` if the tables cannot be read.
+    pub(crate) async fn check_page(&self, after: Option<&Digest>) -> Option<CheckedPage> {
+        let blobs = &self.content.get()?.blobs;
+        // A view for each page, because an old one keeps the tables from reusing their space.
+        let page = self.replica.view().blobs(after, PAGE).ok()?;
+        let (checked, last) = (page.len(), page.last().map(|(digest, _)| digest.clone()));
+        let mut opening = Vec::new();
+        for (digest, _) in page {
+            let open = async move {
+                let is_here = matches!(blobs.open(&digest).await, Ok(Some(_)));
+                (!is_here).then_some(digest)
+            };
+            opening.push(open.boxed());
+        }
+        let missing: Vec<_> = stream::iter(opening).buffer_unordered(AT_ONCE).collect().await;
+        Some(CheckedPage { checked, missing: missing.into_iter().flatten().collect(), last })
+    }
+}

@@ -1,0 +1,98 @@
+//! Keeps the leader from cutting its log while a member catches up. A member that finds the entries after its snapshot
+//! gone needs the next snapshot, and with a large state it would never follow.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// How long the log is kept after the last progress of a member that is behind.
+const HELD_FOR: Duration = Duration::from_secs(30);
+
+/// Bytes of commands in memory beyond which the log is cut anyway: at 200 changes a second, those of about an hour.
+const HELD_BYTES_MAX: usize = 512 << 20;
+
+/// Whether a member needs old entries of the log. Times are those of the monotonic clock.
+#[derive(Default)]
+pub(crate) struct LogHold(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// The number of snapshots on their way.
+    snapshots: usize,
+    until: Duration,
+    /// The last entry that each member had at the last review.
+    matched: BTreeMap<u64, u64>,
+    is_too_long: bool,
+}
+
+/// Holds the log while a snapshot is written, sent and installed.
+pub(crate) struct SnapshotHold<'a>(&'a LogHold);
+
+impl LogHold {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn for_snapshot(&self) -> SnapshotHold<'_> {
+        self.state().snapshots += 1;
+        SnapshotHold(self)
+    }
+
+    /// Takes the last entry of each member, and the size of the log. Members before the entry `kept_from` are behind.
+    pub(crate) fn review(
+        &self,
+        matched: BTreeMap<u64, u64>,
+        kept_from: u64,
+        log_bytes: usize,
+        now: Duration,
+    ) {
+        let mut state = self.state();
+        let has_advanced = |id: &u64, index: u64| state.matched.get(id).is_some_and(|before| *before < index);
+        if matched.iter().any(|(id, index)| *index < kept_from && has_advanced(id, *index)) {
+            state.until = now + HELD_FOR;
+        }
+        (state.matched, state.is_too_long) = (matched, log_bytes > HELD_BYTES_MAX);
+    }
+
+    pub(crate) fn is_held(&self, now: Duration) -> bool {
+        let state = self.state();
+        !state.is_too_long && (state.snapshots > 0 || now < state.until)
+    }
+}
+
+impl SnapshotHold<'_> {
+    /// The member has the snapshot, and needs the entries since.
+    pub(crate) fn installed(self, now: Duration) {
+        self.0.state().until = now + HELD_FOR;
+    }
+}
+
+impl Drop for SnapshotHold<'_> {
+    fn drop(&mut self) {
+        self.0.state().snapshots -= 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_is_held_while_a_member_makes_progress() {
+        let (hold, at) = (LogHold::default(), Duration::from_secs);
+        let review = |matched, bytes, now| hold.review(BTreeMap::from([(2, matched)]), 100, bytes, at(now));
+        drop(hold.for_snapshot());
+        assert!(!hold.is_held(at(0)), "the transfer has failed");
+        let snapshot = hold.for_snapshot();
+        assert!(hold.is_held(at(1000)));
+        snapshot.installed(at(1000));
+        review(10, 0, 1001);
+        review(20, 0, 1020);
+        review(20, 0, 1040);
+        assert!(hold.is_held(at(1040)) && !hold.is_held(at(1050)), "it has stalled");
+        review(30, HELD_BYTES_MAX + 1, 1060);
+        assert!(!hold.is_held(at(1060)));
+        review(100, 0, 1100);
+        assert!(!hold.is_held(at(1100)), "it has caught up");
+    }
+}
