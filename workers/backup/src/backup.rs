@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use dockless_meta::snapshot;
 use dockless_oci::Digest;
@@ -28,6 +28,9 @@ use crate::error::Error;
 
 /// The number of bytes that are copied at once.
 const PIECE_BYTES: usize = 1 << 20;
+
+/// Blobs that are copied at the same time. Most are small, and each waits for two syncs.
+const BLOBS_AT_ONCE: usize = 8;
 
 /// Directories with small files that are copied unchanged: keys, certificates and the swarm membership.
 const SMALL: [&str; 2] = ["keys", "swarm"];
@@ -147,7 +150,7 @@ impl Origin {
         machine: &Arc<dyn Disk>,
         to: &DataDirectory,
         quick: bool,
-        progress: impl Fn(u64),
+        progress: impl Fn(u64) + Sync,
     ) -> io::Result<Copied> {
         let (disk, place) = (&**machine, to.path());
         let before = Incomplete::read(disk, place)?;
@@ -169,29 +172,12 @@ impl Origin {
         machine: &Arc<dyn Disk>,
         to: &DataDirectory,
         quick: bool,
-        progress: impl Fn(u64),
+        progress: impl Fn(u64) + Sync,
     ) -> io::Result<Copied> {
         let (disk, mut copied) = (&**machine, Copied::default());
         // First, so that an interrupted backup is recognised and continued.
         self.copy_small(disk, Path::new(REGISTRY_ID_FILE), to.path(), &mut copied)?;
-        for (digest, size) in &self.blobs {
-            let path = blob_path(&to.store(), digest);
-            let has_size = disk.stat(&path).is_ok_and(|stat| stat.size == *size);
-            if has_size && (quick || read_blob(disk, &path, digest, |_, _| Ok(())).is_ok()) {
-                progress(*size);
-            } else {
-                match self.copy_blob(disk, digest, &path, &progress) {
-                    Ok(()) => copied.copied_bytes += size,
-                    Err(CopyError::Destination(error)) => return Err(error),
-                    Err(CopyError::Origin(error)) => {
-                        copied.left_out.push(LeftOut { item: digest.to_string(), error });
-                        continue;
-                    }
-                }
-            }
-            copied.blobs += 1;
-            copied.bytes += size;
-        }
+        self.copy_blobs(disk, to, quick, &progress, &mut copied)?;
         let place = to.path().join(dockless_volume::DIRECTORY);
         let of_volumes =
             volumes::copy(machine, self.volumes.as_ref(), &place, quick).map_err(io::Error::other)?;
@@ -256,6 +242,56 @@ impl Origin {
             }
         }
         Ok(())
+    }
+
+    /// Copies the blobs that `to` lacks, so that the next backup continues an interrupted one.
+    fn copy_blobs(
+        &self,
+        disk: &dyn Disk,
+        to: &DataDirectory,
+        quick: bool,
+        progress: &(impl Fn(u64) + Sync),
+        copied: &mut Copied,
+    ) -> io::Result<()> {
+        let (store, shared) = (to.store(), Mutex::new((self.blobs.iter(), &mut *copied, None::<io::Error>)));
+        let lock = || shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let next = || {
+            let (waiting, _, failure) = &mut *lock();
+            if failure.is_some() { None } else { waiting.next() }
+        };
+        let work = || {
+            while let Some((digest, size)) = next() {
+                let path = blob_path(&store, digest);
+                let has_size = disk.stat(&path).is_ok_and(|stat| stat.size == *size);
+                let new_bytes =
+                    if has_size && (quick || read_blob(disk, &path, digest, |_, _| Ok(())).is_ok()) {
+                        progress(*size);
+                        Ok(0)
+                    } else {
+                        self.copy_blob(disk, digest, &path, progress).map(|()| *size)
+                    };
+                let (_, copied, failure) = &mut *lock();
+                match new_bytes {
+                    Ok(new_bytes) => {
+                        copied.blobs += 1;
+                        copied.bytes += size;
+                        copied.copied_bytes += new_bytes;
+                    }
+                    Err(CopyError::Origin(error)) => {
+                        copied.left_out.push(LeftOut { item: digest.to_string(), error })
+                    }
+                    Err(CopyError::Destination(error)) => *failure = Some(error),
+                }
+            }
+        };
+        std::thread::scope(|threads| {
+            for _ in 0..BLOBS_AT_ONCE {
+                threads.spawn(work);
+            }
+        });
+        let failure = lock().2.take();
+        copied.left_out.sort_by(|a, b| a.item.cmp(&b.item));
+        failure.map_or(Ok(()), Err)
     }
 
     fn copy_blob(
