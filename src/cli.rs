@@ -26,6 +26,7 @@ mod history;
 mod hold_mounts;
 mod import;
 mod inspect;
+mod jobs;
 mod kubernetes;
 mod login;
 mod logins;

@@ -30,7 +30,7 @@ pub(crate) use answer::Received;
 /// The maximum size of a response. Pages of lists stay below 1 MiB; a manifest can have 4 MiB, and twice that in JSON.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
-/// The time limit for a response. All requests are quick, because lists have pages.
+/// The time limit for a response. Lists have pages, and longer work is a job (`jobs.rs`).
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The body of a request.
@@ -46,6 +46,7 @@ pub(crate) struct AdminClient {
     /// Headers for all requests.
     headers: HeaderMap,
     sender: SendRequest<Body>,
+    has_time_limit: bool,
 }
 
 impl AdminClient {
@@ -72,12 +73,17 @@ impl AdminClient {
     ) -> Result<Self, Failure> {
         let broken = |error: hyper::Error| unreachable(&place, &error.to_string());
         let sender = dockless_http::handshake(&runtime, stream).await.map_err(broken)?;
-        Ok(Self { runtime, place, api, headers, sender })
+        Ok(Self { runtime, place, api, headers, sender, has_time_limit: true })
     }
 
     /// Lets later requests read images that the trust policy refuses, where this user may push.
     pub(crate) fn skip_trust_policy(&mut self) {
         self.headers.insert("dockless-unverified", HeaderValue::from_static("true"));
+    }
+
+    /// Lifts the time limit of later requests. They must be awaited with [`follow`](super::jobs::follow).
+    pub(crate) fn wait_for_jobs(&mut self) {
+        self.has_time_limit = false;
     }
 
     /// `GET`s `path` of the API.
@@ -197,13 +203,16 @@ impl AdminClient {
             .body(Full::new(body).map_err(|never| match never {}).boxed_unsync())
             .map_err(|error| Failure::failed(error.to_string()))?;
         request.headers_mut().extend(self.headers.clone());
-        let clock = self.runtime.clock.clone();
+        let (clock, has_time_limit) = (self.runtime.clock.clone(), self.has_time_limit);
         let whole = async {
             let sent = self.sender.send_request(request).await;
             let (head, body) =
                 sent.map_err(|error| unreachable(&self.place, &error.to_string()))?.into_parts();
             Ok((head.status, self.whole(body, ANSWER_BYTES_MAX).await?))
         };
+        if !has_time_limit {
+            return whole.await;
+        }
         dockless_runtime::timeout(&*clock, ANSWER_TIME_MAX, whole).await.unwrap_or_else(|_| {
             Err(unreachable(&self.place, &format!("no answer within {} s", ANSWER_TIME_MAX.as_secs())))
         })

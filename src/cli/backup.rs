@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use dockless_backup::backup::{Copied, LeftOut, Origin, destination};
+use dockless_registry::BACKUP_JOB;
 use dockless_rest::storage::{BackupSnapshot, BackupVolumes};
 use dockless_runtime::disk::{RealDisk, remove_tree};
 use dockless_runtime::{Disk, Runtime};
@@ -90,7 +91,9 @@ impl Backup {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let (disk, data) = (&RealDisk, self.node.data()?);
         let mut client = AdminClient::connect(&data).await?;
-        let BackupSnapshot { directory, snapshot, volumes } = client.post("backup", &NoArguments {}).await?;
+        client.wait_for_jobs();
+        let BackupSnapshot { directory, snapshot, volumes } =
+            super::jobs::follow(&self.node, BACKUP_JOB, client.post("backup", &NoArguments {})).await?;
         let mut _held = None;
         if let Some(volumes) = &volumes {
             let held = dockless_volume::backup::hold_frozen(&Runtime::real(), &volumes.directory).await;

@@ -1,13 +1,14 @@
 //! `dockless du`: how much the repositories and the data directory hold.
 
 use clap::Args;
+use dockless_registry::gc::USAGE_JOB;
 use dockless_rest::repositories::{RepositoryRow, Totals};
 use dockless_rest::storage::{DataUsage, Unused};
 use serde::Serialize;
 
 use super::gc;
 use super::target::Target;
-use super::{NodeArgs, missing};
+use super::{NodeArgs, jobs, missing};
 use crate::failure::Failure;
 use crate::output::{self, Table};
 
@@ -47,12 +48,15 @@ impl Du {
             return output::text(&one(&repository));
         }
         // On another machine, only administrators may see the whole node.
-        let (totals, unused) = match client.totals().await? {
-            None => (None, Unused::default()),
-            totals => (totals, client.get("gc").await?),
-        };
-        let disk: Option<DataUsage> = client.get_optional("disk").await?;
+        let totals = client.totals().await?;
         let mut repositories = client.repositories().await?;
+        client.wait_for_jobs();
+        let unused: Unused = match totals {
+            None => Unused::default(),
+            Some(_) => jobs::follow(&self.node, USAGE_JOB, client.get("gc")).await?,
+        };
+        let disk: Option<DataUsage> =
+            jobs::follow(&self.node, USAGE_JOB, client.get_optional("disk")).await?;
         repositories.retain(|repository| repository.held);
         repositories.sort_by(|a, b| b.bytes.cmp(&a.bytes).then_with(|| a.name.cmp(&b.name)));
         if self.node.json {

@@ -1,12 +1,13 @@
 //! `dockless gc`: removes content that nothing uses any more.
 
 use clap::Args;
+use dockless_registry::gc::{COLLECTION_JOB, USAGE_JOB};
 use dockless_rest::storage::{Collect, Collected, Deleted, Freed, Plan, PlannedManifest, Unused};
 use serde::Serialize;
 
 use super::admin_client::AdminClient;
 use super::target::Target;
-use super::{NodeArgs, missing};
+use super::{NodeArgs, jobs, missing};
 use crate::failure::Failure;
 use crate::output::{self, Table};
 
@@ -50,26 +51,15 @@ impl Gc {
     /// Collects until all unused content is deleted.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let mut client = self.node.connect().await?;
-        let mut all = Deleted::default();
         if self.dry_run {
             return self.show_plan(&mut client).await;
         }
-        let warning = loop {
-            let Collected { deleted, complete, warning } =
-                client.post("gc", &Collect { now: self.now }).await?;
-            all.tags += deleted.tags;
-            all.manifests += deleted.manifests;
-            all.blobs += deleted.blobs;
-            all.files += deleted.files;
-            all.bytes += deleted.bytes;
-            if complete {
-                break warning;
-            }
-        };
+        client.wait_for_jobs();
+        let (all, warning) = jobs::follow(&self.node, COLLECTION_JOB, self.collect(&mut client)).await?;
         if let Some(warning) = &warning {
             output::note(warning);
         }
-        let unused: Unused = client.get("gc").await?;
+        let unused: Unused = jobs::follow(&self.node, USAGE_JOB, client.get("gc")).await?;
         if self.node.json {
             return output::json(&Output { deleted: all, warning, unused });
         }
@@ -77,6 +67,23 @@ impl Gc {
         let files = output::count(all.files, "blob");
         output::line(&format!("freed {}: {manifests}, {files}", output::size(all.bytes)))?;
         output::text(&outlook(&unused))
+    }
+
+    /// Returns what was deleted, and the node's warning.
+    async fn collect(&self, client: &mut AdminClient) -> Result<(Deleted, Option<String>), Failure> {
+        let (mut all, mut request) = (Deleted::default(), Collect { now: self.now, after: None });
+        loop {
+            let Collected { deleted, complete, after, warning } = client.post("gc", &request).await?;
+            all.tags += deleted.tags;
+            all.manifests += deleted.manifests;
+            all.blobs += deleted.blobs;
+            all.files += deleted.files;
+            all.bytes += deleted.bytes;
+            if complete {
+                return Ok((all, warning));
+            }
+            request.after = after;
+        }
     }
 }
 
@@ -97,11 +104,13 @@ impl Gc {
             repositories.extend(all.iter().filter(|one| one.held).map(|one| one.name.to_string()));
         }
         let mut plan = PlanOutput::default();
+        client.wait_for_jobs();
         for repository in repositories {
             let mut after = String::new();
             loop {
                 let path = format!("gc/plan?repository={repository}&n={PAGE_ITEMS}&after={after}");
-                let page: Plan = client.get(&path).await.map_err(missing::about(&repository))?;
+                let page = jobs::follow(&self.node, USAGE_JOB, client.get(&path)).await;
+                let page: Plan = page.map_err(missing::about(&repository))?;
                 let whole = page.manifests.len() < PAGE_ITEMS;
                 plan.manifests.extend(page.manifests);
                 match plan.manifests.last() {

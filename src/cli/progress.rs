@@ -27,6 +27,15 @@ impl Progress {
         progress
     }
 
+    /// Creates a line that shows only the text of [`Progress::begin`].
+    pub(crate) fn of_text() -> Self {
+        let progress = Self::of(0);
+        if let Ok(style) = ProgressStyle::with_template("{elapsed} {wide_msg}") {
+            progress.0.set_style(style);
+        }
+        progress
+    }
+
     /// Sets the progress of work whose total is still growing.
     pub(crate) fn set(&self, done: u64, total: u64) {
         self.0.set_length(total);

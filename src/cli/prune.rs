@@ -1,6 +1,7 @@
 //! `dockless prune`: removes old tags and untagged manifests of a repository.
 
 use clap::Args;
+use dockless_registry::gc::COLLECTION_JOB;
 use dockless_rest::storage::{self, Pruned};
 
 use super::target::Target;
@@ -59,7 +60,9 @@ impl Prune {
             untagged_ms: self.untagged.map(|time| time.map_or(0, millis)),
             dry_run: self.dry_run,
         };
-        let answer: Pruned = client.post("prune", &body).await.map_err(missing::about(repository))?;
+        client.wait_for_jobs();
+        let answer = super::jobs::follow(&self.node, COLLECTION_JOB, client.post("prune", &body)).await;
+        let answer: Pruned = answer.map_err(missing::about(repository))?;
         if self.node.json {
             return output::json(&answer);
         }

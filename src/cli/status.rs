@@ -80,6 +80,7 @@ fn shown(status: &node::Status, trust: Option<&Trust>) -> String {
         let each = if quota.each { " by the fullest" } else { "" };
         lines.push(("quota", format!("{used} of {limit} used{each} of {}", quota.repositories)));
     }
+    lines.extend(status.jobs.iter().map(|job| ("job", job.to_string())));
     lines.extend(status.scrub.damaged.iter().map(|digest| ("damaged", format!("{digest}: push it again"))));
     lines.extend(trust.map(|trust| ("fingerprint", trust.fingerprint.clone())));
     lines.iter().map(|(name, value)| format!("{name:<13}{value}\n")).collect()

@@ -1,6 +1,7 @@
 //! `dockless storage`: where the node keeps its blobs.
 
 use clap::{Args, Subcommand};
+use dockless_registry::MOVE_JOB;
 use dockless_rest::storage::{self, Moved, MovedBlobs};
 
 use super::NodeArgs;
@@ -35,8 +36,10 @@ impl Storage {
         let Commands::Move(Move { node }) = &self.command;
         let mut client = node.connect().await?;
         let (mut all, mut request) = (MovedBlobs::default(), storage::Move::default());
+        client.wait_for_jobs();
         loop {
-            let Moved { moved, after, complete } = client.post("storage/move", &request).await?;
+            let Moved { moved, after, complete } =
+                super::jobs::follow(node, MOVE_JOB, client.post("storage/move", &request)).await?;
             all.blobs += moved.blobs;
             all.bytes += moved.bytes;
             all.damaged += moved.damaged;

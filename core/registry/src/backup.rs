@@ -14,6 +14,9 @@ use crate::registry::Registry;
 /// The file of a data directory whose random content ties it to its backups. The first backup creates it.
 pub const REGISTRY_ID_FILE: &str = "id";
 
+/// The name of the job that writes the snapshot of a backup.
+pub const BACKUP_JOB: &str = "snapshot for a backup";
+
 impl Registry {
     /// Writes a snapshot of the ledger into `directory` and returns its number. An older snapshot there is deleted.
     ///
@@ -29,7 +32,8 @@ impl Registry {
                     Error::Internal(format!("cannot write the id of the registry: {error}"))
                 })?;
             }
-            let (runtime, view) = (self.local.runtime.clone(), self.local.view()?);
+            let runtime = self.local.runtime.clone();
+            let view = self.local.view()?.for_job(&runtime.job(BACKUP_JOB));
             let write = move || {
                 let index = view.index();
                 snapshot::write(&runtime.disk, &directory, runtime.clock.unix_ms(), &view)?;

@@ -77,9 +77,9 @@ impl Registry {
             if self.mirror.is_empty() {
                 return Ok(here);
             }
-            let mut elsewhere = self.mirror.repositories(&caller.principal()).await;
-            elsewhere.retain(|name| terms.are_in(name.as_str()) && caller.sees(name));
-            Ok(here.merged(elsewhere, last, limit))
+            let mut elsewhere = self.mirror.repositories(&caller.principal(), last, limit).await;
+            elsewhere.items.retain(|name| terms.are_in(name.as_str()) && caller.sees(name));
+            Ok(here.merged_with_page(elsewhere, last, limit))
         })
     }
 
@@ -148,7 +148,11 @@ impl Registry {
             let items = self.local.view()?.repositories(last, limit)?;
             let next = items.last().filter(|_| items.len() == limit).map(RepositoryName::to_string);
             let here = Page { items, next };
-            Ok(here.merged(self.mirror.repositories(&Principal::Owner).await, last, limit))
+            Ok(here.merged_with_page(
+                self.mirror.repositories(&Principal::Owner, last, limit).await,
+                last,
+                limit,
+            ))
         })
     }
 

@@ -100,7 +100,7 @@ impl Registry {
         Box::pin(async move {
             self.local.writable()?;
             // Other nodes may have set tags that point to it.
-            self.mirror.names.refresh(repository, None).await;
+            self.mirror.names.refresh_list(repository).await?;
             self.mirror.names.before_change(repository, Vec::new(), Some(digest)).await?;
             let command = Command::DeleteManifest { repository: repository.clone(), digest: digest.clone() };
             if self.settings().has_immutable(repository) {

@@ -6,6 +6,7 @@
 
 mod cached_image;
 pub(crate) mod eviction;
+mod files;
 pub mod forecast;
 pub mod plan;
 mod pulled;
@@ -24,8 +25,10 @@ use dockless_meta::event::Event;
 use dockless_meta::{Command, OrphanBlob, Unused, UnusedCause, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_runtime::{Runtime, Shutdown, timeout};
+use dockless_runtime::{Job, Runtime, Shutdown, timeout};
 use futures_util::future::join_all;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
 use tokio::sync::RwLockWriteGuard;
 
 use self::forecast::{Forecast, Space};
@@ -35,11 +38,16 @@ use self::uses::{Inquiry, UseTracker};
 use self::wanted::Wanted;
 use crate::error::Error;
 use crate::layers::Layers;
-use crate::local::{FILE_LOCKS, LocalStorage, file_group};
+use crate::local::LocalStorage;
 use crate::mirror::Mirror;
-use crate::page::scan;
 use crate::settings::{Settings, is_bucket};
 use crate::signature_tag::signature_tags;
+
+/// The name of the jobs that remove tags and unused content.
+pub const COLLECTION_JOB: &str = "garbage collection";
+
+/// The name of the jobs that calculate what the disk holds, and what will be removed.
+pub const USAGE_JOB: &str = "disk usage";
 
 /// The limits of the time between two runs, which is `gc.grace` / 24.
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
@@ -54,8 +62,8 @@ const PUSH_PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
 /// Entries that are read and removed at once, and share a sync of the journal.
 const PAGE: usize = 256;
 
-/// Files that are removed while their group is locked, which takes some milliseconds.
-const FILES_AT_ONCE: usize = 64;
+/// Files whose sizes are read at the same time. In a bucket, each takes a round trip.
+const SIZES_AT_ONCE: usize = 32;
 
 /// The deleted images whose signature tags wait for the grace period, about 2 MB. Further ones keep these tags.
 const DELETED_MAX: usize = 10_000;
@@ -89,6 +97,26 @@ pub struct Collected {
     pub complete: bool,
 }
 
+/// Where a run has stopped, and the next one goes on. Every step checks its entries, so any cursor is safe.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Cursor {
+    /// Retention rules, after a repository.
+    Tags(Option<RepositoryName>),
+    /// Unused manifests, after an entry; and whether this round has removed any, so that another one must follow.
+    Manifests(Option<(RepositoryName, Digest)>, bool),
+    /// Unused blobs, after an entry.
+    Blobs(Option<(RepositoryName, Digest)>),
+    /// The files of orphans, after a blob.
+    Files(Option<Digest>),
+}
+
+impl Default for Cursor {
+    fn default() -> Self {
+        Self::Tags(None)
+    }
+}
+
 /// Runs regularly until the shutdown or until the registry is dropped.
 pub(crate) async fn run(
     gc: Weak<GarbageCollector>,
@@ -119,7 +147,7 @@ pub(crate) async fn run(
         if gc.local.settings.read_only {
             continue;
         }
-        match gc.run_once(gc.pruner(&mirror), Wait::Full, None).await {
+        match gc.run_once(&mirror, Wait::Full, None, &mut Cursor::default()).await {
             Ok(Collected { tags: 0, manifests: 0, blobs: 0, files: 0, .. }) => {}
             Ok(Collected { tags, manifests, blobs, files, bytes, .. }) => {
                 tracing::info!(tags, manifests, blobs, files, bytes, "removed unused content");
@@ -163,8 +191,8 @@ impl GarbageCollector {
     }
 
     /// The mirror is passed in, because its sources own handles of the registry, which own this collector.
-    pub(crate) fn pruner(&self, mirror: &Arc<Mirror>) -> Pruner {
-        Pruner { local: self.local.clone(), uses: self.uses.clone(), mirror: mirror.clone() }
+    pub(crate) fn pruner(&self, mirror: &Arc<Mirror>, job: Job) -> Pruner {
+        Pruner { local: self.local.clone(), uses: self.uses.clone(), mirror: mirror.clone(), job }
     }
 
     pub(crate) fn want(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
@@ -200,19 +228,25 @@ impl GarbageCollector {
         mirror: &Arc<Mirror>,
         wait: Wait,
         limit: Duration,
-    ) -> Result<Collected, Error> {
+        mut cursor: Cursor,
+    ) -> Result<(Collected, Cursor), Error> {
         self.local.writable()?;
-        let (this, until) = (self.clone(), self.local.runtime.clock.monotonic() + limit);
-        let pruner = self.pruner(mirror);
-        self.local.detached("collect", async move { this.run_once(pruner, wait, Some(until)).await }).await
+        let (this, mirror) = (self.clone(), mirror.clone());
+        let until = self.local.runtime.clock.monotonic() + limit;
+        let work = async move {
+            let done = this.run_once(&mirror, wait, Some(until), &mut cursor).await?;
+            Ok((done, cursor))
+        };
+        self.local.detached("collect", work).await
     }
 
-    /// One run, until the time `until` on the monotonic clock.
+    /// One run, which advances `cursor` until the time `until` on the monotonic clock, and at least by a page.
     async fn run_once(
         &self,
-        pruner: Pruner,
+        mirror: &Arc<Mirror>,
         wait: Wait,
         until: Option<Duration>,
+        cursor: &mut Cursor,
     ) -> Result<Collected, Error> {
         // A member that does not follow its cluster cannot know which of its files are in use.
         self.local.writable()?;
@@ -221,30 +255,38 @@ impl GarbageCollector {
             Ok(()) | Err(Error::DiskFull) => {}
             Err(error) => return Err(error),
         }
-        let mut inquiry = Inquiry::default();
-        let tags = pruner.apply_retention(until, &mut inquiry).await?;
+        let pruner = self.pruner(mirror, self.local.runtime.job(COLLECTION_JOB));
+        let (mut inquiry, mut tags) = (Inquiry::default(), 0);
+        let is_continued = *cursor != Cursor::default();
+        if let Cursor::Tags(after) = cursor
+            && pruner.apply_retention(until, after, &mut inquiry, &mut tags).await?
+        {
+            *cursor = Cursor::Manifests(None, false);
+        }
         let _alone = self.running.lock().await;
-        let mut run = Run { inquiry, ..Run::new(self, &pruner.mirror, wait, until).await? };
+        let mut run = Run { inquiry, ..Run::new(self, mirror, wait, until, pruner.job.clone()).await? };
         run.done.tags = tags;
-        let grace_ms = if wait == Wait::Full { millis(self.local.settings.gc_grace) } else { 0 };
-        let due: Vec<_> = {
-            let mut deleted = self.deleted.lock().unwrap_or_else(PoisonError::into_inner);
-            deleted.extract_if(.., |(_, _, at_ms)| *at_ms + grace_ms <= run.now_ms).collect()
-        };
-        for (repository, digest, _) in due {
-            run.signed.entry(repository).or_default().insert(digest);
+        if let Cursor::Manifests(after, has_removed) = cursor
+            && run.remove_manifests(&pruner, after, has_removed).await?
+        {
+            *cursor = Cursor::Blobs(None);
         }
-        // Removing an image releases its platforms and signatures, which the next round removes.
-        while run.remove_unused(ReferenceKind::Manifest).await? > 0 || !run.signed.is_empty() {
-            for (repository, removed) in std::mem::take(&mut run.signed) {
-                run.done.tags += pruner.expire_tags(&repository, removed, &mut run.inquiry).await?;
-            }
+        if let Cursor::Blobs(after) = cursor
+            && run.remove_unused(ReferenceKind::Blob, after, &mut false).await?
+        {
+            *cursor = Cursor::Files(None);
         }
-        run.remove_unused(ReferenceKind::Blob).await?;
-        run.remove_files().await?;
-        self.layers.trim(&*self.local).await?;
-        run.done.complete = !run.is_over();
+        if let Cursor::Files(after) = cursor
+            && run.remove_files(after).await?
+        {
+            self.layers.trim(&*self.local).await?;
+            run.done.complete = true;
+        }
         self.local.statistics.collected(run.done.manifests, run.done.blobs, run.done.files, run.done.bytes);
+        if is_continued && run.inquiry.problem.is_none() {
+            // That of an earlier part still holds.
+            run.inquiry.problem = self.uses.problem();
+        }
         run.inquiry.report(&self.uses);
         Ok(run.done)
     }
@@ -260,7 +302,7 @@ impl GarbageCollector {
             return Err(Error::NameUnknown);
         }
         self.uses.synchronize().await?;
-        let pruner = self.pruner(mirror);
+        let pruner = self.pruner(mirror, self.local.runtime.job(USAGE_JOB));
         let tags = pruner.evaluate_rule(repository, HashSet::new(), &mut Inquiry::default()).await?;
         let (repository, after) = (repository.clone(), after.cloned());
         let work = move || plan::plan(&pruner, &repository, tags, after.as_ref(), limit);
@@ -269,15 +311,26 @@ impl GarbageCollector {
 
     pub(crate) async fn space(self: &Arc<Self>, mirror: Arc<Mirror>) -> Result<Space, Error> {
         self.uses.synchronize().await?;
-        let (view, this) = (self.local.view()?, self.clone());
+        let job = self.local.runtime.job(USAGE_JOB);
+        let (view, this) = (self.local.view()?.for_job(&job), self.clone());
         let work = move || Forecast::new(&view, &this.local.settings(), &mirror, &this.uses.log).space();
         let (mut space, loose) = self.local.runtime.blocking("forecast", work).await??;
-        for OrphanBlob { digest, since_ms, .. } in loose {
-            if let Ok(Some(blob)) = self.local.blobs.open(&digest).await {
-                space.add(since_ms + millis(self.local.settings.gc_grace), blob.size);
+        job.begin_step("unreferenced files measured", Some(loose.len() as u64));
+        for page in loose.chunks(PAGE) {
+            let opening: Vec<_> = page.iter().map(|one| self.size_of(&one.digest).boxed()).collect();
+            let sizes: Vec<_> = stream::iter(opening).buffered(SIZES_AT_ONCE).collect().await;
+            for (OrphanBlob { since_ms, .. }, size) in page.iter().zip(sizes) {
+                if let Some(size) = size {
+                    space.add(since_ms + millis(self.local.settings.gc_grace), size);
+                }
             }
+            job.advance(page.len());
         }
         Ok(space)
+    }
+
+    async fn size_of(&self, digest: &Digest) -> Option<u64> {
+        self.local.blobs.open(digest).await.ok().flatten().map(|blob| blob.size)
     }
 
     pub(crate) async fn recent_space(
@@ -396,6 +449,7 @@ struct Run<'a> {
     /// Removed manifests that have signature tags.
     signed: BTreeMap<RepositoryName, HashSet<Digest>>,
     done: Collected,
+    job: Job,
 }
 
 impl<'a> Run<'a> {
@@ -404,6 +458,7 @@ impl<'a> Run<'a> {
         mirror: &'a Mirror,
         wait: Wait,
         until: Option<Duration>,
+        job: Job,
     ) -> Result<Self, Error> {
         gc.uses.synchronize().await?;
         let local = &*gc.local;
@@ -417,7 +472,7 @@ impl<'a> Run<'a> {
             }
         }
         let (inquiry, signed, done) = (Inquiry::default(), BTreeMap::new(), Collected::default());
-        Ok(Self { gc, local, mirror, wait, until, now_ms, uploads, inquiry, signed, done })
+        Ok(Self { gc, local, mirror, wait, until, now_ms, uploads, inquiry, signed, done, job })
     }
 
     fn is_over(&self) -> bool {
@@ -425,12 +480,51 @@ impl<'a> Run<'a> {
             || self.local.stopping().is_requested()
     }
 
-    /// Goes through the list once; returns the number of removed entries.
-    async fn remove_unused(&mut self, kind: ReferenceKind) -> Result<usize, Error> {
-        let (mut removed, mut after) = (0, None::<Unused>);
-        while !self.is_over() {
-            let last = after.as_ref().map(|last| (&last.repository, &last.digest));
+    /// Removes unused manifests with their signature tags, in rounds: removing an image releases its platforms and
+    /// signatures. Returns whether a whole round has found nothing more.
+    async fn remove_manifests(
+        &mut self,
+        pruner: &Pruner,
+        after: &mut Option<(RepositoryName, Digest)>,
+        has_removed: &mut bool,
+    ) -> Result<bool, Error> {
+        let grace_ms = if self.wait == Wait::Full { millis(self.local.settings.gc_grace) } else { 0 };
+        let due: Vec<_> = {
+            let mut deleted = self.gc.deleted.lock().unwrap_or_else(PoisonError::into_inner);
+            deleted.extract_if(.., |(_, _, at_ms)| *at_ms + grace_ms <= self.now_ms).collect()
+        };
+        for (repository, digest, _) in due {
+            self.signed.entry(repository).or_default().insert(digest);
+        }
+        loop {
+            let has_ended = self.remove_unused(ReferenceKind::Manifest, after, has_removed).await?;
+            for (repository, removed) in std::mem::take(&mut self.signed) {
+                self.done.tags += pruner.expire_tags(&repository, removed, &mut self.inquiry).await?;
+                *has_removed = true;
+            }
+            if !has_ended || !*has_removed {
+                return Ok(has_ended);
+            }
+            (*after, *has_removed) = (None, false);
+        }
+    }
+
+    /// Goes on in the list after the entry `after`, which it advances. Returns whether it has reached the end.
+    async fn remove_unused(
+        &mut self,
+        kind: ReferenceKind,
+        after: &mut Option<(RepositoryName, Digest)>,
+        has_removed: &mut bool,
+    ) -> Result<bool, Error> {
+        let step = match kind {
+            ReferenceKind::Manifest => "unused manifests checked",
+            ReferenceKind::Blob => "unused blobs checked",
+        };
+        self.job.begin_step(step, None);
+        loop {
+            let last = after.as_ref().map(|(repository, digest)| (repository, digest));
             let page = self.local.view()?.unused(kind, last, PAGE)?;
+            let Some(last) = page.last() else { return Ok(true) };
             let mut due = Vec::new();
             for unused in &page {
                 if self.has_expired(unused).await? {
@@ -441,14 +535,14 @@ impl<'a> Run<'a> {
                 // A long list must not block this thread.
                 tokio::task::yield_now().await;
             } else {
-                removed += self.remove_all(due).await?;
+                *has_removed |= self.remove_all(due).await? > 0;
             }
-            match page.into_iter().next_back() {
-                Some(last) => after = Some(last),
-                None => break,
+            self.job.advance(page.len());
+            *after = Some((last.repository.clone(), last.digest.clone()));
+            if self.is_over() {
+                return Ok(false);
             }
         }
-        Ok(removed)
     }
 
     /// Whether an entry is due, also according to the uses on other members.
@@ -507,6 +601,7 @@ impl<'a> Run<'a> {
             Wait::None => push_pause(settings),
         };
         let until_ms = self.now_ms.saturating_sub(millis(since_last));
+        let paused_ms = self.now_ms.saturating_sub(millis(push_pause(settings)));
         let (view, wanted) = (self.local.view()?, &self.gc.wanted);
         let is_used = |Unused { repository, digest, kind, .. }: &Unused| -> Result<bool, Error> {
             Ok(match kind {
@@ -521,7 +616,7 @@ impl<'a> Run<'a> {
             .into_iter()
             .zip(used)
             .filter(|(unused, is_used)| {
-                *is_used || wanted.begin_removal(&unused.repository, &unused.digest, until_ms)
+                *is_used || wanted.begin_removal(&unused.repository, &unused.digest, until_ms, paused_ms)
             })
             .map(|(unused, _)| unused)
             .collect();
@@ -544,50 +639,8 @@ impl<'a> Run<'a> {
                 removed += 1;
             }
         }
+        self.job.advance(0);
         Ok(removed)
-    }
-
-    /// Deletes the files of blobs that no repository has.
-    async fn remove_files(&mut self) -> Result<(), Error> {
-        let mut groups: Vec<Vec<Digest>> = vec![Vec::new(); FILE_LOCKS];
-        let ledger = &self.local.ledger;
-        for loose in scan(|after: Option<&OrphanBlob>, limit| {
-            ledger.view()?.orphans(after.map(|last| &last.digest), limit)
-        }) {
-            let loose = loose?;
-            if self.is_loose(&loose) {
-                groups[file_group(&loose.digest)].push(loose.digest);
-            }
-        }
-        for group in groups {
-            for digests in group.chunks(FILES_AT_ONCE) {
-                if self.is_over() {
-                    return Ok(());
-                }
-                self.remove_group(digests).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether the file of a blob without a repository may be deleted.
-    fn is_loose(&self, loose: &OrphanBlob) -> bool {
-        let wait = match self.wait {
-            Wait::Full => self.local.settings.gc_grace,
-            // It may be content of a source that restricts access, which a client is still reading.
-            Wait::None if loose.expected => push_pause(&self.local.settings),
-            Wait::None => return true,
-        };
-        loose.since_ms + millis(wait) <= self.now_ms
-    }
-
-    /// Deletes files of one group that are still orphans.
-    async fn remove_group(&mut self, digests: &[Digest]) -> Result<(), Error> {
-        let alone = self.local.file_lock(&digests[0]).write().await;
-        let (files, bytes) = self.gc.delete_files(alone, digests, |orphan| self.is_loose(orphan)).await?;
-        self.done.files += files;
-        self.done.bytes += bytes;
-        Ok(())
     }
 }
 

@@ -66,7 +66,7 @@ mod usage;
 mod volumes;
 
 pub use accounts::LedgerAccounts;
-pub use backup::REGISTRY_ID_FILE;
+pub use backup::{BACKUP_JOB, REGISTRY_ID_FILE};
 pub use catalog::SearchTerms;
 pub use changes::{ChangesPage, PastChange};
 pub use content::{BlobBody, BlobContent, Manifest, ManifestHead};
@@ -84,7 +84,7 @@ pub use history::TaggedImage;
 pub use internal::InternalRegistry;
 pub use layout::LayoutFile;
 pub use local::Membership;
-pub use maintenance::Settled;
+pub use maintenance::{MOVE_JOB, Settled};
 pub use mirror::report::SourceReport;
 pub use names::{Freshness, Names, NamesError};
 pub use page::{PAGE_ITEMS_MAX, Page};

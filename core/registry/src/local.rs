@@ -29,7 +29,7 @@ use crate::statistics::Statistics;
 const REPOSITORY_LOCKS: usize = 64;
 
 /// The number of locks for blob files: one for each first byte of a digest, like the directories.
-pub(crate) const FILE_LOCKS: usize = 256;
+const FILE_LOCKS: usize = 256;
 
 /// The maximum number of digests that are remembered as missing on the disk. The others are found missing again when
 /// they are pulled.

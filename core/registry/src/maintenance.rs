@@ -14,9 +14,12 @@ use crate::gc::forecast::Space;
 use crate::gc::plan::Planned;
 use crate::gc::retention::{Keep, Pruned, Retention};
 use crate::gc::uses::{UsePeers, Uses};
-use crate::gc::{Collected, Wait};
+use crate::gc::{COLLECTION_JOB, Collected, Cursor, Wait};
 use crate::registry::Registry;
 use crate::scrub::ScrubStatus;
+
+/// The name of the job that moves blobs to another store.
+pub const MOVE_JOB: &str = "move of blobs";
 
 /// Blobs that are moved at the same time. Most are small, and each costs a few requests.
 const AT_ONCE: usize = 8;
@@ -58,7 +61,17 @@ impl Registry {
 
     /// Runs garbage collection; stops after about `limit`.
     pub fn collect(&self, wait: Wait, limit: Duration) -> BoxFuture<'_, Result<Collected, Error>> {
-        Box::pin(async move { self.gc.collect(&self.mirror, wait, limit).await })
+        Box::pin(async move { Ok(self.collect_from(Cursor::default(), wait, limit).await?.0) })
+    }
+
+    /// Like [`Registry::collect`], from where an earlier run has stopped. Also returns where this one has.
+    pub fn collect_from(
+        &self,
+        cursor: Cursor,
+        wait: Wait,
+        limit: Duration,
+    ) -> BoxFuture<'_, Result<(Collected, Cursor), Error>> {
+        Box::pin(async move { self.gc.collect(&self.mirror, wait, limit, cursor).await })
     }
 
     /// When and why manifests of a repository will be removed or kept, for up to `limit` of them after `after`.
@@ -99,7 +112,8 @@ impl Registry {
         keep: Keep,
         dry_run: bool,
     ) -> BoxFuture<'a, Result<Pruned, Error>> {
-        Box::pin(async move { self.gc.pruner(&self.mirror).prune(repository, keep, dry_run).await })
+        let pruner = self.gc.pruner(&self.mirror, self.local.runtime.job(COLLECTION_JOB));
+        Box::pin(async move { pruner.prune(repository, keep, dry_run).await })
     }
 
     /// Removes the manifests of a repository that nothing keeps and that were not used for a time, with their files; with
@@ -169,6 +183,8 @@ impl Registry {
     ) -> BoxFuture<'_, Result<Settled, Error>> {
         Box::pin(async move {
             let until = self.local.runtime.clock.monotonic() + limit;
+            let job = self.local.runtime.job(MOVE_JOB);
+            job.begin_step("blobs checked", None);
             let mut settled = Settled { after, ..Settled::default() };
             while self.local.runtime.clock.monotonic() < until {
                 let page = self.local.view()?.blobs(settled.after.as_ref(), PAGE)?;
@@ -179,6 +195,7 @@ impl Registry {
                 let moving = page.into_iter().map(|(digest, _)| self.settle_blob(digest));
                 let mut moving = stream::iter(moving).buffer_unordered(AT_ONCE);
                 while let Some(moved) = moving.next().await {
+                    job.advance(1);
                     match moved {
                         Ok(Some(bytes)) => {
                             settled.blobs += 1;

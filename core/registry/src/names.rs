@@ -19,6 +19,8 @@ pub enum Freshness {
     Unconfirmed,
     /// The upstream registry did not answer, so there may be a newer one.
     Stale,
+    /// Only for all names of a repository: another node has more of them, which are still arriving.
+    Partial,
 }
 
 /// Why other nodes cannot confirm a read or a change at present. The messages are for clients, which get 503.
@@ -86,6 +88,11 @@ pub enum NamesError {
     /// Referrers of other members were not listed or fetched in time.
     #[error("fetching the referrers from other members has not completed: try again")]
     ReferrersIncomplete,
+    /// A long list of names has not arrived yet.
+    #[error(
+        "the tags of this repository are still arriving from another member: try again, or see `dockless status`"
+    )]
+    ListIncomplete,
     /// The registry of this node failed.
     #[error(transparent)]
     Registry(#[from] Error),
@@ -167,6 +174,14 @@ impl NameSync {
     ) -> Freshness {
         let Some(others) = &self.0 else { return Freshness::Current };
         others.refresh(repository, names).await
+    }
+
+    /// Refreshes all names of a repository. Fails while another node is known to have more.
+    pub(crate) async fn refresh_list(&self, repository: &RepositoryName) -> Result<(), Error> {
+        match self.refresh(repository, None).await {
+            Freshness::Partial => Err(NamesError::ListIncomplete.into()),
+            Freshness::Current | Freshness::Unconfirmed | Freshness::Stale => Ok(()),
+        }
     }
 
     pub(crate) async fn refresh_completely(&self, repository: &RepositoryName) -> bool {

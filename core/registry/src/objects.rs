@@ -35,8 +35,10 @@ impl Registry {
     /// [`Error::Unavailable`] if unreachable nodes may have objects that the list would lack.
     pub fn gather_objects<'a>(&'a self, repository: &'a RepositoryName) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let Some(names) = &self.mirror.names.0 else { return Ok(()) };
-            names.refresh(repository, None).await;
+            if self.mirror.names.0.is_none() {
+                return Ok(());
+            }
+            self.mirror.names.refresh_list(repository).await?;
             self.confirm_absent(repository, None).await?;
             let view = self.local.view()?;
             let complete_until = self.gathered.get(repository);

@@ -52,6 +52,12 @@ impl<T: Ord + AsRef<str>> Page<T> {
         }
         Self { items, next: end }
     }
+
+    /// Like [`Page::merged`], with items of a list that may continue too. The result ends with the shorter one.
+    pub(crate) fn merged_with_page(self, elsewhere: Self, last: Option<&str>, limit: usize) -> Self {
+        let next = self.next.into_iter().chain(elsewhere.next).min();
+        Self { items: Vec::new(), next }.merged(self.items.into_iter().chain(elsewhere.items), last, limit)
+    }
 }
 
 /// Rows that [`scan`] reads at once.
@@ -75,6 +81,12 @@ mod tests {
 
     fn page(items: &[&'static str], next: Option<&str>) -> Page<&'static str> {
         Page { items: items.to_vec(), next: next.map(str::to_owned) }
+    }
+
+    #[test]
+    fn a_merged_page_skips_nothing_of_another_list_that_continues() {
+        let merged = page(&["a", "z"], None).merged_with_page(page(&["b"], Some("c")), None, 9);
+        assert_eq!(merged, page(&["a", "b"], Some("c")));
     }
 
     #[test]

@@ -220,7 +220,16 @@ impl InternalRegistry {
     /// Forgets deletions from before a time (milliseconds since 1970), which all nodes must have received by now.
     pub fn forget_deletions(&self, before_ms: u64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            self.local.submit(Command::ForgetDeletions { before_ms }).await??;
+            let job = self.local.runtime.job("forgetting old deletions");
+            let view = self.local.view()?.for_job(&job);
+            // Reading does not hold up the writer, and usually finds nothing.
+            let find = move || view.has_deletions_before(before_ms);
+            let mut has_more = self.local.runtime.blocking("find old deletions", find).await??;
+            while has_more {
+                self.local.submit(Command::ForgetDeletions { before_ms }).await??;
+                job.advance(0);
+                has_more = self.local.view()?.is_forgetting_deletions()?;
+            }
             Ok(())
         })
     }

@@ -1,6 +1,7 @@
 //! Scrubbing: all blobs are regularly read and verified at a low rate, so that damage is found while a good copy
 //! exists. The progress survives restarts.
 
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -9,6 +10,7 @@ use dockless_oci::Digest;
 use dockless_runtime::disk::{read_file, write_file_durable};
 use dockless_runtime::{Runtime, Shutdown};
 use dockless_store::StoreError;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
@@ -24,6 +26,13 @@ const LOOK_EVERY: Duration = Duration::from_secs(600);
 
 /// The progress is stored after this many blobs.
 const NOTED_EVERY: usize = 100;
+
+/// Blobs up to this size are read several at a time, because in a bucket their round trips take most of the time.
+const SMALL_BYTES_MAX: u64 = 256 << 10;
+const SMALL_AT_ONCE: usize = 16;
+
+/// After so many attempts that failed at the same blob, the pass goes on behind it.
+const ATTEMPTS_MAX: u32 = 3;
 
 /// The maximum number of damaged blobs that are remembered.
 const DAMAGED_MAX: usize = 1_000;
@@ -80,11 +89,13 @@ pub(crate) struct Scrubber {
     local: Arc<LocalStorage>,
     /// The progress of a registry in memory, which has no file for it.
     progress: Mutex<ScrubStatus>,
+    /// The blob at which the latest attempts failed, and their number.
+    failing: Mutex<Option<(Digest, u32)>>,
 }
 
 impl Scrubber {
     pub(crate) fn new(local: Arc<LocalStorage>) -> Self {
-        Self { local, progress: Mutex::default() }
+        Self { local, progress: Mutex::default(), failing: Mutex::default() }
     }
 
     fn progress(&self) -> MutexGuard<'_, ScrubStatus> {
@@ -113,13 +124,28 @@ impl Scrubber {
             }
             status = ScrubStatus { began_ms: now_ms, damaged: status.damaged, ..ScrubStatus::default() };
         }
+        let job = self.local.runtime.job("scrub");
+        job.begin_step("blobs verified", Some(self.local.view()?.totals()?.blobs));
+        job.advance(usize::try_from(status.blobs).unwrap_or(0));
         loop {
             let page = self.local.view()?.blobs(status.after.as_ref(), NOTED_EVERY)?;
             if page.is_empty() {
                 break;
             }
+            let mut small = self.read_small(&page).await;
             for (digest, _) in page {
-                self.scrub_one(mirror, &digest, &mut status).await?;
+                let read = match small.remove(&digest) {
+                    Some(read) => read,
+                    None => self.local.blobs.scrub(&digest, BYTES_PER_SECOND).await,
+                };
+                if let Err(error) = self.note_result(mirror, &digest, read, &mut status).await {
+                    if !self.gives_up(&digest) {
+                        self.write_status(&status).await?;
+                        return Err(error);
+                    }
+                    tracing::error!(%digest, %error, "the scrub cannot read a blob, and goes on without it");
+                }
+                job.advance(1);
                 status.after = Some(digest);
             }
             self.write_status(&status).await?;
@@ -134,14 +160,34 @@ impl Scrubber {
         self.write_status(&status).await
     }
 
-    async fn scrub_one(
+    /// Verifies the small ones of some blobs, which share the rate.
+    async fn read_small(&self, blobs: &[(Digest, u64)]) -> HashMap<Digest, Result<Option<u64>, StoreError>> {
+        let mut reading = Vec::new();
+        for (digest, _) in blobs.iter().filter(|(_, size)| *size <= SMALL_BYTES_MAX) {
+            let rate = BYTES_PER_SECOND / SMALL_AT_ONCE as u64;
+            reading.push(async move { (digest.clone(), self.local.blobs.scrub(digest, rate).await) }.boxed());
+        }
+        stream::iter(reading).buffer_unordered(SMALL_AT_ONCE).collect().await
+    }
+
+    /// Counts a failure at a blob. Returns whether it would otherwise end every pass.
+    fn gives_up(&self, digest: &Digest) -> bool {
+        let mut failing = self.failing.lock().unwrap_or_else(PoisonError::into_inner);
+        let earlier = failing.take().filter(|(failed, _)| failed == digest).map_or(0, |(_, count)| count);
+        *failing = Some((digest.clone(), earlier + 1));
+        earlier + 1 >= ATTEMPTS_MAX
+    }
+
+    /// Counts a blob that was read, or replaces it.
+    async fn note_result(
         &self,
         mirror: &Mirror,
         digest: &Digest,
+        read: Result<Option<u64>, StoreError>,
         status: &mut ScrubStatus,
     ) -> Result<(), Error> {
         status.damaged.retain(|damaged| damaged != digest);
-        match self.local.blobs.scrub(digest, BYTES_PER_SECOND).await {
+        match read {
             Ok(Some(bytes)) => {
                 status.blobs += 1;
                 status.bytes += bytes;

@@ -344,6 +344,17 @@ pub trait Source: Send + Sync {
     /// [`SourceError`]: it gave no answer.
     async fn repositories(&self, principal: &Principal) -> Result<Vec<RepositoryName>, SourceError>;
 
+    /// The next of its repositories after `last`, for a source with too many to list at once; `None` for all others. It
+    /// sets its own time limits. The page is complete up to its `next`, and has about `limit` items of each node.
+    async fn page_of_repositories(
+        &self,
+        _principal: &Principal,
+        _last: Option<&str>,
+        _limit: usize,
+    ) -> Option<crate::Page<RepositoryName>> {
+        None
+    }
+
     /// Its current status.
     async fn status(&self) -> SourceStatus;
 }

@@ -28,7 +28,7 @@ impl Registry {
     ) -> BoxFuture<'a, Result<Page<Tag>, Error>> {
         Box::pin(async move {
             let limit = n.unwrap_or(PAGE_ITEMS_MAX).min(PAGE_ITEMS_MAX);
-            self.mirror.names.refresh(&context.repository, None).await;
+            self.mirror.names.refresh_list(&context.repository).await?;
             let here = self.tags_here(&context.repository, limit, last);
             let listed = if self.mirror.is_empty() {
                 here

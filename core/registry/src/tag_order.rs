@@ -65,7 +65,7 @@ impl Registry {
     ) -> BoxFuture<'a, Result<Page<Tag>, Error>> {
         Box::pin(async move {
             let repository = context.repository.clone();
-            self.mirror.names.refresh(&repository, None).await;
+            self.mirror.names.refresh_list(&repository).await?;
             let elsewhere = if self.mirror.is_empty() {
                 Err(Error::NameUnknown)
             } else {

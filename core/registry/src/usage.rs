@@ -13,6 +13,7 @@ use dockless_runtime::disk::{read_kernel_file, resolve_links};
 use dockless_runtime::{BoxFuture, Disk, timeout};
 
 use crate::error::Error;
+use crate::gc::USAGE_JOB;
 use crate::registry::Registry;
 
 /// How long a result counts as recent.
@@ -142,11 +143,14 @@ impl Registry {
         let (mounts, mut cached) = (mounts_below(disk, data), HashMap::new());
         let failed =
             |error: io::Error| Error::Internal(format!("reading the data directory failed: {error}"));
+        let job = self.local.runtime.job(USAGE_JOB);
+        job.begin_step("files measured", None);
         let mut waiting = vec![PathBuf::new()];
         while let Some(directory) = waiting.pop() {
             let entries = unless_gone(disk.list(&data.join(&directory))).map_err(failed)?;
             let view = self.local.view()?;
             for entry in entries {
+                job.advance(1);
                 let path = directory.join(entry.name);
                 if mounts.contains(&path) {
                     continue;

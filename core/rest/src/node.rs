@@ -85,9 +85,47 @@ pub struct Status {
     pub quotas: Vec<QuotaStatus>,
     /// The latest verification of all blobs.
     pub scrub: ScrubProgress,
+    /// The long work that is running.
+    #[serde(default)]
+    pub jobs: Vec<RunningJob>,
     /// Present if the node is a guest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guest: Option<crate::guests::GuestStatus>,
+}
+
+/// The long work that is running on a node.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Jobs {
+    /// The oldest first.
+    pub jobs: Vec<RunningJob>,
+}
+
+/// Work that takes as long as the registry is large.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RunningJob {
+    /// What it does, such as `garbage collection`.
+    pub name: String,
+    /// What its current step counts.
+    pub step: String,
+    /// How many of these are done.
+    pub done: u64,
+    /// How many there are; null if that is unknown.
+    pub total: Option<u64>,
+    /// The time since it began.
+    pub elapsed_ms: u64,
+    /// The time since its last progress.
+    pub idle_ms: u64,
+}
+
+impl std::fmt::Display for RunningJob {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let total = self.total.map(|total| format!(" of {total}")).unwrap_or_default();
+        write!(f, "{}: {}{total} {}", self.name, self.done, self.step)?;
+        match self.idle_ms / 60_000 {
+            0 => Ok(()),
+            minutes => write!(f, "; no progress for {minutes} min"),
+        }
+    }
 }
 
 /// A mirrored registry.

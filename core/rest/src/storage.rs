@@ -33,6 +33,9 @@ pub struct Freed {
 pub struct Collect {
     /// Do not wait for `gc.grace`.
     pub now: bool,
+    /// The `after` of the previous response.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after: Option<String>,
 }
 
 /// The progress of a garbage collection.
@@ -41,8 +44,11 @@ pub struct Collected {
     /// What this request deleted.
     #[serde(flatten)]
     pub deleted: Deleted,
-    /// Whether it is done. Otherwise the request must be repeated.
+    /// Whether it is done. Otherwise the request must be repeated with `after`.
     pub complete: bool,
+    /// Where the next request goes on; absent if it is done.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after: Option<String>,
     /// Why content that may have expired was kept.
     pub warning: Option<String>,
 }

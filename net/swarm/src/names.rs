@@ -3,11 +3,13 @@
 //! A read or a change begins with a lookup, whose changes are merged into the ledger, unless a [`recent`] result or one
 //! of the [`leases`] still holds. [`serve`] answers the lookups of others, and [`absence`] decides between 404 and 503.
 //! A pull by digest asks nobody, so [`deletions`] are announced. [`links`] finds blobs that no manifest references yet.
+//! [`long_lists`] are read by jobs.
 
 mod absence;
 mod deletions;
 mod leases;
 mod links;
+mod long_lists;
 mod recent;
 mod referrers;
 mod serve;
@@ -21,9 +23,11 @@ use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::{Findings, Leasing, Purpose};
 use dockless_registry::{Freshness, NamesError};
 use dockless_runtime::Lru;
+use dockless_transport::Member;
 
 use self::absence::{Coverage, Evidence};
 use self::leases::Leases;
+use self::long_lists::{Arrival, LongLists};
 use self::recent::{DONE_WITHIN, RecentQueries};
 use crate::locator::{Locator, LookupRequest, Positions};
 use crate::peers::{Peers, check_clock};
@@ -40,6 +44,8 @@ struct NameLookup {
     is_reusable: bool,
     coverage: Coverage,
     found: Findings,
+    /// Members that have more names than they have sent.
+    unfinished: Vec<Member>,
 }
 
 /// What this node knows about the names on other members, beyond its ledger.
@@ -48,7 +54,8 @@ pub(crate) struct NameResolver {
     locator: Arc<Locator>,
     asked: RecentQueries,
     /// Up to where the changes of each member are merged.
-    merged: Positions,
+    merged: Arc<Positions>,
+    long_lists: Arc<LongLists>,
     leases: Leases,
     evidence: Evidence,
     /// When the referrers of a manifest were last gathered from all their holders.
@@ -57,8 +64,10 @@ pub(crate) struct NameResolver {
 
 impl NameResolver {
     pub(crate) fn new(peers: Arc<Peers>, locator: Arc<Locator>) -> Arc<Self> {
-        let (asked, merged, leases, evidence, referrers_listed) = Default::default();
-        Arc::new(Self { peers, locator, asked, merged, leases, evidence, referrers_listed })
+        let (asked, leases, evidence, referrers_listed) = Default::default();
+        let merged = Arc::<Positions>::default();
+        let long_lists = LongLists::new(peers.clone(), merged.clone());
+        Arc::new(Self { peers, locator, asked, merged, long_lists, leases, evidence, referrers_listed })
     }
 
     /// See [`dockless_registry::Names::refresh`].
@@ -111,11 +120,32 @@ impl NameResolver {
 
     /// Merges the changes that other members know of some names, or all names, of a repository.
     async fn look_up_names(&self, subject: LookupRequest<'_>) -> NameLookup {
+        self.look_up_since(LookupRequest { merged: Some(&*self.merged), ..subject }).await
+    }
+
+    /// Like [`NameResolver::look_up_names`]. Without positions in `subject`, the members send everything once more.
+    async fn look_up_since<'a>(&'a self, mut subject: LookupRequest<'a>) -> NameLookup {
+        let mut may_repeat = true;
+        loop {
+            let mut lookup = self.look_up_once(subject).await;
+            if lookup.unfinished.is_empty() || subject.names.is_some() {
+                return lookup;
+            }
+            let members = std::mem::take(&mut lookup.unfinished);
+            match Box::pin(self.long_lists.read(subject.repository, members, subject.merged.is_none())).await
+            {
+                Arrival::Complete => return lookup,
+                Arrival::Earlier if may_repeat => (may_repeat, subject.merged) = (false, Some(&*self.merged)),
+                _ => return NameLookup { freshness: Freshness::Partial, is_reusable: false, ..lookup },
+            }
+        }
+    }
+
+    async fn look_up_once(&self, subject: LookupRequest<'_>) -> NameLookup {
         let LookupRequest { repository, names, purpose, .. } = subject;
         let begun = self.peers.runtime.clock.monotonic();
         let lease_giver = if let Some([name]) = names { self.leases.giver(repository, name) } else { None };
-        let mut outcome =
-            self.locator.look_up(LookupRequest { lease_giver, merged: Some(&self.merged), ..subject }).await;
+        let mut outcome = self.locator.look_up(LookupRequest { lease_giver, ..subject }).await;
         if let (Some(writer), Some([name, ..])) = (outcome.writer, names) {
             self.note_writer(writer, repository, name);
         }
@@ -158,7 +188,14 @@ impl NameResolver {
         if !is_passed_on && (!is_current || found.lacks_holder || coverage.holders_away) {
             self.peers.note_gap(Some(repository));
         }
-        NameLookup { freshness, clocks: outcome.clocks, is_reusable, coverage, found: outcome.found }
+        NameLookup {
+            freshness,
+            clocks: outcome.clocks,
+            is_reusable,
+            coverage,
+            found: outcome.found,
+            unfinished: outcome.unfinished,
+        }
     }
 
     /// Asks the replica holders about some names, or all names, of a repository.
@@ -193,8 +230,7 @@ impl NameResolver {
                 || now > refreshed_at + REFRESH_EVERY
             {
                 for repository in self.peers.sharing.shared_here().unwrap_or_default() {
-                    self.merged.forget(&repository);
-                    self.read_names(&repository, None).await;
+                    self.look_up_since(LookupRequest::new(&repository, None, Purpose::Read)).await;
                 }
                 refreshed_at = now;
             }

@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    BlobSender, BlobStream, DeltaAnswer, DeltaRequest, Manifest, PartRequest, Principal, RequestContext,
-    Source, SourceBlob, SourceError, SourceKind, SourceStatus, SourceTraits,
+    BlobSender, BlobStream, DeltaAnswer, DeltaRequest, Manifest, Page, PartRequest, Principal,
+    RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus, SourceTraits,
 };
 
 use crate::swarm::{Running, Swarm};
@@ -130,6 +130,20 @@ impl Source for SwarmSource {
             Some(running) if *principal != Principal::Owner => Ok(running.peers.repositories().await),
             _ => Ok(Vec::new()),
         }
+    }
+
+    async fn page_of_repositories(
+        &self,
+        principal: &Principal,
+        last: Option<&str>,
+        limit: usize,
+    ) -> Option<Page<RepositoryName>> {
+        Some(match self.swarm.running() {
+            Some(running) if *principal != Principal::Owner => {
+                running.peers.page_of_repositories(last, limit).await
+            }
+            _ => Page::default(),
+        })
     }
 
     async fn status(&self) -> SourceStatus {

@@ -62,6 +62,9 @@ const REMEMBER_EVERY: Duration = Duration::from_secs(30);
 /// How long deletions are kept: a node that was away for less time learns of them when it returns.
 const DELETIONS_KEPT: Duration = Duration::from_secs(90 * 24 * 3600);
 
+/// How often the older ones are looked for, which reads all names.
+const FORGET_EVERY: Duration = Duration::from_secs(6 * 3600);
+
 /// Why a node cannot join or leave a swarm.
 #[derive(Debug, thiserror::Error)]
 pub enum SwarmError {
@@ -526,6 +529,7 @@ impl Swarm {
         peers.spawn("claims", locator.clone().keep_claims());
         peers.spawn("directory", locator.clone().keep_directory());
         peers.spawn("missed changes", names.clone().keep_names_current());
+        peers.spawn("old deletions", forget_old_deletions(peers.clone()));
         peers.spawn("provider records", compat::provider_records::announce(peers.clone()));
         let heartbeats = Heartbeats::new(peers.clone(), self.accounts.clone());
         let jobs = JobOffers::start(peers.clone());
@@ -711,11 +715,6 @@ async fn remember(running: Arc<Running>, state: State) {
             }
         }
         running.pieces.clear().await;
-        let before_ms =
-            running.peers.runtime.clock.unix_ms().saturating_sub(DELETIONS_KEPT.as_millis() as u64);
-        if let Err(error) = running.peers.registry.forget_deletions(before_ms).await {
-            tracing::debug!(%error, "removing expired tombstones failed; retrying later");
-        }
         // A change or the time limit both start the next round.
         let _ = timeout(&*running.peers.runtime.clock, REMEMBER_EVERY, changes.changed()).await;
         // The first member is saved at once: without it, a node that restarts takes itself for the whole swarm.
@@ -723,5 +722,16 @@ async fn remember(running: Arc<Running>, state: State) {
         if !is_first {
             running.peers.runtime.clock.sleep(SETTLED_WITHIN).await;
         }
+    }
+}
+
+async fn forget_old_deletions(peers: Arc<Peers>) {
+    let clock = &peers.runtime.clock;
+    loop {
+        let before_ms = clock.unix_ms().saturating_sub(DELETIONS_KEPT.as_millis() as u64);
+        if let Err(error) = peers.registry.forget_deletions(before_ms).await {
+            tracing::debug!(%error, "removing expired tombstones failed; retrying later");
+        }
+        clock.sleep(FORGET_EVERY).await;
     }
 }

@@ -9,8 +9,8 @@ use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_oci::Digest;
 use dockless_registry::access::Action;
-use dockless_registry::gc::Wait;
 use dockless_registry::gc::retention::{Keep, Retention};
+use dockless_registry::gc::{Cursor, Wait};
 use dockless_registry::{Error, Registry};
 use dockless_rest::repositories::RemovedRepository;
 use dockless_rest::storage::{
@@ -21,7 +21,7 @@ use http::Response;
 
 use super::{json, page, parse_body};
 
-/// How long one request collects: shorter than its client waits. The next one goes on.
+/// How long one request collects: shorter than proxies wait. The next one goes on.
 const RUN_MAX: Duration = Duration::from_secs(20);
 
 /// A body here is a few words.
@@ -41,7 +41,10 @@ pub(super) async fn collect(
 ) -> Result<Response<ResponseBody>, ApiError> {
     let bytes = body.collect(BODY_BYTES_MAX).await?;
     let run = if bytes.is_empty() { Collect::default() } else { parse_body(&bytes)? };
-    let done = registry.collect(if run.now { Wait::None } else { Wait::Full }, RUN_MAX).await?;
+    let cursor: Cursor = run.after.map(|after| parse_body(after.as_bytes())).transpose()?.unwrap_or_default();
+    let wait = if run.now { Wait::None } else { Wait::Full };
+    let (done, cursor) = registry.collect_from(cursor, wait, RUN_MAX).await?;
+    let after = serde_json::to_string(&cursor).ok().filter(|_| !done.complete);
     let deleted = Deleted {
         tags: done.tags,
         manifests: done.manifests,
@@ -49,7 +52,7 @@ pub(super) async fn collect(
         files: done.files,
         bytes: done.bytes,
     };
-    json(&Collected { deleted, complete: done.complete, warning: registry.retention_problem() })
+    json(&Collected { deleted, complete: done.complete, after, warning: registry.retention_problem() })
 }
 
 /// `POST storage/move`

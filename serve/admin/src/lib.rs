@@ -12,6 +12,7 @@ pub mod health;
 mod image;
 mod image_size;
 pub mod inspect;
+pub mod jobs;
 pub mod nodes;
 mod openapi;
 mod operation;
@@ -120,6 +121,7 @@ pub enum Place {
     Changes,
     Gc,
     Disk,
+    Jobs,
     Backup,
     /// Moving blobs to where new ones are kept.
     Settle,
@@ -215,6 +217,7 @@ pub async fn answer(
         (Place::Prune, &Method::POST) => gc::prune(call).await,
         (Place::Prune, _) => Err(ApiError::wrong_method("POST")),
         (Place::Disk, _) if reading => gc::disk(registry).await,
+        (Place::Jobs, _) if reading => json(&jobs::list(node.runtime)),
         (Place::Gc, _) if reading => gc::outlook(registry).await,
         (Place::Gc, &Method::POST) => gc::collect(registry, call.body).await,
         (Place::Backup, &Method::POST) => status::backup(node).await,
@@ -264,6 +267,7 @@ fn place(path: &str) -> Result<Place, ApiError> {
         "backup" => return Ok(Place::Backup),
         "storage/move" => return Ok(Place::Settle),
         "disk" => return Ok(Place::Disk),
+        "jobs" => return Ok(Place::Jobs),
         "gc" => return Ok(Place::Gc),
         "prefetch/images" => return Ok(Place::Prefetch(prefetch::Step::Images)),
         "prefetch/plan" => return Ok(Place::Prefetch(prefetch::Step::Plan)),

@@ -291,6 +291,15 @@ pub(super) static OPERATIONS: &[Operation] = &[
     },
     Operation {
         method: Method::GET,
+        path: "/jobs",
+        summary: "Show the progress of long work, such as garbage collection",
+        requires: Requirement::State,
+        query: &[],
+        body: None,
+        answer: Some(schema::<node::Jobs>),
+    },
+    Operation {
+        method: Method::GET,
         path: "/settings",
         summary: "Show the settings of the registry, without secrets",
         requires: Requirement::Administrator,
@@ -686,6 +695,7 @@ impl Place {
             Self::Plan => "/gc/plan",
             Self::Prune => "/prune",
             Self::Disk => "/disk",
+            Self::Jobs => "/jobs",
             Self::Gc => "/gc",
             Self::Status => "/status",
             Self::Settings => "/settings",

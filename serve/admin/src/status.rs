@@ -67,6 +67,7 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         disk: disk.map(|disk| DiskStatus { free: disk.free, reserve: disk.reserve }),
         quotas,
         scrub: ScrubProgress { began_ms, finished_ms, blobs, bytes, damaged },
+        jobs: super::jobs::list(node.runtime).jobs,
         guest: nodes::get(node, Group::Swarm, "guest").await,
     })
 }

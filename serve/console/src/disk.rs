@@ -84,6 +84,7 @@ async fn node(visit: &Visit<'_>) -> Result<Markup, ApiError> {
     let (disk, quotas) = visit.call.runtime.blocking("disk space", ask).await.map_err(Error::from)?;
     let space = registry.recent_space(FORECAST_WAIT).await?;
     let usage = registry.recent_disk_usage(USAGE_WAIT).await?;
+    let jobs = dockless_admin::jobs::list(visit.call.runtime).jobs;
     Ok(html! {
         p class="facts" {
             span { (size(totals.bytes)) " in " (count(totals.blobs, "blob")) }
@@ -91,6 +92,10 @@ async fn node(visit: &Visit<'_>) -> Result<Markup, ApiError> {
                 span { (size(free)) " free" }
                 span { (size(reserve)) " kept free" }
             }
+        }
+        @if !jobs.is_empty() {
+            h2 { "Running jobs" }
+            ul { @for job in &jobs { li { (job.to_string()) } } }
         }
         h2 { "Data directory" }
         @if let Some(usage) = usage { (files(&usage)) }

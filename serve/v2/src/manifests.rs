@@ -135,7 +135,7 @@ fn precedes_push(call: &Call<'_>, repository: &RepositoryName, reference: &Refer
 pub(super) fn warned(mut response: Response<ResponseBody>, freshness: Freshness) -> Response<ResponseBody> {
     let text = match freshness {
         Freshness::Current => return response,
-        Freshness::Unconfirmed => {
+        Freshness::Unconfirmed | Freshness::Partial => {
             "110 - \"no other member of the swarm answers: this is the newest version that this node knows\""
         }
         Freshness::Stale => {

@@ -36,7 +36,7 @@ pub(super) fn plan(
     after: Option<&Digest>,
     limit: usize,
 ) -> Result<Vec<Planned>, Error> {
-    let Pruner { local, uses, mirror } = pruner;
+    let Pruner { local, uses, mirror, .. } = pruner;
     let (view, settings, now_ms) = (&local.view()?, &*local.settings(), local.runtime.clock.unix_ms());
     let kept: HashMap<Tag, Option<&str>> =
         evaluated.into_iter().map(|evaluated| (evaluated.tag, evaluated.kept)).collect();

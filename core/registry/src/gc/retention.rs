@@ -7,10 +7,10 @@ use std::time::Duration;
 use dockless_meta::{Command, Member, NameChange, Stamp, TagCondition, View, is_object_tag};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_runtime::Job;
 use futures_util::future::join_all;
 
 use super::millis;
-use super::use_log::UseLog;
 use super::uses::{Inquiry, UseTracker};
 use crate::error::Error;
 use crate::local::LocalStorage;
@@ -65,6 +65,7 @@ pub(crate) struct Pruner {
     pub(super) local: Arc<LocalStorage>,
     pub(super) uses: Arc<UseTracker>,
     pub(super) mirror: Arc<Mirror>,
+    pub(super) job: Job,
 }
 
 impl Pruner {
@@ -80,7 +81,7 @@ impl Pruner {
         if !self.local.view()?.repository_exists(repository)? {
             return Err(Error::NameUnknown);
         }
-        self.mirror.names.refresh(repository, None).await;
+        self.mirror.names.refresh_list(repository).await?;
         let mut evaluated = self.evaluate(repository, keep, HashSet::new(), u64::MAX).await?;
         self.keep_signatures_of_others(repository, &mut evaluated, &mut Inquiry::default()).await?;
         let (kept, going): (Vec<_>, Vec<_>) =
@@ -96,25 +97,33 @@ impl Pruner {
         Ok(pruned)
     }
 
-    /// Applies the retention rules; returns the number of removed tags.
+    /// Applies the retention rules to the repositories after `after`, which it advances, and counts the `removed` tags.
+    /// Returns whether it has reached the end.
     pub(super) async fn apply_retention(
         &self,
         until: Option<Duration>,
+        after: &mut Option<RepositoryName>,
         inquiry: &mut Inquiry,
-    ) -> Result<u64, Error> {
+        removed: &mut u64,
+    ) -> Result<bool, Error> {
         if self.local.settings().retention_rules().next().is_none() {
-            return Ok(0);
+            return Ok(true);
         }
-        let (mut removed, ledger) = (0, &self.local.ledger);
-        for repository in
-            scan(|after, limit| ledger.view()?.repositories(after.map(RepositoryName::as_str), limit))
-        {
-            if until.is_some_and(|until| self.local.runtime.clock.monotonic() >= until) {
-                return Ok(removed);
+        let total = self.local.view()?.totals()?.repositories;
+        self.job.begin_step("repositories checked for retention", after.is_none().then_some(total));
+        loop {
+            let next = self.local.view()?.repositories(after.as_ref().map(RepositoryName::as_str), 1)?.pop();
+            let Some(repository) = next else { return Ok(true) };
+            *removed += self.expire_tags(&repository, HashSet::new(), inquiry).await?;
+            self.job.advance(1);
+            *after = Some(repository);
+            let is_late = until.is_some_and(|until| self.local.runtime.clock.monotonic() >= until);
+            if is_late || self.local.stopping().is_requested() {
+                return Ok(false);
             }
-            removed += self.expire_tags(&repository?, HashSet::new(), inquiry).await?;
+            // Repositories without a rule wait for nothing.
+            tokio::task::yield_now().await;
         }
-        Ok(removed)
     }
 
     /// Applies the rule of a repository; returns the number of removed tags. `collected` are manifests that were just
@@ -186,7 +195,7 @@ impl Pruner {
             "retention is paused until all members are known to have the same rules"
         } else if self.mirror.names.refresh(repository, None).await != Freshness::Current {
             // The deletion by an isolated member would override a newer push of the same tag.
-            "retention is paused while no other member answers"
+            "retention is paused while no other member answers, or their tags are still arriving"
         } else {
             return true;
         };
@@ -227,7 +236,7 @@ impl Pruner {
     ) -> Result<Vec<EvaluatedTag>, Error> {
         self.uses.synchronize().await?;
         let (this, repository) = (self.clone(), repository.clone());
-        let work = move || evaluate(&this.local, &this.uses.log, &repository, &keep, &collected, until_ms);
+        let work = move || evaluate(&this, &repository, &keep, &collected, until_ms);
         self.local.runtime.blocking("retention", work).await?
     }
 
@@ -265,6 +274,7 @@ impl Pruner {
             if let Some(mark) = mark {
                 self.local.unmark(mark).await?;
             }
+            self.job.advance(0);
         }
         Ok(removed)
     }
@@ -317,14 +327,14 @@ impl Pruner {
 /// Evaluates the tags of a repository, in byte order, with what this node knows. If uses are known only until an
 /// earlier time than now, the rule is applied as it was then.
 fn evaluate(
-    local: &LocalStorage,
-    uses: &UseLog,
+    pruner: &Pruner,
     repository: &RepositoryName,
     keep: &Keep,
     collected: &HashSet<Digest>,
     until_ms: u64,
 ) -> Result<Vec<EvaluatedTag>, Error> {
-    let (view, now_ms) = (local.view()?, local.runtime.clock.unix_ms().min(until_ms));
+    let (local, uses) = (&*pruner.local, &pruner.uses.log);
+    let (view, now_ms) = (local.view()?.for_job(&pruner.job), local.runtime.clock.unix_ms().min(until_ms));
     let tags = dated_tags(&view, repository)?;
     // Signatures count among the newest tags only in a repository of their own (`COSIGN_REPOSITORY`).
     let has_images = !collected.is_empty() || tags.iter().any(|one| one.subject.is_none());

@@ -8,7 +8,7 @@ use dockless_meta::{CHANGES_MAX, Command, Member, NameChange, Stamp, Unused, Unu
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 
-use super::{GarbageCollector, PAGE, Run, Wait, millis, push_pause};
+use super::{COLLECTION_JOB, GarbageCollector, PAGE, Run, Wait, millis, push_pause};
 use crate::error::Error;
 use crate::mirror::Mirror;
 use crate::page::scan;
@@ -30,7 +30,8 @@ impl GarbageCollector {
         }
         let member = self.local.view()?.member()?.filter(|_| !mirror.is_mirrored(repository));
         let _alone = self.running.lock().await;
-        let mut run = Run::new(self, mirror, Wait::None, None).await?;
+        let mut run =
+            Run::new(self, mirror, Wait::None, None, self.local.runtime.job(COLLECTION_JOB)).await?;
         // In a swarm, a member that is away may have tagged a manifest, and would erase it when it returns.
         if (member.is_some() || !unused_for.is_zero())
             && let Err(error) = run.inquiry.gather(&self.uses, repository).await
@@ -69,7 +70,7 @@ impl GarbageCollector {
         for page in due.chunks(PAGE) {
             run.remove_all(page.to_vec()).await?;
         }
-        run.remove_files().await?;
+        run.remove_files(&mut None).await?;
         Ok((listed, run.done.bytes))
     }
 
@@ -98,7 +99,7 @@ impl GarbageCollector {
 impl Run<'_> {
     /// The manifests that no tag, index, subject or running push keeps, and that were not used for a time.
     fn untagged(&self, repository: &RepositoryName, unused_for: Duration) -> Result<Vec<Unused>, Error> {
-        let (view, mut due) = (self.local.view()?, Vec::new());
+        let (view, mut due) = (self.local.view()?.for_job(&self.job), Vec::new());
         let pushed_ms = self.now_ms.saturating_sub(millis(push_pause(&self.local.settings)));
         let is_uploading = self.uploads.contains_key(repository);
         for digest in scan(|after, limit| view.manifests(repository, after, limit)) {
@@ -165,7 +166,8 @@ impl Run<'_> {
             mirror.names.deleted(repository).await;
         }
         if let Some(signed) = self.signed.remove(repository) {
-            self.gc.pruner(mirror).expire_tags(repository, signed, &mut self.inquiry).await?;
+            let pruner = self.gc.pruner(mirror, self.job.clone());
+            pruner.expire_tags(repository, signed, &mut self.inquiry).await?;
         }
         Ok(removed > 0)
     }

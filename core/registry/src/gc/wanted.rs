@@ -1,104 +1,143 @@
 //! Content that unfinished pushes rely on: blobs and manifests for which the registry told a client that they exist.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use dockless_oci::{Digest, RepositoryName};
 
-/// The maximum number of entries, about 20 MB. If there are more, everything is protected for a while.
-const WANTED_MAX: usize = 100_000;
+/// The maximum number of entries, about 20 MB. Beyond it, the older half is replaced by one time for all content.
+const WANTED_MAX: usize = 500_000;
 
-/// When pushes last asked for which content.
+/// The hashes of a repository and of a digest.
+type Key = (u64, u64);
+
+/// When pushes last asked for which content. Times are milliseconds since 1970.
 #[derive(Default)]
 pub(crate) struct Wanted(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Milliseconds since 1970.
-    at: HashMap<RepositoryName, HashMap<Digest, u64>>,
-    count: usize,
-    /// Until this time, everything counts as asked for.
-    all_ms: u64,
-    removing: HashSet<(RepositoryName, Digest)>,
+    at: BTreeMap<Key, u64>,
+    /// The time of the newest entry that was dropped.
+    dropped_ms: u64,
+    /// The same for repositories whose dropped entries were renewed.
+    renewed_ms: HashMap<u64, u64>,
+    removing: HashSet<Key>,
+}
+
+fn hash(value: &impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+fn key(repository: &RepositoryName, digest: &Digest) -> Key {
+    (hash(repository), hash(digest))
+}
+
+fn keys_of(repository: &RepositoryName) -> RangeInclusive<Key> {
+    let repository = hash(repository);
+    (repository, 0)..=(repository, u64::MAX)
 }
 
 impl Wanted {
     /// Notes that a push relies on this; false if it is being removed.
     pub(super) fn want(&self, repository: &RepositoryName, digest: &Digest, now_ms: u64) -> bool {
-        let mut state = self.state();
-        if !state.removing.is_empty() && state.removing.contains(&(repository.clone(), digest.clone())) {
+        let (key, mut state) = (key(repository, digest), self.state());
+        if state.removing.contains(&key) {
             return false;
         }
-        if state.count >= WANTED_MAX {
-            state.at.clear();
-            (state.count, state.all_ms) = (0, now_ms);
+        if state.at.len() >= WANTED_MAX {
+            state.drop_older_half();
         }
-        let before = state.at.entry(repository.clone()).or_default().insert(digest.clone(), now_ms);
-        state.count += usize::from(before.is_none());
+        state.at.insert(key, now_ms);
         true
     }
 
     /// Notes that it does not exist after all.
     pub(super) fn forget(&self, repository: &RepositoryName, digest: &Digest) {
-        let mut state = self.state();
-        let Some(of_repository) = state.at.get_mut(repository) else { return };
-        let removed = of_repository.remove(digest).is_some();
-        if of_repository.is_empty() {
-            state.at.remove(repository);
-        }
-        state.count -= usize::from(removed);
+        self.state().at.remove(&key(repository, digest));
     }
 
     /// Notes that a manifest with these references was pushed. If the same push asked for other content too, it is not
     /// finished, and everything stays protected.
     pub(crate) fn used(&self, repository: &RepositoryName, used: &[Digest], manifest: &Digest) {
+        let keys = keys_of(repository);
+        if self.state().at.range(keys.clone()).next().is_none() {
+            return;
+        }
+        let (repository, used) = (keys.start().0, used.iter().chain([manifest]).map(hash));
+        let used: HashSet<Key> = used.map(|digest| (repository, digest)).collect();
         let mut state = self.state();
-        let Some(of_repository) = state.at.get(repository) else { return };
-        if of_repository.keys().all(|wanted| wanted == manifest || used.contains(wanted)) {
-            let count = of_repository.len();
-            state.at.remove(repository);
-            state.count -= count;
+        if state.at.range(keys).all(|(key, _)| used.contains(key)) {
+            for key in &used {
+                state.at.remove(key);
+            }
         }
     }
 
     /// Extends the protection of everything that a push asked for since `since_ms`.
     pub(super) fn renew(&self, repository: &RepositoryName, since_ms: u64, now_ms: u64) {
-        if let Some(of_repository) = self.state().at.get_mut(repository) {
-            of_repository.values_mut().filter(|at| **at >= since_ms).for_each(|at| *at = now_ms);
+        let mut state = self.state();
+        for (_, at_ms) in state.at.range_mut(keys_of(repository)).filter(|(_, at_ms)| **at_ms >= since_ms) {
+            *at_ms = now_ms;
+        }
+        if state.dropped(hash(repository)) >= since_ms.max(1) {
+            state.renewed_ms.insert(hash(repository), now_ms);
         }
     }
 
-    /// When a push last asked for this, in milliseconds since 1970.
+    /// When a push may last have asked for this.
     pub(crate) fn last(&self, repository: &RepositoryName, digest: &Digest) -> u64 {
-        self.state().last(repository, digest)
+        let (key, state) = (key(repository, digest), self.state());
+        state.at.get(&key).copied().unwrap_or(0).max(state.dropped(key.0))
     }
 
     /// Begins to remove something, unless a push asked for it after `until_ms`. From now on pushes are told that it
     /// does not exist.
-    pub(super) fn begin_removal(&self, repository: &RepositoryName, digest: &Digest, until_ms: u64) -> bool {
-        let mut state = self.state();
-        let free = state.last(repository, digest) <= until_ms;
-        if free {
-            state.removing.insert((repository.clone(), digest.clone()));
+    ///
+    /// Dropped entries count only if they are newer than `paused_ms`, the last request of a push that is over. They
+    /// protect all content, so with a whole grace period a busy registry would never remove anything.
+    pub(super) fn begin_removal(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        until_ms: u64,
+        paused_ms: u64,
+    ) -> bool {
+        let (key, mut state) = (key(repository, digest), self.state());
+        let is_free =
+            state.at.get(&key).is_none_or(|at_ms| *at_ms <= until_ms) && state.dropped(key.0) <= paused_ms;
+        if is_free {
+            state.removing.insert(key);
         }
-        free
+        is_free
     }
 
     /// Notes that it was removed, or is used after all.
     pub(super) fn end_removal(&self, repository: &RepositoryName, digest: &Digest) {
-        self.state().removing.remove(&(repository.clone(), digest.clone()));
+        self.state().removing.remove(&key(repository, digest));
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // After a panic, at most the count is wrong.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl State {
-    fn last(&self, repository: &RepositoryName, digest: &Digest) -> u64 {
-        let at = self.at.get(repository).and_then(|wanted| wanted.get(digest)).copied().unwrap_or(0);
-        at.max(self.all_ms)
+    /// The time of the newest dropped entry that may have been of a repository.
+    fn dropped(&self, repository: u64) -> u64 {
+        self.renewed_ms.get(&repository).copied().unwrap_or(0).max(self.dropped_ms)
+    }
+
+    fn drop_older_half(&mut self) {
+        let mut times: Vec<u64> = self.at.values().copied().collect();
+        let median_ms = *times.select_nth_unstable(self.at.len() / 2).1;
+        self.dropped_ms = self.dropped_ms.max(median_ms);
+        self.at.retain(|_, at_ms| *at_ms > median_ms);
+        self.renewed_ms.retain(|_, at_ms| *at_ms > median_ms);
     }
 }
 
@@ -118,29 +157,36 @@ mod tests {
         wanted.used(&a, std::slice::from_ref(&x), &m);
         assert_eq!((wanted.last(&a, &x), wanted.last(&a, &y)), (10, 20), "another push wants y");
         wanted.used(&a, &[x.clone(), y.clone()], &m);
-        assert_eq!((wanted.last(&a, &x), wanted.state().count), (0, 0));
+        assert!(wanted.state().at.is_empty());
     }
 
     #[test]
     fn content_is_either_promised_to_a_push_or_removed() {
         let (wanted, a, x) = (Wanted::default(), name("a"), Digest::sha256(b"x"));
         assert!(wanted.want(&a, &x, 10));
-        assert!(!wanted.begin_removal(&a, &x, 9));
-        assert!(wanted.begin_removal(&a, &x, 10));
+        assert!(!wanted.begin_removal(&a, &x, 9, 10));
+        assert!(wanted.begin_removal(&a, &x, 10, 10));
         assert!(!wanted.want(&a, &x, 11) && wanted.want(&name("b"), &x, 11));
         wanted.end_removal(&a, &x);
         assert!(wanted.want(&a, &x, 12));
         wanted.forget(&a, &x);
-        assert_eq!((wanted.last(&a, &x), wanted.state().count), (0, 1));
+        assert_eq!(wanted.last(&a, &x), 0);
+        assert_eq!(wanted.state().at.len(), 1);
     }
 
     #[test]
-    fn the_memory_is_bounded() {
-        let (wanted, a) = (Wanted::default(), name("a"));
-        for number in 0..=WANTED_MAX as u64 {
-            assert!(wanted.want(&a, &Digest::sha256(&number.to_le_bytes()), number + 1));
-        }
-        assert_eq!(wanted.state().count, 1);
-        assert_eq!(wanted.last(&a, &Digest::sha256(b"any")), WANTED_MAX as u64 + 1, "as if all were wanted");
+    fn an_overflow_protects_other_content_only_while_a_push_may_pause() {
+        let (wanted, a, b) = (Wanted::default(), name("a"), name("b"));
+        let [old, new, other] = [b"o", b"n", b"x"].map(|bytes| Digest::sha256(bytes));
+        assert!(wanted.want(&a, &old, 10));
+        wanted.state().at.extend((1..WANTED_MAX as u64).map(|number| ((0, number), 20 + number % 3)));
+        assert!(wanted.want(&a, &new, 100));
+        assert!(wanted.state().at.len() < WANTED_MAX / 2);
+        assert_eq!((wanted.last(&a, &old), wanted.last(&a, &new)), (21, 100));
+        assert!(!wanted.begin_removal(&a, &old, 0, 20), "its push may go on");
+        assert!(wanted.begin_removal(&b, &other, 0, 21) && !wanted.begin_removal(&a, &new, 0, 21));
+        // A long upload has ended.
+        wanted.renew(&a, 5, 200);
+        assert!(!wanted.begin_removal(&a, &old, 0, 199) && wanted.begin_removal(&b, &old, 0, 199));
     }
 }

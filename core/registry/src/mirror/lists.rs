@@ -12,6 +12,7 @@ use super::health::Availability;
 use super::lookup::unanswered;
 use super::tracked_source::TrackedSource;
 use crate::error::Error;
+use crate::page::Page;
 use crate::source::{Principal, RequestContext, SourceError, SourceKind};
 
 /// How long a list waits for a source. Slower sources are left out, because lists may be incomplete.
@@ -114,13 +115,28 @@ impl Mirror {
         answers.into_iter().flatten().flatten().flatten().flatten().collect()
     }
 
-    /// The repositories that sources offer to a user, unsorted and possibly with duplicates. Sources that fail are left
-    /// out.
-    pub(crate) async fn repositories(&self, principal: &Principal) -> Vec<RepositoryName> {
-        let sources = self.sources();
+    /// The repositories that sources offer to a user, unsorted and possibly with duplicates: all after `last` up to the
+    /// `next` of the page, and perhaps others. Sources that fail are left out.
+    pub(crate) async fn repositories(
+        &self,
+        principal: &Principal,
+        last: Option<&str>,
+        limit: usize,
+    ) -> Page<RepositoryName> {
+        let (sources, mut all, mut unpaged) = (self.sources(), Page::default(), Vec::new());
+        for tracked in sources.iter() {
+            match tracked.source.page_of_repositories(principal, last, limit).await {
+                Some(page) => {
+                    all.items.extend(page.items);
+                    all.next = all.next.into_iter().chain(page.next).min();
+                }
+                None => unpaged.push(tracked.clone()),
+            }
+        }
         let collected =
-            self.ask_all(&sources, |_| true, |tracked| tracked.source.repositories(principal)).await;
-        collected.lists.into_iter().flatten().collect()
+            self.ask_all(&unpaged, |_| true, |tracked| tracked.source.repositories(principal)).await;
+        all.items.extend(collected.lists.into_iter().flatten());
+        all
     }
 
     /// The catalogs of the upstream registries whose repositories can begin with `prefix`, by the name of each.

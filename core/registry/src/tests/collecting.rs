@@ -11,7 +11,7 @@ use futures_util::future::join;
 use serde_json::json;
 
 use super::fixture::{Machine, context, image, image_of, name, on_both, push_blob, tag};
-use crate::gc::{Collected, Wait};
+use crate::gc::{Collected, Cursor, Wait};
 use crate::{Caller, Error, Settings};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -309,4 +309,26 @@ fn a_read_only_registry_removes_nothing() {
     let collected = machine.run(machine.registry.collect(Wait::None, LONG));
     assert_eq!(collected, Err(Error::ReadOnly));
     assert_eq!(machine.put("a", "v1", &image_of("x")), Err(Error::ReadOnly));
+}
+
+#[test]
+fn runs_without_any_time_complete_a_collection_by_their_cursor() {
+    let machine = Machine::memory(Settings::default());
+    // Entries that are not due come first, and fill more than a page.
+    for number in 0..300 {
+        machine.push_blob("a", format!("young {number}").as_bytes());
+    }
+    let image = machine.push_image("z", "v1", b"layer");
+    machine.delete_manifest("z", &image);
+    let (mut cursor, mut runs) = (Cursor::default(), 0);
+    loop {
+        let (done, next) =
+            machine.run(machine.registry.collect_from(cursor, Wait::None, Duration::ZERO)).unwrap();
+        (cursor, runs) = (next, runs + 1);
+        assert!(runs < 20, "it does not advance: {cursor:?}");
+        if done.complete {
+            break;
+        }
+    }
+    assert!(runs > 1 && !machine.has_file(b"layer") && machine.has_file(b"young 7"));
 }

@@ -80,6 +80,8 @@ pub(crate) struct Outcome {
     pub(crate) clocks: Vec<u64>,
     /// The ledger index of each before its answer.
     pub(crate) positions: Vec<(Member, u64)>,
+    /// Those that have more names than fit into one answer.
+    pub(crate) unfinished: Vec<Member>,
     /// The member that last announced a change of the first name.
     pub(crate) writer: Option<NodeId>,
     /// Whether one reported that the holders may be away.
@@ -137,7 +139,10 @@ impl Locator {
                     outcome.clocks.extend(answer.clock);
                     outcome.holders_away |= answer.holders_away;
                     outcome.swarm_size = outcome.swarm_size.max(answer.connected);
-                    outcome.positions.extend(answer.position.map(|position| (member, position)));
+                    match answer.next {
+                        Some(_) => outcome.unfinished.push(member),
+                        None => outcome.positions.extend(answer.position.map(|position| (member, position))),
+                    }
                 }
                 Ok(Some(Event::Failed(node, error))) => {
                     tracing::debug!(%repository, ?node, %error, "a lookup request to a member failed; the lookup continues without it");
@@ -264,7 +269,7 @@ impl Locator {
         let is_reading = matches!(subject.purpose, Purpose::Read | Purpose::Locate);
         let withholds = is_reading && self.peers.misses(&node, Asked::Lookup) >= MISSES_MAX;
         let limit = if withholds { WITHHELD_ANSWER_MAX } else { ANSWER_MAX };
-        let asking = Box::pin(self.peers.changes_of(&member, subject.repository, query, limit));
+        let asking = Box::pin(self.peers.page_of_changes(&member, subject.repository, query, None, limit));
         let answer = if is_reading {
             self.peers.unless_silent(&node, Asked::Lookup, GONE_AFTER, asking).await
         } else {

@@ -40,9 +40,4 @@ impl Positions {
         positions
             .insert((repository.clone(), member.node), Position { session_ms: member.session_ms, index });
     }
-
-    /// Members will send everything about a repository once more.
-    pub(crate) fn forget(&self, repository: &RepositoryName) {
-        self.lock().retain(|(of, _), _| of != repository);
-    }
 }

@@ -62,10 +62,13 @@ impl NameResolver {
             [] => Some(BTreeSet::new()),
             _ => None,
         };
+        let limit = request.get("n").and_then(|n| n.parse::<usize>().ok());
+        let changed = changed.map(|changed| latest_changes(&view, repository, changed)).transpose()?;
+        let changed = changed.filter(|changed| limit.is_none_or(|limit| changed.len() <= limit));
         let (mut changes, next) = if let Some(changed) = changed {
-            (latest_changes(&view, repository, changed)?, None)
+            (changed, None)
         } else if names.is_empty() {
-            view.changes(repository, after.as_ref(), PAGE_MAX)?
+            view.changes(repository, after.as_ref(), limit.unwrap_or(PAGE_MAX).min(PAGE_MAX))?
         } else {
             let known = names.iter().map(|name| view.change(repository, name));
             (known.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect(), None)

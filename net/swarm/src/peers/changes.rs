@@ -11,6 +11,10 @@ use super::Peers;
 use crate::client::PeerError;
 use crate::wire::{Change, Changes, Entry};
 
+/// Names in a page: some 170 kB, which a link of 0.5 Mbit/s carries within the time of a lookup. Earlier releases send
+/// ten times as many.
+const PAGE: usize = 500;
+
 /// What a member is asked about a repository.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct ChangesQuery<'a> {
@@ -32,6 +36,7 @@ pub(crate) struct MemberChanges {
     /// Its position before the answer.
     pub(crate) position: Option<u64>,
     /// See [`Changes`].
+    pub(crate) next: Option<String>,
     pub(crate) writers: Vec<NodeId>,
     pub(crate) holders_away: bool,
     pub(crate) connected: usize,
@@ -45,6 +50,24 @@ impl Peers {
         member: &Member,
         repository: &RepositoryName,
         query: ChangesQuery<'_>,
+        limit: Duration,
+    ) -> Result<MemberChanges, PeerError> {
+        let mut answer = self.page_of_changes(member, repository, query, None, limit).await?;
+        while let Some(after) = answer.next.take() {
+            let page = self.page_of_changes(member, repository, query, Some(&after), limit).await?;
+            answer.changes.extend(page.changes);
+            answer.next = page.next;
+        }
+        Ok(answer)
+    }
+
+    /// One page of [`Peers::changes_of`]: the first, or that `after` the `next` of another.
+    pub(crate) async fn page_of_changes(
+        &self,
+        member: &Member,
+        repository: &RepositoryName,
+        query: ChangesQuery<'_>,
+        after: Option<&str>,
         limit: Duration,
     ) -> Result<MemberChanges, PeerError> {
         if self.sharing.excludes(member, repository) {
@@ -67,25 +90,27 @@ impl Peers {
         {
             path.push_str(&format!("&since={since}"));
         }
-        let (mut answer, mut after) = (MemberChanges::default(), None);
-        loop {
-            let place = after.as_ref().map(|after| format!("&after={after}")).unwrap_or_default();
-            let page: Option<Changes> =
-                self.client.json(&member.node, &format!("{path}{place}"), limit).await?;
-            let Some(page) = page else { return Ok(answer) };
-            answer.clock = Some(page.now_ms);
-            if after.is_none() {
-                (answer.position, answer.entry) = (page.position, page.entry);
-            }
-            self.note_clock(member.node, page.now_ms);
-            answer.writers = page.writers.iter().filter_map(|writer| writer.parse().ok()).collect();
-            (answer.holders_away, answer.connected) = (page.holders_away, page.connected);
-            answer.changes.extend(self.accepted(member, repository, page.changes));
-            match page.next {
-                Some(next) => after = Some(next),
-                None => return Ok(answer),
-            }
+        // Outside a lookup, all changes since a position may come at once: the alternative is the whole list.
+        let is_brief = query.since.is_none() || after.is_some() || query.parameters.contains("&lookup=");
+        if query.names.is_none() && is_brief {
+            path.push_str(&format!("&n={PAGE}"));
         }
+        if let Some(after) = after {
+            path.push_str(&format!("&after={after}"));
+        }
+        let page: Option<Changes> = self.client.json(&member.node, &path, limit).await?;
+        let Some(page) = page else { return Ok(MemberChanges::default()) };
+        self.note_clock(member.node, page.now_ms);
+        Ok(MemberChanges {
+            changes: self.accepted(member, repository, page.changes),
+            clock: Some(page.now_ms),
+            position: page.position,
+            next: page.next,
+            writers: page.writers.iter().filter_map(|writer| writer.parse().ok()).collect(),
+            holders_away: page.holders_away,
+            connected: page.connected,
+            entry: page.entry,
+        })
     }
 
     /// The valid changes of a repository that this node accepts. Its own are among them, because it may have been

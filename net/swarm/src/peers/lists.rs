@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dockless_oci::RepositoryName;
 use dockless_overlay::ANSWERS_REUSED_FOR;
-use dockless_registry::Principal;
+use dockless_registry::{Page, Principal};
 use dockless_runtime::Lru;
 use dockless_transport::Member;
 use futures_util::StreamExt as _;
@@ -13,10 +13,10 @@ use futures_util::StreamExt as _;
 use super::Peers;
 use crate::wire::Names;
 
-/// The time limit for a list.
+/// The time limit for a page of a list.
 const LIST_MAX: Duration = Duration::from_secs(2);
 
-/// The maximum number of repositories that are listed for one member.
+/// The maximum number of names of one member in a list that is read at once.
 const LISTED_MAX: usize = 100_000;
 
 /// The number of members that are asked for a list at the same time.
@@ -39,9 +39,22 @@ impl Peers {
 
     /// The repositories that the connected members share, in byte order, without duplicates.
     pub(crate) async fn repositories(&self) -> Vec<RepositoryName> {
-        let names = self.lists(&self.connected(), None, "/peer/v1/repositories?").await;
-        let names = names.iter().filter_map(|name| RepositoryName::parse(name).ok());
-        names.filter(|name| self.sharing.is_shared(name)).collect()
+        let page = self.page_of_repositories(None, LISTED_MAX).await;
+        if page.next.is_some() {
+            self.note_gap(None);
+        }
+        page.items
+    }
+
+    /// Those of them after `last`. Each member is asked until it has named `limit`.
+    pub(crate) async fn page_of_repositories(
+        &self,
+        last: Option<&str>,
+        limit: usize,
+    ) -> Page<RepositoryName> {
+        let page = self.pages(&self.connected(), None, "/peer/v1/repositories?", last, limit).await;
+        let names = page.items.iter().filter_map(|name| RepositoryName::parse(name).ok());
+        Page { items: names.filter(|name| self.sharing.is_shared(name)).collect(), next: page.next }
     }
 
     /// Lists of members, read page by page and merged in byte order. Members that do not answer are noted as a gap.
@@ -51,29 +64,48 @@ impl Peers {
         repository: Option<&RepositoryName>,
         path: &str,
     ) -> Vec<String> {
+        let page = self.pages(members, repository, path, None, LISTED_MAX).await;
+        if page.next.is_some() {
+            self.note_gap(repository);
+        }
+        page.items
+    }
+
+    /// A part of [`Peers::lists`]. Its `next` is the first place at which the list of a member was left off.
+    async fn pages(
+        &self,
+        members: &[Member],
+        repository: Option<&RepositoryName>,
+        path: &str,
+        last: Option<&str>,
+        limit: usize,
+    ) -> Page<String> {
         let list = async |member: &Member| {
-            let (mut names, mut after) = (Vec::new(), String::new());
-            while names.len() < LISTED_MAX {
-                let page = self.client.json(&member.node, &format!("{path}{after}"), LIST_MAX).await;
-                let Ok(page) = page else { break };
-                let Some(Names { names: page, next }) = page else { return names };
-                names.extend(page);
-                match next {
-                    Some(next) => after = format!("&after={next}"),
-                    None => return names,
+            let mut list = Page { items: Vec::new(), next: last.map(str::to_owned) };
+            loop {
+                let after = list.next.take().map(|after| format!("&after={}", escaped(&after)));
+                let path = format!("{path}{}", after.unwrap_or_default());
+                let Ok(page) = self.client.json(&member.node, &path, LIST_MAX).await else {
+                    self.note_gap(repository);
+                    return list;
+                };
+                let Some(Names { names, next }) = page else { return list };
+                list.items.extend(names);
+                list.next = next;
+                if list.next.is_none() || list.items.len() >= limit {
+                    return list;
                 }
             }
-            self.note_gap(repository);
-            names
         };
         let lists: Vec<_> = members.iter().map(list).collect();
         let mut asking = futures_util::stream::iter(lists).buffer_unordered(LISTED_AT_ONCE);
-        let mut all = Vec::new();
-        while let Some(names) = asking.next().await {
-            all.extend(names);
+        let mut all = Page::default();
+        while let Some(list) = asking.next().await {
+            all.items.extend(list.items);
+            all.next = all.next.into_iter().chain(list.next).min();
         }
-        all.sort_unstable();
-        all.dedup();
+        all.items.sort_unstable();
+        all.items.dedup();
         all
     }
 
@@ -87,4 +119,13 @@ impl Peers {
         offered.retain(|repository| self.sharing.is_shared(repository));
         offered
     }
+}
+
+/// Any text of a client as the value of a parameter. Names stay as they are.
+fn escaped(text: &str) -> String {
+    let byte = |byte: u8| {
+        let is_plain = byte.is_ascii_alphanumeric() || b"._-/".contains(&byte);
+        if is_plain { char::from(byte).to_string() } else { format!("%{byte:02X}") }
+    };
+    text.bytes().map(byte).collect()
 }

@@ -1,0 +1,150 @@
+//! Jobs that read the names of a repository which do not fit into a lookup. They merge page by page, and end only when
+//! the member stops answering.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dockless_meta::NodeId;
+use dockless_oci::RepositoryName;
+use dockless_runtime::timeout;
+use dockless_transport::Member;
+use tokio::sync::{Semaphore, watch};
+
+use crate::locator::Positions;
+use crate::lock;
+use crate::peers::{ChangesQuery, Peers};
+
+/// Lists that are read at the same time; others wait.
+const AT_ONCE: usize = 4;
+
+/// The maximum number of running and waiting lists. A later lookup starts the others.
+const LISTS_MAX: usize = 1_000;
+
+/// How long a member may take for one page, with retries.
+const STALL_MAX: Duration = Duration::from_secs(120);
+
+/// The pause before a page is requested again.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// How long a request waits for the lists. It then fails, and they go on.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Becomes true when a list is complete, and is closed when its job has ended.
+type Completion = watch::Receiver<bool>;
+
+/// How the lists of a lookup have ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Arrival {
+    /// All were read after the lookup.
+    Complete,
+    /// One began earlier, and may lack the latest changes.
+    Earlier,
+    /// One is still being read, or has failed.
+    Unfinished,
+}
+
+/// The running jobs, by repository and member.
+pub(super) struct LongLists {
+    peers: Arc<Peers>,
+    merged: Arc<Positions>,
+    running: Mutex<HashMap<(RepositoryName, NodeId), Completion>>,
+    permits: Semaphore,
+}
+
+impl LongLists {
+    pub(super) fn new(peers: Arc<Peers>, merged: Arc<Positions>) -> Arc<Self> {
+        Arc::new(Self { peers, merged, running: Mutex::default(), permits: Semaphore::new(AT_ONCE) })
+    }
+
+    /// Reads the lists of members, unless that is under way, and waits a while for them. With `is_full`, also the names
+    /// that were merged before.
+    pub(super) async fn read(
+        self: &Arc<Self>,
+        repository: &RepositoryName,
+        members: Vec<Member>,
+        is_full: bool,
+    ) -> Arrival {
+        let (mut arrival, mut lists) = (Arrival::Complete, Vec::new());
+        for member in members {
+            let mut running = lock(&self.running);
+            running.retain(|_, list| list.has_changed().is_ok());
+            let key = (repository.clone(), member.node);
+            if let Some(list) = running.get(&key) {
+                arrival = Arrival::Earlier;
+                lists.push(list.clone());
+            } else if running.len() < LISTS_MAX {
+                let list = self.begin(repository.clone(), member, is_full);
+                running.insert(key, list.clone());
+                lists.push(list);
+            } else {
+                return Arrival::Unfinished;
+            }
+        }
+        let all = async {
+            for list in &mut lists {
+                if list.wait_for(|is_complete| *is_complete).await.is_err() {
+                    return Arrival::Unfinished;
+                }
+            }
+            arrival
+        };
+        timeout(&*self.peers.runtime.clock, WAIT_MAX, all).await.unwrap_or(Arrival::Unfinished)
+    }
+
+    fn begin(self: &Arc<Self>, repository: RepositoryName, member: Member, is_full: bool) -> Completion {
+        let (this, (completed, completion)) = (self.clone(), watch::channel(false));
+        self.peers.spawn("long list of names", async move {
+            // Never closed.
+            let _permit = this.permits.acquire().await;
+            match this.merge_all(&repository, &member, is_full).await {
+                Ok(()) => completed.send_modify(|is_complete| *is_complete = true),
+                Err(error) => {
+                    tracing::warn!(%repository, member = member.name, %error, "reading the tags of a member failed; the next request for them tries again");
+                }
+            }
+        });
+        completion
+    }
+
+    async fn merge_all(
+        &self,
+        repository: &RepositoryName,
+        member: &Member,
+        is_full: bool,
+    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        let (peers, clock) = (&self.peers, &self.peers.runtime.clock);
+        let job = peers.runtime.job("tags of another member");
+        job.begin_step("names received", None);
+        let since = self.merged.find(member, repository).filter(|_| !is_full);
+        let query = ChangesQuery { since, ..ChangesQuery::default() };
+        let (mut after, mut position, mut has_merged_all) = (None::<String>, None, true);
+        loop {
+            let page = match peers
+                .page_of_changes(member, repository, query, after.as_deref(), STALL_MAX)
+                .await
+            {
+                Ok(page) => page,
+                Err(_) if job.progress().idle < STALL_MAX && peers.member(&member.node).is_reachable() => {
+                    clock.sleep(RETRY_AFTER).await;
+                    continue;
+                }
+                Err(error) => return Err(error.into()),
+            };
+            if after.is_none() {
+                position = page.position;
+            }
+            let count = page.changes.len();
+            has_merged_all &= peers.merge(repository, page.changes).await?;
+            job.advance(count);
+            after = page.next;
+            if after.is_none() {
+                break;
+            }
+        }
+        if let Some(position) = position.filter(|_| has_merged_all) {
+            self.merged.reached(member, repository, position);
+        }
+        Ok(())
+    }
+}
