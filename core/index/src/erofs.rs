@@ -10,8 +10,9 @@ use crate::tree::{Content, Inode, InodeId, Tree};
 use crate::{IndexError, refused};
 
 const BLOCK_BYTES: usize = 512;
-/// The metadata and each archive begin at a page, so that no page of the device has bytes of two of them.
-const PAGE_BYTES: u64 = 4096;
+/// The metadata and each archive begin at a page, so that no page of the device has bytes of two of them. This
+/// is the largest page of arm64.
+const PAGE_BYTES: u64 = 64 << 10;
 const SUPERBLOCK_START: usize = 1024;
 const UUID_START: usize = SUPERBLOCK_START + 48;
 const INODES_START: usize = SUPERBLOCK_START + 128;
