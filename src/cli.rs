@@ -242,6 +242,18 @@ enum Commands {
 }
 
 impl Commands {
+    /// Whether the command mounts, or serves mounts.
+    fn needs_linux(&self) -> bool {
+        matches!(
+            self,
+            Self::Mount(_)
+                | Self::Unmount(_)
+                | Self::Snapshotter(_)
+                | Self::HoldMounts(_)
+                | Self::ShareVolume(_)
+        )
+    }
+
     /// Whether the command is about a node that may be elsewhere. Those with [`NodeArgs`] decide by themselves.
     fn takes_host(&self) -> bool {
         !matches!(
@@ -358,6 +370,8 @@ pub(crate) fn run() -> ExitCode {
     let Cli { remote, command } = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let done = if remote.is_some() && !command.takes_host() {
         Err(only_here())
+    } else if !cfg!(target_os = "linux") && command.needs_linux() {
+        Err(Failure::failed(dockless_fuse::NEEDS_LINUX))
     } else {
         addresses::check(&definition, &matches).and_then(|()| dispatch(command))
     };

@@ -1,5 +1,6 @@
 //! Reports the state of the node to systemd (sd_notify): ready, reloading or stopping.
 
+#[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
@@ -59,8 +60,9 @@ impl Notifier {
 fn send(path: &str, message: &str) -> std::io::Result<()> {
     let socket = UnixDatagram::unbound()?;
     let address = match path.strip_prefix('@') {
+        #[cfg(target_os = "linux")]
         Some(name) => SocketAddr::from_abstract_name(name)?,
-        None => SocketAddr::from_pathname(path)?,
+        _ => SocketAddr::from_pathname(path)?,
     };
     socket.send_to_addr(message.as_bytes(), &address).map(|_| ())
 }

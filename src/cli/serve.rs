@@ -125,6 +125,7 @@ impl Serve {
             tracer.map(|endpoint| Tracer::new(endpoint, env!("CARGO_PKG_VERSION"), &environment)).transpose();
         let tracer = tracer.map_err(|error| Failure::usage(error.to_string()))?;
         let log = telemetry::start(&settings.log, tracer.as_ref());
+        #[cfg(target_os = "linux")]
         if settings.volumes.is_plugin(&data) || settings.volumes.csi().is_some() {
             // The node's allocations then never wait for pages that only the node can write. Threads inherit this, and
             // it needs CAP_SYS_RESOURCE.

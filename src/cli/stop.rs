@@ -5,8 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use dockless_runtime::{Runtime, timeout};
 use dockless_store::DataDirectory;
-use rustix::net::sockopt::socket_peercred;
-use rustix::process::{Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde::Serialize;
 use tokio::net::UnixStream;
 
@@ -50,12 +49,15 @@ impl Stop {
         let socket = DataDirectory::find_admin_socket(&*runtime.disk, &data);
         let not_found = |error| Failure::failed(format!("cannot find the process of the node: {error}"));
         let connection = UnixStream::connect(&socket).await.map_err(not_found)?;
-        let process = socket_peercred(&connection).map_err(|error| not_found(error.into()))?.pid;
+        let process = connection.peer_cred().map_err(not_found)?.pid().and_then(Pid::from_raw);
+        let process = process.ok_or_else(|| {
+            Failure::failed("the node runs in another namespace of processes")
+                .hint("stop its container or service")
+        })?;
         kill_process(process, Signal::TERM).map_err(|error| {
             Failure::failed(format!("cannot send the stop signal to the node, so it keeps running: {error}"))
         })?;
         // The kernel closes the connection at the latest when the process is gone.
-        let program = format!("/proc/{}/exe", process.as_raw_nonzero());
         let ended = async {
             while connection.readable().await.is_ok() {
                 match connection.try_read(&mut [0; 64]) {
@@ -63,8 +65,8 @@ impl Stop {
                     _ => runtime.clock.sleep(LOOK_EVERY).await,
                 }
             }
-            // It still closes its ledger. A process that has ended runs no program, even if nobody has noticed its end.
-            while rustix::fs::readlink(&program, Vec::new()).is_ok() {
+            // It still closes its ledger.
+            while runs(process) {
                 runtime.clock.sleep(LOOK_EVERY).await;
             }
         };
@@ -75,4 +77,12 @@ impl Stop {
         }
         if self.node.json { output::json(&Answer { stopped: true }) } else { output::line("stopped") }
     }
+}
+
+fn runs(process: Pid) -> bool {
+    if !cfg!(target_os = "linux") {
+        return test_kill_process(process).is_ok();
+    }
+    // A process that has ended runs no program, even if nobody has noticed its end.
+    rustix::fs::readlink(format!("/proc/{}/exe", process.as_raw_nonzero()), Vec::new()).is_ok()
 }

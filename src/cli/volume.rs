@@ -10,7 +10,6 @@ use dockless_rest::volumes::{
     NewSize, NewSnapshot, NewVolume, RemovedVolume, Restore, SnapshotRow, Snapshots, Status, Unmount, User,
     VolumeList,
 };
-use dockless_runtime::Runtime;
 use dockless_volumes::{AccessClass, Scope, VolumeName, parse_size};
 use http::Method;
 use serde::Serialize;
@@ -411,7 +410,11 @@ pub(crate) struct ShareVolume {
 impl ShareVolume {
     /// Runs until the node ends it.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
-        let served = dockless_sharing::listen(&Runtime::real(), &self.directory, &self.socket).await;
+        #[cfg(target_os = "linux")]
+        let served =
+            dockless_sharing::listen(&dockless_runtime::Runtime::real(), &self.directory, &self.socket).await;
+        #[cfg(not(target_os = "linux"))]
+        let served: Result<(), _> = Err(dockless_fuse::NEEDS_LINUX);
         served.map_err(|error| {
             Failure::failed(format!("cannot share {}: {error}", self.directory.display()))
         })?;

@@ -1,6 +1,7 @@
 //! Sockets that the service manager opened before it started this process (socket activation, `sd_listen_fds(3)`).
 
 use std::net::TcpListener;
+#[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
@@ -43,6 +44,9 @@ pub(super) fn path_of(listener: &tokio::net::UnixListener) -> PathBuf {
     let Ok(address) = listener.local_addr().map(std::os::unix::net::SocketAddr::from) else {
         return PathBuf::new();
     };
-    let name = || address.as_abstract_name().map(|name| format!("@{}", String::from_utf8_lossy(name)));
-    address.as_pathname().map_or_else(|| name().unwrap_or_default().into(), PathBuf::from)
+    #[cfg(target_os = "linux")]
+    if let Some(name) = address.as_abstract_name() {
+        return format!("@{}", String::from_utf8_lossy(name)).into();
+    }
+    address.as_pathname().map(PathBuf::from).unwrap_or_default()
 }

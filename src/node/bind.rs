@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use dockless_runtime::Runtime;
-use socket2::SockRef;
+use dockless_runtime::tcp::limit_unsent;
 use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixSocket, UnixStream};
 
 use super::activation::{self, PassedSocket};
@@ -22,8 +22,8 @@ const BACKLOG: u32 = 4096;
 /// connections of the machine. Half a frame is enough for fast clients.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
-/// The maximum length of a unix socket's path on Linux (unix(7)), without the terminating zero.
-const SOCKET_PATH_BYTES_MAX: usize = 107;
+/// The maximum length of a unix socket's path (unix(7)), without the terminating zero.
+const SOCKET_PATH_BYTES_MAX: usize = if cfg!(target_os = "linux") { 107 } else { 103 };
 
 /// A listening socket.
 pub(super) enum Bound {
@@ -93,7 +93,7 @@ fn adopt(socket: PassedSocket) -> io::Result<Bound> {
     match socket {
         PassedSocket::Tcp(listener) => {
             listener.set_nonblocking(true)?;
-            SockRef::from(&listener).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+            limit_unsent(&listener, UNSENT_BYTES_MAX)?;
             let address = listener.local_addr()?;
             Ok(Bound::Tcp(TcpListener::from_std(listener)?, address))
         }
@@ -120,7 +120,7 @@ fn tcp(address: SocketAddr, all: &[Address]) -> io::Result<Bound> {
         rustix::net::sockopt::set_ipv6_v6only(&socket, true)?;
     }
     // Accepted connections inherit this option.
-    SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+    limit_unsent(&socket, UNSENT_BYTES_MAX)?;
     socket.bind(address)?;
     let listener = socket.listen(BACKLOG)?;
     let address = listener.local_addr()?;
@@ -146,13 +146,21 @@ async fn unix(runtime: &Runtime, path: &Path) -> Result<Bound, Failure> {
     Ok(Bound::Unix(listener, path.to_owned()))
 }
 
-/// Creates and binds a unix socket. Its mode is set before it gets its name, so that other users can never connect.
+/// Creates and binds a unix socket. Its mode is set before it listens, so that other users can never connect.
 fn open_unix(path: &Path, mode: Option<rustix::fs::Mode>) -> io::Result<UnixListener> {
     let socket = UnixSocket::new_stream()?;
-    if let Some(mode) = mode {
-        rustix::fs::fchmod(&socket, mode)?;
+    match mode {
+        None => socket.bind(path)?,
+        Some(mode) if cfg!(target_os = "linux") => {
+            rustix::fs::fchmod(&socket, mode)?;
+            socket.bind(path)?;
+        }
+        // Elsewhere a socket has no mode until it has a name.
+        Some(mode) => {
+            socket.bind(path)?;
+            rustix::fs::chmod(path, mode)?;
+        }
     }
-    socket.bind(path)?;
     socket.listen(BACKLOG)
 }
 
@@ -224,7 +232,7 @@ mod tests {
         let connected = tokio::net::TcpStream::connect(address);
         let (accepted, _client) = tokio::join!(listener.accept(), connected);
         let (accepted, _) = accepted.unwrap();
-        assert_eq!(SockRef::from(&accepted).tcp_notsent_lowat().unwrap(), UNSENT_BYTES_MAX);
+        assert_eq!(dockless_runtime::tcp::unsent_limit(&accepted), UNSENT_BYTES_MAX);
     }
 
     #[tokio::test]

@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::path::Path;
 
 use rustix::fs::{Mode, OFlags};
@@ -13,6 +13,8 @@ use rustix::net::{
 };
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+
+use crate::connection::watch;
 
 /// The longest message, which must fit into the default buffer of a socket.
 const MESSAGE_BYTES_MAX: usize = 128 << 10;
@@ -90,15 +92,6 @@ impl Listener {
             self.0.async_io(Interest::READABLE, |socket| Ok(net::accept_with(socket, FLAGS)?)).await?;
         Ok(Channel(watch(socket, Interest::READABLE | Interest::WRITABLE)?))
     }
-}
-
-/// Registers a descriptor with tokio.
-#[expect(
-    deprecated,
-    reason = "the replacement is unsafe; the callers own their descriptor, which stays the same"
-)]
-pub(crate) fn watch<T: AsRawFd>(descriptor: T, interest: Interest) -> io::Result<AsyncFd<T>> {
-    AsyncFd::with_interest(descriptor, interest)
 }
 
 /// Reads one message from a socket.

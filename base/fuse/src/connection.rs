@@ -1,7 +1,7 @@
 //! The request loop of one mount.
 
 use std::io::{self, IoSlice};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
 use futures_util::StreamExt as _;
@@ -9,8 +9,8 @@ use futures_util::stream::FuturesUnordered;
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::io::Errno;
 use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 
-use crate::channel::watch;
 use crate::filesystem::Filesystem;
 use crate::protocol::{self, Request};
 
@@ -76,4 +76,13 @@ impl Connection {
             Err(error) => tracing::warn!(%error, "the kernel refused a FUSE reply"),
         }
     }
+}
+
+/// Registers a descriptor with tokio.
+#[expect(
+    deprecated,
+    reason = "the replacement is unsafe; the callers own their descriptor, which stays the same"
+)]
+pub(crate) fn watch<T: AsRawFd>(descriptor: T, interest: Interest) -> io::Result<AsyncFd<T>> {
+    AsyncFd::with_interest(descriptor, interest)
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use dockless_runtime::{Runtime, timeout};
 use tokio::sync::Mutex;
 
-use crate::channel::Channel;
+use crate::Channel;
 use crate::connection::Connection;
 use crate::filesystem::Filesystem;
 use crate::holder::{DONE, HOLD, RELEASE, REPLY_TIMEOUT, message, permanent_socket};

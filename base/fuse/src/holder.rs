@@ -15,9 +15,9 @@ use dockless_runtime::{BoxFuture, Runtime, timeout};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
-use crate::channel::{Channel, Listener};
 use crate::connection::Connection;
 use crate::filesystem::Filesystem;
+use crate::{Channel, Listener};
 
 /// The first byte of a message with the name and the descriptor of a connection.
 pub(crate) const HOLD: u8 = b'+';

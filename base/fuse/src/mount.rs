@@ -11,19 +11,9 @@ use rustix::fs::{FileType, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags};
 
-use crate::channel;
 use crate::connection::Connection;
-
-/// How to mount.
-#[derive(Clone, Copy, Debug)]
-pub struct MountOptions<'a> {
-    /// The source in the mount table. Without commas.
-    pub source: &'a str,
-    /// Whether writes are refused.
-    pub read_only: bool,
-    /// Whether set-user-ID bits and devices take effect. Only for root.
-    pub trusted: bool,
-}
+use crate::protocol::TRANSFER_BYTES_MAX;
+use crate::{MountOptions, channel};
 
 /// Mounts a new connection of the type `fuse.dockless`. The root of the file system must be of the same kind as
 /// `target`: a directory or a regular file. Users of the mount wait until the connection is served.
@@ -40,9 +30,10 @@ pub fn mount(target: &Path, options: MountOptions<'_>) -> io::Result<Connection>
             io::Error::new(error.kind(), format!("cannot open /dev/fuse: {error}; {fix}"))
         })?;
     let kind = FileType::from_raw_mode(rustix::fs::stat(target)?.st_mode).as_raw_mode();
-    let descriptor = device.as_raw_fd();
-    let data =
-        format!("fd={descriptor},rootmode={kind:o},user_id=0,group_id=0,allow_other,default_permissions");
+    let (descriptor, access) = (device.as_raw_fd(), "allow_other,default_permissions");
+    let data = format!(
+        "fd={descriptor},rootmode={kind:o},user_id=0,group_id=0,{access},max_read={TRANSFER_BYTES_MAX}"
+    );
     let mut flags = MountFlags::empty();
     flags.set(MountFlags::RDONLY, options.read_only);
     flags.set(MountFlags::NOSUID | MountFlags::NODEV, !options.trusted);
@@ -67,11 +58,16 @@ pub fn unmount(target: &Path) -> io::Result<()> {
     fusermount(&["-u"], target, Stdio::null())
 }
 
+/// Detaches everything that is mounted on `target`. That sends no request to a FUSE server, and its users keep it.
+pub fn detach(target: &Path) {
+    while rustix::mount::unmount(target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).is_ok() {}
+}
+
 fn mount_as_user(target: &Path, options: MountOptions<'_>) -> io::Result<Connection> {
     let (ours, theirs) = UnixStream::pair()?;
     let access = if options.read_only { "ro" } else { "rw" };
     // Without `default_permissions`: only this user can enter, and may read the files that belong to root.
-    let list = format!("{access},subtype=dockless,fsname={}", options.source);
+    let list = format!("{access},max_read={TRANSFER_BYTES_MAX},subtype=dockless,fsname={}", options.source);
     fusermount(&["-o", &list], target, OwnedFd::from(theirs).into())?;
     let (_, device) = channel::receive(ours.as_fd())?;
     device.map(Connection::from).ok_or_else(|| io::Error::other("fusermount3 sent no descriptor"))

@@ -19,8 +19,9 @@ const FALLOCATE_PUNCH_HOLE: u32 = 2;
 const FALLOCATE_ZERO_RANGE: u32 = 16;
 const NOTIFY_RESEND: i32 = 7;
 
-/// The largest read or write, which is the kernel's default limit.
-const TRANSFER_BYTES_MAX: u32 = 1 << 20;
+/// The largest read or write, which is the kernel's default limit with pages of 4 KiB. The handshake limits reads only in
+/// pages, which may be larger, so mounts also have the option `max_read`.
+pub(crate) const TRANSFER_BYTES_MAX: u32 = 1 << 20;
 const BLOCK_BYTES: u32 = 4096;
 /// Reads ahead and asynchronous writes that the kernel sends before it waits for replies.
 const BACKGROUND_REQUESTS_MAX: u16 = 64;

@@ -21,6 +21,7 @@ pub mod simulation;
 mod single_flight;
 pub mod size;
 pub mod spawn;
+pub mod tcp;
 
 pub use backoff::Backoff;
 pub use budget::{Allocation, CacheEntry, DiskBudget, Evictable, Priority};

@@ -5,29 +5,22 @@
 
 #![expect(clippy::disallowed_methods, reason = "mount points are not data, and cannot be simulated")]
 
-use std::ffi::{CString, OsString};
+use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::{fs, io};
 
-use dockless_fuse::MountOptions;
+use dockless_fuse::{MountOptions, detach};
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
-use rustix::fs::{AtFlags, CWD, FsWord, StatxFlags};
-use rustix::mount::{
-    MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind, mount_change, unmount,
-};
 
 use crate::client::Client;
+use crate::system::{self, mount_table};
 use crate::{Error, Form};
 
 /// What the source of an image's mount begins with; the image's name follows.
 const SOURCE_PREFIX: &str = "dockless:";
-
-/// The type of a FUSE file system in `statfs`.
-const FUSE_MAGIC: FsWord = 0x6573_5546;
 
 /// How to mount an image.
 #[derive(Clone, Copy, Debug)]
@@ -64,8 +57,7 @@ pub async fn mount_image(
         copy_metadata(&lower, &upper)?;
         let data =
             format!("lowerdir={},upperdir={},workdir={}", lower.display(), upper.display(), work.display());
-        let flags = if options.read_only { MountFlags::RDONLY } else { MountFlags::empty() };
-        mount(source, &target, "overlay", flags, &*CString::new(data)?).map_err(|error| {
+        system::mount_overlay(&source, &target, &data, options.read_only).map_err(|error| {
             io::Error::other(format!(
                 "cannot mount an overlay on `{}`: {error}; run `modprobe overlay`",
                 target.display()
@@ -89,7 +81,7 @@ pub(crate) async fn mount_read_only(
         fs::File::create(device)?;
         mount_fuse(node, Form::Erofs, device, shown, "dockless").await?;
         let (device, target) = (device.to_owned(), target.to_owned());
-        let mount = move || mount_erofs(&device, &target).inspect_err(|_| detach(&device));
+        let mount = move || system::mount_erofs(&device, &target).inspect_err(|_| detach(&device));
         match runtime.blocking("mount EROFS", mount).await? {
             Ok(()) => return Ok(Form::Erofs),
             Err(error) => tracing::info!(%error, "the kernel does not mount EROFS, so plain FUSE is used"),
@@ -115,50 +107,6 @@ async fn mount_fuse(
     served
 }
 
-/// Linux mounts EROFS from a file since 6.12, and through a loop device since 6.4. With direct I/O, the page cache has no
-/// second copy of each file as part of the device.
-fn mount_erofs(device: &Path, target: &Path) -> io::Result<()> {
-    let mounted = match mount(device, target, "erofs", MountFlags::RDONLY, c"directio") {
-        Err(rustix::io::Errno::INVAL) => mount(device, target, "erofs", MountFlags::RDONLY, None),
-        mounted => mounted,
-    };
-    match mounted {
-        Err(rustix::io::Errno::NOTBLK) => {}
-        mounted => return Ok(mounted?),
-    }
-    let output = Command::new("losetup")
-        .args(["--find", "--show", "--read-only", "--direct-io=on"])
-        .arg(device)
-        .output()?;
-    if !output.status.success() {
-        return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned()));
-    }
-    let looped = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-    let mounted = mount(&looped, target, "erofs", MountFlags::RDONLY, None);
-    // A device in use is detached when its file system is unmounted.
-    Command::new("losetup").args(["--detach", &looped]).output()?;
-    Ok(mounted?)
-}
-
-/// Whether something is mounted on `path`. It does not wait for a FUSE server.
-pub(crate) fn is_mount_point(path: &Path) -> bool {
-    let device = |path: &Path| {
-        let found = rustix::fs::statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty()).ok()?;
-        Some((found.stx_dev_major, found.stx_dev_minor))
-    };
-    device(path).is_some_and(|own| Some(own) != path.parent().and_then(device))
-}
-
-/// Whether `path` is a FUSE mount that its server answers for. Blocks while the server hangs.
-pub(crate) fn is_served(path: &Path) -> bool {
-    rustix::fs::statfs(path).is_ok_and(|found| found.f_type == FUSE_MAGIC)
-}
-
-/// Detaches everything that is mounted on `path`. Its users keep it.
-pub(crate) fn detach(path: &Path) {
-    while unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).is_ok() {}
-}
-
 /// The root of an overlay shows the metadata of its upper directory.
 fn copy_metadata(from: &Path, to: &Path) -> io::Result<()> {
     let metadata = fs::metadata(from)?;
@@ -177,18 +125,16 @@ impl Staging {
         let path = places.find(|path| fs::create_dir(path).is_ok());
         let staging =
             Self(path.ok_or_else(|| Error::Failed("neither /run nor /tmp is writable".to_owned()))?);
-        mount("dockless", &staging.0, "tmpfs", MountFlags::empty(), c"mode=700")
-            .and_then(|()| mount_change(&staging.0, MountPropagationFlags::PRIVATE))
-            .map_err(|error| {
-                Error::Failed(format!("cannot mount: {error}; this needs the capability CAP_SYS_ADMIN"))
-            })?;
+        system::mount_private_tmpfs(&staging.0).map_err(|error| {
+            Error::Failed(format!("cannot mount: {error}; this needs the capability CAP_SYS_ADMIN"))
+        })?;
         Ok(staging)
     }
 }
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        let _: Result<(), _> = unmount(&self.0, UnmountFlags::DETACH);
+        detach(&self.0);
         let _: io::Result<()> = fs::remove_dir(&self.0);
     }
 }
@@ -210,8 +156,7 @@ impl Uncovered {
         let bind = || -> Result<Self, Error> {
             let uncovered = Self(Staging::new(runtime)?);
             fs::create_dir(uncovered.path())?;
-            mount_bind(directory, uncovered.path()).map_err(io::Error::from)?;
-            mount_change(uncovered.path(), MountPropagationFlags::PRIVATE).map_err(io::Error::from)?;
+            system::bind_privately(directory, &uncovered.path())?;
             Ok(uncovered)
         };
         bind().map(Some).map_err(|error| {
@@ -227,10 +172,6 @@ impl Uncovered {
     pub fn path(&self) -> PathBuf {
         self.0.0.join("root")
     }
-}
-
-fn mount_table() -> io::Result<String> {
-    Ok(String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned())
 }
 
 /// The image that [`mount_image`] has mounted on a directory, as `REPOSITORY@DIGEST`. `directory` must be canonical.

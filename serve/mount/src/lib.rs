@@ -10,6 +10,7 @@ pub mod pack;
 mod protocol;
 pub mod service;
 pub mod snapshotter;
+mod system;
 
 use std::io;
 

@@ -217,6 +217,7 @@ fn describe(path: &Path, relative: &Path, metadata: &fs::Metadata) -> io::Result
         _ => return Ok(None),
     };
     let size = if kind == Kind::File { metadata.len() } else { 0 };
+    let device = metadata.rdev() as rustix::fs::Dev;
     Ok(Some(Entry {
         link: if kind == Kind::Symlink {
             fs::read_link(path)?.into_os_string().into_vec()
@@ -227,7 +228,7 @@ fn describe(path: &Path, relative: &Path, metadata: &fs::Metadata) -> io::Result
         gid: metadata.gid().into(),
         mtime: metadata.mtime().max(0).cast_unsigned(),
         mtime_nanos: metadata.mtime_nsec() as u32,
-        device: (rustix::fs::major(metadata.rdev()), rustix::fs::minor(metadata.rdev())),
+        device: (rustix::fs::major(device), rustix::fs::minor(device)),
         attributes: attributes(path)?,
         ..Entry::new(relative.as_os_str().as_bytes(), kind, metadata.mode() & 0o7777, size)
     }))
@@ -244,6 +245,8 @@ fn attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     for name in list
         .split_terminator('\0')
         .filter(|name| *name != "security.selinux" && !name.starts_with("trusted.overlay."))
+        // Linux refuses to unpack the attributes of macOS.
+        .filter(|name| !name.starts_with("com.apple."))
     {
         let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
         let length = rustix::fs::lgetxattr(path, name, &mut value[..])?;

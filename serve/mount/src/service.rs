@@ -97,6 +97,7 @@ impl Service {
         }
         match Listener::bind(&socket(data)) {
             Ok(listener) => service.runtime.clone().spawn("mount service", service.accept(listener)),
+            Err(_) if !cfg!(target_os = "linux") => {}
             Err(error) => {
                 tracing::warn!(%error, "images cannot be mounted: no socket can be created in the data directory")
             }

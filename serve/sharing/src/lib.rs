@@ -7,19 +7,31 @@
 //! The server is a process of its own ([`listen`], [`Socket`]). A thread of the node must never wait for a file system
 //! that the node serves: a killed node could then not exit, and no new one could start.
 
+#![cfg_attr(
+    not(target_os = "linux"),
+    expect(dead_code, reason = "only Linux has the server, which reads the messages")
+)]
+
 mod client;
+#[cfg(target_os = "linux")]
 mod files;
+#[cfg(target_os = "linux")]
 mod inodes;
+#[cfg(target_os = "linux")]
+mod listener;
+#[cfg(target_os = "linux")]
 mod locks;
 mod message;
+#[cfg(target_os = "linux")]
 mod server;
 mod socket;
 #[cfg(test)]
 mod tests;
 
 pub use client::{Client, Link};
-pub use server::{Server, TICK};
-pub use socket::{Socket, listen};
+pub use socket::{Socket, TICK};
+#[cfg(target_os = "linux")]
+pub use {listener::listen, server::Server};
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

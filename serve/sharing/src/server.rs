@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_fuse::{Errno, Request, operation as op};
@@ -16,9 +15,6 @@ use crate::inodes::Inodes;
 use crate::lock;
 use crate::message::{ClientId, Message, Reply};
 
-/// How often the server's node calls [`Socket::tick`](crate::Socket::tick). Sessions do not age while it is away,
-/// because no client can reach the server then.
-pub const TICK: Duration = Duration::from_secs(1);
 /// The ticks without a message after which a client loses its open files and locks. A restart of its node takes less.
 pub(crate) const SESSION_TICKS: u32 = 60;
 /// Replies that are kept for each client: many times the requests that it has under way.

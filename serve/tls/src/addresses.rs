@@ -1,5 +1,7 @@
 //! The names and addresses of this machine, for its certificate.
 
+#![cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux has the tables of /proc"))]
+
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
@@ -22,17 +24,29 @@ const PROC_BYTES_MAX: usize = 256 << 10;
 /// `given` names; in this order, without duplicates.
 pub fn machine_names(disk: &dyn Disk, given: &[String]) -> Vec<String> {
     let mut names: BTreeSet<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
-    let host = read(disk, "/proc/sys/kernel/hostname");
+    let (host, addresses) = host_and_addresses(disk);
     let host = host.trim().to_ascii_lowercase();
     if is_dns_name(&host) {
         names.extend(full_names(&host, &read(disk, "/etc/hosts"), &read(disk, "/etc/resolv.conf")));
         names.insert(host);
     }
-    let v4 = local_v4(&read(disk, "/proc/net/fib_trie")).into_iter().map(IpAddr::V4);
-    let v6 = local_v6(&read(disk, "/proc/net/if_inet6")).into_iter().map(IpAddr::V6);
-    names.extend(v4.chain(v6).take(ADDRESSES_MAX).map(|address| address.to_string()));
+    names.extend(addresses.iter().take(ADDRESSES_MAX).map(|address| address.to_string()));
     names.extend(given.iter().cloned());
     names.into_iter().collect()
+}
+
+#[cfg(target_os = "linux")]
+fn host_and_addresses(disk: &dyn Disk) -> (String, Vec<IpAddr>) {
+    let v4 = local_v4(&read(disk, "/proc/net/fib_trie")).into_iter().map(IpAddr::V4);
+    let v6 = local_v6(&read(disk, "/proc/net/if_inet6")).into_iter().map(IpAddr::V6);
+    (read(disk, "/proc/sys/kernel/hostname"), v4.chain(v6).collect())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn host_and_addresses(_: &dyn Disk) -> (String, Vec<IpAddr>) {
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+    let addresses = interfaces.iter().filter(|one| !one.is_link_local()).map(if_addrs::Interface::ip);
+    (rustix::system::uname().nodename().to_string_lossy().into_owned(), addresses.collect())
 }
 
 /// Normalises the setting `tls.names`, so that two spellings of one address count as one name.

@@ -12,7 +12,6 @@ use tokio::sync::Notify;
 
 use crate::block_file::BlockFile;
 use crate::local::{Host, on_disk};
-use crate::mount_table;
 
 /// What the name of the FUSE file begins with.
 pub(crate) const FILE_PREFIX: &str = "device-";
@@ -128,7 +127,7 @@ impl Attachment {
             host.programs.run("losetup", &[&"-d", &device]).await?;
         }
         self.loop_device = None;
-        mount_table::detach(&self.file);
+        dockless_fuse::detach(&self.file);
         // This also removes the copies of the mount in other namespaces.
         let _: Result<(), Errno> = rustix::fs::unlink(&self.file);
         let Some(Served { blocks, close }) = self.served.take() else { return Ok(()) };

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -16,14 +15,14 @@ use dockless_rest::volumes::User;
 use dockless_runtime::{Runtime, timeout};
 use dockless_sharing::Socket;
 use dockless_volume::{AccessClass, Error, Volume, VolumeName, Volumes};
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::Mode;
 
 use crate::attachment::{Attachment, FILE_PREFIX};
 use crate::block_file::BlockFile;
 use crate::ext4::{self, FILES, Superblock};
 use crate::lock;
 use crate::metrics::Metrics;
-use crate::mount_table::{self, MountTable};
+use crate::mount_table::MountTable;
 use crate::programs::Programs;
 use crate::shared;
 use crate::users::{self, ID_BYTES_MAX, USERS_MAX};
@@ -309,7 +308,7 @@ impl Local {
     async fn format(&self, volume: &Volume, loop_device: &Path) -> Result<(), Error> {
         let (programs, content) = (&self.host.programs, self.directory.join("content"));
         let files = content.join(FILES);
-        mount_table::detach(&files);
+        dockless_fuse::detach(&files);
         create_directory(&self.host.runtime, &files).await?;
         for directory in [&content, &files] {
             let _: Result<(), Errno> = rustix::fs::chmod(directory, Mode::from_raw_mode(0o755));
@@ -321,7 +320,7 @@ impl Local {
             ext4::format(programs, loop_device, &content).await
         };
         let formatted = format.await;
-        mount_table::detach(&files);
+        dockless_fuse::detach(&files);
         let _: Result<(), Errno> = rustix::fs::rmdir(&files).and_then(|()| rustix::fs::rmdir(&content));
         formatted
     }
@@ -559,7 +558,15 @@ pub(crate) async fn create_directory(runtime: &Runtime, path: &Path) -> Result<(
 
 /// The path as the mount table has it. Its end need not exist.
 pub(crate) async fn canonical(runtime: &Runtime, path: &Path) -> Result<PathBuf, Error> {
+    #[cfg(not(target_os = "linux"))]
     fn resolve(path: &Path) -> io::Result<PathBuf> {
+        Ok(dockless_runtime::disk::resolve_links(path))
+    }
+    #[cfg(target_os = "linux")]
+    fn resolve(path: &Path) -> io::Result<PathBuf> {
+        use std::os::fd::AsRawFd as _;
+
+        use rustix::fs::OFlags;
         match (
             rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()),
             path.parent(),

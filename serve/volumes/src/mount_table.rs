@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::read_kernel_file;
 use dockless_volume::Error;
-use rustix::mount::UnmountFlags;
 
 /// The size of the table on a host with some hundred thousand mounts.
 const BYTES_MAX: usize = 64 << 20;
@@ -25,6 +24,10 @@ struct Mount {
 
 impl MountTable {
     pub(crate) async fn read(runtime: &Runtime) -> Result<Self, Error> {
+        if !cfg!(target_os = "linux") {
+            // No volume is ever mounted there.
+            return Ok(Self(Vec::new()));
+        }
         let disk = runtime.disk.clone();
         let read = move || read_kernel_file(&*disk, Path::new("/proc/self/mountinfo"), BYTES_MAX);
         Ok(Self::parse(&crate::local::on_disk(runtime, "read the mount table".to_owned(), read).await?))
@@ -65,11 +68,6 @@ impl MountTable {
     pub(crate) fn is_bound(&self, source: &Path, target: &Path) -> bool {
         self.device(source).is_some_and(|device| self.device(target) == Some(device))
     }
-}
-
-/// Takes a FUSE file system out of the table. That sends no request, and its users keep it.
-pub(crate) fn detach(point: &Path) {
-    while rustix::mount::unmount(point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).is_ok() {}
 }
 
 #[cfg(test)]

@@ -387,6 +387,9 @@ impl VolumeService {
 }
 
 fn may_mount() -> Result<(), Error> {
+    if !cfg!(target_os = "linux") {
+        return Err(Error::Unsupported(dockless_fuse::NEEDS_LINUX.to_owned()));
+    }
     if rustix::process::geteuid().is_root() {
         return Ok(());
     }

@@ -13,7 +13,6 @@ use dockless_volume::Error;
 
 use crate::ext4::FILES;
 use crate::local::{CONNECTION_PREFIX, Local, create_directory, on_disk};
-use crate::mount_table;
 
 /// The server's socket in the volume's directory.
 pub(crate) const SOCKET: &str = "server.sock";
@@ -106,7 +105,7 @@ pub(crate) async fn mount(local: &Arc<Local>, volume_id: &str) -> Result<(), Err
     }
     let mount = async {
         let point = local.shared();
-        mount_table::detach(&point);
+        dockless_fuse::detach(&point);
         create_directory(runtime, &point).await?;
         let options = MountOptions { source: "volume", read_only: false, trusted: false };
         let fuse =
@@ -148,7 +147,7 @@ fn serve(local: &Arc<Local>, client: Client, held: Held) {
 
 /// Removes the mount point, and waits for the clients to end. One ends when no process has its file system.
 pub(crate) async fn unmount(local: &Local, patience: Duration) {
-    mount_table::detach(&local.shared());
+    dockless_fuse::detach(&local.shared());
     // This also removes the copies of the mount in other namespaces.
     let _: Result<(), Errno> = rustix::fs::rmdir(local.shared());
     let clock = &*local.host.runtime.clock;

@@ -10,7 +10,7 @@ use super::{Machine, refused};
 use crate::failure::Failure;
 
 /// The mode of created directories. The clients of all users must be able to read them.
-const DIRECTORY_MODE: u32 = 0o755;
+const DIRECTORY_MODE: rustix::fs::RawMode = 0o755;
 
 /// The changes that a command made for one host or client. Stored in a separate file, called `own` below.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

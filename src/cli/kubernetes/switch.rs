@@ -9,7 +9,7 @@ use std::process::Command;
 use clap::Args;
 use dockless_runtime::Disk;
 use dockless_runtime::disk::{RealDisk, read_file, write_file_durable};
-use rustix::fs::Mode;
+use rustix::fs::{Mode, RawMode};
 
 use crate::cli::client_files::refused;
 use crate::cli::snapshotter::containerd::{CONFIG, output};
@@ -106,7 +106,7 @@ fn enable(name: &str, description: &str, kind: &str, words: &str) -> Result<bool
 }
 
 /// Gives a file this content and mode. Returns whether it had another content.
-fn replace(path: &Path, content: &[u8], mode: u32) -> Result<bool, Failure> {
+fn replace(path: &Path, content: &[u8], mode: RawMode) -> Result<bool, Failure> {
     let is_new = !read_file(&RealDisk, path, FILE_BYTES_MAX).is_ok_and(|old| old == content);
     let write = || -> std::io::Result<()> {
         if is_new {

@@ -4,7 +4,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rustix::fs::{MemfdFlags, memfd_create};
 use toml_edit::{Array, DocumentMut, Item, value};
 
 use crate::cli::client_files::Machine;
@@ -120,13 +119,20 @@ impl Config {
 }
 
 /// Runs `containerd config dump` for a file with this text.
+#[cfg(target_os = "linux")]
 fn dump(text: &str) -> io::Result<String> {
+    use rustix::fs::{MemfdFlags, memfd_create};
     // containerd 2 reads the file twice, so it cannot be a pipe.
     let file = memfd_create("config.toml", MemfdFlags::CLOEXEC)?;
     if rustix::io::write(&file, text.as_bytes())? < text.len() {
         return Err(io::ErrorKind::WriteZero.into());
     }
     output(Command::new("containerd").args(["--config", "/dev/stdin", "config", "dump"]).stdin(file))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn dump(_: &str) -> io::Result<String> {
+    Err(io::Error::new(io::ErrorKind::Unsupported, "containerd runs only on Linux"))
 }
 
 /// The output of a program that must succeed. The error names the program, and has its last message.

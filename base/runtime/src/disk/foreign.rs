@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-use rustix::fs::{FileType, Mode, OFlags, fstat};
+use rustix::fs::{FileType, OFlags, fstat};
 
 use super::Stat;
 
@@ -46,11 +46,11 @@ impl ForeignRoot {
     /// endless links, `InvalidInput` for a name with a NUL, `PermissionDenied`, or another error of the disk.
     pub fn open_file(&self, name: &Path) -> io::Result<ForeignFile> {
         // Checked before opening, because opening a device may already trigger it.
-        let looked = self.open_below(name, OFlags::PATH)?;
+        let looked = self.open_below(name, system::PATH_ONLY)?;
         stat_of_file(&fstat(&looked)?)?;
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
         // Writing the access time would cost more than the read.
-        let file = match self.open_below(name, flags | OFlags::NOATIME) {
+        let file = match self.open_below(name, flags | system::NO_ACCESS_TIME) {
             // Only the owner and the administrator may do that.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => self.open_below(name, flags)?,
             opened => opened?,
@@ -64,7 +64,7 @@ impl ForeignRoot {
     /// # Errors
     /// As [`ForeignRoot::open_file`].
     pub fn stat_file(&self, name: &Path) -> io::Result<Stat> {
-        stat_of_file(&fstat(self.open_below(name, OFlags::PATH)?)?)
+        stat_of_file(&fstat(self.open_below(name, system::PATH_ONLY)?)?)
     }
 
     /// Whether a file of any type has this name. Names as in [`ForeignRoot::open_file`].
@@ -72,7 +72,7 @@ impl ForeignRoot {
     /// # Errors
     /// Any error of the disk except `NotFound`.
     pub fn exists(&self, name: &Path) -> io::Result<bool> {
-        match self.open_below(name, OFlags::PATH) {
+        match self.open_below(name, system::PATH_ONLY) {
             Ok(_) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),
@@ -185,10 +185,13 @@ impl ForeignFile {
 mod system {
     //! The system calls of Linux.
 
-    use super::{Mode, OFlags, OwnedFd, Path, Stat, io};
+    use super::{OFlags, OwnedFd, Path, Stat, io};
     use crate::disk::real::read_cached;
-    use rustix::fs::{AtFlags, CWD, ResolveFlags, StatxFlags, openat2, statx};
+    use rustix::fs::{AtFlags, CWD, Mode, ResolveFlags, StatxFlags, openat2, statx};
     use rustix::io::Errno;
+
+    pub(super) const PATH_ONLY: OFlags = OFlags::PATH;
+    pub(super) const NO_ACCESS_TIME: OFlags = OFlags::NOATIME;
 
     pub(super) fn read_cached_at(
         file: &OwnedFd,
@@ -237,6 +240,9 @@ mod system {
 
     use super::{OFlags, OwnedFd, Path, Stat, io};
 
+    pub(super) const PATH_ONLY: OFlags = OFlags::empty();
+    pub(super) const NO_ACCESS_TIME: OFlags = OFlags::empty();
+
     pub(super) fn read_cached_at(_: &OwnedFd, _: &mut [u8], _: u64) -> io::Result<Option<usize>> {
         Ok(None)
     }
@@ -246,7 +252,7 @@ mod system {
     }
 
     pub(super) fn open_directory(_path: &Path) -> io::Result<OwnedFd> {
-        Err(io::ErrorKind::Unsupported.into())
+        Err(io::Error::new(io::ErrorKind::Unsupported, "only Linux can confine file access to a directory"))
     }
 
     pub(super) fn open_below(_directory: &OwnedFd, _name: &Path, _flags: OFlags) -> io::Result<OwnedFd> {

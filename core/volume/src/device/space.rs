@@ -50,7 +50,7 @@ impl OpenVolume {
         };
         let take = |left: u64| left.checked_sub(bytes / 2);
         if !self.has_chunks_of(blocks).await?
-            && self.space.grace.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err()
+            && self.space.grace.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err()
         {
             return Err(refusal.into());
         }

@@ -9,9 +9,8 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf as _, Bytes};
 use dockless_common::body::blob::ResponseBodyError;
 use dockless_common::body::sendfile::{FileRange, SENDFILE_BYTES_MIN, SendfileSlot};
-use dockless_runtime::BoxFuture;
+use dockless_runtime::{BoxFuture, tcp};
 use dockless_store::{READ_BYTES_MAX, Sent};
-use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
@@ -93,13 +92,12 @@ impl SendfileStream {
             return;
         }
         self.fast = fast;
-        let socket = SockRef::from(&self.socket);
         if fast {
-            self.usual_unsent = socket.tcp_notsent_lowat().unwrap_or(0);
+            self.usual_unsent = tcp::unsent_limit(&self.socket);
         }
         // 0 means that the socket has no limit. If it refuses the new one, it keeps the old.
         if (1..UNSENT_BYTES_FAST).contains(&self.usual_unsent) {
-            let _ = socket.set_tcp_notsent_lowat(if fast { UNSENT_BYTES_FAST } else { self.usual_unsent });
+            let _ = tcp::limit_unsent(&self.socket, if fast { UNSENT_BYTES_FAST } else { self.usual_unsent });
         }
     }
 

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use dockless_registry::LazyImage;
 use dockless_runtime::Runtime;
-use rustix::fs::{Advice, Mode, OFlags};
+
+use crate::system;
 
 /// How long spans stay in the page cache after a read, which is usually one of a burst.
 const KEPT_FOR: Duration = Duration::from_secs(2);
@@ -34,14 +35,7 @@ impl SpanFiles {
             let runtime = files.runtime.clone();
             runtime.clock.sleep(KEPT_FOR).await;
             files.is_scheduled.store(false, Ordering::Relaxed);
-            let advise = move || {
-                for path in &files.paths {
-                    // It is only advice.
-                    let _: Result<(), _> =
-                        rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
-                            .and_then(|file| rustix::fs::fadvise(file, 0, None, Advice::DontNeed));
-                }
-            };
+            let advise = move || files.paths.iter().for_each(|path| system::drop_cached_pages(path));
             let _: Result<(), _> = runtime.blocking("drop cached pages", advise).await;
         });
     }

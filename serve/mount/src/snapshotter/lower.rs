@@ -17,7 +17,7 @@ use super::unpack::unpack;
 use crate::client::Client;
 use crate::protocol::Request;
 use crate::service::CachedPin;
-use crate::{Error, kernel};
+use crate::{Error, kernel, system};
 
 /// The layers of one container that are mounted at once.
 const MOUNTED_AT_ONCE: usize = 8;
@@ -127,7 +127,7 @@ impl LowerDirectories {
             return None;
         }
         // Plain FUSE has no device, and cannot be mapped.
-        if !kernel::is_mount_point(&point.device) {
+        if !system::is_mount_point(&point.device) {
             return None;
         }
         let (store, top) = (self.store.clone(), layers.first()?.clone());
@@ -144,7 +144,7 @@ impl LowerDirectories {
         match self.mount(&point, pins, patience).await {
             // A mount of that release has no device to probe, and the holder may be serving it.
             Err(Error::NoNode(_))
-                if kernel::is_mount_point(&point.directory) && !kernel::is_mount_point(&point.device) => {}
+                if system::is_mount_point(&point.directory) && !system::is_mount_point(&point.device) => {}
             mounted => mounted?,
         }
         Ok(point.directory)
@@ -177,17 +177,17 @@ impl LowerDirectories {
     /// Whether something is mounted, and its connection still has a server.
     async fn is_alive(&self, point: &MountPoint) -> bool {
         let clock = &*self.runtime.clock;
-        if !kernel::is_mount_point(&point.directory) {
+        if !system::is_mount_point(&point.directory) {
             return false;
         }
         if clock.monotonic() < Duration::from_millis(self.unprobed_until_ms.load(Ordering::Relaxed)) {
             return true;
         }
         let path =
-            if kernel::is_mount_point(&point.device) { &point.device } else { &point.directory }.clone();
+            if system::is_mount_point(&point.device) { &point.device } else { &point.directory }.clone();
         let probe = async {
             let permit = self.probes.clone().acquire_owned().await;
-            let probe = move || (kernel::is_served(&path), permit).0;
+            let probe = move || (system::is_served(&path), permit).0;
             self.runtime.blocking("probe a mount", probe).await.unwrap_or(true)
         };
         timeout(clock, PROBE_MAX, probe).await.unwrap_or_else(|_| {

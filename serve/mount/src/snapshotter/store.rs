@@ -19,7 +19,7 @@ use dockless_runtime::{DiskFile, OpenMode, Runtime};
 use serde::{Deserialize, Serialize};
 
 use super::messages::{Commit, Create, IdMapping, Info, Kind, Timestamp, Update};
-use crate::{Error, kernel};
+use crate::Error;
 
 const INFO_FILE: &str = "info.json";
 
@@ -52,7 +52,7 @@ pub(super) struct MountPoint {
 impl MountPoint {
     /// Creates it, or detaches what is mounted there.
     pub(super) fn clear(&self) -> io::Result<()> {
-        [&self.directory, &self.device].into_iter().for_each(|path| kernel::detach(path));
+        [&self.directory, &self.device].into_iter().for_each(|path| dockless_fuse::detach(path));
         fs::create_dir_all(self.device.parent().unwrap_or(&self.device))?;
         fs::create_dir_all(&self.directory)
     }
@@ -346,12 +346,12 @@ impl Store {
 fn remove_mounts(root: &Path, directory: &Path) -> io::Result<()> {
     let mounts = root.join("mounts").join(directory.file_name().unwrap_or_default());
     let Ok(entries) = fs::read_dir(&mounts) else { return Ok(()) };
-    entries.flatten().for_each(|entry| kernel::detach(&entry.path()));
+    entries.flatten().for_each(|entry| dockless_fuse::detach(&entry.path()));
     fs::remove_dir_all(mounts)
 }
 
 fn remove_directories(root: &Path, directory: &Path) -> io::Result<()> {
-    kernel::detach(&directory.join("fs"));
+    dockless_fuse::detach(&directory.join("fs"));
     remove_mounts(root, directory)?;
     fs::remove_dir_all(directory)
 }

@@ -14,11 +14,11 @@ use std::{fs, io};
 
 use dockless_registry::index::{Content, Inode, InodeId, Tree};
 use dockless_runtime::Runtime;
-use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags};
 use tokio::runtime::Handle;
 
-use crate::Error;
 use crate::service::CachedPin;
+use crate::{Error, system};
 
 /// The bytes of a file that are copied at once.
 const CHUNK_BYTES: u64 = 1 << 20;
@@ -60,7 +60,7 @@ fn write(tasks: &Handle, CachedPin { tree, image }: &CachedPin, directory: &Path
         }
     }
     paths.iter().try_for_each(|(id, path)| set_metadata(&tree.inodes()[*id], path))?;
-    Ok(rustix::fs::syncfs(fs::File::open(directory)?).map_err(io::Error::from)?)
+    Ok(system::sync_file_system(directory)?)
 }
 
 /// Creates all names, with empty files. Returns one path of each inode. No path has a link before its last name.
@@ -80,10 +80,7 @@ fn create(tree: &Tree, directory: &Path) -> io::Result<Vec<(InodeId, PathBuf)>> 
                 }
                 (None, Content::Directory { .. }) => fs::create_dir(&path)?,
                 (None, Content::Symlink(target)) => symlink(OsStr::from_bytes(target), &path)?,
-                (None, _) => {
-                    let kind = FileType::from_raw_mode(inode.mode());
-                    rustix::fs::mknodat(CWD, &path, kind, Mode::empty(), inode.device().into())?;
-                }
+                (None, _) => system::create_node(&path, inode.mode(), inode.device())?,
             }
             positions[*id] = Some(paths.len());
             paths.push((*id, path));

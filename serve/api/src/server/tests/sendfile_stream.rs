@@ -15,7 +15,6 @@ use dockless_common::body::sendfile::{
 };
 use dockless_oci::Digest;
 use dockless_store::{Blob, BlobRead, READ_BYTES_FIRST, READ_BYTES_MAX, Sent, StoreError};
-use socket2::SockRef;
 use tokio::io::{AsyncReadExt as _, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -253,13 +252,13 @@ async fn one_range_is_due_at_a_time_and_none_is_short() {
 async fn only_fast_readers_get_a_larger_kernel_buffer() {
     let mut wire = Wire::new().await;
     let usual = 100 << 10;
-    SockRef::from(wire.stream.socket()).set_tcp_notsent_lowat(usual).unwrap();
+    dockless_runtime::tcp::limit_unsent(wire.stream.socket(), usual).unwrap();
     for (read_max, unsent) in
         [(READ_BYTES_FIRST, usual), (READ_BYTES_MAX, UNSENT_BYTES_FAST), (READ_BYTES_FIRST, usual)]
     {
         let placeholder = wire.owe_to(read_max, SENDFILE_BYTES_MIN, [], false);
         assert_eq!(wire.write(&[&placeholder]).await.unwrap(), SENDFILE_BYTES_MIN);
-        assert_eq!(SockRef::from(wire.stream.socket()).tcp_notsent_lowat().unwrap(), unsent);
+        assert_eq!(dockless_runtime::tcp::unsent_limit(wire.stream.socket()), unsent);
         wire.other.read_exact(&mut vec![0; SENDFILE_BYTES_MIN]).await.unwrap();
     }
 }
