@@ -1,15 +1,10 @@
 //! Decompresses gzip from a checkpoint: the boundary of a deflate block, with the 32 KiB of output before it.
 
-use miniz_oxide::inflate::TINFLStatus;
-use miniz_oxide::inflate::core::inflate_flags::{
-    TINFL_FLAG_HAS_MORE_INPUT, TINFL_FLAG_STOP_ON_BLOCK_BOUNDARY, TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF,
-};
-use miniz_oxide::inflate::core::{BlockBoundaryState, DecompressorOxide, decompress};
+pub(crate) use dockless_inflate::WINDOW_BYTES;
+use dockless_inflate::{Inflate, Status};
 
 use crate::{IndexError, refused};
 
-/// How far deflate refers back.
-pub(crate) const WINDOW_BYTES: usize = 32 << 10;
 /// The CRC-32 and the size at the end of a member. The layer's diff ID is checked instead.
 const TRAILER_BYTES: usize = 8;
 
@@ -40,7 +35,7 @@ enum Phase {
 
 /// Decompresses one span after the other.
 pub(crate) struct Inflater {
-    state: Box<DecompressorOxide>,
+    state: Inflate,
     phase: Phase,
     /// The window, then the output of the span.
     buffer: Vec<u8>,
@@ -54,15 +49,12 @@ pub(crate) struct Inflater {
 impl Inflater {
     /// At the beginning of a layer.
     pub(crate) fn new() -> Self {
-        let buffer = vec![0; WINDOW_BYTES];
-        Self {
-            state: Box::default(),
-            phase: Phase::Header,
-            buffer,
-            filled: WINDOW_BYTES,
-            consumed: 0,
-            members: 0,
-        }
+        Self::with(Inflate::default(), Phase::Header, 0)
+    }
+
+    fn with(state: Inflate, phase: Phase, output_bytes: usize) -> Self {
+        let buffer = vec![0; WINDOW_BYTES + output_bytes];
+        Self { state, phase, buffer, filled: WINDOW_BYTES, consumed: 0, members: 0 }
     }
 
     /// Decompresses up to `length` bytes from a checkpoint.
@@ -72,28 +64,21 @@ impl Inflater {
         input: &[u8],
         length: usize,
     ) -> Result<Self, IndexError> {
-        let bit_buf = (u16::from(checkpoint.byte) >> (8 - checkpoint.bits)) as u8;
-        let state =
-            BlockBoundaryState { num_bits: checkpoint.bits, bit_buf, ..BlockBoundaryState::default() };
-        let state = Box::new(DecompressorOxide::from_block_boundary_state(&state));
-        let mut buffer = vec![0; WINDOW_BYTES + length];
-        buffer[..WINDOW_BYTES].copy_from_slice(window);
-        let mut inflater = Self { state, phase: Phase::Blocks, buffer, ..Self::new() };
+        let window = window.try_into().map_err(|_| IndexError::Damaged)?;
+        let state = Inflate::at_block(checkpoint.bits, checkpoint.byte, window);
+        let mut inflater = Self::with(state, Phase::Blocks, length);
         while let Pause::Block(_) = inflater.run(input)? {}
         Ok(inflater)
     }
 
     /// Continues in `input`, which holds the span from its first byte.
     pub(crate) fn run(&mut self, input: &[u8]) -> Result<Pause, IndexError> {
-        const FLAGS: u32 = TINFL_FLAG_HAS_MORE_INPUT
-            | TINFL_FLAG_STOP_ON_BLOCK_BOUNDARY
-            | TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF;
         loop {
             let rest = &input[self.consumed..];
             match self.phase {
                 Phase::Header => {
                     let Some(length) = header_bytes(rest)? else { return Ok(Pause::InputUsedUp) };
-                    self.state.init();
+                    self.state.reset();
                     (self.consumed, self.members, self.phase) =
                         (self.consumed + length, self.members + 1, Phase::Blocks);
                     return Ok(Pause::Block(0));
@@ -103,15 +88,16 @@ impl Inflater {
                     (self.consumed, self.phase) = (self.consumed + TRAILER_BYTES, Phase::Header)
                 }
                 Phase::Blocks => {
-                    let (status, read, written) =
-                        decompress(&mut self.state, rest, &mut self.buffer, self.filled, FLAGS);
+                    let (status, read, written) = self.state.run(rest, &mut self.buffer[self.filled..]);
                     (self.consumed, self.filled) = (self.consumed + read, self.filled + written);
-                    match (status, self.state.block_boundary_state()) {
-                        (TINFLStatus::BlockBoundary, Some(state)) => return Ok(Pause::Block(state.num_bits)),
-                        (TINFLStatus::Done, _) => self.phase = Phase::Trailer,
-                        (TINFLStatus::NeedsMoreInput, _) => return Ok(Pause::InputUsedUp),
-                        (TINFLStatus::HasMoreOutput, _) => return Ok(Pause::OutputFull),
-                        _ => return Err(refused("cannot be decompressed: its gzip data is damaged")),
+                    match status {
+                        Status::Block(bits) => return Ok(Pause::Block(bits)),
+                        Status::Ended => self.phase = Phase::Trailer,
+                        Status::Blocked if self.filled == self.buffer.len() => return Ok(Pause::OutputFull),
+                        Status::Blocked => return Ok(Pause::InputUsedUp),
+                        Status::Damaged => {
+                            return Err(refused("cannot be decompressed: its gzip data is damaged"));
+                        }
                     }
                 }
             }
@@ -123,7 +109,7 @@ impl Inflater {
         self.buffer.resize(self.buffer.len() + bytes, 0);
     }
 
-    /// The output before the span.
+    /// The output before the span. Only the builder keeps it.
     pub(crate) fn window(&self) -> &[u8] {
         &self.buffer[..WINDOW_BYTES]
     }

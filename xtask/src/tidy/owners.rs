@@ -9,6 +9,7 @@ use super::source::{RustFile, words};
 const PACKAGES: &[(&[&str], &[&str])] = &[
     (&["redb"], &["core/meta"]),
     (&["aws-lc-sys"], &["base/sha256"]),
+    (&["libz-rs-sys"], &["base/inflate"]),
     (
         &["reqwest"],
         &[
