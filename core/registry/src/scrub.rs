@@ -61,6 +61,14 @@ pub struct ScrubStatus {
     pub damaged: Vec<Digest>,
 }
 
+impl ScrubStatus {
+    fn note_damaged(&mut self, digest: &Digest) {
+        if self.damaged.len() < DAMAGED_MAX && !self.damaged.contains(digest) {
+            self.damaged.push(digest.clone());
+        }
+    }
+}
+
 /// Runs a pass whenever one is due, until the shutdown or until the registry is dropped.
 pub(crate) async fn run(
     scrubber: Weak<Scrubber>,
@@ -144,6 +152,7 @@ impl Scrubber {
                         return Err(error);
                     }
                     tracing::error!(%digest, %error, "the scrub cannot read a blob, and goes on without it");
+                    status.note_damaged(&digest);
                 }
                 job.advance(1);
                 status.after = Some(digest);
@@ -186,15 +195,15 @@ impl Scrubber {
         read: Result<Option<u64>, StoreError>,
         status: &mut ScrubStatus,
     ) -> Result<(), Error> {
+        let size = match read {
+            Err(StoreError::Damaged(_)) => None,
+            read => read?,
+        };
         status.damaged.retain(|damaged| damaged != digest);
-        match read {
-            Ok(Some(bytes)) => {
-                status.blobs += 1;
-                status.bytes += bytes;
-                return Ok(());
-            }
-            Ok(None) | Err(StoreError::Damaged(_)) => {}
-            Err(error) => return Err(error.into()),
+        if let Some(bytes) = size {
+            status.blobs += 1;
+            status.bytes += bytes;
+            return Ok(());
         }
         let holders = self.local.view()?.blob_holders(digest, None, HOLDERS_MAX)?;
         if holders.is_empty() {
@@ -208,9 +217,7 @@ impl Scrubber {
                 return Ok(());
             }
         }
-        if status.damaged.len() < DAMAGED_MAX {
-            status.damaged.push(digest.clone());
-        }
+        status.note_damaged(digest);
         Ok(())
     }
 

@@ -220,3 +220,21 @@ fn a_damaged_blob_is_reported_until_it_is_pushed_again() {
     assert_eq!(machine.run(machine.registry.scrub_status()).unwrap().damaged, []);
     assert_eq!(machine.blob("a", &damaged).unwrap(), &b"damaged by the disk"[..]);
 }
+
+#[test]
+fn the_scrub_goes_on_behind_a_blob_that_cannot_be_opened() {
+    let settings = Settings { data_directory: Some(DATA.into()), ..Settings::default() };
+    let machine = Machine::durable(Simulation::new(7), settings);
+    let first = [b"x", b"y", b"z"].map(|bytes| machine.push_blob("a", bytes)).into_iter().min().unwrap();
+    machine.lose_file(&first);
+    machine.simulation.disk().create_dir_all(&blob_file(&first)).unwrap();
+    machine.simulation.run_for(Duration::from_secs(700));
+    assert_eq!(
+        machine.run(machine.registry.scrub_status()).unwrap().finished_ms,
+        None,
+        "it may be an outage"
+    );
+    machine.simulation.run_for(Duration::from_secs(1300));
+    let status = machine.run(machine.registry.scrub_status()).unwrap();
+    assert_eq!((status.blobs, status.finished_ms.is_some()), (2, true));
+}

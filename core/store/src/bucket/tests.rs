@@ -219,3 +219,15 @@ async fn read_ahead_follows_the_announced_range_and_the_budget() {
     let blob = scene.store.open(&digest).await.unwrap().unwrap();
     assert!(read(&blob, 0, 9 << 20, 100_000).await.unwrap() == bytes);
 }
+
+#[tokio::test]
+async fn blobs_that_begin_with_the_same_byte_are_deleted_independently() {
+    let scene = scene().await;
+    let blobs = (0..).map(|seed| content(seed, 16)).map(|bytes| (Digest::sha256(&bytes), bytes));
+    let blobs: Vec<_> = blobs.filter(|(digest, _)| digest.hex().starts_with("00")).take(2).collect();
+    let [(busy, _), (digest, bytes)] = &blobs[..] else { unreachable!() };
+    push(&*scene.store, bytes, digest).await.unwrap();
+    let _busy = scene.store.lock(busy).await;
+    let deleting = scene.store.delete(std::slice::from_ref(digest));
+    assert_eq!(timeout(&*Runtime::real().clock, Duration::from_secs(60), deleting).await, Ok(Ok(16)));
+}

@@ -14,6 +14,9 @@ use crate::error::StoreError;
 /// Bytes that are read before each pause.
 const STEP_BYTES: u64 = 1 << 20;
 
+/// A shorter read counts as this many bytes, for the seek that it costs.
+const SEEK_BYTES: u64 = 64 << 10;
+
 impl FilesystemStore {
     /// As [`BlobStore::scrub`](crate::BlobStore::scrub).
     pub(super) async fn read_again(&self, digest: &Digest, rate: u64) -> Result<Option<u64>, StoreError> {
@@ -24,7 +27,6 @@ impl FilesystemStore {
         };
         let opened = self.context.runtime.blocking("check a blob", open).await??;
         let Some((file, before)) = opened else { return Ok(None) };
-        let pause = Duration::from_millis(STEP_BYTES * 1000 / rate.max(1));
         let (mut hasher, mut offset) = (Hasher::new(digest.algorithm()), 0);
         while offset < before.size {
             let length = (before.size - offset).min(STEP_BYTES);
@@ -37,6 +39,7 @@ impl FilesystemStore {
                 Err(error) => return Err(error.into()),
             }
             offset += length;
+            let pause = Duration::from_micros(length.max(SEEK_BYTES) * 1_000_000 / rate.max(1));
             self.context.runtime.clock.sleep(pause).await;
         }
         if hasher.finish() == *digest {
