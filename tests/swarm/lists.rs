@@ -53,3 +53,39 @@ async fn more_than_a_hundred_referrers_of_another_member_are_listed() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tag_list_of_several_pages_is_complete_or_refused() {
+    let a = member(187, None, &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
+    let (image, client) = (ImageBuilder::new(1).build(), a.client());
+    client.push_image("app", Some("first"), &image).await;
+    for round in 0..12 {
+        let tags: Vec<String> = (0..100).map(|number| format!("tag=v{round}-{number}")).collect();
+        let reference = format!("{}?{}", image.manifest.digest, tags.join("&"));
+        client.push_manifest("app", &reference, &image.manifest).await;
+    }
+    let b =
+        member(187, Some(a.port), &[("DOCKLESS_SWARM_COPIES", "1"), ("DOCKLESS_SWARM_ROLE", "cache")], &[]);
+    b.knows(1).await;
+    crate::cluster::until("the tags are not listed", async || {
+        let answer = b.client().get("/v2/app/tags/list").send().await;
+        let is_whole = answer.status == 200 && answer.header("warning").is_none();
+        assert!(!is_whole || answer.json()["tags"].as_array().unwrap().len() == 1201);
+        is_whole
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cache_refuses_a_tag_list_while_the_only_holder_is_silent() {
+    let a = member(188, None, &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
+    let b =
+        member(188, Some(a.port), &[("DOCKLESS_SWARM_COPIES", "1"), ("DOCKLESS_SWARM_ROLE", "cache")], &[]);
+    b.knows(1).await;
+    let image = ImageBuilder::new(1).build();
+    a.client().push_image("app", Some("v1"), &image).await;
+    a.client().push_manifest("app", "v2", &image.manifest).await;
+    pull(&b.client(), "app", "v1", &image).await;
+    a.process.signal(Signal::STOP);
+    b.client().get("/v2/app/tags/list").send().await.expect(503);
+}

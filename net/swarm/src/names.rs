@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_overlay::{Findings, Leasing, Purpose};
+use dockless_overlay::{Claim, Findings, Leasing, Purpose};
 use dockless_registry::{Freshness, NamesError};
 use dockless_runtime::Lru;
 use dockless_transport::Member;
@@ -46,6 +46,12 @@ struct NameLookup {
     found: Findings,
     /// Members that have more names than they have sent.
     unfinished: Vec<Member>,
+}
+
+impl NameLookup {
+    fn partial(self) -> Self {
+        Self { freshness: Freshness::Partial, is_reusable: false, ..self }
+    }
 }
 
 /// What this node knows about the names on other members, beyond its ledger.
@@ -128,17 +134,47 @@ impl NameResolver {
         let mut may_repeat = true;
         loop {
             let mut lookup = self.look_up_once(subject).await;
-            if lookup.unfinished.is_empty() || subject.names.is_some() {
+            if subject.names.is_some() {
                 return lookup;
             }
             let members = std::mem::take(&mut lookup.unfinished);
+            if members.is_empty() {
+                return self.unless_holders_are_silent(subject.repository, lookup);
+            }
             match Box::pin(self.long_lists.read(subject.repository, members, subject.merged.is_none())).await
             {
                 Arrival::Complete => return lookup,
                 Arrival::Earlier if may_repeat => (may_repeat, subject.merged) = (false, Some(&*self.merged)),
-                _ => return NameLookup { freshness: Freshness::Partial, is_reusable: false, ..lookup },
+                _ => return lookup.partial(),
             }
         }
+    }
+
+    /// A node that has only pulled from a repository knows few of its names. If all replica holders are connected and
+    /// silent, their first page may have been too long for the link.
+    fn unless_holders_are_silent(&self, repository: &RepositoryName, lookup: NameLookup) -> NameLookup {
+        let silent = self.silent_holders(&lookup, &BTreeSet::new());
+        let mut holders = lookup.found.holders.iter().filter(|(_, claim)| **claim >= Claim::Replica);
+        if silent.len() < self.peers.sharing.settings.copies
+            || holders.any(|(node, _)| !silent.contains(node))
+            || self.peers.registry.is_mirrored(repository)
+            || self.locator.claim(repository) >= Some(Claim::Replica)
+        {
+            return lookup;
+        }
+        self.long_lists.start(repository, silent.iter().map(|node| self.peers.member(node)).collect(), false);
+        lookup.partial()
+    }
+
+    /// The connected replica holders that have not answered a lookup, or are among the `failed`.
+    fn silent_holders(&self, lookup: &NameLookup, failed: &BTreeSet<NodeId>) -> Vec<NodeId> {
+        let holders = lookup.found.holders.iter().filter(|(_, claim)| **claim >= Claim::Replica);
+        holders.map(|(node, _)| *node).filter(|node| self.has_not_answered(lookup, failed, node)).collect()
+    }
+
+    fn has_not_answered(&self, lookup: &NameLookup, failed: &BTreeSet<NodeId>, node: &NodeId) -> bool {
+        let is_silent = lookup.coverage.silent.contains(node) && self.peers.statuses.silent().contains(node);
+        (is_silent || failed.contains(node)) && self.peers.member(node).is_reachable()
     }
 
     async fn look_up_once(&self, subject: LookupRequest<'_>) -> NameLookup {

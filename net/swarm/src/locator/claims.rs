@@ -94,7 +94,7 @@ impl Locator {
     }
 
     /// What this node has of a repository.
-    pub(super) fn claim(&self, repository: &RepositoryName) -> Option<Claim> {
+    pub(crate) fn claim(&self, repository: &RepositoryName) -> Option<Claim> {
         let of_engine = lock(&self.claims.of_engines).contains(repository).then_some(Claim::Engine);
         let usage = self.peers.registry.snapshot().and_then(|view| Ok(view.usage(repository)?));
         let has_images = usage.is_ok_and(|usage| usage.manifests > 0);

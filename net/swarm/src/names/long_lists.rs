@@ -57,18 +57,17 @@ impl LongLists {
         Arc::new(Self { peers, merged, running: Mutex::default(), permits: Semaphore::new(AT_ONCE) })
     }
 
-    /// Reads the lists of members, unless that is under way, and waits a while for them. With `is_full`, also the names
-    /// that were merged before.
-    pub(super) async fn read(
+    /// Begins to read the lists of members, unless that is under way. With `is_full`, also the names that were merged
+    /// before. Returns how they will have arrived once they are complete.
+    pub(super) fn start(
         self: &Arc<Self>,
         repository: &RepositoryName,
         members: Vec<Member>,
         is_full: bool,
-    ) -> Arrival {
-        let (mut arrival, mut lists) = (Arrival::Complete, Vec::new());
+    ) -> (Arrival, Vec<Completion>) {
+        let (mut arrival, mut lists, mut running) = (Arrival::Complete, Vec::new(), lock(&self.running));
+        running.retain(|_, list| list.has_changed().is_ok());
         for member in members {
-            let mut running = lock(&self.running);
-            running.retain(|_, list| list.has_changed().is_ok());
             let key = (repository.clone(), member.node);
             if let Some(list) = running.get(&key) {
                 arrival = Arrival::Earlier;
@@ -78,9 +77,20 @@ impl LongLists {
                 running.insert(key, list.clone());
                 lists.push(list);
             } else {
-                return Arrival::Unfinished;
+                return (Arrival::Unfinished, Vec::new());
             }
         }
+        (arrival, lists)
+    }
+
+    /// Like [`LongLists::start`], and waits a while for them.
+    pub(super) async fn read(
+        self: &Arc<Self>,
+        repository: &RepositoryName,
+        members: Vec<Member>,
+        is_full: bool,
+    ) -> Arrival {
+        let (arrival, mut lists) = self.start(repository, members, is_full);
         let all = async {
             for list in &mut lists {
                 if list.wait_for(|is_complete| *is_complete).await.is_err() {

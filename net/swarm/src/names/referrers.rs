@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Index, Reference, RepositoryName};
-use dockless_overlay::{ANSWERS_REUSED_FOR, Claim};
+use dockless_overlay::ANSWERS_REUSED_FOR;
 use dockless_registry::{Error, NamesError};
 use dockless_runtime::timeout;
 use futures_util::StreamExt as _;
@@ -74,14 +74,9 @@ impl NameResolver {
 
     /// Whether connected members that did not respond may have the only replicas of a referrer.
     fn may_hide_referrers(&self, lookup: &NameLookup, failed: &BTreeSet<NodeId>) -> bool {
-        let is_missing = |node: &NodeId| {
-            let is_silent =
-                lookup.coverage.silent.contains(node) && self.peers.statuses.silent().contains(node);
-            (is_silent || failed.contains(node)) && self.peers.member(node).is_reachable()
-        };
-        let holders =
-            lookup.found.holders.iter().filter(|(node, claim)| **claim >= Claim::Replica && is_missing(node));
-        holders.count() >= self.peers.sharing.settings.copies || lookup.found.writers.iter().any(is_missing)
+        let is_missing = |node: &NodeId| self.has_not_answered(lookup, failed, node);
+        self.silent_holders(lookup, failed).len() >= self.peers.sharing.settings.copies
+            || lookup.found.writers.iter().any(is_missing)
     }
 
     async fn referrers_on(
