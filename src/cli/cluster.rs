@@ -1,6 +1,7 @@
 //! `dockless cluster`: nodes with one agreed state.
 
 use clap::{Args, Subcommand};
+use dockless_meta::Replica;
 use dockless_rest::nodes::{ClusterStatus, JoinToken, RemoveNode};
 
 use super::admin_client::{NoArguments, Received};
@@ -117,7 +118,9 @@ impl Cluster {
             }
             Commands::Token(_) => return join_command(client.get("cluster/token").await?),
             Commands::Join(join) => {
-                client.post("cluster/join", &JoinToken { token: join.token.clone() }).await?
+                let body = JoinToken { token: join.token.clone() };
+                client.wait_for_jobs();
+                super::jobs::follow(node, Replica::INSTALL_JOB, client.post("cluster/join", &body)).await?
             }
             Commands::Remove(remove) => {
                 let body = RemoveNode { node: remove.name.clone(), force: remove.force };

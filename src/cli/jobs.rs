@@ -7,7 +7,7 @@ use dockless_runtime::Runtime;
 
 use super::NodeArgs;
 use super::progress::Progress;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::output;
 
 /// How often the node is asked.
@@ -36,15 +36,19 @@ async fn watch(node: &NodeArgs, name: &str) -> Result<(), Failure> {
     clock.sleep(LOOK_EVERY).await;
     let (mut client, progress) = (node.connect().await?, Progress::of_text());
     loop {
-        let answer = match client.get_optional("jobs").await {
+        let mut answer = client.get_optional("jobs").await;
+        if answer.is_err() {
             // A proxy may have closed the connection.
-            Err(_) => {
-                client = node.connect().await?;
-                client.get_optional("jobs").await?
-            }
-            Ok(answer) => answer,
+            client = node.connect().await?;
+            answer = client.get_optional("jobs").await;
+        }
+        let jobs = match answer {
+            Ok(Some(Jobs { jobs })) => jobs,
+            Ok(None) => return Ok(()),
+            Err(failure) if failure.exit == Exit::Unreachable => return Err(failure),
+            // A node that joins a cluster may refuse it.
+            Err(_) => Vec::new(),
         };
-        let Some(Jobs { jobs }) = answer else { return Ok(()) };
         if let Some(job) = most_active(&jobs, name)? {
             progress.begin(job.to_string());
         }

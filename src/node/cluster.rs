@@ -156,7 +156,7 @@ async fn answer(
                 Ok(body) => body,
                 Err(error) => return Ok(Some(invalid_body(&error))),
             };
-            cluster.join(token.parse()?).await?;
+            cluster.join_with_state(token.parse()?).await?;
             json(&cluster.status().await)
         }
         "rotate" if writing => json(&JoinToken { token: cluster.rotate().await?.to_string() }),

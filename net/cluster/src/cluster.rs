@@ -40,8 +40,11 @@ const BACKLOG: u32 = 1_024;
 /// How long the first member may take to become the leader.
 const FOUNDED_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long a node may take to join before the command says that it goes on.
+/// How long a node may take to join, or to make further progress, before its caller is told that it goes on.
 const JOINED_WITHIN: Duration = Duration::from_secs(50);
+
+/// How long a leader that has contacted a joining node may take to write its state, of which that node sees nothing.
+const STATE_WRITTEN_WITHIN: Duration = Duration::from_secs(600);
 
 /// How long another node may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -385,10 +388,37 @@ impl Cluster {
         }
         self.enter(&identity, Begin::Joiner).await?;
         let member = self.member().ok_or(ClusterError::Alone)?;
-        let is_settled = |members: Members| members.voters.len() == 1 && members.is_voter(member.id);
-        let has_joined = || member.check().is_ok() && member.applied_members().is_some_and(is_settled);
-        if !member.wait_until(JOINED_WITHIN, has_joined).await {
+        if !member.wait_until(JOINED_WITHIN, || has_joined(&member)).await {
             return Err(ClusterError::Waiting("it takes longer than 50 seconds".to_owned()));
+        }
+        member.survey().await;
+        Ok(())
+    }
+
+    /// Joins as [`Cluster::join`] does, and waits for as long as the state of a large cluster keeps arriving.
+    ///
+    /// # Errors
+    /// As [`Cluster::join`].
+    pub async fn join_with_state(self: &Arc<Self>, token: Token) -> Result<(), ClusterError> {
+        match self.join(token).await {
+            Err(ClusterError::Waiting(_)) => {}
+            joined => return joined,
+        }
+        let (member, clock) = (self.member().ok_or(ClusterError::Alone)?, &self.runtime.clock);
+        let (mut advanced, mut applied) = (clock.monotonic().saturating_sub(JOINED_WITHIN), 0);
+        while !member.wait_until(ASK_EVERY, || has_joined(&member)).await {
+            let jobs = self.runtime.jobs.list();
+            let is_arriving =
+                jobs.iter().any(|job| job.name == Replica::INSTALL_JOB && job.idle < JOINED_WITHIN);
+            let has_applied = std::mem::replace(&mut applied, member.applied()) < applied;
+            if is_arriving || has_applied && member.check().is_err() {
+                advanced = clock.monotonic();
+            }
+            let awaits_state = applied == 0 && member.has_heard_leader();
+            let patience = if awaits_state { STATE_WRITTEN_WITHIN } else { JOINED_WITHIN };
+            if clock.monotonic() >= advanced + patience || member.stopping.is_requested() {
+                return Err(ClusterError::Waiting(format!("no progress for {} seconds", patience.as_secs())));
+            }
         }
         member.survey().await;
         Ok(())
@@ -730,4 +760,10 @@ pub(crate) fn bind(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>, Cluster
         }
     }
     Ok(listeners)
+}
+
+/// Whether a node follows its cluster as a voter.
+fn has_joined(member: &Member) -> bool {
+    let is_settled = |members: Members| members.voters.len() == 1 && members.is_voter(member.id);
+    member.check().is_ok() && member.applied_members().is_some_and(is_settled)
 }

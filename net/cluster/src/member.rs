@@ -130,7 +130,7 @@ pub(crate) struct Member {
     pub(crate) peers: Arc<Peers>,
     pub(crate) raft: Raft,
     pub(crate) log: RaftLog,
-    log_hold: Arc<LogHold>,
+    pub(crate) log_hold: Arc<LogHold>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) tickets: Arc<Tickets>,
     /// The term of the last applied entry.
@@ -321,6 +321,11 @@ impl Member {
         let metrics = metrics.borrow_watched();
         let leader = metrics.vote.leader_id;
         (metrics.vote.committed && metrics.current_leader == Some(leader.node_id)).then_some(leader)
+    }
+
+    /// Whether a leader has contacted this node, which may not know the members yet.
+    pub(crate) fn has_heard_leader(&self) -> bool {
+        self.raft.metrics().borrow_watched().vote.committed
     }
 
     /// The members of the cluster.

@@ -306,7 +306,7 @@ impl Member {
             disk.open(&place, OpenMode::CreateNewPrivate)
         };
         let file = self.runtime.blocking("raft-install", make).await.map_err(io::Error::other)??;
-        let job = self.runtime.job("receiving the state of the cluster");
+        let job = self.runtime.job(Replica::INSTALL_JOB);
         job.begin_step("bytes received", Some(bytes));
         let mut received = 0;
         while received < bytes {

@@ -311,3 +311,25 @@ async fn founders_begin_one_cluster_by_themselves_and_keep_the_images_of_one() {
     third.has("after", "two").await;
     assert_eq!(second.cluster.status().await.members.len(), 3);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_is_not_cut_while_a_snapshot_is_on_its_way() {
+    use openraft::async_runtime::watch::WatchReceiver as _;
+
+    let node = Node::start().await;
+    node.cluster.create().await.unwrap();
+    let member = node.cluster.member().unwrap();
+    // The raft cuts its log only up to its latest snapshot.
+    let may_cut =
+        |index| member.raft.metrics().borrow_watched().snapshot.is_some_and(|last| last.index >= index);
+    let hold = member.log_hold.for_snapshot();
+    let index = node.set("held", "one").await;
+    for number in 0..20 {
+        member.raft.trigger().snapshot().await.unwrap();
+        node.set("later", &number.to_string()).await;
+    }
+    assert!(!may_cut(index));
+    drop(hold);
+    member.raft.trigger().snapshot().await.unwrap();
+    until("the log is never cut", || may_cut(index)).await;
+}

@@ -50,8 +50,8 @@ impl std::fmt::Debug for Replica {
 }
 
 impl Replica {
-    /// The name of the job of [`Replica::install`].
-    pub const INSTALL_JOB: &str = "installing the state of the cluster";
+    /// The name of the job of [`Replica::install`], and of the transfer before it.
+    pub const INSTALL_JOB: &str = "receiving the state of the cluster";
 
     /// Opens the tables in the directory of a ledger. The caller makes sure that nobody else has them open.
     ///
