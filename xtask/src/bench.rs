@@ -25,6 +25,7 @@ mod pieces;
 mod pushes;
 mod report;
 mod rows;
+mod scale;
 mod seed;
 mod servers;
 mod starts;
@@ -39,7 +40,7 @@ use table::Table;
 type Measure = fn(&Path, &Plan, &mut Table) -> Result<(), String>;
 
 /// The groups of rows. Their titles are also the headings of `docs/benchmarks/methods.md`.
-const GROUPS: [(&str, Measure); 18] = [
+const GROUPS: [(&str, Measure); 19] = [
     ("Pulls", rows::request_rows),
     ("Pushes", rows::push_rows),
     ("Container engines", engines::rows),
@@ -47,6 +48,7 @@ const GROUPS: [(&str, Measure); 18] = [
     ("Size and start", starts::rows),
     ("Console and REST API", console::rows),
     ("Garbage collection", collecting::rows),
+    ("Large registries", scale::rows),
     ("Swarm", swarm::rows),
     ("One layer for many hosts", pieces::rows),
     ("One image for many hosts", images::rows),
