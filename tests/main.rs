@@ -5,6 +5,8 @@ mod access;
 #[cfg(test)]
 mod agents;
 #[cfg(test)]
+mod arm64;
+#[cfg(test)]
 mod bad_input;
 #[cfg(test)]
 mod cli;

@@ -6,7 +6,10 @@
 )]
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
+mod architecture;
 mod bench;
+mod binary;
+mod cross;
 mod image;
 mod package;
 mod pages;
@@ -31,13 +34,19 @@ const USAGE: &str = "usage: cargo xtask <command>
                     faults: many seeds and kills, large swarms, upgrades; discovery: lookups among many nodes;
                     volumes: databases on volumes under faults; needs root;
                     kubernetes: the Helm chart on a real Kubernetes; needs root;
-                    installs: the image and the package as they ship, and cargo install; needs root
+                    installs: the image and the package as they ship, and cargo install; needs root;
+                    platforms: `cross`, then the arm64 binary under qemu
+  cross [arm64|macos]  builds for arm64 and checks for macOS, with the oldest Rust that is supported; needs micromamba
   bench [KEY=VALUE]...  this registry against its peers, interleaved; writes docs/benchmarks/; most of an hour with rounds=1;
                     needs root. rounds=3 seconds=2 large_mib=1024 mbit=50 hosts=16 build=yes only=WORD output=DIR
-  image             the node as a container image, target/image/dockless.tar, for docker load, podman load and skopeo,
-                    and its static binary beside it; no engine is needed to make them. --profile=dev is built in less time; --json
-  package           the node as a Debian package with its service, manual and completions, target/package/;
-                    --profile=dev is built in less time";
+  image             the node as one container image for amd64 and arm64, target/image/dockless.tar, for docker load,
+                    podman load and skopeo, and its static binaries beside it; no engine is needed to make them. --json
+  package           the node as Debian packages with its service, manual and completions, target/package/
+
+image and package build for each architecture whose compilers are installed, and take these arguments:
+  --architecture=NAME  build for amd64 or arm64, and fail without its compilers; can be repeated
+  --binary=FILE        take this binary instead of building; once for each architecture
+  --profile=dev        build in less time";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -52,6 +61,7 @@ fn main() -> ExitCode {
         ["test"] => test::quick(&root),
         ["test", "--clients" | "--clients=all"] => test::with_clients(&root, || Ok(())),
         ["test", "--long", rest @ ..] => test::long::run(&root, rest),
+        ["cross", rest @ ..] => cross::run(&root, rest),
         ["bench", rest @ ..] => bench::run(&root, rest),
         ["image", rest @ ..] => test::target(&root).and_then(|target| image::run(&root, &target, rest)),
         ["package", rest @ ..] => test::target(&root).and_then(|target| package::run(&root, &target, rest)),

@@ -1,10 +1,11 @@
-//! `cargo xtask package`: writes a Debian package with the node, its service, its manual and its completions.
+//! `cargo xtask package`: writes a Debian package for each architecture, with the node, its service, its manual and its completions.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::image;
+use crate::architecture::Architecture;
+use crate::binary::{Binary, Linking, Selection, is_optimised};
 use crate::program::Program;
 
 /// The version of the package: that of the product, and a number that counts changes of the packaging alone.
@@ -33,51 +34,43 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("fish", "usr/share/fish/vendor_completions.d/dockless.fish"),
 ];
 
-/// `cargo xtask package [--profile=dist]`.
+/// `cargo xtask package`, with the arguments of a [`Selection`].
 pub(crate) fn run(root: &Path, target: &Path, words: &[&str]) -> Result<(), String> {
-    let profile = match words {
-        [] => image::SHIPPING_PROFILE,
-        [word] => {
-            word.strip_prefix("--profile=").filter(|name| !name.is_empty()).ok_or_else(|| unknown(word))?
-        }
-        [_, word, ..] => return Err(unknown(word)),
-    };
-    let messages = Program::cargo(root)
-        .arguments(["build", "--locked", "--package=dockless", "--profile", profile])
-        .arguments(["--message-format=json-render-diagnostics"])
-        .output()?;
-    let path = path(target, profile)?;
-    write(root, &path, &image::executable(&messages)?, profile)?;
-    println!("next: sudo apt install {}", path.display());
+    let asked = Selection::parse(words)?;
+    let binaries = asked.binaries(root, Linking::Dynamic)?;
+    for binary in &binaries {
+        let path = path(target, asked.profile, binary.architecture)?;
+        // Manual and completions are the same for all, and the first binary is the one that this machine can run.
+        write(root, &path, binary, &Node::of(&binaries[0])?, asked.profile)?;
+        println!("next, on {}: sudo apt install {}", binary.architecture.name, path.display());
+    }
     Ok(())
 }
 
-fn unknown(word: &str) -> String {
-    format!("unknown argument {word:?}; expected --profile=NAME")
-}
-
-/// The path of the package for a profile, in cargo's target directory.
-pub(crate) fn path(target: &Path, profile: &str) -> Result<PathBuf, String> {
-    let name = if image::is_optimised(profile) {
-        format!("dockless_{VERSION}_{}.deb", image::architecture()?)
-    } else {
+/// The path of a package, in cargo's target directory.
+pub(crate) fn path(target: &Path, profile: &str, architecture: Architecture) -> Result<PathBuf, String> {
+    let name = if is_optimised(profile) {
+        format!("dockless_{VERSION}_{}.deb", architecture.name)
+    } else if architecture == Architecture::own()? {
         format!("dockless-{profile}.deb")
+    } else {
+        format!("dockless-{profile}-{}.deb", architecture.name)
     };
     Ok(target.join("package").join(name))
 }
 
 /// Writes the package of `binary` to `path`.
-fn write(root: &Path, path: &Path, binary: &Path, profile: &str) -> Result<(), String> {
+fn write(root: &Path, path: &Path, binary: &Binary, node: &Node<'_>, profile: &str) -> Result<(), String> {
     let staging = Staging { folder: path.with_extension("root") };
     if staging.folder.exists() {
         fs::remove_dir_all(&staging.folder).map_err(|error| staging.failed(&error))?;
     }
     let time = Program::new("git", "the Debian package git").within(root);
     let time = time.arguments(["log", "-1", "--format=%ct"]).output()?;
-    let binary_bytes = fs::read(binary).map_err(|error| format!("{}: {error}", binary.display()))?;
-    let depends = libc(&binary_bytes)?;
-    let installed = staging.add("usr/bin/dockless", 0o755, &binary_bytes)?;
-    Program::new("strip", "the Debian package binutils").arguments([&installed]).run()?;
+    let depends = libc(&binary.bytes)?;
+    let installed = staging.add("usr/bin/dockless", 0o755, &binary.bytes)?;
+    let source = "the Debian package binutils, or binutils-PROCESSOR-linux-gnu for another architecture";
+    Program::new(&binary.architecture.tool("strip"), source).arguments([&installed]).run()?;
     let mut configuration = String::new();
     for (from, to) in FILES {
         staging.add(to, 0o644, &read(&root.join(from))?)?;
@@ -86,7 +79,7 @@ fn write(root: &Path, path: &Path, binary: &Path, profile: &str) -> Result<(), S
         }
     }
     for (shell, to) in COMPLETIONS {
-        staging.add(to, 0o644, node(binary, &["completion", shell])?.as_bytes())?;
+        staging.add(to, 0o644, node.output(&["completion", shell])?.as_bytes())?;
     }
     let mut compressed = vec![staging.folder.join("usr/share/doc/dockless/changelog")];
     compressed.push(staging.add(
@@ -94,7 +87,7 @@ fn write(root: &Path, path: &Path, binary: &Path, profile: &str) -> Result<(), S
         0o644,
         changelog(&time)?.as_bytes(),
     )?);
-    compressed.extend(manual(&staging, binary)?);
+    compressed.extend(manual(&staging, node)?);
     let gzip = Program::new("gzip", "the Debian package gzip").arguments(["-9", "--no-name"]);
     gzip.arguments(compressed).output()?;
     for name in SCRIPTS {
@@ -102,9 +95,9 @@ fn write(root: &Path, path: &Path, binary: &Path, profile: &str) -> Result<(), S
     }
     staging.add("DEBIAN/conffiles", 0o644, configuration.as_bytes())?;
     let size = fs::metadata(&installed).map_err(|error| staging.failed(&error))?.len();
-    staging.add("DEBIAN/control", 0o644, control(&depends, size)?.as_bytes())?;
+    staging.add("DEBIAN/control", 0o644, control(binary.architecture.name, &depends, size).as_bytes())?;
     // Small packages are for releases; others are made for tests, and at once.
-    let compression = if image::is_optimised(profile) { "-Zxz" } else { "-Znone" };
+    let compression = if is_optimised(profile) { "-Zxz" } else { "-Znone" };
     Program::new("dpkg-deb", "the Debian package dpkg")
         .arguments(["--root-owner-group", compression, "--build"])
         .arguments([&staging.folder, path])
@@ -136,20 +129,38 @@ impl Staging {
 }
 
 /// Writes a page for each command, and returns their paths.
-fn manual(staging: &Staging, binary: &Path) -> Result<Vec<PathBuf>, String> {
-    let commands = node(binary, &["reference", "commands"])?;
+fn manual(staging: &Staging, node: &Node<'_>) -> Result<Vec<PathBuf>, String> {
+    let commands = node.output(&["reference", "commands"])?;
     let titles = commands.lines().filter_map(|line| line.strip_prefix("## `")?.strip_suffix('`'));
     let pages = titles.map(|title| {
         let words: Vec<&str> = ["reference", "man"].into_iter().chain(title.split(' ').skip(1)).collect();
         let path = format!("usr/share/man/man1/{}.1", title.replace(' ', "-"));
-        staging.add(&path, 0o644, node(binary, &words)?.as_bytes())
+        staging.add(&path, 0o644, node.output(&words)?.as_bytes())
     });
     pages.collect()
 }
 
-/// The output of the node's own program.
-fn node(binary: &Path, words: &[&str]) -> Result<String, String> {
-    Program::new(&binary.display().to_string(), "built by this command").arguments(words).output()
+/// The node's own program, which prints its manual and completions.
+struct Node<'a> {
+    binary: &'a Binary,
+    is_foreign: bool,
+}
+
+impl<'a> Node<'a> {
+    fn of(binary: &'a Binary) -> Result<Self, String> {
+        Ok(Self { binary, is_foreign: binary.architecture != Architecture::own()? })
+    }
+
+    fn output(&self, words: &[&str]) -> Result<String, String> {
+        let (path, architecture) = (self.binary.path.display().to_string(), self.binary.architecture);
+        let program = if self.is_foreign {
+            let emulator = Program::new(&architecture.emulator(), "the Debian package qemu-user-static");
+            emulator.arguments(["-L", &architecture.libraries(), &path])
+        } else {
+            Program::new(&path, "built by this command")
+        };
+        program.arguments(words).output()
+    }
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
@@ -170,10 +181,9 @@ fn libc(binary: &[u8]) -> Result<String, String> {
 }
 
 /// The fields of the package. `size` is that of the binary.
-fn control(libc: &str, size: u64) -> Result<String, String> {
-    let architecture = image::architecture()?;
+fn control(architecture: &str, libc: &str, size: u64) -> String {
     let kilobytes = size.div_ceil(1024);
-    Ok(format!(
+    format!(
         "Package: dockless\nVersion: {VERSION}\nArchitecture: {architecture}\nMaintainer: {MAINTAINER}\n\
          Installed-Size: {kilobytes}\nDepends: adduser, init-system-helpers (>= 1.54), {libc}, libgcc-s1\n\
          Recommends: ca-certificates\nSuggests: apache2-utils, e2fsprogs, mount\nSection: admin\nPriority: optional\n\
@@ -181,7 +191,7 @@ fn control(libc: &str, size: u64) -> Result<String, String> {
          A node is a complete registry for docker, podman, skopeo and containerd.\n \
          Several nodes form one registry, without a database. It can also serve the\n \
          images of a container engine of its machine, and mirror other registries.\n"
-    ))
+    )
 }
 
 /// The changelog of the packaging; that of the product is beside it.

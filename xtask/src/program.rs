@@ -20,8 +20,12 @@ pub(crate) struct Program {
 impl Program {
     /// The `cargo` that runs this task.
     pub(crate) fn cargo(root: &Path) -> Self {
-        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-        let mut program = Self::new("cargo", "Rust 1.95 (rustup)");
+        Self::cargo_at(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()), root)
+    }
+
+    /// The `cargo` with this path.
+    pub(crate) fn cargo_at(cargo: impl AsRef<OsStr>, root: &Path) -> Self {
+        let mut program = Self::new("cargo", "Rust 1.94 or later (rustup)");
         program.command = Command::new(cargo);
         // `cargo run` set these for xtask. Build scripts that watch them would run again with every other caller.
         let inherited = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());

@@ -3,7 +3,7 @@
 mod cosign;
 pub(crate) mod long;
 pub(crate) mod node_packages;
-mod packages;
+pub(crate) mod packages;
 mod runner;
 mod summary;
 mod tools;

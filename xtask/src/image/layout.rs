@@ -17,37 +17,67 @@ const CREATED: &str = "1970-01-01T00:00:00Z";
 /// A second in nanoseconds, the unit in health checks.
 const SECOND: u64 = 1_000_000_000;
 
+const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+const INDEX: &str = "application/vnd.oci.image.index.v1+json";
+
 /// An image archive and the digests that identify the image.
 pub(crate) struct Image {
     /// The archive.
     pub(crate) bytes: Vec<u8>,
-    /// The digest of the manifest, which registries use.
+    /// The digest of the index, or of the only manifest, which registries use.
     pub(crate) digest: String,
-    /// The digest of the configuration, which docker and podman use.
+    /// The digest of the first configuration, which docker and podman use.
     pub(crate) id: String,
 }
 
-/// The image of a static `binary`. `architecture` is in the notation of OCI.
-pub(crate) fn write(binary: &[u8], architecture: &str) -> Result<Image, String> {
-    let layer = Blob::new("application/vnd.oci.image.layer.v1.tar", layer(binary)?);
-    let config = configuration(architecture, &layer.digest);
-    let config = Blob::json("application/vnd.oci.image.config.v1+json", &config);
-    let manifest = json!({
-        "schemaVersion": 2,
-        "mediaType": "application/vnd.oci.image.manifest.v1+json",
-        "config": config.descriptor(),
-        "layers": [layer.descriptor()],
+/// The image of static binaries, each with its architecture in the notation of OCI. The format of docker has no
+/// platforms, so there the first one gets [`NAME`], and each other one its architecture as its tag.
+pub(crate) fn write(binaries: &[(&str, &[u8])]) -> Result<Image, String> {
+    let (mut blobs, mut platforms, mut docker, mut id) = (Vec::new(), Vec::new(), Vec::new(), None);
+    for (architecture, binary) in binaries {
+        let layer = Blob::new("application/vnd.oci.image.layer.v1.tar", layer(binary)?);
+        let config = configuration(architecture, &layer.digest);
+        let config = Blob::json("application/vnd.oci.image.config.v1+json", &config);
+        let manifest = json!({
+            "schemaVersion": 2,
+            "mediaType": MANIFEST,
+            "config": config.descriptor(),
+            "layers": [layer.descriptor()],
+        });
+        let manifest = Blob::json(MANIFEST, &manifest);
+        let mut platform = manifest.descriptor();
+        platform["platform"] = json!({ "architecture": architecture, "os": "linux" });
+        platforms.push(platform);
+        let name = if id.is_none() { NAME.to_owned() } else { format!("dockless:{architecture}") };
+        docker.push(json!({ "Config": config.path(), "RepoTags": [name], "Layers": [layer.path()] }));
+        id.get_or_insert(config.digest.clone());
+        blobs.extend([manifest, config, layer]);
+    }
+    let mut top = match &platforms[..] {
+        [only] => only.clone(),
+        _ => {
+            // The digest does not depend on which machine wrote the image.
+            platforms.sort_by_key(|one| one["platform"].to_string());
+            let index = Blob::json(INDEX, &index(&platforms));
+            let descriptor = index.descriptor();
+            blobs.push(index);
+            descriptor
+        }
+    };
+    // The annotations of `docker save`, from which podman and containerd take the name.
+    top["annotations"] = json!({
+        "org.opencontainers.image.ref.name": "latest",
+        "io.containerd.image.name": format!("docker.io/library/{NAME}"),
     });
-    let manifest = Blob::json("application/vnd.oci.image.manifest.v1+json", &manifest);
+    let digest = top["digest"].as_str().unwrap_or_default().to_owned();
     let mut archive = Archive::default();
     archive.file("oci-layout", 0o644, br#"{"imageLayoutVersion":"1.0.0"}"#)?;
-    archive.file("index.json", 0o644, index(&manifest, architecture).to_string().as_bytes())?;
-    let docker = json!([{ "Config": config.path(), "RepoTags": [NAME], "Layers": [layer.path()] }]);
-    archive.file("manifest.json", 0o644, docker.to_string().as_bytes())?;
-    for blob in [&manifest, &config, &layer] {
+    archive.file("index.json", 0o644, index(&[top]).to_string().as_bytes())?;
+    archive.file("manifest.json", 0o644, json!(docker).to_string().as_bytes())?;
+    for blob in blobs {
         archive.file(&blob.path(), 0o644, &blob.bytes)?;
     }
-    Ok(Image { bytes: archive.finish(), digest: manifest.digest, id: config.digest })
+    Ok(Image { bytes: archive.finish(), digest, id: id.ok_or("an image needs a binary")? })
 }
 
 /// The files of the container: the binary, and required directories.
@@ -99,19 +129,8 @@ fn configuration(architecture: &str, layer: &str) -> Value {
     })
 }
 
-/// `index.json` with the annotations of `docker save`, from which podman and containerd take the name.
-fn index(manifest: &Blob, architecture: &str) -> Value {
-    let mut entry = manifest.descriptor();
-    entry["platform"] = json!({ "architecture": architecture, "os": "linux" });
-    entry["annotations"] = json!({
-        "org.opencontainers.image.ref.name": "latest",
-        "io.containerd.image.name": format!("docker.io/library/{NAME}"),
-    });
-    json!({
-        "schemaVersion": 2,
-        "mediaType": "application/vnd.oci.image.index.v1+json",
-        "manifests": [entry],
-    })
+fn index(manifests: &[Value]) -> Value {
+    json!({ "schemaVersion": 2, "mediaType": INDEX, "manifests": manifests })
 }
 
 /// Content with its digest.

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::layout::{self, Image};
-use super::parse;
 use super::tar::Archive;
 
 /// Reads the files of an archive independently of the code that writes it.
@@ -30,7 +29,7 @@ fn value(files: &BTreeMap<String, (u8, Vec<u8>)>, path: &str) -> Value {
 }
 
 fn image() -> Image {
-    layout::write(b"not really a binary", "amd64").unwrap()
+    layout::write(&[("amd64", b"not really a binary")]).unwrap()
 }
 
 #[test]
@@ -68,7 +67,7 @@ fn entries_too_large_for_a_header_are_rejected() {
 #[test]
 fn the_same_binary_gives_the_same_image() {
     assert_eq!(image().bytes, image().bytes);
-    let other = layout::write(b"another binary", "amd64").unwrap();
+    let other = layout::write(&[("amd64", b"another binary")]).unwrap();
     assert_ne!((image().digest, image().id), (other.digest, other.id));
 }
 
@@ -108,11 +107,25 @@ fn both_formats_refer_to_the_same_blobs() {
 }
 
 #[test]
-fn unknown_arguments_are_rejected() {
-    let asked = parse(&["--json", "--profile=dev"]).unwrap();
-    assert!(asked.json && asked.profile == "dev");
-    assert_eq!(parse(&[]).unwrap().profile, "dist");
-    for word in ["json", "--profile", "--profile=", "--output=x", ""] {
-        assert!(parse(&[word]).is_err(), "{word:?}");
+fn one_name_leads_to_the_binary_of_each_architecture() {
+    let mut binaries: [(&str, &[u8]); 2] = [("arm64", b"for arm64"), ("amd64", b"for amd64")];
+    let image = layout::write(&binaries).unwrap();
+    let files = files(&image.bytes);
+    let path =
+        |descriptor: &Value| format!("blobs/{}", descriptor["digest"].as_str().unwrap().replace(':', "/"));
+    let [top] = &value(&files, "index.json")["manifests"].as_array().unwrap().clone()[..] else { panic!() };
+    assert_eq!(top["digest"], image.digest.as_str());
+    let (index, docker) = (value(&files, &path(top)), value(&files, "manifest.json"));
+    for (number, name, tag) in [(0, "amd64", "dockless:amd64"), (1, "arm64", "dockless:latest")] {
+        let (entry, loaded) = (&index["manifests"][number], &docker[1 - number]);
+        let manifest = value(&files, &path(entry));
+        assert_eq!(entry["platform"]["architecture"], name);
+        assert_eq!(value(&files, &path(&manifest["config"]))["architecture"], name);
+        let layer = self::files(&files[&path(&manifest["layers"][0])].1);
+        assert_eq!(layer["dockless"].1, format!("for {name}").as_bytes());
+        assert_eq!(loaded["Config"], path(&manifest["config"]));
+        assert_eq!(loaded["RepoTags"][0], tag);
     }
+    binaries.reverse();
+    assert_eq!(layout::write(&binaries).unwrap().digest, image.digest);
 }

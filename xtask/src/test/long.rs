@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 
 use super::runner::{Runner, Suite};
 use super::{build, packages, target, while_installing_clients};
-use crate::image::SHIPPING_PROFILE;
+use crate::architecture::Architecture;
+use crate::binary::SHIPPING_PROFILE;
 use crate::program::Program;
-use crate::{image, package};
+use crate::{cross, image, package};
 
 /// The oldest commit whose nodes work in one swarm or cluster with today's.
 const OLDEST_PEER: &str = "c11e55f";
@@ -25,14 +26,18 @@ const VOLUMES: &str = "volumes::";
 /// not ignored.
 const KUBERNETES: &str = "kubernetes::";
 
+/// The tests of the area `platforms`.
+const ARM64: &str = "arm64::";
+
 type Area = fn(&Path, &mut Runner<'_>, &[&str]) -> Result<(), String>;
 
-const AREAS: [(&str, Area); 5] = [
+const AREAS: [(&str, Area); 6] = [
     ("faults", faults),
     ("discovery", discovery),
     ("volumes", volumes),
     ("installs", installs),
     ("kubernetes", kubernetes),
+    ("platforms", platforms),
 ];
 
 /// `cargo xtask test --long [AREA [TEST]...]`.
@@ -56,7 +61,10 @@ fn faults(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), St
     if std::env::var_os("DOCKLESS_OLD_BIN").is_none() {
         runner.set("DOCKLESS_OLD_BIN", build_oldest_peer(root)?);
     }
-    runner.run(Suite::Workspace, &[&["--include-ignored", "--skip", LOOKUPS, "--skip", DENY], tests].concat())
+    runner.run(
+        Suite::Workspace,
+        &[&["--include-ignored", "--skip", LOOKUPS, "--skip", DENY, "--skip", ARM64], tests].concat(),
+    )
 }
 
 fn discovery(_: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
@@ -75,8 +83,10 @@ fn volumes(_: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), Stri
 /// The container image and the Debian package as they ship, and `cargo install`.
 fn installs(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
     let target = target(root)?;
-    let (image, package) =
-        (image::path(&target, SHIPPING_PROFILE), package::path(&target, SHIPPING_PROFILE)?);
+    let (image, package) = (
+        image::path(&target, SHIPPING_PROFILE),
+        package::path(&target, SHIPPING_PROFILE, Architecture::own()?)?,
+    );
     while_installing_clients(root, || {
         image::run(root, &target, &[])?;
         package::run(root, &target, &[])
@@ -98,6 +108,17 @@ fn kubernetes(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<()
     }
     let tests = if tests.is_empty() { &[KUBERNETES][..] } else { tests };
     runner.run(Suite::Clients, &[&["--ignored"], tests].concat())
+}
+
+/// The check for macOS, and the arm64 binary under qemu. `DOCKLESS_ARM64_BIN` may name a static one.
+fn platforms(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
+    packages::install_arm64()?;
+    cross::check_macos(root)?;
+    if std::env::var_os("DOCKLESS_ARM64_BIN").is_none() {
+        runner.set("DOCKLESS_ARM64_BIN", cross::build_arm64(root)?);
+    }
+    let tests = if tests.is_empty() { &[ARM64][..] } else { tests };
+    runner.run(Suite::Workspace, &[&["--ignored"], tests].concat())
 }
 
 /// Builds [`OLDEST_PEER`] from the history of this repository.

@@ -81,6 +81,17 @@ pub(crate) fn install_databases() -> Result<(), String> {
     apt(&["install", "--yes", "--quiet", "--no-install-recommends", "postgresql-15", "sqlite3"])
 }
 
+/// Installs the C compiler for arm64, and its emulator.
+pub(crate) fn install_arm64() -> Result<(), String> {
+    let files = ["bin/aarch64-linux-gnu-gcc", "aarch64-linux-gnu/lib/libc.a", "bin/qemu-aarch64-static"];
+    if files.iter().all(|path| Path::new("/usr").join(path).exists()) {
+        return Ok(());
+    }
+    apt(&["update", "--quiet"])?;
+    let packages = ["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross", "qemu-user-static"];
+    apt(&[&["install", "--yes", "--quiet", "--no-install-recommends"][..], &packages].concat())
+}
+
 /// Installs what the long tests of Kubernetes run. Debian has no Kubernetes, so that goes into `folder`.
 pub(crate) fn install_kubernetes(folder: &Path) -> Result<(), String> {
     if !["/usr/lib/cni/bridge", "/usr/sbin/iptables", "/usr/bin/pgrep"]
