@@ -21,7 +21,7 @@ use dockless_transport::{Discovery, LookupCounters, Member, NodeKey};
 pub(crate) use self::changes::{ChangesQuery, MemberChanges};
 pub(crate) use self::clocks::{Clocks, check_clock};
 pub(crate) use self::departures::{DEPARTURES_MAX, Departures};
-pub(crate) use self::lists::ListGaps;
+pub(crate) use self::lists::{LISTED_MAX, ListGaps};
 pub(crate) use self::liveness::{Asked, GONE_AFTER, Liveness, SILENT_AFTER};
 pub(crate) use self::status::{JOINED_WITHIN, NodeStatuses};
 use crate::client::MemberClient;

@@ -2,7 +2,7 @@
 
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_registry::TagConflict;
+use dockless_registry::{PAGE_ITEMS_MAX, Page, TagConflict};
 use dockless_rest::nodes::{
     ContestedTag, Forget, Forgotten, JoinToken, Leave, Left, Membership, Merge, NameConflict, Provider,
     Providers, ReplicaCount, Resolve, Rotate, SwarmMember, SwarmMembers, SwarmRepositories, SwarmStatus,
@@ -12,7 +12,7 @@ use dockless_transport::{Member, PROTOCOL};
 use http::{Method, StatusCode};
 
 use crate::message::{Request, Response};
-use crate::peers::label;
+use crate::peers::{LISTED_MAX, label};
 use crate::swarm::{MergeError, Running, Swarm, SwarmError};
 
 /// The maximum number of under-replicated repositories in a status.
@@ -101,8 +101,22 @@ impl Swarm {
             }
             "repositories" if reading => {
                 let running = self.running().ok_or(SwarmError::Alone)?;
-                let mut names = running.peers.repositories().await;
-                names.extend(running.peers.registry.repositories(TOO_FEW_MAX * 100, None).await?.items);
+                let Page { items: mut names, next } =
+                    running.peers.page_of_repositories(None, LISTED_MAX).await;
+                if next.is_some() {
+                    let why =
+                        "the swarm has too many repositories for one list: read `/v2/_catalog` page by page";
+                    return Ok(Some(Response::refusal(StatusCode::UNPROCESSABLE_ENTITY, why)));
+                }
+                let mut last = None::<String>;
+                loop {
+                    let page = running.peers.registry.repositories(PAGE_ITEMS_MAX, last.as_deref()).await?;
+                    names.extend(page.items);
+                    last = page.next;
+                    if last.is_none() {
+                        break;
+                    }
+                }
                 names.sort_unstable();
                 names.dedup();
                 Response::json(&SwarmRepositories { repositories: names })

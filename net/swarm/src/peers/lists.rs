@@ -17,7 +17,7 @@ use crate::wire::Names;
 const LIST_MAX: Duration = Duration::from_secs(2);
 
 /// The maximum number of names of one member in a list that is read at once.
-const LISTED_MAX: usize = 100_000;
+pub(crate) const LISTED_MAX: usize = 100_000;
 
 /// The number of members that are asked for a list at the same time.
 const LISTED_AT_ONCE: usize = 48;
