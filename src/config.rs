@@ -1,5 +1,6 @@
 //! The configuration of a node: one TOML file, overridden by the environment, overridden by the flags.
 
+mod acme;
 mod agent;
 mod bucket;
 mod cluster;
@@ -217,6 +218,7 @@ impl Settings {
                 "`access.rules` is set but `access.htpasswd` is not, so nobody could log in; set it, or `access.accounts`",
             );
         }
+        self.check_acme()?;
         agent::Agent::check(self)?;
         self.engine.check()?;
         upstream::Upstream::check(&self.upstream)?;

@@ -8,6 +8,7 @@ pub(crate) mod agent;
 mod audit;
 mod bind;
 mod blobs;
+mod certificates;
 mod cluster;
 mod comparison;
 mod data;
@@ -203,7 +204,10 @@ impl Services {
             .collect();
         let opened = open_registry(context, &access, &swarm, others, &own_hosts, unsaved_key, &via);
         let ((registry, engines, cluster, live), tls) =
-            tokio::try_join!(opened, open_certificates(runtime, settings, directory))?;
+            tokio::try_join!(opened, certificates::open(runtime, settings, directory))?;
+        if let Some(tls) = &tls {
+            certificates::connect(context, tls, live.ledger.clone()).await?;
+        }
         if let Some(ndn) = ndn {
             live.add_ndn(ndn).await;
         }
@@ -354,27 +358,6 @@ async fn open_registry(
     Ok((registry, sources, cluster, live))
 }
 
-/// Reads the configured certificates, or else those of the node's own authority.
-async fn open_certificates(
-    runtime: &Runtime,
-    settings: &Settings,
-    directory: &DataDirectory,
-) -> Result<Option<Arc<Certificates>>, Failure> {
-    if settings.http.plain_http {
-        return Ok(None);
-    }
-    let refused = failed("cannot open the certificates");
-    let opened = match (&settings.tls.certificate, &settings.tls.key) {
-        (Some(certificate), Some(key)) => {
-            let opened = Certificates::given(runtime, certificate, key).await;
-            let hint = "`tls.certificate` and `tls.key` must name PEM files that this user may read";
-            opened.map_err(|error| refused(error).hint(hint))?
-        }
-        _ => Certificates::own(runtime, &directory.keys(), &settings.tls.names).await.map_err(refused)?,
-    };
-    Ok(Some(opened))
-}
-
 impl Start<'_> {
     /// Reloads the configuration, and applies the settings that can change at run time.
     fn reload(&self, runtime: &Runtime, live: &Arc<LiveSettings>, tls: Option<&Arc<Certificates>>) {
@@ -403,6 +386,7 @@ impl Start<'_> {
             }
         }
         if let Some(tls) = tls.cloned() {
+            tls.retry_orders();
             runtime.spawn("certificate reload", async move {
                 if let Err(error) = tls.refresh().await {
                     tracing::error!(%error, "cannot reload the certificates; the previous ones stay in use");

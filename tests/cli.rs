@@ -3,6 +3,7 @@
 mod accounts;
 mod backup;
 mod commands;
+pub(crate) mod domain;
 mod engines;
 mod images;
 mod limits;

@@ -84,6 +84,14 @@ async fn every_metric_of_the_dashboard_and_the_alerts_moves() {
         unmoved.wait_for(start, &reader).await;
     }
 
+    // The same node, with a name for which it gets no certificate.
+    let plain = Process::start(&Options::default());
+    unmoved.scrape(&plain.client()).await;
+    let options =
+        Options { port: Some(plain.address().port()), ..crate::cli::domain::with_domain(&["--open"]) };
+    let public = Process::start_in(plain.stop().1, &options);
+    unmoved.wait_for("dockless_certificate_", &public.client()).await;
+
     let upstream = format!("[[upstream]]\naddress = 'docker.io=http://{}'\n", first.process.address());
     let node =
         cluster_node(&format!("access.htpasswd = 'users'\naccess.administrators = ['you']\n{upstream}"));

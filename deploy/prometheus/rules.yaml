@@ -41,6 +41,14 @@ groups:
           summary: "{{ $labels.instance }} was asked for blobs that are missing or damaged on its disk"
           description: "`dockless status` names them. Pushing their images again repairs them."
 
+      - alert: DocklessCertificate
+        expr: dockless_certificate_problems > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} lacks a certificate, cannot renew one, or has one that expires soon"
+          description: "`dockless status` names the certificate and the cause."
+
       - alert: DocklessLoginsRefused
         expr: sum by (instance) (rate(dockless_logins_total{result="refused"}[5m])) > 1
         for: 5m

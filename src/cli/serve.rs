@@ -30,6 +30,8 @@ Examples:
   dockless serve --listen 0.0.0.0:5000 --htpasswd users
       for other machines too, with TLS and logins; create the file of users
       with: htpasswd -B -c users alice
+  dockless serve --domain registry.example.org --accounts
+      on the internet, with a certificate that every client trusts
   dockless serve --engine unix:///var/run/docker.sock
       the images of this machine's docker, too: no push, no copy
   dockless serve --upstream docker.io
@@ -60,6 +62,13 @@ pub(crate) struct Serve {
     /// Start without logins although the data directory had them, which makes its private images public
     #[arg(long)]
     open: bool,
+    /// A public name of this node, with a certificate from Let's Encrypt; may be given several times
+    ///
+    /// The node orders and renews the certificate by ACME, which accepts the terms of the authority. Port 443 of the name
+    /// must lead to the node, which listens there unless --listen is given. Requires logins. `tls.acme_directory` in the
+    /// configuration file names another authority.
+    #[arg(long, value_name = "NAME")]
+    domain: Vec<String>,
     /// Another name or address for the node's own certificate; may be given several times
     ///
     /// The names and addresses of this machine are always included, and certificates for other host names are created
@@ -172,6 +181,9 @@ impl Serve {
         if !self.engine.is_empty() {
             let addresses = self.engine.iter().map(|address| Value::String(address.to_string()));
             set("engine.addresses", Value::Array(addresses.collect()));
+        }
+        if !self.domain.is_empty() {
+            set("tls.domains", Value::Array(self.domain.iter().cloned().map(Value::String).collect()));
         }
         if !self.tls_name.is_empty() {
             set("tls.names", Value::Array(self.tls_name.iter().cloned().map(Value::String).collect()));

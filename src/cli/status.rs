@@ -82,6 +82,12 @@ fn shown(status: &node::Status, trust: Option<&Trust>) -> String {
     }
     lines.extend(status.jobs.iter().map(|job| ("job", job.to_string())));
     lines.extend(status.scrub.damaged.iter().map(|digest| ("damaged", format!("{digest}: push it again"))));
+    for domain in trust.iter().flat_map(|trust| &trust.domains) {
+        let end =
+            domain.expires_ms.and_then(|ms| jiff::Timestamp::from_millisecond(ms.try_into().ok()?).ok());
+        let until = end.map(|end| format!("valid until {end}"));
+        lines.push(("certificate", format!("{}: {}", domain.name, until.as_deref().unwrap_or("none yet"))));
+    }
     lines.extend(trust.map(|trust| ("fingerprint", trust.fingerprint.clone())));
     lines.iter().map(|(name, value)| format!("{name:<13}{value}\n")).collect()
 }
@@ -117,7 +123,8 @@ mod tests {
             "quotas": [{ "repositories": "a/**", "each": true, "bytes": 4096, "used": 1024 }],
             "scrub": { "began_ms": 0, "blobs": 0, "bytes": 0, "damaged": [] },
         });
-        let trust = Trust { pem: String::new(), fingerprint: "AA:BB".to_owned(), own: true };
+        let trust =
+            Trust { pem: String::new(), fingerprint: "AA:BB".to_owned(), own: true, domains: Vec::new() };
         let expected = "version      1\ndata         /d\nlistens on   http://a unix:/b\nsince        1 m 1 s\n\
                         ready        no\n             the disk is full\nwarning      no users\nlogin        needed\n\
                         read only    yes\nconnections  2\nmirrors      docker.io: allows 76 more pulls\n\

@@ -41,8 +41,8 @@ pub(crate) struct Settings {
     /// `admin.sock` in the data directory, or a file below `/run` or `/tmp` if no socket can be created there, as on
     /// some network shares and for long paths. The commands find it through the data directory.
     pub(crate) admin_socket: Option<PathBuf>,
-    /// The addresses to listen on: `ADDR:PORT` or `unix:PATH`. If empty: `127.0.0.1:5000` and `[::1]:5000`. Loopback
-    /// addresses accept plain HTTP and TLS on the same port. Other addresses accept only TLS, unless `http.plain_http`
+    /// The addresses to listen on: `ADDR:PORT` or `unix:PATH`. If empty: `127.0.0.1:5000` and `[::1]:5000`, and with
+    /// `tls.domains` also port 443 of all addresses. Loopback addresses accept plain HTTP and TLS on the same port. Other addresses accept only TLS, unless `http.plain_http`
     /// is set. Unix sockets accept only plain HTTP; the umask decides who may connect. Sockets that systemd opened for
     /// the node are used, too.
     pub(crate) listen: Vec<String>,
@@ -215,6 +215,14 @@ pub(crate) struct Tls {
     /// names and the addresses of its interfaces. For other host names that clients request, certificates are created
     /// on demand.
     pub(crate) names: Vec<String>,
+    /// Public names of this node, such as `registry.example.org`, whose certificates are ordered and renewed by ACME; see
+    /// `docs/certificates.md`. This accepts the terms of the authority. Port 443 of each name must lead to the node, which
+    /// listens there unless `listen` is set. Requires logins, or `access.open` at each start.
+    pub(crate) domains: Vec<String>,
+    /// The URL of the ACME directory for `tls.domains`. If not set: that of Let's Encrypt.
+    pub(crate) acme_directory: Option<String>,
+    /// A PEM file with the authority that signed the certificate of `tls.acme_directory`, if that is not a public one.
+    pub(crate) acme_ca: Option<PathBuf>,
 }
 
 /// Authentication and access rules.
@@ -228,7 +236,7 @@ pub(crate) struct Access {
     /// the like. If on, all users must log in, except for public repositories.
     pub(crate) accounts: bool,
     /// Start without logins although this data directory had them. Everybody may then pull, push and delete everything
-    /// in it. Needed only once.
+    /// in it. Needed only once, but at each start of a node with `tls.domains`.
     pub(crate) open: bool,
     /// Users who may manage the node and its accounts from other machines, beside those that `dockless user` made
     /// administrators.

@@ -8,6 +8,9 @@ use std::str::FromStr;
 /// The default port.
 const PORT_DEFAULT: u16 = 5000;
 
+/// The port on which clients and ACME authorities reach a public name.
+pub(super) const HTTPS_PORT: u16 = 443;
+
 /// An address to listen on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Address {
@@ -22,6 +25,12 @@ impl Address {
     pub(crate) fn defaults() -> [Self; 2] {
         let tcp = |ip: IpAddr| Self::Tcp(SocketAddr::new(ip, PORT_DEFAULT));
         [tcp(Ipv4Addr::LOCALHOST.into()), tcp(Ipv6Addr::LOCALHOST.into())]
+    }
+
+    /// The further default addresses of a node with a public name.
+    pub(super) fn public() -> [Self; 2] {
+        let tcp = |ip: IpAddr| Self::Tcp(SocketAddr::new(ip, HTTPS_PORT));
+        [tcp(Ipv4Addr::UNSPECIFIED.into()), tcp(Ipv6Addr::UNSPECIFIED.into())]
     }
 
     /// Whether only this machine can reach it.

@@ -46,7 +46,8 @@ impl Bound {
     }
 }
 
-/// Opens the configured sockets that are not among the `passed` ones. If there are neither, opens the default ones.
+/// Opens the configured sockets that are not among the `passed` ones. If there are neither, opens the default ones,
+/// which include port 443 if the node `is_public`.
 ///
 /// # Errors
 /// The error of the first socket that cannot be opened. If IPv6 was not configured explicitly, a machine without it is
@@ -55,6 +56,7 @@ pub(super) async fn bind(
     runtime: &Runtime,
     named: &[String],
     passed: Vec<PassedSocket>,
+    is_public: bool,
 ) -> Result<Vec<Bound>, Failure> {
     let addresses = named.iter().map(|text| text.parse::<Address>()).collect::<Result<Vec<_>, _>>();
     let mut addresses = addresses.map_err(|error| Failure::usage(error.to_string()))?;
@@ -65,6 +67,7 @@ pub(super) async fn bind(
     addresses.retain(|address| !bound.iter().any(|bound| bound.is(address)));
     let by_default = addresses.is_empty() && bound.is_empty();
     if by_default {
+        addresses.extend(Address::public().into_iter().filter(|_| is_public));
         addresses.extend(Address::defaults());
     }
     for address in &addresses {
@@ -73,7 +76,7 @@ pub(super) async fn bind(
             Address::Tcp(address) => match tcp(*address, &addresses) {
                 Ok(listener) => bound.push(listener),
                 Err(error) if by_default && address.is_ipv6() && has_no_such_address(&error) => {
-                    tracing::info!(%address, "this machine has no IPv6 loopback; listening on IPv4 alone");
+                    tracing::info!(%address, "this machine has no such IPv6 address; listening on IPv4 alone");
                 }
                 Err(error) => return Err(refused(runtime, *address, &error)),
             },
@@ -246,7 +249,7 @@ mod tests {
         let other = directory.path().join("own.sock");
         let named =
             [address.to_string(), format!("unix:{}", path.display()), format!("unix:{}", other.display())];
-        let bound = bind(&Runtime::real(), &named, passed).await.unwrap();
+        let bound = bind(&Runtime::real(), &named, passed, false).await.unwrap();
         let [Bound::Tcp(_, tcp), Bound::PassedUnix(_, passed), Bound::Unix(_, own)] = bound.as_slice() else {
             panic!("{} sockets", bound.len())
         };

@@ -27,6 +27,7 @@ pub(super) fn own_hosts(disk: &dyn Disk, settings: &Settings, bound: &[Bound]) -
         ports.flat_map(|port| names.iter().map(move |name| format!("{name}:{port}"))).collect();
     // The default port of HTTPS is omitted.
     hosts.extend(hosts.clone().iter().filter_map(|host| host.strip_suffix(":443")).map(str::to_owned));
+    hosts.extend(settings.tls.domains.iter().flat_map(|name| [name.clone(), format!("{name}:443")]));
     let public = settings.http.public_url.as_deref().and_then(|url| url.split_once("://"));
     hosts.extend(public.map(|(_, rest)| rest.split('/').next().unwrap_or_default().to_owned()));
     hosts

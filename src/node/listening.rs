@@ -8,7 +8,7 @@ use dockless_tls::Certificates;
 use serde::Serialize;
 use tokio::net::UnixStream;
 
-use super::address::Address;
+use super::address::{Address, HTTPS_PORT};
 use super::bind::Bound;
 use crate::config::Settings;
 use crate::output;
@@ -63,7 +63,7 @@ impl Listening {
         listening
     }
 
-    /// The `HOST:PORT` of `tls.names` with the ports of the registry, and that of `http.public_url`.
+    /// The `HOST:PORT` of `tls.names` with the ports of the registry, and those of `tls.domains` and `http.public_url`.
     pub(super) fn declared_names(&self, settings: &Settings) -> Vec<String> {
         let ports = self.urls.iter().filter_map(|url| url.rsplit_once(':')?.1.parse::<u16>().ok());
         let with_port = |port| settings.tls.names.iter().map(move |name| format!("{name}:{port}"));
@@ -72,7 +72,8 @@ impl Listening {
             let default_port = if url.scheme_str() == Some("http") { 80 } else { 443 };
             Some(format!("{}:{}", url.host()?, url.port_u16().unwrap_or(default_port)))
         });
-        ports.flat_map(with_port).chain(public).collect::<BTreeSet<_>>().into_iter().collect()
+        let domains = settings.tls.domains.iter().map(|name| format!("{name}:{HTTPS_PORT}"));
+        ports.flat_map(with_port).chain(domains).chain(public).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Deletes the files of closed unix sockets.
@@ -89,7 +90,9 @@ impl Listening {
             return;
         }
         let addresses = self.wide.join(", ");
-        if let Some(trust) = tls.map(Certificates::trust).filter(|trust| trust.own) {
+        if let Some(trust) =
+            tls.map(Certificates::trust).filter(|trust| trust.own && trust.domains.is_empty())
+        {
             let fingerprint = trust.fingerprint;
             tracing::info!(
                 fingerprint,

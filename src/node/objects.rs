@@ -30,7 +30,7 @@ pub(super) async fn bind(runtime: &Runtime, settings: &Settings) -> Result<Vec<B
     if settings.s3.listen.is_empty() {
         Ok(Vec::new())
     } else {
-        bind::bind(runtime, &settings.s3.listen, Vec::new()).await
+        bind::bind(runtime, &settings.s3.listen, Vec::new(), false).await
     }
 }
 

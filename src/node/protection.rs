@@ -96,9 +96,16 @@ impl Record {
     /// Compares the protection with the recorded one, warns of what was lost, and takes note of the present one.
     ///
     /// # Errors
-    /// The data directory had logins, the settings have none, and `access.open` is not set.
+    /// The data directory had logins or the node has a public name, the settings have none, and `access.open` is not set.
     pub(super) fn update(&mut self, disk: &dyn Disk, now: &Present<'_>) -> Result<(), Failure> {
         let Present { file, shared, has_logins, has_users } = *now;
+        // Neither the ledger nor an earlier start can decide this.
+        if let Some(domain) = file.tls.domains.first().filter(|_| !has_logins && !file.access.open) {
+            return Err(Failure::usage(format!(
+                "this node has the public name {domain}, but no logins are configured: everybody could pull, push and delete its images"
+            ))
+            .hint("add `--accounts` or `--htpasswd FILE`; to run without logins, add `--open`"));
+        }
         let was_set = |key: &str| self.text.lines().any(|line| line == key);
         let (present, absent): (Vec<_>, Vec<_>) = PROTECTIONS.iter().partition(|one| (one.is_set)(file));
         let lost: Vec<_> =

@@ -35,7 +35,7 @@ impl Sockets {
         let Context { runtime, settings, directory, .. } = context;
         let (admin, admin_path) =
             admin_socket::bind(runtime, directory, settings.admin_socket.as_deref()).await?;
-        let clients = bind::bind(runtime, &settings.listen, passed).await?;
+        let clients = bind::bind(runtime, &settings.listen, passed, !settings.tls.domains.is_empty()).await?;
         Ok(Self { admin, admin_path, clients, objects: objects::bind(runtime, settings).await? })
     }
 

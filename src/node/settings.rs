@@ -159,7 +159,7 @@ impl Opened {
 pub(super) struct LiveSettings {
     runtime: Runtime,
     loader: Loader,
-    ledger: Arc<dyn Ledger>,
+    pub(super) ledger: Arc<dyn Ledger>,
     access: Arc<Access>,
     registry: InternalRegistry,
     cluster: Arc<Cluster>,
@@ -271,12 +271,15 @@ impl LiveSettings {
         problems.extend(state.accepted.update(&*self.runtime.disk, &self.ledger.view(), &mut state.in_force));
         if state.check_protection(&self.runtime).is_err() {
             state.in_force.settings.access.accounts = true;
-            problems.push(
+            let problem = if state.in_force.settings.tls.domains.is_empty() {
                 "this node needs logins because its data had them, but no setting says so, and it would not start \
                  again: set `access.accounts = true`, or else `access.open = true`, with `dockless settings apply` or in \
                  its configuration"
-                    .to_owned(),
-            );
+            } else {
+                "this node needs logins because it has `tls.domains`, but no setting says so, and it would not start \
+                 again: set `access.accounts = true`"
+            };
+            problems.push(problem.to_owned());
         }
         let in_force = &state.in_force;
         self.access.replace(in_force.access_rules());

@@ -72,8 +72,8 @@ pub async fn readyz(
 /// Problems with the password file and the certificates.
 pub fn problems(access: &Access, tls: Option<&Certificates>) -> Vec<Problem> {
     let access = access.problem().map(|problem| Problem::new("access", problem));
-    let certificate = tls.and_then(Certificates::problem).map(|problem| Problem::new("certificate", problem));
-    access.into_iter().chain(certificate).collect()
+    let certificates = tls.into_iter().flat_map(Certificates::problems);
+    access.into_iter().chain(certificates.map(|problem| Problem::new("certificate", problem))).collect()
 }
 
 /// Problems that the operator should fix although the node is ready: `problems`, and failing sources.

@@ -22,6 +22,9 @@ const CERTIFICATE_FILE: &str = "authority.pem";
 /// The CA's key, readable by the operator only.
 const KEY_FILE: &str = "authority.key";
 
+/// The common name of every node's CA.
+pub(super) const SUBJECT: &str = "Dockless authority of one node";
+
 /// The longest file that is read. A chain of several certificates has a few kilobytes.
 pub(super) const PEM_BYTES_MAX: usize = 1 << 20;
 
@@ -88,7 +91,7 @@ impl Authority {
     ) -> Result<Self, TlsError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(crypto)?;
         let mut params = CertificateParams::default();
-        params.distinguished_name = name("Dockless authority of one node");
+        params.distinguished_name = name(SUBJECT);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.serial_number = Some(serial(entropy));
@@ -137,7 +140,7 @@ impl Authority {
 
     /// What clients must trust.
     pub(super) fn trust(&self, der: &[u8]) -> Trust {
-        Trust { pem: self.pem.clone(), fingerprint: fingerprint(der), own: true }
+        Trust { pem: self.pem.clone(), fingerprint: fingerprint(der), own: true, domains: Vec::new() }
     }
 }
 

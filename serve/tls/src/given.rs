@@ -42,7 +42,12 @@ impl GivenFiles {
             return Err(unusable(&self.key, &"does not belong to the certificate"));
         };
         let last = chain.issued.last().unwrap_or(&chain.issued[0]);
-        let trust = Trust { pem: certificate_pem(last), fingerprint: fingerprint(last), own: false };
+        let trust = Trust {
+            pem: certificate_pem(last),
+            fingerprint: fingerprint(last),
+            own: false,
+            domains: Vec::new(),
+        };
         let validity = Validity::of_chain(&self.certificate, &chain.issued);
         let key = CertifiedKey::new([chain.issued, chain.others].concat(), key);
         Ok(Current { key: Arc::new(key), trust, named: None, validity })

@@ -108,7 +108,7 @@ pub(super) fn own_key(issuer: &x509_parser::certificate::X509Certificate<'_>) ->
 }
 
 /// Whether the leaf is valid for exactly `names`.
-fn covers(leaf: &x509_parser::certificate::X509Certificate<'_>, names: &[String]) -> bool {
+pub(super) fn covers(leaf: &x509_parser::certificate::X509Certificate<'_>, names: &[String]) -> bool {
     use x509_parser::extensions::GeneralName;
     let Ok(Some(alternatives)) = leaf.subject_alternative_name() else { return false };
     let mut found: Vec<String> = alternatives

@@ -1,8 +1,10 @@
-//! TLS certificates: issued by the node's own certificate authority, or given as files. They are renewed without a
-//! restart.
+//! TLS certificates: issued by the node's own certificate authority, given as files, or ordered by ACME. They are
+//! renewed without a restart.
 
+mod acme;
 mod addresses;
 mod authority;
+mod constrained;
 mod given;
 mod leaf;
 mod named;
@@ -11,12 +13,16 @@ mod tests;
 mod validity;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use dockless_runtime::{Lru, Runtime, Shutdown};
+use dockless_runtime::metric::Gauge;
+use dockless_runtime::metric::collector::Collector;
+use dockless_runtime::metric::encoding::{DescriptorEncoder, EncodeMetric as _};
+use dockless_runtime::{Lru, MetricRegistry, Runtime, Shutdown};
+use futures_util::future::join_all;
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -24,8 +30,11 @@ use rustls::sign::CertifiedKey;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use acme::Domain;
+pub use acme::{ACME_PROTOCOL, Acme, LETS_ENCRYPT};
 pub use addresses::{is_dns_name, machine_names};
 use authority::Authority;
+pub use constrained::constrained_authority;
 use given::GivenFiles;
 pub use given::repaired_pem;
 use named::{ISSUED_MAX, NamedLeaves};
@@ -59,6 +68,9 @@ pub enum TlsError {
     /// The setting `tls.names` is invalid.
     #[error("tls.names: {0}")]
     Names(String),
+    /// The certificate or the proxy for the ACME server is invalid.
+    #[error("cannot use `tls.acme_ca` or the proxy for ACME: {0}")]
+    AcmeClient(#[source] dockless_http::SetupError),
     /// A cryptographic operation failed.
     #[error("certificates cannot be created: {0}")]
     Crypto(String),
@@ -73,6 +85,19 @@ pub struct Trust {
     pub fingerprint: String,
     /// Whether it is the node's own authority.
     pub own: bool,
+    /// The names with a certificate by ACME. Clients that use them need no other trust.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub domains: Vec<DomainCertificate>,
+}
+
+/// The certificate of a name in `tls.domains`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DomainCertificate {
+    /// The name.
+    pub name: String,
+    /// When it expires, in milliseconds since 1970; absent until the first one is issued.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_ms: Option<u64>,
 }
 
 /// The certificates that a node's listeners serve.
@@ -94,6 +119,7 @@ enum CertificateSource {
 #[derive(Debug)]
 struct Served {
     current: RwLock<Current>,
+    domains: OnceLock<Vec<Domain>>,
 }
 
 #[derive(Clone, Debug)]
@@ -107,13 +133,27 @@ struct Current {
 
 impl ResolvesServerCert for Served {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        if hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == ACME_PROTOCOL)) {
+            return self.domain(hello.server_name()?)?.challenge();
+        }
         Some(self.for_name(hello.server_name()))
     }
 }
 
 impl Served {
+    fn domains(&self) -> &[Domain] {
+        self.domains.get().map_or(&[][..], Vec::as_slice)
+    }
+
+    fn domain(&self, name: &str) -> Option<&Domain> {
+        self.domains().iter().find(|domain| domain.name.eq_ignore_ascii_case(name))
+    }
+
     /// The certificate for a client that asks for this name, or for none.
     fn for_name(&self, name: Option<&str>) -> Arc<CertifiedKey> {
+        if let Some(issued) = name.and_then(|name| self.domain(name)?.certificate()) {
+            return issued;
+        }
         let current = self.current.read().unwrap_or_else(PoisonError::into_inner);
         match (name, current.named.clone()) {
             (Some(name), Some(named)) => {
@@ -153,7 +193,7 @@ impl Certificates {
 
     async fn open(runtime: &Runtime, source: CertificateSource) -> Result<Arc<Self>, TlsError> {
         let current = load(runtime, &source).await?;
-        let served = Arc::new(Served { current: RwLock::new(current) });
+        let served = Arc::new(Served { current: RwLock::new(current), domains: OnceLock::new() });
         let provider = Arc::new(aws_lc_rs::default_provider());
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -162,9 +202,30 @@ impl Certificates {
             .with_cert_resolver(served.clone());
         // Session tickets let clients resume without state on the server.
         config.ticketer = aws_lc_rs::Ticketer::new().map_err(|error| TlsError::Crypto(error.to_string()))?;
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), ACME_PROTOCOL.to_vec()];
         let (runtime, config) = (runtime.clone(), Arc::new(config));
         Ok(Arc::new(Self { runtime, source, served, config, refreshing: tokio::sync::Mutex::new(()) }))
+    }
+
+    /// Serves public names with certificates by ACME, which [`Certificates::keep_fresh`] orders. Only the first call
+    /// counts. Blocks.
+    ///
+    /// # Errors
+    /// [`TlsError::AcmeClient`].
+    pub fn add_domains(&self, acme: &Acme) -> Result<(), TlsError> {
+        let domains = Domain::open_all(&self.runtime, acme, &self.trust().fingerprint)?;
+        self.served.domains.get_or_init(|| domains);
+        Ok(())
+    }
+
+    /// Repeats failed orders without further waiting.
+    pub fn retry_orders(&self) {
+        self.served.domains().iter().for_each(Domain::retry_now);
+    }
+
+    /// Registers the metric `certificate_problems`.
+    pub fn register(self: &Arc<Self>, metrics: &MetricRegistry) {
+        metrics.register_collector(Box::new(ProblemCount(Arc::downgrade(self))));
     }
 
     /// The configuration for listeners. It stays valid when certificates change.
@@ -176,11 +237,17 @@ impl Certificates {
     /// What clients must trust.
     #[must_use]
     pub fn trust(&self) -> Trust {
-        self.served.current.read().unwrap_or_else(PoisonError::into_inner).trust.clone()
+        let trust = self.served.current.read().unwrap_or_else(PoisonError::into_inner).trust.clone();
+        Trust { domains: self.served.domains().iter().map(Domain::status).collect(), ..trust }
     }
 
-    /// A certificate that has expired or will soon.
-    pub fn problem(&self) -> Option<String> {
+    /// The certificates that are missing, cannot be renewed, have expired or will soon.
+    pub fn problems(&self) -> Vec<String> {
+        self.problem().into_iter().chain(self.served.domains().iter().filter_map(Domain::problem)).collect()
+    }
+
+    /// The problem with the node's own authority, or with the given certificate.
+    fn problem(&self) -> Option<String> {
         let now = i64::try_from(self.runtime.clock.unix_ms() / 1000).unwrap_or(i64::MAX);
         self.served.current.read().unwrap_or_else(PoisonError::into_inner).validity.problem(now)
     }
@@ -200,8 +267,17 @@ impl Certificates {
         Ok(())
     }
 
-    /// Refreshes the certificates regularly until shutdown.
+    /// Refreshes and renews the certificates until shutdown.
     pub async fn keep_fresh(&self, shutdown: Shutdown) {
+        let renewals = join_all(self.served.domains().iter().map(Domain::keep_renewed));
+        tokio::select! {
+            biased;
+            () = shutdown.requested() => {}
+            _ = futures_util::future::join(self.refresh_regularly(), renewals) => {}
+        }
+    }
+
+    async fn refresh_regularly(&self) {
         let (mut last_problem, mut last_warning) = (None, None);
         loop {
             let warning = self.problem();
@@ -211,10 +287,7 @@ impl Certificates {
                 tracing::warn!("{warning}");
             }
             last_warning = warning;
-            tokio::select! {
-                () = shutdown.requested() => return,
-                () = self.runtime.clock.sleep(REFRESH_INTERVAL) => {}
-            }
+            self.runtime.clock.sleep(REFRESH_INTERVAL).await;
             let problem = self.refresh().await.err().map(|error| error.to_string());
             // Logs each problem once, not twice a minute.
             if let Some(problem) = &problem
@@ -224,6 +297,19 @@ impl Certificates {
             }
             last_problem = problem;
         }
+    }
+}
+
+#[derive(Debug)]
+struct ProblemCount(Weak<Certificates>);
+
+impl Collector for ProblemCount {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
+        let count = self.0.upgrade().map_or(0, |certificates| certificates.problems().len());
+        let gauge: Gauge = Gauge::default();
+        gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
+        let help = "Certificates that are missing, cannot be renewed or expire soon";
+        gauge.encode(encoder.encode_descriptor("certificate_problems", help, None, gauge.metric_type())?)
     }
 }
 
@@ -242,15 +328,8 @@ async fn load(runtime: &Runtime, source: &CertificateSource) -> Result<Current, 
                 let root = &usual.cert[1];
                 let (trust, validity) = (authority.trust(root), authority.validity(root));
                 let issued = Lru::new(ISSUED_MAX);
-                let named = NamedLeaves {
-                    authority,
-                    key,
-                    default_leaf: usual.clone(),
-                    names,
-                    clock,
-                    entropy,
-                    issued,
-                };
+                let named =
+                    NamedLeaves { authority, key, default_leaf: usual.clone(), clock, entropy, issued };
                 Ok(Current { key: usual, trust, named: Some(Arc::new(named)), validity })
             };
             runtime.blocking("certificate", load).await.map_err(lost)?

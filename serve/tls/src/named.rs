@@ -1,5 +1,5 @@
-//! Certificates for names that the node does not know. Clients send the name in their first message (SNI, RFC 6066,
-//! section 3) and get a certificate for it.
+//! Certificates for single names. Clients send the name in their first message (SNI, RFC 6066, section 3) and get a
+//! certificate for it alone, which also meets the name constraints of `constrained.rs`.
 //!
 //! This gives nobody access to anything: the key stays here, and clients trust a node's CA only for the hosts that they
 //! were told of.
@@ -24,7 +24,6 @@ pub(super) struct NamedLeaves {
     pub(super) key: KeyPair,
     /// The default leaf.
     pub(super) default_leaf: Arc<CertifiedKey>,
-    pub(super) names: Vec<String>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) entropy: Arc<dyn Entropy>,
     /// The cached certificates by name.
@@ -33,7 +32,7 @@ pub(super) struct NamedLeaves {
 
 impl std::fmt::Debug for NamedLeaves {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("NamedLeaves").field("names", &self.names).finish_non_exhaustive()
+        f.debug_struct("NamedLeaves").finish_non_exhaustive()
     }
 }
 
@@ -41,7 +40,7 @@ impl NamedLeaves {
     /// The certificate for a client that asks for `name`.
     pub(super) fn for_name(&self, name: &str) -> Arc<CertifiedKey> {
         let name = name.to_ascii_lowercase();
-        if self.names.iter().any(|known| covers(known, &name)) || !is_dns_name(&name) {
+        if !is_dns_name(&name) {
             return self.default_leaf.clone();
         }
         if let Some(certificate) = self.issued.get(&name) {
@@ -66,12 +65,4 @@ impl NamedLeaves {
         chain[0] = signed.into();
         Ok(Arc::new(CertifiedKey::new(chain, self.default_leaf.key.clone())))
     }
-}
-
-/// Whether a certificate for `known` is valid for `name` (RFC 6125, section 6.4.3).
-fn covers(known: &str, name: &str) -> bool {
-    known == name
-        || known
-            .strip_prefix("*.")
-            .is_some_and(|domain| name.split_once('.').is_some_and(|(_, rest)| rest == domain))
 }

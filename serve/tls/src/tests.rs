@@ -9,6 +9,7 @@ use dockless_runtime::disk::{read_file, write_file_durable};
 use dockless_runtime::simulation::Simulation;
 use dockless_runtime::{Clock as _, Disk as _, shutdown};
 use rustls::client::danger::ServerCertVerifier as _;
+use rustls::pki_types::CertificateDer;
 
 use super::*;
 
@@ -65,10 +66,9 @@ fn a_client_may_ask_for_any_name() {
     assert_eq!(shown_to(&certificates, "Hub.LAN"), "DNSName(hub.lan)");
     assert!(Arc::ptr_eq(&hub, &certificates.served.for_name(Some("hub.lan"))), "made once");
     hub.keys_match().unwrap();
-    for known in ["localhost", "a.example.org"] {
-        assert!(shown_to(&certificates, known).contains("localhost"), "{known}");
+    for name in ["localhost", "a.example.org", "a.b.example.org"] {
+        assert_eq!(shown_to(&certificates, name), format!("DNSName({name})"));
     }
-    assert_eq!(shown_to(&certificates, "a.b.example.org"), "DNSName(a.b.example.org)");
     for number in 0..200 {
         certificates.served.for_name(Some(&format!("n{number}.lan")));
     }
@@ -76,26 +76,37 @@ fn a_client_may_ask_for_any_name() {
     assert_eq!(named.issued.len(), 100);
 }
 
+/// Whether a client that trusts `root` accepts the certificate for a name or address.
+fn accepts(
+    simulation: &Simulation,
+    certificates: &Certificates,
+    root: &CertificateDer<'static>,
+    name: &str,
+) -> bool {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(root.clone()).unwrap();
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    let verifier = rustls::client::WebPkiServerVerifier::builder_with_provider(roots.into(), provider);
+    let now =
+        rustls::pki_types::UnixTime::since_unix_epoch(Duration::from_millis(simulation.clock().unix_ms()));
+    let chain = &certificates.served.for_name(Some(name)).cert;
+    let name = name.try_into().unwrap();
+    verifier.build().unwrap().verify_server_cert(&chain[0], &chain[1..], &name, &[], now).is_ok()
+}
+
 #[test]
-fn clients_that_trust_the_authority_accept_any_name() {
+fn the_authority_is_valid_for_any_name_and_its_constrained_copy_for_one() {
     let simulation = Simulation::new(1);
     simulation.clock().jump_wall(1_800_000_000_000);
-    let certificates = own(&simulation, &[]);
-    let accepts = |name: &'static str| {
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add(certificates.served.for_name(None).cert[1].clone()).unwrap();
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        let verifier = rustls::client::WebPkiServerVerifier::builder_with_provider(roots.into(), provider);
-        let now = rustls::pki_types::UnixTime::since_unix_epoch(Duration::from_millis(
-            simulation.clock().unix_ms(),
-        ));
-        let chain = &certificates.served.for_name(Some(name)).cert;
-        let name = name.try_into().unwrap();
-        verifier.build().unwrap().verify_server_cert(&chain[0], &chain[1..], &name, &[], now)
-    };
-    for name in ["localhost", "registry.lan", "hub"] {
-        accepts(name).unwrap_or_else(|error| panic!("{name}: {error}"));
+    let certificates = own(&simulation, &["hub"]);
+    let root = certificates.served.for_name(None).cert[1].clone();
+    let constrained = constrained_authority(&root, "Hub").unwrap();
+    for name in ["localhost", "registry.lan", "hub", "app.hub", "github", "127.0.0.1"] {
+        assert!(accepts(&simulation, &certificates, &root, name), "{name}");
+        assert_eq!(accepts(&simulation, &certificates, &constrained, name), name == "hub", "{name}");
     }
+    assert_eq!(constrained_authority(&root, "hub"), Some(constrained));
+    assert_eq!(constrained_authority(&root, "127.0.0.1"), None);
 }
 
 #[test]

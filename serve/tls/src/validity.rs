@@ -46,9 +46,6 @@ impl Validity {
     pub(super) fn problem(&self, now: i64) -> Option<String> {
         let Self { file, begins, ends, remedy } = self;
         let soon = SOON_SECONDS.min(ends.saturating_sub(*begins) / SOON_PART);
-        let day = |second: i64| {
-            jiff::Timestamp::from_second(second).unwrap_or_default().strftime("%Y-%m-%d").to_string()
-        };
         if now < *begins {
             let (begins, today) = (day(*begins), day(now));
             Some(format!(
@@ -63,4 +60,9 @@ impl Validity {
             None
         }
     }
+}
+
+/// The date in UTC, from seconds since 1970.
+pub(super) fn day(second: i64) -> String {
+    jiff::Timestamp::from_second(second).unwrap_or_default().strftime("%Y-%m-%d").to_string()
 }

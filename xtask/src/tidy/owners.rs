@@ -17,11 +17,13 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
             "base/telemetry",
             "sources/upstream",
             "core/access",
+            "serve/tls",
             "sources/ndn",
             "workers/webhooks",
         ],
     ),
     (&["tokio-tungstenite"], &["sources/ndn"]),
+    (&["instant-acme"], &["serve/tls"]),
     (&["rcgen"], &["serve/tls", "net/transport"]),
     (&["x509-parser"], &["serve/tls", "net/transport", "core/trust", ""]),
     (

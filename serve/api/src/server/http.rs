@@ -154,6 +154,10 @@ impl Server {
         let handshake = TlsAcceptor::from(tls.server_config()).accept(stream);
         let limit = timeout(&*self.handler.runtime.clock, self.limits.header_timeout, handshake);
         match self.unless_forced(limit).await? {
+            // The handshake was the whole answer to a challenge.
+            Ok(Ok(mut stream)) if stream.get_ref().1.alpn_protocol() == Some(dockless_tls::ACME_PROTOCOL) => {
+                self.unless_forced(stream.shutdown()).await?
+            }
             Ok(Ok(stream)) => {
                 let only_http1 = stream.get_ref().1.alpn_protocol() == Some(b"http/1.1");
                 let mut connection = Connection::new(peer, Scheme::Https, policy.admin);
