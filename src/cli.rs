@@ -212,7 +212,7 @@ enum Commands {
     Token(token::Token),
     /// Choose which repositories everybody may pull
     Public(public::Public),
-    /// Make docker, podman and containerd on this machine trust a node's certificate
+    /// Make docker, podman, helm and other clients here trust a node's certificate
     Trust(trust::Trust),
     /// Let docker, podman, containerd and BuildKit on this machine pull through a node
     Mirror(mirror::Mirror),

@@ -1,8 +1,9 @@
-//! `dockless trust`: makes docker, podman and containerd on this machine accept a node's own authority.
+//! `dockless trust`: makes the clients on this machine accept a node's own authority.
 
 mod certificate;
 mod files;
 pub(in crate::cli) mod host;
+mod other_clients;
 mod served;
 
 #[cfg(test)]
@@ -23,6 +24,7 @@ use crate::output;
 use certificate::Authority;
 use files::Client;
 use host::Host;
+use other_clients::Usage;
 
 /// `dockless trust HOST[:PORT]`.
 #[derive(Args)]
@@ -37,8 +39,12 @@ Then these files are written, and recorded in /etc/dockless/trust, so that
   /etc/containerd/certs.d/HOST:PORT/ca.crt and hosts.toml
       for nerdctl, `ctr --hosts-dir /etc/containerd/certs.d`, and Kubernetes
       nodes whose containerd has that directory as its config_path
-Without root the same files go below $XDG_CONFIG_HOME or ~/.config, where a
-rootless docker, podman and nerdctl look.")]
+  /etc/ssl/certs/dockless-HOST:PORT
+      for helm, oras, crane, apptainer and other programs written in Go; valid
+      for this host name only, and not written for an address
+Without root the first three go below $XDG_CONFIG_HOME or ~/.config, where a
+rootless docker, podman and nerdctl look. For the programs that cannot be
+configured, such as curl, the flag is printed.")]
 pub(crate) struct Trust {
     /// The node's address, as used in image names; the default port is 5000
     #[arg(value_name = "HOST[:PORT]")]
@@ -72,6 +78,7 @@ struct Output<'a> {
     host: String,
     authority: &'a Authority,
     files: &'a [PlannedFile],
+    flags: &'a [Usage],
     written: bool,
 }
 
@@ -115,9 +122,13 @@ impl Trust {
     ) -> Result<(), Failure> {
         let chain = served::certificates(runtime, &self.host).await?;
         let certificate = certificate::authority(&chain)?;
-        let authority = certificate::describe(certificate)?;
+        let mut authority = certificate::describe(certificate)?;
         self.check_fingerprint(&authority)?;
         served::would_be_accepted(runtime, &self.host, &chain, certificate)?;
+        // Nodes of earlier releases send a certificate with further names, which the constraints refuse.
+        authority.constrained_pem = dockless_tls::constrained_authority(certificate, self.host.name())
+            .filter(|constrained| served::would_be_accepted(runtime, &self.host, &chain, constrained).is_ok())
+            .map(|constrained| dockless_tls::certificate_pem(&constrained));
         self.establish(machine, &authority, out)
     }
 
@@ -132,7 +143,8 @@ impl Trust {
         let record = Record::read(machine, &place)?;
         let clients = if self.only.is_empty() { &Client::ALL[..] } else { &self.only };
         let mirrors = MirrorFiles::read(machine)?;
-        let files = files::plan(machine, &self.host, &authority.pem, clients, record.as_ref(), &mirrors)?;
+        let files = files::plan(machine, &self.host, authority, clients, record.as_ref(), &mirrors)?;
+        let flags = files::usages(machine, &self.host, authority, &files)?;
         let changed =
             files.iter().filter(|file| file.change != Change::Keep && !mirrors.contains(&file.path));
         let changed: Vec<_> = changed.map(|file| (&*file.path, &*file.content)).collect();
@@ -147,10 +159,12 @@ impl Trust {
             mirrors.write(machine, &files)?;
         }
         if self.json {
-            let answer = Output { host: self.host.to_string(), authority, files: &files, written };
+            let answer =
+                Output { host: self.host.to_string(), authority, files: &files, flags: &flags, written };
             say(out, &output::json_text(&answer)?);
             return Ok(());
         }
+        say(out, &other_clients::shown(&flags));
         say(
             out,
             &match (needed, written) {

@@ -22,6 +22,9 @@ pub(super) struct Authority {
     pub(super) fingerprint: String,
     /// The certificate itself.
     pub(super) pem: String,
+    /// A copy that is valid for the host alone, if clients would accept the host with it.
+    #[serde(skip)]
+    pub(super) constrained_pem: Option<String>,
 }
 
 /// The certificate in `chain` that should be trusted: the last one, if it is self-signed.
@@ -33,7 +36,7 @@ pub(super) fn authority<'a>(
     if parsed.subject() != parsed.issuer() {
         let issuer = output::visible(&parsed.issuer().to_string());
         let message = format!("the node does not send the certificate of its authority `{issuer}`");
-        return Err(Failure::failed(message).hint("ask its owner for that certificate"));
+        return Err(Failure::failed(message).hint("a certificate of a public authority, as with `--domain`, needs no `dockless trust`; for any other, ask its owner for that certificate"));
     }
     Ok(last)
 }
@@ -52,6 +55,7 @@ pub(super) fn describe(certificate: &CertificateDer<'_>) -> Result<Authority, Fa
         not_after: date(validity.not_after),
         fingerprint: fingerprint(certificate),
         pem: certificate_pem(certificate),
+        constrained_pem: None,
     })
 }
 

@@ -1,10 +1,12 @@
-//! The files that make docker, podman and containerd trust a host.
+//! The files that make clients trust a host.
 
 use std::path::{Path, PathBuf};
 
 use dockless_oci::Digest;
 
+use super::certificate::Authority;
 use super::host::Host;
+use super::other_clients::{self, Usage};
 use crate::cli::client_files::record::Record;
 use crate::cli::client_files::{Change, Machine, PlannedFile};
 use crate::cli::mirror::trusted::MirrorFiles;
@@ -19,11 +21,13 @@ pub(crate) enum Client {
     Podman,
     /// containerd (nerdctl, ctr --hosts-dir, and Kubernetes nodes)
     Containerd,
+    /// helm, oras, crane, apptainer and other programs written in Go
+    Go,
 }
 
 impl Client {
     /// All clients.
-    pub(super) const ALL: [Self; 3] = [Self::Docker, Self::Podman, Self::Containerd];
+    pub(super) const ALL: [Self; 4] = [Self::Docker, Self::Podman, Self::Containerd, Self::Go];
 
     /// The absolute directories in which this client searches for certificates of hosts.
     fn directories(self, machine: &Machine<'_>) -> Vec<PathBuf> {
@@ -31,24 +35,25 @@ impl Client {
             Self::Docker => "docker/certs.d",
             Self::Podman => "containers/certs.d",
             Self::Containerd => "containerd/certs.d",
+            Self::Go => return Vec::new(),
         };
         let own = machine.user.as_ref().map(|user| match self {
             Self::Podman => &user.dot_config,
-            Self::Docker | Self::Containerd => &user.config,
+            _ => &user.config,
         });
         let shared = machine.shared.then(|| Path::new("/etc").join(folder));
         shared.into_iter().chain(own.map(|own| own.join(folder))).collect()
     }
 }
 
-/// The files that must be written so that `clients` trust `host` with the authority `pem`. Does not write them.
+/// The files that must be written so that `clients` trust `host` with `authority`. Does not write them.
 ///
 /// # Errors
 /// If a file exists that has other content and was not written by Dockless.
 pub(super) fn plan(
     machine: &Machine<'_>,
     host: &Host,
-    pem: &str,
+    authority: &Authority,
     clients: &[Client],
     record: Option<&Record>,
     mirrors: &MirrorFiles,
@@ -59,12 +64,15 @@ pub(super) fn plan(
             client.directories(machine).iter().flat_map(|one| host.names().map(move |name| (one, name)))
         {
             let directory = directory.join(name);
-            let authority = directory.join("ca.crt");
-            wanted.push((authority.clone(), pem.to_owned()));
+            let file = directory.join("ca.crt");
+            wanted.push((file.clone(), authority.pem.clone()));
             if *client == Client::Containerd {
-                wanted.push((directory.join("hosts.toml"), hosts_toml(host, &authority)));
+                wanted.push((directory.join("hosts.toml"), hosts_toml(host, &file)));
             }
         }
+    }
+    if clients.contains(&Client::Go) {
+        wanted.extend(other_clients::go_file(machine, host).zip(authority.constrained_pem.clone()));
     }
     wanted.retain(|(path, _)| !mirrors.contains(&machine.place(path)));
     let planned = wanted.into_iter().map(|(path, content)| {
@@ -77,6 +85,30 @@ pub(super) fn plan(
     let of_mirrors = mirrors.plan(machine, &added, &[])?;
     files.extend(of_mirrors);
     Ok(files)
+}
+
+/// The programs that must be given the authority once `files` are written.
+///
+/// # Errors
+/// If there are no files, because only programs in Go were chosen and they cannot be configured.
+pub(super) fn usages(
+    machine: &Machine<'_>,
+    host: &Host,
+    authority: &Authority,
+    files: &[PlannedFile],
+) -> Result<Vec<Usage>, Failure> {
+    let constrained = files.iter().find(|file| Some(&file.content) == authority.constrained_pem.as_ref());
+    // Other users often cannot enter the directories of docker and containerd.
+    let is_private = |file: &&PlannedFile| !file.path.iter().any(|part| part == "containers");
+    let plain = files.iter().filter(|file| file.content == authority.pem).min_by_key(is_private);
+    let file = plain.or(constrained).ok_or_else(|| {
+        Failure::failed(format!(
+            "programs written in Go cannot be configured for {host}: that needs root, a host name instead of an address, \
+             and a node of this release with its own authority"
+        ))
+        .hint("leave out `--only go`, and use the flags that are printed")
+    })?;
+    Ok(other_clients::usages(&machine.as_seen(&file.path), constrained.is_some()))
 }
 
 /// The change of `path` so that it has this content.

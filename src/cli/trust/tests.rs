@@ -250,5 +250,39 @@ fn certificate_of(fingerprint: &str) -> Authority {
         not_after: String::new(),
         fingerprint: fingerprint.to_owned(),
         pem: String::new(),
+        constrained_pem: None,
     }
+}
+
+#[test]
+fn programs_in_go_get_the_constrained_authority_or_a_flag() {
+    let sandbox = Sandbox::new();
+    let authority = Authority { constrained_pem: Some("constrained".to_owned()), ..authority_of(PEM) };
+    let establish = |arguments: &[&str]| {
+        let mut said = Vec::new();
+        sandbox.trust(arguments).establish(&sandbox.machine(), &authority, &mut said)?;
+        Ok::<_, Failure>(String::from_utf8(said).unwrap())
+    };
+    let [helm, crane, curl] = ["helm COMMAND --ca-file /", "SSL_CERT_FILE=/", "curl --cacert /"]
+        .map(|start| format!("  {start}{}", WRITTEN[2]));
+    let said = establish(&["--yes"]).unwrap();
+    assert!([&helm, &crane, &curl].iter().all(|line| said.contains(*line)), "{said}");
+    assert!(establish(&["--yes", "--only", "go"]).unwrap_err().message.contains("cannot be configured"));
+
+    sandbox.put("etc/ssl/certs/ca-certificates.crt", "theirs");
+    let said = establish(&["--yes"]).unwrap();
+    assert!(said.contains(&curl) && !said.contains(&helm), "{said}");
+    assert_eq!(sandbox.text("etc/ssl/certs/dockless-reg.example.org:5000").as_deref(), Some("constrained"));
+    sandbox.undo().unwrap();
+    assert_eq!(sandbox.files(), ["etc/ssl/certs/ca-certificates.crt"]);
+}
+
+#[test]
+fn a_link_out_of_the_root_directory_is_not_followed() {
+    let (sandbox, outside) = (Sandbox::new(), Sandbox::new());
+    sandbox.put("etc/ssl/openssl.cnf", "");
+    rustix::fs::symlink(outside.0.path(), sandbox.0.path().join("etc/ssl/certs")).unwrap();
+    let authority = Authority { constrained_pem: Some("constrained".to_owned()), ..authority_of(PEM) };
+    sandbox.trust(&["--yes"]).establish(&sandbox.machine(), &authority, &mut Vec::new()).unwrap();
+    assert_eq!(outside.files(), Vec::<String>::new());
 }
