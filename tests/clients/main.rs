@@ -14,6 +14,7 @@
 mod access;
 mod bucket;
 mod buildah;
+mod certificates;
 mod cluster;
 mod compose;
 mod console;
@@ -43,6 +44,7 @@ mod proxy;
 mod readme;
 mod refusals;
 mod regctl;
+mod reverse_proxy;
 mod scan;
 mod signing;
 mod skopeo;

@@ -25,13 +25,26 @@ pub(crate) fn read_page(path: &str) -> String {
 /// The content of the `sh` blocks in a section of a page.
 #[track_caller]
 fn block(path: &str, heading: &str) -> String {
+    blocks(path, heading, "sh").concat()
+}
+
+/// The lines of the `sh` blocks in a section of a page, without comments.
+#[track_caller]
+pub(crate) fn commands(path: &str, heading: &str) -> Vec<String> {
+    block(path, heading).lines().map(|line| line.split(" #").next().unwrap().trim().to_owned()).collect()
+}
+
+/// The blocks of a language in a section of a page.
+#[track_caller]
+pub(crate) fn blocks(path: &str, heading: &str, language: &str) -> Vec<String> {
     let page = read_page(path);
     let section = page.split("\n## ").find(|section| section.lines().next() == Some(heading));
     let section = section.unwrap_or_else(|| panic!("{path} has no section {heading:?}"));
-    let blocks: Vec<&str> =
-        section.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
-    assert!(!blocks.is_empty(), "{heading:?} has no block of commands");
-    blocks.concat()
+    let start = format!("```{language}\n");
+    let blocks = section.split(&start).skip(1).map(|rest| rest.split("```").next().unwrap().to_owned());
+    let blocks: Vec<String> = blocks.collect();
+    assert!(!blocks.is_empty(), "{heading:?} has no block of {language}");
+    blocks
 }
 
 /// A machine for the commands of a walk-through.

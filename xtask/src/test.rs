@@ -37,6 +37,7 @@ fn while_installing_clients<T>(root: &Path, work: impl FnOnce() -> Result<T, Str
         let installation = scope.spawn(|| {
             packages::install()?;
             tools::build(root, &target)?;
+            packages::install_conda_clients(&target.join("tools/conda-clients"))?;
             node_packages::install(root, &target)?;
             cosign::fetch(&target.join("tools"))?;
             trixie::make(&target.join("tools"))

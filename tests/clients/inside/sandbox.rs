@@ -8,6 +8,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use super::layout::{Files, GREETING, busybox, folder};
+use super::network::Network;
 use super::tar::{self, Entry};
 use super::tool::Tool;
 use super::trixie;
@@ -25,7 +26,7 @@ events_logger = \"file\"
 /// A temporary directory with its own environment variables for programs.
 pub(crate) struct Sandbox {
     folder: TempDir,
-    /// The beginning of each command. Empty, unless the programs run in another root directory.
+    /// The beginning of each command. Empty, unless the programs run in other namespaces.
     entry: Vec<OsString>,
 }
 
@@ -47,6 +48,22 @@ impl Sandbox {
     pub(crate) fn trixie() -> Self {
         let mut sandbox = Self::new();
         sandbox.entry = trixie::entry(sandbox.folder.path());
+        sandbox
+    }
+
+    /// A sandbox whose programs run in a network namespace, and see its directory `etc` as `/etc`.
+    pub(super) fn with_own_etc(network: &Network) -> Self {
+        let mut sandbox = Self::new();
+        // Not all of it, because other tests change it meanwhile.
+        let files = "passwd group nsswitch.conf ld.so.cache os-release containers/policy.json ssl/openssl.cnf \
+                     ssl/certs/ca-certificates.crt";
+        let files = files.split_whitespace().map(|file| format!("/etc/{file}"));
+        files.fold(sandbox.tool("cp").words("--parents --dereference"), Tool::arg).arg(".").ok();
+        sandbox.tool("cp").words("--archive /etc/alternatives etc").ok();
+        let mount = format!("mount --bind '{}' /etc && exec \"$@\"", sandbox.path("etc").display());
+        let enter = format!("--net=/run/netns/{}", network.name());
+        sandbox.entry =
+            ["nsenter", &enter, "unshare", "--mount", "sh", "-c", &mount, "sh"].map(Into::into).into();
         sandbox
     }
 

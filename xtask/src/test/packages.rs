@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::program::Program;
 
 /// What the tests start, by the file that shows it is there, and the package that brings it.
-const PACKAGES: [(&str, &str); 40] = [
+const PACKAGES: [(&str, &str); 41] = [
     ("/usr/bin/docker", "docker.io"),
     ("/usr/sbin/dockerd", "docker.io"),
     ("/usr/bin/podman", "podman"),
@@ -16,6 +16,7 @@ const PACKAGES: [(&str, &str); 40] = [
     ("/usr/sbin/runc", "runc"),
     ("/usr/bin/docker-registry", "docker-registry"),
     ("/usr/sbin/nginx", "nginx-light"),
+    ("/usr/bin/pebble", "pebble"),
     ("/usr/bin/busybox", "busybox-static"),
     ("/usr/sbin/ip", "iproute2"),
     ("/usr/sbin/nft", "nftables"),
@@ -110,6 +111,18 @@ pub(crate) fn install_kubernetes(folder: &Path) -> Result<(), String> {
         .arguments([folder])
         .arguments(["kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34"])
         .arguments(["kubernetes-helm", "etcd", "coredns"])
+        .run()
+}
+
+/// Installs the clients that Debian 12 lacks into `folder`.
+pub(crate) fn install_conda_clients(folder: &Path) -> Result<(), String> {
+    if ["bin/apptainer", "bin/traefik"].iter().all(|path| folder.join(path).exists()) {
+        return Ok(());
+    }
+    Program::new("micromamba", "micromamba, which installs apptainer and Traefik")
+        .arguments(["create", "--quiet", "--yes", "--channel=conda-forge", "--prefix"])
+        .arguments([folder])
+        .arguments(["apptainer=1.4", "traefik=3"])
         .run()
 }
 
