@@ -59,6 +59,20 @@ fn find(directory: &Path, name: &str) -> Vec<PathBuf> {
         .collect()
 }
 
+/// The sum of the metrics whose lines begin with `name`.
+pub(crate) async fn metric(node: &Process, name: &str) -> u64 {
+    let page = node.client().get("/metrics").send().await.expect(200).body;
+    let (page, name) = (String::from_utf8_lossy(&page), format!("dockless_{name}"));
+    let lines = page.lines().filter(|line| line.starts_with(&name));
+    lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+}
+
+/// How many indexes a node has built, and how many it has received instead.
+pub(crate) async fn indexes(node: &Process) -> (u64, u64) {
+    let built = metric(node, "layer_indexes_total{origin=\"built\"}").await;
+    (built, metric(node, "layer_indexes_total{origin=\"received\"}").await)
+}
+
 async fn content(client: &Client, repository: &str, path: &str) -> dockless_testkit::Response {
     client.get(&format!("/api/v1/repositories/{repository}/content/1?path={path}")).send().await
 }

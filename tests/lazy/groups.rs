@@ -34,10 +34,7 @@ async fn received(node: &Process, image: &Image) -> u64 {
         !blob_path(&node.data().join("store"), &image.layers[0].digest).exists(),
         "the whole layer was fetched"
     );
-    let metrics =
-        String::from_utf8(node.client().get("/metrics").send().await.expect(200).body.to_vec()).unwrap();
-    let counters = metrics.lines().filter(|line| line.starts_with("dockless_span_received_bytes"));
-    counters.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+    metric(node, "span_received_bytes").await
 }
 
 #[tokio::test]
@@ -137,16 +134,49 @@ async fn a_forged_span_never_reaches_a_reader() {
 }
 
 #[tokio::test]
-async fn a_replica_has_the_index_too() {
+async fn a_replica_receives_the_index_and_passes_it_on() {
     let settings = [("DOCKLESS_SWARM_COPIES", "2")];
     let origin = member(63, None, &settings, &[]);
     let replica = member(63, Some(origin.port), &settings, &[]);
     origin.knows(1).await;
+    let image = image(Packing::Gzip);
+    origin.process.client().push_image("app", Some("1"), &image).await;
+    // Each member indexes the small layer itself.
+    until("the replica has received one index", async || indexes(&replica.process).await == (1, 1)).await;
+    until("the origin has built both", async || indexes(&origin.process).await == (2, 0)).await;
+
+    drop(origin);
+    let reader = member(63, Some(replica.port), &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
+    until("the reader gets the file", async || run(&reader.process, "cat app:1 link").stdout == "hello\n").await;
+    assert_eq!(run(&replica.process, "cat app:1 link").expect(0).stdout, "hello\n");
+    assert_eq!(indexes(&replica.process).await, (1, 1));
+}
+
+#[tokio::test]
+async fn a_replica_builds_the_index_that_no_member_has() {
+    let copies = ("DOCKLESS_SWARM_COPIES", "2");
+    let origin = member(68, None, &[copies, ("DOCKLESS_INDEX_BACKGROUND", "false")], &[]);
+    let replica = member(68, Some(origin.port), &[copies], &[]);
+    origin.knows(1).await;
     origin.process.client().push_image("app", Some("1"), &image(Packing::Gzip)).await;
-    until("the replica has indexed", async || {
-        find(&replica.process.data().join("index"), "index").len() == 2
-    })
-    .await;
+    until("the replica has built both", async || indexes(&replica.process).await == (2, 0)).await;
+    assert_eq!(indexes(&origin.process).await, (0, 0));
+}
+
+#[tokio::test]
+async fn an_index_from_an_upstream_counts_only_for_its_repositories() {
+    let (upstream, image) = (Process::start(&Options::default()), image(Packing::Gzip));
+    upstream.client().push_image("library/app", Some("1"), &image).await;
+    let arguments = vec!["--upstream".to_owned(), format!("docker.io=http://{}", upstream.address())];
+    let mirror = Process::start(&Options { arguments, ..Options::default() });
+    assert_image(&mirror.client(), "docker.io/library/app", "1", &image).await;
+    until("the mirror has received one index", async || indexes(&mirror).await == (1, 1)).await;
+    assert_eq!(run(&mirror, "cat docker.io/library/app:1 link").expect(0).stdout, "hello\n");
+    assert_eq!(indexes(&mirror).await, (1, 1));
+
+    mirror.client().push_image("own", Some("1"), &image).await;
+    assert_eq!(run(&mirror, "cat own:1 link").expect(0).stdout, "hello\n");
+    assert_eq!(indexes(&mirror).await, (2, 1));
 }
 
 #[tokio::test]

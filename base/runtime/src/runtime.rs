@@ -77,14 +77,22 @@ impl Runtime {
         name: &'static str,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, TaskLost> {
-        let (done, result) = oneshot::channel();
-        self.spawn.spawn_blocking(
-            name,
-            Box::new(move || {
-                // The caller may be gone.
-                let _ = done.send(work());
-            }),
-        );
+        let (work, result) = with_result(work);
+        self.spawn.spawn_blocking(name, work);
+        result.await.map_err(|_| TaskLost { name })
+    }
+
+    /// Like [`Runtime::blocking`], for a computation that nobody waits for urgently.
+    ///
+    /// # Errors
+    /// [`TaskLost`] if there is no result.
+    pub async fn at_low_priority<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, TaskLost> {
+        let (work, result) = with_result(work);
+        self.spawn.spawn_at_low_priority(name, work);
         result.await.map_err(|_| TaskLost { name })
     }
 
@@ -92,4 +100,13 @@ impl Runtime {
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn.spawn(name, Box::pin(task));
     }
+}
+
+/// `work` as a task, and where its result arrives.
+fn with_result<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> (Box<dyn FnOnce() + Send>, oneshot::Receiver<T>) {
+    let (done, result) = oneshot::channel();
+    // The caller may be gone.
+    (Box::new(move || drop(done.send(work()))), result)
 }

@@ -13,4 +13,9 @@ pub trait Spawn: Send + Sync {
 
     /// Runs `work` on a thread that may block, for disk access, hashing and passwords.
     fn spawn_blocking(&self, name: &'static str, work: Box<dyn FnOnce() + Send>);
+
+    /// Like [`Spawn::spawn_blocking`], for a computation that should leave the processors to other work.
+    fn spawn_at_low_priority(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) {
+        self.spawn_blocking(name, work);
+    }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::BoxFuture;
-use dockless_spans::PartRequest;
+use dockless_spans::{IndexesFor, PartRequest};
 use dockless_store::{Blob, ChainList, PIECE_BYTES_MIN};
 
 use crate::content::{BlobContent, Manifest};
@@ -113,10 +113,10 @@ impl InternalRegistry {
     }
 
     /// A part of a layer from the store or the span cache, for another node; `None` if this node does not have it.
-    pub fn layer_part<'a>(&'a self, request: &'a PartRequest) -> BoxFuture<'a, Result<Option<Bytes>, Error>> {
+    pub fn layer_part<'a>(&'a self, request: &'a PartRequest, asker: IndexesFor) -> BoxFuture<'a, Result<Option<Bytes>, Error>> {
         Box::pin(async move {
             let source = self.layer_source(&RequestContext::by_owner(&request.repository));
-            Ok(self.layers.own_part(&source, &request.digest, &request.part).await?)
+            Ok(self.layers.own_part(&source, &request.digest, &request.part, asker).await?)
         })
     }
 

@@ -1,6 +1,7 @@
 //! Connects the crate `dockless-spans` to the registry: gives it blobs, keys and sources, and has new images indexed.
 
 mod background;
+mod duties;
 mod soci;
 
 use std::path::PathBuf;
@@ -10,10 +11,11 @@ use async_trait::async_trait;
 use dockless_oci::{Descriptor, Digest, RepositoryName, media_type};
 use dockless_runtime::BoxFuture;
 pub(crate) use dockless_spans::{IndexSettings, Layers, PartRequest};
-use dockless_spans::{IsReferenced, PartCheck, ReceivedPart, Repository, SpanError};
+use dockless_spans::{IsReferenced, LayerPart, PartCheck, ReceivedPart, Repository, SpanError};
 use dockless_store::Blob;
 use dockless_trust::encryption::{EncryptedLayer, LayerKey};
 
+pub(crate) use self::duties::IndexDuties;
 use crate::error::Error;
 use crate::local::LocalStorage;
 use crate::registry::Registry;
@@ -65,6 +67,10 @@ impl Repository for LayerSource {
             .iter()
             .filter_map(|source| source.upstream())
             .any(|upstream| upstream.needs_client_login(self.name()))
+    }
+
+    fn is_indexer(&self, layer: &Digest) -> bool {
+        self.registry.local.index_duties.has(layer)
     }
 
     async fn others_with(&self, layer: &Digest) -> Result<Vec<Arc<dyn Repository>>, SpanError> {
@@ -128,6 +134,11 @@ impl Repository for LayerSource {
         let mut failure = None;
         for source in self.registry.mirror.sources_of(&request.repository) {
             let label = &source.traits().label;
+            if matches!(request.part, LayerPart::PreparedIndex { .. })
+                && !self.registry.local.index_duties.asks(&request.digest, source.traits().kind)
+            {
+                continue;
+            }
             match source.layer_part(request, is_valid).await {
                 Ok(None) => {}
                 Ok(Some(bytes)) => return Ok(Some(ReceivedPart { source: label.clone(), bytes })),

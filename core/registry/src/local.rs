@@ -22,6 +22,7 @@ use tokio::sync::{MutexGuard, RwLock, oneshot};
 use crate::cache::Cache;
 use crate::deltas::Deltas;
 use crate::error::Error;
+use crate::layers::IndexDuties;
 use crate::settings::Settings;
 use crate::statistics::Statistics;
 
@@ -66,6 +67,7 @@ pub(crate) struct LocalStorage {
     pub(crate) current_settings: ArcSwap<Settings>,
     cache: Cache,
     pub(crate) deltas: Deltas,
+    pub(crate) index_duties: IndexDuties,
     pub(crate) statistics: Statistics,
     repository_locks: Vec<tokio::sync::Mutex<()>>,
     file_locks: Vec<RwLock<()>>,
@@ -95,6 +97,7 @@ impl LocalStorage {
         Self {
             cache: Cache::new(settings.cache_bytes_max),
             deltas: Deltas::new(&runtime, &settings),
+            index_duties: IndexDuties::default(),
             current_settings: ArcSwap::from_pointee(settings.clone()),
             ledger,
             blobs,

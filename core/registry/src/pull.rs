@@ -180,15 +180,19 @@ impl Registry {
         digest: &'a Digest,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let is_here = {
-                // The garbage collector may be about to remove a file that was linked again a moment ago.
-                let _staying = self.local.file_lock(digest).read().await;
-                !self.local.is_missing(digest) && self.local.blobs.open(digest).await?.is_some()
-            };
-            if is_here {
+            if self.holds_blob(digest).await? {
                 return Ok(());
             }
             self.mirror.copy(&RequestContext::by_owner(repository), digest).await.map(drop)
+        })
+    }
+
+    /// Whether [`Registry::hold_blob`] would have nothing to copy.
+    pub fn holds_blob<'a>(&'a self, digest: &'a Digest) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            // The garbage collector may be about to remove a file that was linked again a moment ago.
+            let _staying = self.local.file_lock(digest).read().await;
+            Ok(!self.local.is_missing(digest) && self.local.blobs.open(digest).await?.is_some())
         })
     }
 

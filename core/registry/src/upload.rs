@@ -114,6 +114,7 @@ impl Registry {
                 Ok(size) => size,
                 Err(error) => return Err(self.refuse_seal(id, error).await),
             };
+            self.local.index_duties.build_here(digest);
             self.quotas.release(id, true);
             self.gc.upload_finished(repository, began_ms)?;
             self.local.statistics.upload(UploadStep::Finished);
@@ -161,6 +162,7 @@ impl Registry {
             local.submit(Command::ExpectBlob { digest: digest.clone() }).await??;
             let size = bytes.len() as u64;
             local.blobs.store(&digest, bytes).await?;
+            local.index_duties.build_here(&digest);
             local.note_present(&digest);
             local.submit(Command::LinkBlob { repository, digest, size }).await??;
             Ok(())

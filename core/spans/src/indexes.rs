@@ -1,7 +1,8 @@
 //! Builds and stores the indexes of the layers in this node's store. They are derived data: written without sync,
 //! checked when read, and deleted with their blob.
 //!
-//! `index/SHARD/DIGEST/` has the file `index`, or `index-KEY` for an encrypted layer, and the [order](crate::order).
+//! `index/SHARD/DIGEST/` has the file `index`, or `index-KEY` for an encrypted layer, or a [received](crate::received)
+//! one, and the [order](crate::order).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,17 +19,20 @@ use futures_util::FutureExt as _;
 use crate::error::{SpanError, index_error};
 use crate::repository::Repository;
 use crate::secret::Cipher;
-use crate::{Layers, directory_name, found};
+use crate::{Layers, directory_name, found, lock};
 
 /// The bytes that are indexed in one step; enough to make the change of threads cheap.
 const BATCH_BYTES: u64 = 1 << 20;
+
+/// The bytes of a gzip layer that one core indexes in a second, roughly.
+pub(crate) const INDEXED_PER_SECOND: u64 = 100 << 20;
 
 impl Layers {
     pub(crate) fn index_directory(&self, digest: &Digest) -> Result<PathBuf, SpanError> {
         Ok(self.directory("index")?.join(&digest.hex()[..2]).join(directory_name(digest)))
     }
 
-    fn index_path(&self, digest: &Digest, key_id: Option<&str>) -> Result<PathBuf, SpanError> {
+    pub(crate) fn index_path(&self, digest: &Digest, key_id: Option<&str>) -> Result<PathBuf, SpanError> {
         Ok(self
             .index_directory(digest)?
             .join(key_id.map_or_else(|| "index".to_owned(), |id| format!("index-{id}"))))
@@ -44,20 +48,46 @@ impl Layers {
         self.on_disk(move |disk| found(read_index(disk, &path))).await
     }
 
-    async fn has_index(&self, digest: &Digest, cipher: &Cipher) -> bool {
-        let Ok(path) = self.index_path(digest, cipher.id().as_deref()) else { return false };
-        self.on_disk(move |disk| Ok(disk.stat(&path).is_ok())).await.unwrap_or(false)
+    /// The index in a file, unless it is missing or damaged.
+    pub(crate) async fn intact_index(&self, path: PathBuf, cipher: &Cipher) -> Result<Option<Bytes>, SpanError> {
+        let cipher = cipher.clone();
+        self.on_disk(move |disk| Ok(found(read_index(disk, &path))?.filter(|file| cipher.open(file).is_ok())))
+            .await
     }
 
-    /// Stores an index that this node has built, if the store has its blob.
-    pub(crate) async fn store_index(
+    /// Whether there is a file with a built or a received index.
+    async fn has_index(
         &self,
         repository: &dyn Repository,
         digest: &Digest,
         cipher: &Cipher,
+    ) -> Result<bool, SpanError> {
+        let directory = self.span_directory(repository, digest, cipher.id().as_deref())?;
+        let paths = [self.index_path(digest, cipher.id().as_deref())?, self.received_path(digest, &directory)?];
+        self.on_disk(move |disk| Ok(paths.iter().any(|path| disk.stat(path).is_ok()))).await
+    }
+
+    /// Notes that a reader waits for the index of a layer, until the result is dropped.
+    pub(crate) fn note_awaited(&self, digest: &Digest) -> Arc<Digest> {
+        let (mut awaited, digest) = (lock(&self.awaited), Arc::new(digest.clone()));
+        awaited.retain(|other| other.strong_count() > 0);
+        awaited.push(Arc::downgrade(&digest));
+        digest
+    }
+
+    pub(crate) fn count_index(&self, origin: &'static str) {
+        self.indexes.get_or_create(&[("origin", origin)]).inc();
+    }
+
+    /// Stores an index at `path`, if the store has its blob.
+    pub(crate) async fn store_index(
+        &self,
+        repository: &dyn Repository,
+        digest: &Digest,
+        path: PathBuf,
         file: &Bytes,
     ) -> Result<(), SpanError> {
-        let (path, file) = (self.index_path(digest, cipher.id().as_deref())?, file.clone());
+        let file = file.clone();
         // An index that cannot be stored is built again when it is needed. It lives as long as its blob.
         let Ok(_allocation) = self.runtime.budget.allocate(Priority::Push, file.len() as u64).await else {
             return Ok(());
@@ -96,6 +126,7 @@ impl Layers {
         let index = built.map_err(|error| index_error(digest, &error));
         let (index, cipher) =
             (index.inspect_err(|error| self.refusals.insert(name, error.clone()))?, cipher.clone());
+        self.count_index("built");
         Ok(self.runtime.blocking("encrypt an index", move || cipher.seal(index)).await?)
     }
 
@@ -111,10 +142,8 @@ impl Layers {
             .map_err(|error| index_error(digest, &error))?;
         let mut batches = Batches::new(content, cipher.clone());
         while let Some(batch) = batches.next().await? {
-            // For each batch, so that a layer that arrives slowly or a huge one holds up no other.
-            let _permit = self.builds.acquire().await;
             let push = move || batch.plain().try_for_each(|piece| builder.push(&piece)).map(|()| builder);
-            builder = match self.runtime.blocking("index a layer", push).await? {
+            builder = match self.build_step(digest, push).await? {
                 Ok(builder) => builder,
                 Err(error) => return Ok(Err(error)),
             };
@@ -122,15 +151,36 @@ impl Layers {
         Ok(self.runtime.blocking("index a layer", move || builder.finish()).await?)
     }
 
-    /// Builds the index of a layer unless it exists. `false` if the repository does not have the layer in this node's store.
+    /// Permit and priority are chosen for each step, so that a layer that arrives slowly or a huge one holds up no other, and
+    /// a reader does not wait for work at low priority.
+    async fn build_step<T: Send + 'static>(
+        &self,
+        digest: &Digest,
+        step: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, SpanError> {
+        let is_awaited = lock(&self.awaited).iter().any(|other| other.upgrade().as_deref() == Some(digest));
+        if is_awaited {
+            let _permit = self.builds.acquire().await;
+            Ok(self.runtime.blocking("index a layer", step).await?)
+        } else {
+            let _permit = self.background_builds.acquire().await;
+            Ok(self.runtime.at_low_priority("index a layer", step).await?)
+        }
+    }
+
+    /// Gets the index of a layer at low priority, unless it exists. `false` if the repository does not have the layer in this
+    /// node's store.
     pub async fn index_layer(
         self: &Arc<Self>,
         repository: &Arc<dyn Repository>,
         layer: &Descriptor,
     ) -> Result<bool, SpanError> {
-        let cipher = Cipher(repository.key_of(layer).await?);
-        Ok(self.has_index(&layer.digest, &cipher).await
-            || self.own_index(repository, &layer.digest, &cipher).await?.is_some())
+        let (cipher, digest) = (Cipher(repository.key_of(layer).await?), &layer.digest);
+        Ok(self.has_index(&**repository, digest, &cipher).await?
+            || match cipher.0 {
+                None => self.plain_index(repository, digest, false).await?.is_some(),
+                Some(_) => self.own_index(repository, digest, &cipher).await?.is_some(),
+            })
     }
 
     /// The index of a blob that the repository has in this node's store; `None` if it has not. A missing or damaged index
@@ -145,16 +195,13 @@ impl Layers {
         let path = self.index_path(digest, cipher.id().as_deref())?;
         let (layers, repository, digest, cipher) =
             (self.clone(), repository.clone(), digest.clone(), cipher.clone());
-        let work = self.building.join(path, || {
+        let work = self.building.join(path.clone(), || {
             Box::pin(async move {
-                let (stored, check) =
-                    (layers.stored_index(&digest, cipher.id().as_deref()).await?, cipher.clone());
-                let checked = move || stored.filter(|file| check.open(file).is_ok());
-                if let Some(file) = layers.runtime.blocking("check an index", checked).await? {
+                if let Some(file) = layers.intact_index(path.clone(), &cipher).await? {
                     return Ok(file);
                 }
                 let file = layers.build(&digest, &cipher, || std::future::ready(Ok(content.clone()))).await?;
-                layers.store_index(&*repository, &digest, &cipher, &file).await?;
+                layers.store_index(&*repository, &digest, path, &file).await?;
                 Ok(file)
             })
         });

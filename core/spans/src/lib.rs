@@ -1,8 +1,9 @@
 //! Reads any part of a layer without the rest.
 //!
-//! `indexes` builds the index of each layer that this node stores, and `open` gets the others from sources. An open
-//! `layer` fetches spans into its directory of the span `cache`. An `image` combines open layers, and `parts` answers
-//! other nodes. Content comes from a [`Repository`]; permissions and the trust policy are checked by the caller.
+//! `indexes` builds the index of each layer that this node stores, unless `received` gets it from another node, and
+//! `open` gets the others from sources. An open `layer` fetches spans into its directory of the span `cache`. An `image`
+//! combines open layers, and `parts` answers other nodes. Content comes from a [`Repository`]; permissions and the trust
+//! policy are checked by the caller.
 
 mod cache;
 mod error;
@@ -14,6 +15,7 @@ mod order;
 mod origin;
 mod parts;
 mod ranges;
+mod received;
 mod repository;
 mod secret;
 mod trim;
@@ -39,7 +41,7 @@ use self::error::disk_error;
 pub use self::image::{ImageProgress, ImageRecord, LazyImage};
 use self::layer::Layer;
 pub use self::open::IfUnindexed;
-pub use self::parts::{LayerPart, PART_MEDIA_TYPE, PartRequest};
+pub use self::parts::{IndexesFor, LayerPart, PART_MEDIA_TYPE, PartRequest};
 pub use self::ranges::SPAN_RANGE_BYTES_MAX;
 pub use self::repository::{PartCheck, ReceivedPart, Repository};
 pub use self::trim::IsReferenced;
@@ -98,7 +100,13 @@ pub struct Layers {
     /// Taken for writing while a directory of the span cache is created or removed, and for reading while one is opened.
     directories: RwLock<()>,
     building: SingleFlight<PathBuf, Result<Bytes, SpanError>>,
+    receiving: SingleFlight<PathBuf, Option<Bytes>>,
+    /// The layers for whose index a reader waits. The others are indexed at low priority.
+    awaited: Mutex<Vec<Weak<Digest>>>,
     builds: Semaphore,
+    background_builds: Semaphore,
+    /// Indexes of stored layers, by whether they were built or received.
+    indexes: Family<[(&'static str, &'static str); 1], Counter>,
     downloads: Semaphore,
     refusals: Lru<PathBuf, SpanError>,
     trees: Lru<Vec<u64>, Arc<Tree>>,
@@ -133,7 +141,11 @@ impl Layers {
             opening: SingleFlight::default(),
             directories: RwLock::default(),
             building: SingleFlight::default(),
+            receiving: SingleFlight::default(),
+            awaited: Mutex::default(),
             builds: Semaphore::new(BUILDS_MAX),
+            background_builds: Semaphore::new(1),
+            indexes: Family::default(),
             downloads: Semaphore::new(DOWNLOADS_MAX),
             refusals: Lru::new(FAILURES_MAX),
             trees: Lru::with_cost(TREES_MAX, TREE_INODES_MAX),
@@ -152,6 +164,8 @@ impl Layers {
     pub fn register(&self, metrics: &MetricRegistry) {
         let help = "Bytes of indexes and spans that were received, by source";
         metrics.register("span_received_bytes", help, self.shared.received.clone());
+        let help = "Indexes of whole layers that this node has built, or has received instead";
+        metrics.register("layer_indexes", help, self.indexes.clone());
     }
 
     /// A directory of the data directory.

@@ -15,7 +15,7 @@ use crate::layer::Layer;
 use crate::parts::{LayerPart, PartRequest};
 use crate::repository::Repository;
 use crate::secret::Cipher;
-use crate::{Layers, directory_name, lock, order};
+use crate::{Layers, directory_name, found, lock, order};
 
 /// What to do if neither this node nor a source can provide the index of a layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -85,7 +85,8 @@ impl Layers {
         let (_alone, directory) = (self.directories.write().await, layer.cached.directory.clone());
         self.recent.remove(&directory);
         self.refusals.insert(directory.clone(), index_error(&layer.index().digest, &IndexError::Damaged));
-        self.on_disk(move |disk| remove_tree(disk, &directory)).await
+        let received = self.received_path(&layer.index().digest, &directory)?;
+        self.on_disk(move |disk| found(disk.remove(&received)).and_then(|_| remove_tree(disk, &directory))).await
     }
 
     /// The directory of a layer in the span cache. Whoever may write the names of one upstream registry must not supply
@@ -182,19 +183,29 @@ impl Layers {
         asks_sources: bool,
         otherwise: IfUnindexed,
     ) -> Result<(Bytes, bool), SpanError> {
-        if let Some(index) = self.own_index(repository, digest, cipher).await? {
-            return Ok((index, true));
+        let (_awaited, key_id) = (self.note_awaited(digest), cipher.id());
+        let of_stored = match key_id {
+            None => self.plain_index(repository, digest, true).await?.map(|index| (index.file, index.is_own)),
+            Some(_) => self.own_index(repository, digest, cipher).await?.map(|file| (file, true)),
+        };
+        if let Some(index) = of_stored {
+            return Ok(index);
         }
-        let request = PartRequest::new(&**repository, digest, LayerPart::Index { key_id: cipher.id() });
         let is_valid = |file: &Bytes| cipher.open(file).is_ok_and(|index| index.head.digest == *digest);
-        if asks_sources && let Ok(Some(index)) = self.ask_sources(&**repository, &request, &is_valid).await {
-            return Ok((index, false));
+        // Any member that has the layer would build an index, although another one has it.
+        let prepared = key_id.is_none().then_some(LayerPart::PreparedIndex { is_urgent: true });
+        let parts = [prepared, Some(LayerPart::Index { key_id: key_id.clone() })];
+        for part in parts.into_iter().flatten() {
+            let request = PartRequest::new(&**repository, digest, part);
+            if asks_sources && let Ok(Some(index)) = self.ask_sources(&**repository, &request, &is_valid).await {
+                return Ok((index, false));
+            }
         }
         if otherwise == IfUnindexed::Fail {
             return Err(SpanError::Unindexed(digest.clone()));
         }
         let index = self.build(digest, cipher, || repository.blob(digest)).await?;
-        self.store_index(&**repository, digest, cipher, &index).await?;
+        self.store_index(&**repository, digest, self.index_path(digest, key_id.as_deref())?, &index).await?;
         Ok((index, true))
     }
 }

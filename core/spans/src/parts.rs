@@ -43,6 +43,11 @@ pub enum LayerPart {
         /// Which key it is encrypted with, for an encrypted layer.
         key_id: Option<String>,
     },
+    /// Its index, only from a node that has it or is [its indexer](Repository::is_indexer). Not for an encrypted layer.
+    PreparedIndex {
+        /// Whether a reader waits for it.
+        is_urgent: bool,
+    },
     /// Some of its bytes.
     Range {
         /// A span.
@@ -52,13 +57,28 @@ pub enum LayerPart {
     },
 }
 
+/// Which indexes another node gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IndexesFor {
+    /// It trusts the sources of this node, and so also gets the indexes that they sent.
+    SameTrust,
+    /// It may trust fewer nodes, and gets only indexes that this node has built or checked.
+    LessTrust,
+}
+
 impl LayerPart {
+    /// Whether it is an index, which the node may have to build first.
+    #[must_use]
+    pub const fn is_index(&self) -> bool {
+        matches!(self, Self::Index { .. } | Self::PreparedIndex { .. })
+    }
+
     /// What follows the digest in the path of a blob, to ask a registry for this part.
     #[must_use]
     pub fn path_suffix(&self) -> String {
         match self {
             Self::Order => ".order".to_owned(),
-            Self::Index { key_id: None } => ".index".to_owned(),
+            Self::Index { key_id: None } | Self::PreparedIndex { .. } => ".index".to_owned(),
             Self::Index { key_id: Some(id) } => format!(".index-{id}"),
             Self::Range { .. } => String::new(),
         }
@@ -105,7 +125,14 @@ impl Layers {
         digest: &Digest,
         part: LayerPart,
     ) -> Result<Option<Bytes>, SpanError> {
-        if let Some(bytes) = self.own_part(repository, digest, &part).await? {
+        if part == (LayerPart::Index { key_id: None }) {
+            match self.plain_index(repository, digest, true).await {
+                Ok(Some(index)) => return Ok(Some(index.file)),
+                Ok(None) | Err(SpanError::Unsupported { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        if let Some(bytes) = self.own_part(repository, digest, &part, IndexesFor::SameTrust).await? {
             return Ok(Some(bytes));
         }
         self.ask_sources(&**repository, &PartRequest::new(&**repository, digest, part), &|_| true).await
@@ -117,6 +144,7 @@ impl Layers {
         repository: &Arc<dyn Repository>,
         digest: &Digest,
         part: &LayerPart,
+        asker: IndexesFor,
     ) -> Result<Option<Bytes>, SpanError> {
         let Some(content) = repository.stored_blob(digest).await? else {
             return self.cached_part(&**repository, digest, part).await;
@@ -131,8 +159,8 @@ impl Layers {
                 };
                 self.on_disk(both).await.map(Some)
             }
-            LayerPart::Index { key_id: None } => {
-                match self.own_index(repository, digest, &Cipher(None)).await {
+            LayerPart::Index { key_id: None } | LayerPart::PreparedIndex { .. } => {
+                match self.index_for_member(repository, digest, part, asker).await {
                     Err(SpanError::Unsupported { .. }) => Ok(None),
                     index => index,
                 }
@@ -158,6 +186,29 @@ impl Layers {
         }
     }
 
+    /// The index of a stored layer. Only its indexer asks another node, and that is never a member.
+    async fn index_for_member(
+        self: &Arc<Self>,
+        repository: &Arc<dyn Repository>,
+        digest: &Digest,
+        part: &LayerPart,
+        asker: IndexesFor,
+    ) -> Result<Option<Bytes>, SpanError> {
+        let is_urgent = *part != (LayerPart::PreparedIndex { is_urgent: false });
+        let index = if repository.is_indexer(digest) && (is_urgent || self.settings.background) {
+            self.plain_index(repository, digest, is_urgent).await?
+        } else {
+            self.held_index(&**repository, digest).await?
+        };
+        match index.filter(|index| index.is_own || asker == IndexesFor::SameTrust) {
+            None if matches!(part, LayerPart::Index { .. }) => {
+                let _awaited = self.note_awaited(digest);
+                self.own_index(repository, digest, &Cipher(None)).await
+            }
+            index => Ok(index.map(|index| index.file)),
+        }
+    }
+
     async fn cached_part(
         &self,
         repository: &dyn Repository,
@@ -170,7 +221,7 @@ impl Layers {
             LayerPart::Order => {
                 self.on_disk(move |disk| Ok(Some(order::read(disk, &cached.cached.directory).into()))).await
             }
-            LayerPart::Index { .. } if lock(&layer.record).is_verified => {
+            LayerPart::Index { .. } | LayerPart::PreparedIndex { .. } if lock(&layer.record).is_verified => {
                 self.on_disk(move |_| cached.cached.index_file().map(Some)).await
             }
             LayerPart::Range { range, .. } if index.layout == Layout::Seekable => {
@@ -183,7 +234,7 @@ impl Layers {
                     .await?
                     .map(|plain| layer.cached.data_cipher.apply(range.start, plain)))
             }
-            LayerPart::Index { .. } | LayerPart::Range { .. } => Ok(None),
+            LayerPart::Index { .. } | LayerPart::PreparedIndex { .. } | LayerPart::Range { .. } => Ok(None),
         }
     }
 
@@ -199,7 +250,7 @@ impl Layers {
             LayerPart::Index { key_id: Some(id) } => {
                 self.open_now(&self.span_directory(repository, digest, Some(id))?)
             }
-            LayerPart::Index { key_id: None } => self.open_cached(&plain, &Cipher(None)).await?,
+            LayerPart::Index { key_id: None } | LayerPart::PreparedIndex { .. } => self.open_cached(&plain, &Cipher(None)).await?,
             _ => match self.open_cached(&plain, &Cipher(None)).await? {
                 Some(layer) => Some(layer),
                 None => {

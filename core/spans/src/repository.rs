@@ -41,6 +41,9 @@ pub trait Repository: Send + Sync {
     /// Whether its sources send content only for the login of a client, which the node has for a short time.
     fn needs_client_login(&self) -> bool;
 
+    /// Whether the layer entered the registry at this node, which therefore gets its index for all members.
+    fn is_indexer(&self, layer: &Digest) -> bool;
+
     /// Some other repositories whose manifests reference the layer. None unless the user owns the node.
     async fn others_with(&self, layer: &Digest) -> Result<Vec<Arc<dyn Repository>>, SpanError>;
 

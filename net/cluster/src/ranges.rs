@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_registry::{LayerPart, PartRequest, SourceError};
+use dockless_registry::{IndexesFor, PartRequest, SourceError};
 
 use crate::member::Member;
 use crate::message::{Answer, Request};
@@ -22,7 +22,7 @@ impl Member {
         part: &PartRequest,
         is_right: &(dyn Fn(&Bytes) -> bool + Sync),
     ) -> Result<Option<Bytes>, SourceError> {
-        let limit = if matches!(part.part, LayerPart::Index { .. }) { INDEX_WITHIN } else { SPAN_WITHIN };
+        let limit = if part.part.is_index() { INDEX_WITHIN } else { SPAN_WITHIN };
         let (request, mut failure) = (Request::LayerPart(part.clone()), None);
         // A mirrored image is linked only after a download, and until then no node has more of it than this one.
         if !self.replica.view().blob(&part.repository, &part.digest).is_ok_and(|size| size.is_some()) {
@@ -49,7 +49,7 @@ impl Member {
     /// The parts of the answer: none if this node does not have the content.
     pub(crate) async fn answer_layer_part(&self, request: &PartRequest) -> Vec<Bytes> {
         let Some(content) = self.content.get() else { return Vec::new() };
-        let part = content.registry.layer_part(request).await.ok().flatten();
+        let part = content.registry.layer_part(request, IndexesFor::SameTrust).await.ok().flatten();
         Vec::from_iter(part.filter(|bytes| bytes.len() <= PART_BYTES_MAX))
     }
 }

@@ -89,6 +89,11 @@ impl Sharing {
         !self.has_accounts() || member.accounts || self.is_writer(&member.node)
     }
 
+    /// Whether a member's accounts make it distrust no node that this one trusts.
+    pub(crate) fn is_as_strict_as(&self, member: &Member) -> bool {
+        !member.accounts || self.has_accounts() && (self.shares_accounts || !member.shares_accounts)
+    }
+
     /// The shared repositories of which this node has a manifest.
     pub(crate) fn shared_here(&self) -> Result<Vec<RepositoryName>, Error> {
         self.repositories_here(|repository| self.is_shared(repository))

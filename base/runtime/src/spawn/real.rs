@@ -34,10 +34,44 @@ impl Spawn for RealSpawn {
 
     #[expect(clippy::disallowed_methods, reason = "the one place that starts blocking work")]
     fn spawn_blocking(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) {
-        self.handle.spawn_blocking(move || {
-            if catch_unwind(AssertUnwindSafe(work)).is_err() {
-                tracing::error!(task = name, "a blocking task panicked");
-            }
+        self.handle.spawn_blocking(move || run(name, work));
+    }
+
+    /// On a thread of its own, because an unprivileged thread cannot get its priority back. Only Linux has a nice value
+    /// for each thread.
+    #[cfg(target_os = "linux")]
+    #[expect(clippy::disallowed_methods, reason = "the one place that starts threads")]
+    fn spawn_at_low_priority(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) {
+        /// A tenth of the share of other threads. With less, a busy machine would hardly ever finish the work.
+        const NICE: i32 = 10;
+        let thread = std::thread::Builder::new().name("background".to_owned()).spawn(move || {
+            // If that is not allowed, the work runs at the usual priority.
+            let _ = rustix::process::nice(NICE);
+            run(name, work);
         });
+        if let Err(error) = thread {
+            tracing::warn!(task = name, %error, "starting a thread failed; its work is not done");
+        }
+    }
+}
+
+fn run(name: &'static str, work: Box<dyn FnOnce() + Send>) {
+    if catch_unwind(AssertUnwindSafe(work)).is_err() {
+        tracing::error!(task = name, "a blocking task panicked");
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use rustix::process::getpriority_process;
+
+    use crate::Runtime;
+
+    #[tokio::test]
+    async fn work_at_low_priority_leaves_other_threads_as_they_are() {
+        let (runtime, nice) = (Runtime::real(), || getpriority_process(None).unwrap());
+        let usual = nice();
+        assert_eq!(runtime.at_low_priority("nice", nice).await, Ok((usual + 10).min(19)));
+        assert_eq!((nice(), runtime.blocking("nice", nice).await), (usual, Ok(usual)));
     }
 }

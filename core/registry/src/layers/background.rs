@@ -1,6 +1,6 @@
 //! Indexes the layers of new images, one at a time, and trims the span cache.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
 
 use dockless_meta::LedgerError;
@@ -54,8 +54,9 @@ impl Registry {
             if let Err(error) = self.find_new_images(&mut after, &mut waiting).await {
                 tracing::debug!(%error, "listing new images to index failed; retrying");
             }
+            let mut done = HashSet::new();
             for mut image in std::mem::take(&mut waiting) {
-                self.index_image(&mut image).await;
+                self.index_image(&mut image, &mut done).await;
                 if !image.layers.is_empty() && self.local.runtime.clock.monotonic() < image.until {
                     waiting.push_back(image);
                 }
@@ -98,8 +99,8 @@ impl Registry {
         is_image.then_some(parsed.children)
     }
 
-    /// Indexes the layers that are here, and leaves the others in the list.
-    async fn index_image(&self, image: &mut Waiting) {
+    /// Indexes the layers that are here, and leaves the others in the list. `done` has those of other images.
+    async fn index_image(&self, image: &mut Waiting, done: &mut HashSet<(RepositoryName, Digest)>) {
         let (repository, layers) = (&image.repository, std::mem::take(&mut image.layers));
         let is_wanted = self.settings().index.background || self.has_soci_view(repository);
         if !is_wanted || self.pulled_from_sources.get(&(repository.clone(), image.digest.clone())).is_some() {
@@ -107,17 +108,29 @@ impl Registry {
         }
         let source = self.layer_source(&RequestContext::by_owner(repository));
         for layer in layers {
+            let key = (repository.clone(), layer.digest.clone());
+            if done.contains(&key) {
+                continue;
+            }
             if self.local.blob_size(repository, &layer.digest).is_err() {
                 image.layers.push(layer);
                 continue;
             }
+            // Any number of members may cache a mirrored layer. They ask for its index when they need it.
+            if self.is_mirrored(repository) && !self.local.index_duties.has(&layer.digest) {
+                continue;
+            }
             match self.layers.index_layer(&source, &layer).await {
                 Ok(true) => {}
-                Ok(false) => image.layers.push(layer),
+                Ok(false) => {
+                    image.layers.push(layer);
+                    continue;
+                }
                 Err(error) => {
                     tracing::debug!(%repository, layer = %layer.digest, %error, "indexing a layer failed; it stays without an index");
                 }
             }
+            done.insert(key);
         }
         if image.layers.is_empty() {
             self.publish_soci_index(repository, &image.digest).await;

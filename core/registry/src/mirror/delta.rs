@@ -140,6 +140,7 @@ impl DeltaSwitch {
         match offer {
             Ok((download, batch)) if !self.link.was_fast(now) => {
                 (self.state, self.expected) = (State::Receiving, download.expected.clone());
+                self.local.index_duties.build_here(&download.request.digest);
                 return Some(download.into_stream(batch, offset));
             }
             Ok(_) | Err(DeltaFailure::Declined) => {

@@ -102,6 +102,7 @@ impl Transfer {
             // Another source may have the blob in place.
             return Err(TransferError::Source(SourceError::Denied(why)));
         }
+        self.local.index_duties.on_transfer(&self.digest, self.tracked.traits.kind);
         let mut allocation = self.allocate().await?;
         if let Some(file) = self.file.take() {
             if let Some(blob) = self.take_file(&*file, &mut allocation).await? {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_registry::{Error, INDEX_BYTES_MAX, LayerPart, PartRequest, SourceError};
+use dockless_registry::{Error, INDEX_BYTES_MAX, IndexesFor, LayerPart, PartRequest, SourceError};
 use dockless_runtime::{Clock, Lru, timeout};
 use dockless_transport::Member;
 use futures_util::StreamExt as _;
@@ -57,7 +57,7 @@ impl Downloader {
         is_right: &(dyn Fn(&Bytes) -> bool + Sync),
     ) -> Result<Option<Bytes>, SourceError> {
         let (clock, members) = (&*self.peers.runtime.clock, self.members_for_part(request).await);
-        let is_index = matches!(request.part, LayerPart::Index { .. });
+        let is_index = request.part.is_index();
         let receiving = &AtomicUsize::new(0);
         let (mut waiting, mut asking, mut failure) = (members.iter(), FuturesUnordered::new(), None);
         let mut hedged_at = clock.monotonic();
@@ -179,7 +179,9 @@ impl Downloader {
         if !self.peers.sharing.may_read(member, &request.repository) {
             return Err(Error::BlobUnknown);
         }
-        let bytes = self.peers.registry.layer_part(&request).await?.ok_or(Error::BlobUnknown)?;
+        let is_as_strict = member.is_some_and(|member| self.peers.sharing.is_as_strict_as(member));
+        let asker = if is_as_strict { IndexesFor::SameTrust } else { IndexesFor::LessTrust };
+        let bytes = self.peers.registry.layer_part(&request, asker).await?.ok_or(Error::BlobUnknown)?;
         Ok(Response::Json(StatusCode::OK, bytes.into()))
     }
 }

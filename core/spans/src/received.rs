@@ -1,0 +1,114 @@
+//! Gets the index of a stored layer from the node that has built it, so that a registry builds each index once.
+//!
+//! A received index is trusted like one for a layer that is not here: it counts only for the repositories of its
+//! [span directory](Layers::span_directory), and a mount checks it against the layer.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_oci::Digest;
+use dockless_runtime::timeout;
+
+use crate::Layers;
+use crate::error::SpanError;
+use crate::indexes::INDEXED_PER_SECOND;
+use crate::parts::{LayerPart, PartRequest};
+use crate::repository::Repository;
+use crate::secret::Cipher;
+
+/// A smaller layer is indexed in about the time of a request.
+const ASKED_BYTES_MIN: u64 = 1 << 20;
+
+/// A reader waits this much longer for another node than a build would take.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+
+/// The index of a layer that is not encrypted.
+pub(crate) struct PlainIndex {
+    pub(crate) file: Bytes,
+    /// Whether this node has built it.
+    pub(crate) is_own: bool,
+}
+
+impl Layers {
+    /// The file of a received index, for a directory of the span cache.
+    pub(crate) fn received_path(&self, digest: &Digest, span_directory: &Path) -> Result<PathBuf, SpanError> {
+        let name = span_directory.file_name().unwrap_or_default().to_string_lossy();
+        let scope = name.rsplit('-').next().unwrap_or_default();
+        Ok(self.index_directory(digest)?.join(format!("received-{scope}")))
+    }
+
+    /// The index that this node has for a layer in its store, without any work.
+    pub(crate) async fn held_index(
+        &self,
+        repository: &dyn Repository,
+        digest: &Digest,
+    ) -> Result<Option<PlainIndex>, SpanError> {
+        if let Some(file) = self.intact_index(self.index_path(digest, None)?, &Cipher(None)).await? {
+            return Ok(Some(PlainIndex { file, is_own: true }));
+        }
+        let path = self.received_path(digest, &self.span_directory(repository, digest, None)?)?;
+        Ok(self.intact_index(path, &Cipher(None)).await?.map(|file| PlainIndex { file, is_own: false }))
+    }
+
+    /// The index of a layer that the repository has in this node's store; `None` if it has not. It is built only if no
+    /// source has one. `is_urgent` says that a reader waits.
+    pub(crate) async fn plain_index(
+        self: &Arc<Self>,
+        repository: &Arc<dyn Repository>,
+        digest: &Digest,
+        is_urgent: bool,
+    ) -> Result<Option<PlainIndex>, SpanError> {
+        let _awaited = is_urgent.then(|| self.note_awaited(digest));
+        let Some(size) = repository.stored_blob(digest).await?.map(|blob| blob.size) else { return Ok(None) };
+        if let Some(index) = self.held_index(&**repository, digest).await? {
+            return Ok(Some(index));
+        }
+        let directory = self.span_directory(&**repository, digest, None)?;
+        if size >= ASKED_BYTES_MIN && self.refusals.get(&directory).is_none() {
+            let path = self.received_path(digest, &directory)?;
+            let (layers, repository, digest) = (self.clone(), repository.clone(), digest.clone());
+            let receiving = self.receiving.join(path.clone(), || {
+                Box::pin(async move { layers.receive(&*repository, &digest, size, path, is_urgent).await })
+            });
+            let received = if is_urgent {
+                let limit = ANSWER_WITHIN + Duration::from_secs(size / INDEXED_PER_SECOND);
+                timeout(&*self.runtime.clock, limit, receiving).await.unwrap_or(None)
+            } else {
+                receiving.await
+            };
+            if let Some(file) = received {
+                return Ok(Some(PlainIndex { file, is_own: false }));
+            }
+        }
+        let built = self.own_index(repository, digest, &Cipher(None)).await?;
+        Ok(built.map(|file| PlainIndex { file, is_own: true }))
+    }
+
+    /// Asks the sources for an index, and stores it at `path`.
+    async fn receive(
+        &self,
+        repository: &dyn Repository,
+        digest: &Digest,
+        size: u64,
+        path: PathBuf,
+        is_urgent: bool,
+    ) -> Option<Bytes> {
+        let request = PartRequest::new(repository, digest, LayerPart::PreparedIndex { is_urgent });
+        let is_valid = |file: &Bytes| {
+            Cipher(None).open(file).is_ok_and(|index| index.head.digest == *digest && index.head.size == size)
+        };
+        let file = match self.ask_sources(repository, &request, &is_valid).await {
+            Ok(file) => file?,
+            Err(error) => {
+                tracing::debug!(layer = %digest, %error, "receiving the index of a layer failed; this node builds it");
+                return None;
+            }
+        };
+        // If it cannot be stored, it is asked for again.
+        let _: Result<(), SpanError> = self.store_index(repository, digest, path, &file).await;
+        self.count_index("received");
+        Some(file)
+    }
+}
