@@ -307,3 +307,37 @@ async fn a_member_without_a_layer_reads_its_spans_from_the_others() {
     let metrics = nodes[2].client().get("/metrics").send().await.expect(200).body;
     assert!(String::from_utf8_lossy(&metrics).contains("span_received_bytes_total{source=\"cluster\"}"));
 }
+
+#[tokio::test]
+async fn one_member_builds_an_index_and_the_others_receive_it() {
+    let image = crate::lazy::image(dockless_testkit::layer::Packing::Gzip);
+    let nodes = three(&ImageBuilder::new(1).build()).await;
+    nodes[2].is_complete().await;
+    nodes[1].push("you/app", "v1", &image).await;
+    // Each member indexes the small layer itself.
+    for (node, expected) in nodes.iter().zip([(1, 1), (2, 0), (1, 1)]) {
+        until("a member lacks an index", async || {
+            let (built, received) = crate::lazy::indexes(&node.process).await;
+            built + received >= 2
+        })
+        .await;
+        assert_eq!(on(&node.process.data(), &["cat", "you/app:v1", "link"]).expect(0).stdout, "hello\n");
+        assert_eq!(crate::lazy::indexes(&node.process).await, expected);
+    }
+}
+
+#[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "removes files of real nodes")]
+async fn a_layer_that_was_confirmed_and_then_lost_is_copied_before_the_next_push_succeeds() {
+    // It is no container image, so that no indexer has its layer open.
+    let image = ImageBuilder::new(1).layers(1, 300_000).artifact("application/vnd.example").build();
+    let nodes = three(&image).await;
+    nodes[2].is_complete().await;
+    push_manifest(&nodes[0].client(), "you/before", "v2", &image).await;
+    assert!(crate::lazy::metric(&nodes[0].process, "cluster_blob_checks_total").await >= 2);
+    let file =
+        |node: &Node| dockless_store::blob_path(&node.process.data().join("store"), &image.layers[0].digest);
+    nodes[1..].iter().for_each(|node| std::fs::remove_file(file(node)).unwrap());
+    push_manifest(&nodes[0].client(), "you/before", "v3", &image).await;
+    assert!(nodes[1..].iter().any(|node| file(node).exists()));
+}

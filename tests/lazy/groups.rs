@@ -147,7 +147,8 @@ async fn a_replica_receives_the_index_and_passes_it_on() {
 
     drop(origin);
     let reader = member(63, Some(replica.port), &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
-    until("the reader gets the file", async || run(&reader.process, "cat app:1 link").stdout == "hello\n").await;
+    until("the reader gets the file", async || run(&reader.process, "cat app:1 link").stdout == "hello\n")
+        .await;
     assert_eq!(run(&replica.process, "cat app:1 link").expect(0).stdout, "hello\n");
     assert_eq!(indexes(&replica.process).await, (1, 1));
 }

@@ -113,7 +113,11 @@ impl InternalRegistry {
     }
 
     /// A part of a layer from the store or the span cache, for another node; `None` if this node does not have it.
-    pub fn layer_part<'a>(&'a self, request: &'a PartRequest, asker: IndexesFor) -> BoxFuture<'a, Result<Option<Bytes>, Error>> {
+    pub fn layer_part<'a>(
+        &'a self,
+        request: &'a PartRequest,
+        asker: IndexesFor,
+    ) -> BoxFuture<'a, Result<Option<Bytes>, Error>> {
         Box::pin(async move {
             let source = self.layer_source(&RequestContext::by_owner(&request.repository));
             Ok(self.layers.own_part(&source, &request.digest, &request.part, asker).await?)

@@ -124,8 +124,8 @@ pub use dockless_access::{
 pub use dockless_index::{self as index, INDEX_BYTES_MAX};
 pub use dockless_meta::command::TagCondition;
 pub use dockless_spans::{
-    IfUnindexed, ImageProgress, ImageRecord, IndexSettings, IndexesFor, LayerPart, LazyImage, PART_MEDIA_TYPE,
-    PartRequest, SPAN_RANGE_BYTES_MAX, SpanError,
+    IfUnindexed, ImageProgress, ImageRecord, IndexSettings, IndexesFor, LayerPart, LazyImage,
+    PART_MEDIA_TYPE, PartRequest, SPAN_RANGE_BYTES_MAX, SpanError,
 };
 pub use dockless_store::{Blob, BlobRead, StoreError, UploadId, UploadStatus, UploadWriter};
 pub use dockless_trust::signatures::{SIGNATURE_BYTES_MAX, merge_cosign_manifests};

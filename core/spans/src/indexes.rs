@@ -49,7 +49,11 @@ impl Layers {
     }
 
     /// The index in a file, unless it is missing or damaged.
-    pub(crate) async fn intact_index(&self, path: PathBuf, cipher: &Cipher) -> Result<Option<Bytes>, SpanError> {
+    pub(crate) async fn intact_index(
+        &self,
+        path: PathBuf,
+        cipher: &Cipher,
+    ) -> Result<Option<Bytes>, SpanError> {
         let cipher = cipher.clone();
         self.on_disk(move |disk| Ok(found(read_index(disk, &path))?.filter(|file| cipher.open(file).is_ok())))
             .await
@@ -63,7 +67,8 @@ impl Layers {
         cipher: &Cipher,
     ) -> Result<bool, SpanError> {
         let directory = self.span_directory(repository, digest, cipher.id().as_deref())?;
-        let paths = [self.index_path(digest, cipher.id().as_deref())?, self.received_path(digest, &directory)?];
+        let paths =
+            [self.index_path(digest, cipher.id().as_deref())?, self.received_path(digest, &directory)?];
         self.on_disk(move |disk| Ok(paths.iter().any(|path| disk.stat(path).is_ok()))).await
     }
 

@@ -86,7 +86,8 @@ impl Layers {
         self.recent.remove(&directory);
         self.refusals.insert(directory.clone(), index_error(&layer.index().digest, &IndexError::Damaged));
         let received = self.received_path(&layer.index().digest, &directory)?;
-        self.on_disk(move |disk| found(disk.remove(&received)).and_then(|_| remove_tree(disk, &directory))).await
+        self.on_disk(move |disk| found(disk.remove(&received)).and_then(|_| remove_tree(disk, &directory)))
+            .await
     }
 
     /// The directory of a layer in the span cache. Whoever may write the names of one upstream registry must not supply
@@ -197,7 +198,9 @@ impl Layers {
         let parts = [prepared, Some(LayerPart::Index { key_id: key_id.clone() })];
         for part in parts.into_iter().flatten() {
             let request = PartRequest::new(&**repository, digest, part);
-            if asks_sources && let Ok(Some(index)) = self.ask_sources(&**repository, &request, &is_valid).await {
+            if asks_sources
+                && let Ok(Some(index)) = self.ask_sources(&**repository, &request, &is_valid).await
+            {
                 return Ok((index, false));
             }
         }

@@ -250,7 +250,9 @@ impl Layers {
             LayerPart::Index { key_id: Some(id) } => {
                 self.open_now(&self.span_directory(repository, digest, Some(id))?)
             }
-            LayerPart::Index { key_id: None } | LayerPart::PreparedIndex { .. } => self.open_cached(&plain, &Cipher(None)).await?,
+            LayerPart::Index { key_id: None } | LayerPart::PreparedIndex { .. } => {
+                self.open_cached(&plain, &Cipher(None)).await?
+            }
             _ => match self.open_cached(&plain, &Cipher(None)).await? {
                 Some(layer) => Some(layer),
                 None => {

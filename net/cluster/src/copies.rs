@@ -298,7 +298,12 @@ impl Member {
         let mut holding = FuturesUnordered::new();
         for (id, node) in &members.nodes {
             if members.voters.iter().any(|voters| voters.contains(id)) {
-                let holds = self.holds((*id != self.id).then_some(node), repository, digests, applied, until);
+                let holds = async move {
+                    if self.confirms(*id, node, digests, applied).await {
+                        return Held::Yes;
+                    }
+                    self.holds((*id != self.id).then_some(node), repository, digests, applied, until).await
+                };
                 holding.push(holds.map(move |held| (*id, node, held)).boxed());
             }
         }

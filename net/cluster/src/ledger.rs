@@ -8,13 +8,15 @@ use bytes::Bytes;
 use dockless_meta::record::{self, check_limits};
 use dockless_meta::{Applied, Command, Event, Ledger, LedgerError, View};
 use dockless_runtime::timeout;
+use futures_util::FutureExt as _;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::watch;
 
-use crate::entry::{LeaderId, Proposal};
+use crate::entry::{LeaderId, Node, Proposal};
 use crate::machine::Ticket;
 use crate::member::Member;
 use crate::message::{Answer, Proposed, Request};
+use crate::peers::{Peers, Repeat};
 
 /// How long a refused command waits until it is tried again.
 const RETRY_AFTER: Duration = Duration::from_millis(25);
@@ -27,6 +29,9 @@ const OFFER_MAX: Duration = Duration::from_secs(2);
 
 /// How long a command waits for its outcome.
 const OUTCOME_MAX: Duration = Duration::from_secs(30);
+
+/// A longer command is sent alone, so that a batch fits into a message.
+const BATCHED_BYTES_MAX: usize = 64 << 10;
 
 /// The ledger of a member.
 pub(crate) struct RaftLedger(pub(crate) Arc<Member>);
@@ -44,6 +49,20 @@ fn unconfirmed() -> LedgerError {
     LedgerError::Unavailable(
         "the cluster did not confirm the change in time: it may still take effect; try again".to_owned(),
     )
+}
+
+/// Sends proposals to their leader, and returns what it says of each.
+///
+/// They are not sent again after a failure: a refusal of the second attempt would say nothing about the first.
+async fn send(peers: &Peers, leader: &Node, request: &Request, records: &[Bytes]) -> Vec<Proposed> {
+    let of_all = match peers.exchange(leader, request, records, OFFER_MAX, Repeat::Never).await {
+        Ok((Answer::ProposedAll(each), _)) if each.len() == records.len() => return each,
+        Ok((Answer::Proposed(proposed), _)) => proposed,
+        // Nothing was sent to a node that cannot be reached.
+        Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => Proposed::Refused,
+        _ => Proposed::Unknown,
+    };
+    vec![of_all; records.len()]
 }
 
 impl RaftLedger {
@@ -106,14 +125,26 @@ impl RaftLedger {
             return member.propose(leader, proposal).await;
         }
         let Some(node) = member.members().nodes.remove(&leader.node_id) else { return Proposed::Refused };
-        let Proposal { ticket, record } = proposal;
-        let request = Request::Propose { term: leader.term, leader: leader.node_id, ticket };
-        match member.peers.ask(&node, &request, &[record], OUTCOME_MAX).await {
-            Ok(Answer::Proposed(proposed)) => proposed,
-            // Nothing was sent to a node that cannot be reached.
-            Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => Proposed::Refused,
-            _ => Proposed::Unknown,
+        let LeaderId { term, node_id: leader } = leader;
+        let batch = Request::ProposeAll { term, leader, tickets: Vec::new() };
+        if proposal.record.len() > BATCHED_BYTES_MAX || !member.understands(leader, &batch) {
+            let request = Request::Propose { term, leader, ticket: proposal.ticket };
+            let mut answers = send(&member.peers, &node, &request, &[proposal.record]).await;
+            return answers.pop().unwrap_or(Proposed::Unknown);
         }
+        let peers = member.peers.clone();
+        let send_all = move |proposals: Vec<Proposal>| {
+            let (peers, node) = (peers.clone(), node.clone());
+            let (tickets, records): (Vec<u64>, Vec<Bytes>) =
+                proposals.into_iter().map(|proposal| (proposal.ticket, proposal.record)).unzip();
+            async move { send(&peers, &node, &Request::ProposeAll { term, leader, tickets }, &records).await }
+                .boxed()
+        };
+        member
+            .offers
+            .ask(&member.runtime, (term, leader), proposal, send_all)
+            .await
+            .unwrap_or(Proposed::Unknown)
     }
 
     /// Waits for the outcome of a command that was offered to a leader. `is_taken` says that the leader has confirmed it.

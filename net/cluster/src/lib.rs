@@ -5,7 +5,9 @@
 //! apply the same commands. Blobs are copied to every node; until they have arrived, [`ClusterSource`] gives them to the
 //! registry. Volumes have a raft group of their own.
 
+mod batches;
 mod cluster;
+mod confirmation;
 mod copies;
 mod entry;
 mod file_check;

@@ -19,6 +19,8 @@ use openraft::impls::ProgressResponder;
 use openraft::{Config, Instant as _, SnapshotPolicy};
 use tokio::sync::watch;
 
+use crate::batches::Batches;
+use crate::confirmation::Confirmations;
 use crate::copies;
 use crate::entry::{LeaderId, Members, Node, Progress, Proposal, from_json};
 use crate::keyring::Keyring;
@@ -147,6 +149,9 @@ pub(crate) struct Member {
     pub(crate) visible: Visible,
     pub(crate) volumes: MemberVolumes,
     proposed: Mutex<ProposedTickets>,
+    /// The proposals of this node, by the term and the id of their leader.
+    pub(crate) offers: Batches<(u64, u64), Proposal, Proposed>,
+    pub(crate) confirmations: Confirmations,
     /// When a slow check of all files ended, and the last entry that it covered.
     pub(crate) slow_check: tokio::sync::Mutex<Option<(Duration, u64)>>,
     /// When this node last had everything that a leader with a majority had.
@@ -262,6 +267,8 @@ impl Member {
             visible: Visible::default(),
             volumes: MemberVolumes::new(directory.join(crate::volumes::DIRECTORY)),
             proposed: Mutex::default(),
+            offers: Batches::default(),
+            confirmations: Confirmations::default(),
             runtime,
             id,
             node,

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_registry::PartRequest;
 use dockless_registry::gc::uses::Uses;
+use dockless_registry::{LayerPart, PartRequest};
 use dockless_store::shared_uploads::HeldUpload;
 use dockless_transport::SECRET_BYTES;
 use serde::de::DeserializeOwned;
@@ -55,6 +55,8 @@ pub(crate) enum Request {
     /// Put the command in the parts into the log, if the leader is still the one of this term. The same ticket gets there
     /// once.
     Propose { term: u64, leader: u64, ticket: u64 },
+    /// As [`Request::Propose`] for each of the parts.
+    ProposeAll { term: u64, leader: u64, tickets: Vec<u64> },
     /// Make a node a member. One that `returns` was a member when it stopped, and is refused if it was removed meanwhile.
     Join {
         id: u64,
@@ -84,6 +86,8 @@ pub(crate) enum Request {
     Follow { applied: u64 },
     /// Copy these blobs of a repository, once the entries up to `applied` are applied; answered when they are on the disk.
     Hold { repository: String, digests: Vec<Digest>, applied: u64 },
+    /// Return which of these blobs are not on the disk, once the entries up to `applied` are applied.
+    Has { digests: Vec<Digest>, applied: u64 },
     /// Return when the images of a repository were last used.
     Uses { repository: RepositoryName },
     /// Send a blob from `offset` on. It follows the answer.
@@ -125,6 +129,9 @@ impl Request {
             | Self::ReadUpload { .. }
             | Self::CancelUpload { .. } => 1,
             Self::Probe { .. } | Self::HoldAll { .. } | Self::Rotate { .. } | Self::Uses { .. } => 2,
+            Self::ProposeAll { .. }
+            | Self::Has { .. }
+            | Self::LayerPart(PartRequest { part: LayerPart::PreparedIndex { .. }, .. }) => 4,
             Self::Volumes(_) | Self::LayerPart(_) => 3,
         }
     }
@@ -146,6 +153,9 @@ pub(crate) enum Answer {
         vote: Ballot,
     },
     Proposed(Proposed),
+    ProposedAll(Vec<Proposed>),
+    /// The blobs of [`Request::Has`] that are not here.
+    Lacks(Vec<Digest>),
     Seen(Seen),
     /// The size of the blob; `None` if it is not here.
     Blob {

@@ -37,6 +37,20 @@ impl Collector for ClusterCollector {
             let gauge = gauge(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
         }
+        for (name, help, sent) in [
+            (
+                "cluster_proposal_batches",
+                "Messages in which the node sent changes to its leader",
+                &member.offers.sent,
+            ),
+            (
+                "cluster_blob_checks",
+                "Checks whether a member has the blobs of all waiting pushes",
+                &member.confirmations.sent,
+            ),
+        ] {
+            sent.encode(encoder.encode_descriptor(name, help, None, sent.metric_type())?)?;
+        }
         let lag = ByNode::default();
         for (id, name, changes) in behind(&member) {
             lag.get_or_create(&[("id", id.to_string()), ("node", name)]).set(to_i64(changes));

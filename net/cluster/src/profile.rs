@@ -30,7 +30,7 @@ impl Versions {
     /// This release.
     pub(crate) const OWN: Self = Self {
         records: record::v5::VERSION,
-        messages: 3,
+        messages: 4,
         settings: dockless_rest::settings::LEVEL,
         volumes: 1,
     };

@@ -13,6 +13,7 @@ use dockless_runtime::{OpenMode, timeout};
 use dockless_store::READ_BYTES_MAX;
 use dockless_store::shared_uploads::UploadRequest;
 use dockless_transport::{PeerStream, Secret, SecureChannel};
+use futures_util::future::join_all;
 use openraft::alias::SnapshotMetaOf;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
@@ -22,6 +23,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
+use crate::confirmation::lacking;
 use crate::entry::{Entry, LeaderId, LogId, Progress, Proposal, Types, Vote, decode_entry};
 use crate::machine::State;
 use crate::member::Member;
@@ -217,6 +219,16 @@ impl Member {
                 let leader = LeaderId { term, node_id: leader };
                 Answer::Proposed(self.propose(leader, Proposal { ticket, record }).await)
             }
+            Request::ProposeAll { term, leader, tickets } => {
+                if tickets.len() != parts.len() {
+                    return Err(MemberError::Protocol("the proposals and their commands differ in number"));
+                }
+                let (leader, mut proposing) = (LeaderId { term, node_id: leader }, Vec::new());
+                for (ticket, record) in tickets.into_iter().zip(parts) {
+                    proposing.push(self.propose(leader, Proposal { ticket, record }));
+                }
+                Answer::ProposedAll(join_all(proposing).await)
+            }
             Request::Join { id, node, returns } => {
                 self.admit(id, node, returns).await?;
                 Answer::Done
@@ -263,6 +275,10 @@ impl Member {
                 self.reach(applied, APPLIED_WITHIN).await?;
                 self.hold(&repository, &digests).await?;
                 Answer::Done
+            }
+            Request::Has { digests, applied } => {
+                self.reach(applied, APPLIED_WITHIN).await?;
+                Answer::Lacks(lacking(&self.content, digests).await)
             }
             Request::Greet => Answer::Greeting(Greeting { joined: true, has_images: true }),
             Request::FindUpload { id } => Answer::Upload(self.held_upload(&id).await),

@@ -149,6 +149,26 @@ async fn three_nodes_agree_and_go_on_when_any_of_them_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_changes_at_a_follower_share_messages() {
+    const CHANGES: u64 = 200;
+    let nodes = three().await;
+    let follower = nodes.iter().rev().find(|node| !leads(node)).unwrap();
+    let member = follower.cluster.member().unwrap();
+    let batch = crate::message::Request::ProposeAll { term: 0, leader: 0, tickets: Vec::new() };
+    until("the versions are not known", || member.others().keys().all(|id| member.understands(*id, &batch)))
+        .await;
+    let tags: Vec<String> = (0..CHANGES).map(|number| format!("t{number}")).collect();
+    let indexes = futures_util::future::join_all(tags.iter().map(|tag| follower.set(tag, tag))).await;
+    assert_eq!(std::collections::BTreeSet::from_iter(indexes).len(), tags.len());
+    let messages = member.offers.sent.get();
+    // A loaded machine may have elected this node meanwhile.
+    assert!(messages < CHANGES / 2 && (messages > 0 || leads(follower)), "{messages} messages");
+    for tag in &tags {
+        nodes[0].has(tag, tag).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_majority_writes_are_refused_and_reads_go_on() {
     let [first, second, third] = three().await;
     for node in [&second, &third] {

@@ -1,0 +1,153 @@
+//! Merges concurrent requests to one node into one message.
+//!
+//! A request is sent at once if no message to its node is under way, and otherwise with the next one. So it never gets an
+//! answer that is older than itself, and a caller that gives up does not cost the connection.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use dockless_runtime::metric::Counter;
+use dockless_runtime::{BoxFuture, Runtime};
+use tokio::sync::oneshot;
+
+/// The most requests in one message.
+const BATCH_MAX: usize = 256;
+
+/// The requests that wait, for each key that has a sender.
+type Queues<K, Q, A> = Mutex<HashMap<K, Vec<(Q, oneshot::Sender<A>)>>>;
+
+/// Requests `Q` with answers `A`. Those with the same key `K` can share a message.
+pub(crate) struct Batches<K, Q, A> {
+    queues: Arc<Queues<K, Q, A>>,
+    /// The messages so far.
+    pub(crate) sent: Counter,
+}
+
+/// The task that empties a queue. If it is cancelled, its requests get no answer.
+struct Sender<K: Eq + Hash, Q, A> {
+    queues: Arc<Queues<K, Q, A>>,
+    /// `None` once the queue is removed.
+    key: Option<K>,
+}
+
+impl<K, Q, A> Default for Batches<K, Q, A> {
+    fn default() -> Self {
+        Self { queues: Arc::default(), sent: Counter::default() }
+    }
+}
+
+impl<K: Copy + Eq + Hash + Send + 'static, Q: Send + 'static, A: Send + 'static> Batches<K, Q, A> {
+    /// The answer to a request; `None` if there is none. `send` returns the answers to a batch in its order, within a limited
+    /// time. It must be equal for all requests with this key.
+    pub(crate) async fn ask(
+        &self,
+        runtime: &Runtime,
+        key: K,
+        request: Q,
+        send: impl Fn(Vec<Q>) -> BoxFuture<'static, Vec<A>> + Send + 'static,
+    ) -> Option<A> {
+        let (done, answer) = oneshot::channel();
+        let has_sender = {
+            let mut queues = lock(&self.queues);
+            let has_sender = queues.contains_key(&key);
+            let queue = queues.entry(key).or_default();
+            // Requests for a silent node must not pile up.
+            queue.retain(|(_, done)| !done.is_closed());
+            queue.push((request, done));
+            has_sender
+        };
+        if !has_sender {
+            let (mut sender, sent) =
+                (Sender { queues: self.queues.clone(), key: Some(key) }, self.sent.clone());
+            runtime.spawn("cluster batches", async move {
+                while let Some((requests, waiting)) = sender.next_batch() {
+                    sent.inc();
+                    let sending = send(requests);
+                    for (answer, done) in sending.await.into_iter().zip(waiting) {
+                        // The caller may be gone.
+                        let _ = done.send(answer);
+                    }
+                }
+            });
+        }
+        answer.await.ok()
+    }
+}
+
+impl<K: Eq + Hash, Q, A> Sender<K, Q, A> {
+    /// Removes the queue once it is empty.
+    fn next_batch(&mut self) -> Option<(Vec<Q>, Vec<oneshot::Sender<A>>)> {
+        let mut queues = lock(&self.queues);
+        let queue = queues.get_mut(self.key.as_ref()?)?;
+        queue.retain(|(_, done)| !done.is_closed());
+        if queue.is_empty() {
+            queues.remove(&self.key.take()?);
+            return None;
+        }
+        Some(queue.drain(..queue.len().min(BATCH_MAX)).unzip())
+    }
+}
+
+impl<K: Eq + Hash, Q, A> Drop for Sender<K, Q, A> {
+    fn drop(&mut self) {
+        if let Some(key) = &self.key {
+            lock(&self.queues).remove(key);
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use dockless_runtime::simulation::Simulation;
+    use dockless_runtime::timeout;
+    use futures_util::FutureExt as _;
+    use futures_util::future::{join, join_all};
+
+    use super::*;
+
+    const ROUND_TRIP: Duration = Duration::from_millis(10);
+
+    /// Sends a number after a time. The answer is the whole batch.
+    async fn ask(
+        batches: &Batches<u8, u32, Vec<u32>>,
+        runtime: &Runtime,
+        key: u8,
+        number: u32,
+        after: Duration,
+    ) -> Vec<u32> {
+        runtime.clock.sleep(after).await;
+        let clock = runtime.clock.clone();
+        let send = move |batch: Vec<u32>| {
+            let clock = clock.clone();
+            async move {
+                clock.sleep(ROUND_TRIP).await;
+                vec![batch.clone(); batch.len()]
+            }
+            .boxed()
+        };
+        batches.ask(runtime, key, number, send).await.unwrap()
+    }
+
+    #[test]
+    fn requests_during_a_message_share_the_next_one() {
+        let simulation = Simulation::new(1);
+        let (runtime, batches) = (simulation.runtime(), Batches::default());
+        simulation.block_on(async {
+            let requests = [(0, 0), (0, 1), (0, 2), (1, 3), (0, 50)];
+            let asking =
+                requests.map(|(key, ms)| ask(&batches, &runtime, key, ms, Duration::from_millis(ms.into())));
+            let given_up = ask(&batches, &runtime, 0, 4, Duration::from_millis(4));
+            let (answers, _) =
+                join(join_all(asking), timeout(&*runtime.clock, ROUND_TRIP / 2, given_up)).await;
+            assert_eq!(answers, [vec![0], vec![1, 2], vec![1, 2], vec![3], vec![50]]);
+            assert_eq!(batches.sent.get(), 4);
+        });
+    }
+}
