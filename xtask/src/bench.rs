@@ -8,7 +8,9 @@ mod cluster;
 mod collecting;
 mod connections;
 mod console;
+mod containers;
 mod copy;
+mod debian_image;
 mod deltas;
 mod driver;
 mod engines;
@@ -40,7 +42,7 @@ use table::Table;
 type Measure = fn(&Path, &Plan, &mut Table) -> Result<(), String>;
 
 /// The groups of rows. Their titles are also the headings of `docs/benchmarks/methods.md`.
-const GROUPS: [(&str, Measure); 19] = [
+const GROUPS: [(&str, Measure); 20] = [
     ("Pulls", rows::request_rows),
     ("Pushes", rows::push_rows),
     ("Container engines", engines::rows),
@@ -55,6 +57,7 @@ const GROUPS: [(&str, Measure); 19] = [
     ("Mirror", mirror::rows),
     ("Deltas", deltas::rows),
     ("Lazy start", lazy::rows),
+    ("From a push to running containers", containers::rows),
     ("Copy", copy::rows),
     ("Cluster", cluster::rows),
     ("Volumes", volumes::rows),

@@ -121,8 +121,15 @@ fn ours(root: &Path, data: &Path, pullers: usize, layer: (&Path, &str)) -> Resul
     pull_at_once(pullers, "http://127.0.0.1:5000", layer.1)
 }
 
-/// Debian's registry on the first host; all clients pull from there.
+/// All clients pull from the first host.
 fn plain(root: &Path, data: &Path, pullers: usize, layer: (&Path, &str)) -> Result<f64, String> {
+    let _registry = docker_registry(data)?;
+    push_to_host(root, layer)?;
+    pull_at_once(pullers, "http://10.78.0.1:5000", layer.1)
+}
+
+/// Debian's registry on port 5000 of the first host.
+pub(super) fn docker_registry(data: &Path) -> Result<Node, String> {
     let program = servers::which("docker-registry")
         .ok_or("docker-registry is missing: apt-get install docker-registry")?;
     let config = data.join("registry.yml");
@@ -133,9 +140,7 @@ fn plain(root: &Path, data: &Path, pullers: usize, layer: (&Path, &str)) -> Resu
     std::fs::write(&config, text).map_err(|error| error.to_string())?;
     let mut command = Hosts::within(0, &program.display().to_string());
     command.arg("serve").arg(&config).stdout(Stdio::null()).stderr(Stdio::null());
-    let _registry = Node::answering(command, 0, 5000)?;
-    push_to_host(root, layer)?;
-    pull_at_once(pullers, "http://10.78.0.1:5000", layer.1)
+    Node::answering(command, 0, 5000)
 }
 
 /// A BitTorrent client on each host, each connected to all others.

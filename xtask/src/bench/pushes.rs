@@ -1,12 +1,15 @@
-//! The rows of pushes: large blobs against the floor, small blobs and manifests by many at once.
+//! The rows of pushes: large blobs against the floor, a real image, small blobs and manifests by many at once.
 
 use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
 
+use super::debian_image::DebianImage;
 use super::driver::push_file;
 use super::seed::{digest_of, large_file};
 use super::servers::{self, Server};
 use super::table::{Row, Rule, Table};
-use super::{Plan, driver, measure};
+use super::{Plan, cluster, driver, measure};
 
 const MANY: u64 = 64;
 /// Small blobs and manifests pushed a round.
@@ -14,6 +17,13 @@ const SMALL: u64 = 1000;
 /// Manifests of a small and of a crowded repository, and how many of them are deleted.
 const CROWDS: [u64; 2] = [2_000, 100_000];
 const MANIFESTS_DELETED: u64 = 1_000;
+
+/// Servers are idle if they use at most `IDLE_CPU_SECONDS` in this time, which is longer than the pause before an index is
+/// begun.
+const IDLE_FOR: Duration = Duration::from_secs(2);
+const IDLE_CPU_SECONDS: f64 = 0.1;
+/// How many such times they may take.
+const BUSY_MAX: usize = 150;
 
 /// Pushes of one large blob, of small blobs and of manifests; then deletes among many.
 pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), String> {
@@ -24,7 +34,59 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
     large(root, plan, &all, table)?;
     small(root, plan, &all, table)?;
     manifests(root, plan, &all, table)?;
-    deletes(root, plan, &all[0], table)
+    deletes(root, plan, &all[0], table)?;
+    drop(all);
+    image(root, plan, &scratch, table)
+}
+
+/// All that the push of a real image costs, with the work that follows it. Each round has empty servers.
+fn image(root: &Path, plan: &Plan, scratch: &Path, table: &mut Table) -> Result<(), String> {
+    const PEER: &str = "distribution 3.1.2";
+    let image = DebianImage::make(root, &scratch.join("image"))?;
+    let row = |name: &str, bar: (&str, Rule)| {
+        Row::new(&format!("push an image until idle, {name}"), "server CPU s/GiB", Some(bar))
+    };
+    let mut indexed = row("with its index", ("<= 2 x distribution 3.1.2", Rule::MostTimes(2.0, PEER)));
+    let mut plain = row("without an index", ("<= 1 x distribution 3.1.2", Rule::MostTimes(1.0, PEER)));
+    let mut three = row("three nodes", ("<= 2 x dockless alone", Rule::MostTimes(2.0, "dockless alone")));
+    let config = scratch.join("no-index.toml");
+    std::fs::write(&config, "[index]\nbackground = false\n").map_err(|error| error.to_string())?;
+    let cost = |servers: &[Server]| -> Result<f64, String> {
+        let before = cpu_when_idle(servers)?;
+        image.push(root, &servers[0].address.to_string(), |program| Command::new(program))?;
+        Ok((cpu_when_idle(servers)? - before) / (image.bytes as f64 / f64::from(1 << 30)))
+    };
+    for _ in 0..plan.rounds {
+        let folder = scratch.join("round");
+        for peer in servers::peers(root, &folder)? {
+            let (name, cpu) = (peer.name, cost(&[peer])?);
+            indexed.add(name, cpu);
+            plain.add(name, cpu);
+        }
+        let alone = cost(&[servers::dockless(root, &folder.join("indexed"))?])?;
+        indexed.add("dockless", alone);
+        three.add("dockless alone", alone);
+        three.add("dockless", cost(&cluster::three(root, &folder.join("three"))?)?);
+        let arguments = ["--config", &config.display().to_string()];
+        plain.add("dockless", cost(&[servers::dockless_with(root, &folder.join("plain"), &arguments)?])?);
+        std::fs::remove_dir_all(&folder).map_err(|error| error.to_string())?;
+    }
+    [indexed, plain, three].into_iter().for_each(|row| table.push(row));
+    Ok(())
+}
+
+/// Waits until the servers are idle, and returns the CPU seconds that they have used.
+fn cpu_when_idle(servers: &[Server]) -> Result<f64, String> {
+    let cpu = || servers.iter().map(|server| measure::cpu_seconds(server.pid())).sum::<Result<f64, _>>();
+    for _ in 0..BUSY_MAX {
+        let before = cpu()?;
+        std::thread::sleep(IDLE_FOR);
+        let after = cpu()?;
+        if after - before <= IDLE_CPU_SECONDS {
+            return Ok(after);
+        }
+    }
+    Err(format!("{} does not become idle", servers[0].name))
 }
 
 fn large(root: &Path, plan: &Plan, all: &[Server], table: &mut Table) -> Result<(), String> {
