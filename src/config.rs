@@ -12,6 +12,7 @@ mod file_or_text;
 mod index;
 pub(crate) mod issuer;
 mod keys;
+pub(crate) mod ldap;
 pub(crate) mod ndn;
 pub(crate) mod openid;
 mod parts;
@@ -226,6 +227,7 @@ impl Settings {
         self.volumes.check()?;
         bucket::check(&self.storage)?;
         openid::OpenId::check(self)?;
+        ldap::Ldap::check(self)?;
         issuer::Issuer::check(self)?;
         scan::Scan::check(&self.scan)?;
         self.trust.check_scans(!self.scan.is_empty())?;

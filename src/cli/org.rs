@@ -94,7 +94,7 @@ struct Team {
     /// A member of the team; may be given several times
     #[arg(long, value_name = "USER")]
     member: Vec<String>,
-    /// A group of the OpenID provider, whose users are in the team; may be given several times
+    /// A group of the OpenID provider or LDAP directory, whose users are in the team; may be given several times
     #[arg(long)]
     group: Vec<String>,
     /// A permission of the team: `pull`, `push` (includes pull) or `delete` (includes both); may be given several times

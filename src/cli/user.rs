@@ -45,9 +45,9 @@ enum Action {
     Password(Password),
     /// Change whether a user may log in, or is an administrator
     Set(Set),
-    /// Let a user of the OpenID provider log in as an existing user; tokens and memberships stay
+    /// Let a user of OpenID or LDAP log in as an existing user; tokens and memberships stay
     Link(Link),
-    /// Stop a user's logins at the OpenID provider; sessions end, the password and tokens stay
+    /// Stop a user's logins by OpenID or LDAP; sessions end, the password and tokens stay
     Unlink(Named),
     /// Remove a user with all tokens; the repositories stay
     Rm(Named),
@@ -78,8 +78,8 @@ struct Add {
     /// Read the password from the first line of standard input
     #[arg(long)]
     password_stdin: bool,
-    /// Without a password: the user logs in at the provider of `openid.issuer`, where the name is the same
-    #[arg(long, conflicts_with = "password_stdin")]
+    /// Without a password: the user logs in at the OpenID provider or LDAP directory, where the name is the same
+    #[arg(long, visible_alias = "ldap", conflicts_with = "password_stdin")]
     openid: bool,
     #[command(flatten)]
     node: NodeArgs,
@@ -117,7 +117,7 @@ struct Link {
     /// The user: an account, or a user of the password file
     #[arg(value_parser = super::addresses::path_segment)]
     name: String,
-    /// The user's id at the provider (the claim `sub`); the page of a refused login shows it
+    /// The user's id at the provider (the claim `sub`), or `ldap:NAME`; a refused login shows it
     #[arg(long)]
     subject: String,
     #[command(flatten)]

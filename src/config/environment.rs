@@ -14,12 +14,14 @@ pub(crate) const CONFIG_VARIABLE: &str = "DOCKLESS_CONFIG";
 
 /// Keys that restrict access. An empty variable for one of them is probably a mistake, and ignoring it would allow
 /// everything.
-const RESTRICTIONS: [&str; 10] = [
+const RESTRICTIONS: [&str; 12] = [
     "access.accounts",
     "access.htpasswd",
     "access.rules",
     "agent.local_only",
     "engine.share",
+    "ldap.allowed_groups",
+    "ldap.user_filter",
     "manifests.require_blobs",
     "openid.allowed_groups",
     "read_only",

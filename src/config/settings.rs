@@ -14,6 +14,7 @@ use super::decryption::Decryption;
 use super::engine::Engine;
 use super::index::Index;
 use super::issuer::Issuer;
+use super::ldap::Ldap;
 use super::ndn::Ndn;
 use super::openid::OpenId;
 use super::replication::Replication;
@@ -66,6 +67,9 @@ pub(crate) struct Settings {
     pub(crate) access: Access,
     /// A provider of OpenID Connect, where users can log in to the web console. Needs `access.accounts`.
     pub(crate) openid: OpenId,
+    /// An LDAP directory or Active Directory, whose users log in with their password there; see `docs/ldap.md`. Needs
+    /// `access.accounts`.
+    pub(crate) ldap: Ldap,
     /// Object storage with the Amazon S3 protocol, on a separate port.
     pub(crate) s3: S3,
     /// Volumes for containers; see `docs/volumes.md`.

@@ -20,7 +20,7 @@ use toml::{Table, Value};
 
 use self::keys::{KEYS, SharedKey};
 use super::secret::REDACTED;
-use super::{ConfigError, Settings, file, insert, issuer, openid, replication, sync, upstream};
+use super::{ConfigError, Settings, file, insert, issuer, ldap, openid, replication, sync, upstream};
 
 /// The maximum size of settings as text, with the keys in them.
 pub(crate) const TEXT_BYTES_MAX: usize = file::FILE_BYTES_MAX;
@@ -228,6 +228,7 @@ fn check_entry(key: &SharedKey, value: &Value) -> Result<(), ConfigError> {
     Policy::new(settings.rules()).map_err(|error| invalid(error.to_string()))?;
     upstream::Upstream::check(&settings.upstream)?;
     openid::OpenId::check(&settings)?;
+    ldap::Ldap::check(&settings)?;
     issuer::Issuer::check(&settings)?;
     replication::Replication::check(&settings)?;
     let has_login = |url: &str| url.split('/').nth(2).is_some_and(|authority| authority.contains('@'));

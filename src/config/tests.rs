@@ -166,6 +166,11 @@ fn an_empty_variable_lifts_no_restriction() {
         ("DOCKLESS_ACCESS_RULES", "access = { htpasswd = 'users', rules = [] }"),
         ("DOCKLESS_AGENT_LOCAL_ONLY", "agent.local_only = false"),
         ("DOCKLESS_ENGINE_SHARE", "engine.share = []"),
+        ("DOCKLESS_LDAP_ALLOWED_GROUPS", "ldap.allowed_groups = []"),
+        (
+            "DOCKLESS_LDAP_USER_FILTER",
+            "access.accounts = true\nldap = { servers = ['ldaps://a'], user_base = 'o=a', user_filter = '(a=b)' }",
+        ),
         ("DOCKLESS_OPENID_ALLOWED_GROUPS", "openid.allowed_groups = []"),
         ("DOCKLESS_MANIFESTS_REQUIRE_BLOBS", "manifests.require_blobs = true"),
         ("DOCKLESS_READ_ONLY", "read_only = true"),

@@ -137,6 +137,7 @@ impl Access {
             passwords: passwords.clone(),
             no_file: Arc::new(Htpasswd::parse(b"").expect("an empty file is valid")),
             accounts: Accounts::new(runtime.clone(), current.clone(), passwords),
+            namespaces: std::sync::OnceLock::new(),
             logins: Logins::new(runtime.clone(), &settings),
             throttle: Throttle::new(runtime.clock.clone()),
             logouts: Logouts::default(),
@@ -266,10 +267,12 @@ impl Access {
         &self.service
     }
 
-    /// A problem that the operator should fix: a changed password file that is invalid.
+    /// A problem that the operator should fix: a changed password file that is invalid, or an outage of the LDAP
+    /// directory.
     pub fn problem(&self) -> Option<String> {
         let passwords = self.guard().and_then(|guard| guard.passwords.as_ref());
-        passwords.and_then(|passwords| passwords.problem()).map(|problem| problem.to_string())
+        let of_file = passwords.and_then(|passwords| passwords.problem()).map(|problem| problem.to_string());
+        of_file.or_else(|| self.rules.load().ldap.as_ref()?.problem().map(str::to_owned))
     }
 
     /// Authenticates a request. Without credentials, the caller is anonymous. Wrong credentials are refused even if
@@ -411,9 +414,9 @@ impl Access {
         guard.signer.sign_for_agents(&guard.claims(token, &self.service, Purpose::Access).ok()?)
     }
 
-    /// A user who proved to be that one in another way, such as a signature; `None` if there is no such user now.
-    pub async fn user_with_proof(&self, name: &str) -> Option<Caller> {
-        let Some(guard) = self.guard() else { return Some(Caller::anonymous()) };
+    /// A user who proved to be that one in another way, such as a signature.
+    pub async fn user_with_proof(&self, name: &str) -> Result<Caller, Refusal> {
+        let Some(guard) = self.guard() else { return Ok(Caller::anonymous()) };
         guard.known(name, None).await
     }
 
@@ -425,8 +428,8 @@ impl Access {
     }
 
     /// The caller with the token `id`, whose signature was checked.
-    pub async fn holder_of_token(&self, id: &str) -> Option<Caller> {
-        self.guard()?.holder_of_token(id).await
+    pub async fn holder_of_token(&self, id: &str) -> Result<Caller, Refusal> {
+        self.guard().ok_or(Refusal::Invalid)?.holder_of_token(id).await
     }
 
     /// Whether `docker login` gets a refresh token, which it stores instead of the password. Tools that read docker's

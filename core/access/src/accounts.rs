@@ -5,6 +5,7 @@ mod audience;
 mod directory;
 mod groups;
 mod identity;
+mod ldap;
 pub mod merge;
 mod name;
 mod record;
@@ -33,6 +34,8 @@ pub use audience::{Audience, Reader, Visibility};
 pub(crate) use directory::{Directory, ReadToken, TOKEN};
 use directory::{LINEAGE_MAX, ORGANISATION, PUBLIC, USER};
 pub use groups::GroupRules;
+pub(crate) use ldap::LdapCache;
+pub use ldap::Namespaces;
 pub use record::{Grant, Identity, Organisation, Permission, Role, Team, Token, User, Workload};
 pub(crate) use record::{decode, encode};
 pub use store::{AccountStore, RowChange, RowError, Rows};
@@ -240,7 +243,7 @@ impl Accounts {
         Ok(users.map(|(name, user)| (name.clone(), user.clone())).collect())
     }
 
-    /// Adds a user. Without a password, the user can log in only at an OpenID provider.
+    /// Adds a user. Without a password, the user can log in only at an OpenID provider or LDAP directory.
     pub async fn add_user(
         &self,
         caller: &Caller,
@@ -294,8 +297,19 @@ impl Accounts {
         }
         require_lasting(caller, name)?;
         self.check_not_in_file(name, "the password there would stay valid: change it there").await?;
-        let hash = self.hash(password).await?;
-        self.change_user(name, |user| user.password = Some(hash.clone())).await
+        let password = Some(self.hash(password).await?);
+        self.update(|directory| {
+            let user = known_user(directory, name)?;
+            if user.ldap_subject().is_some() {
+                return Err(AccountError::Invalid(format!(
+                    "{name} logs in at the LDAP directory: change the password there, or first run `dockless user \
+                     unlink {name}`"
+                )));
+            }
+            let user = User { password: password.clone(), ..user.clone() };
+            Ok((vec![(format!("{USER}{name}"), Some(encode(user)))], ()))
+        })
+        .await
     }
 
     /// Makes a user an administrator, or takes that away.
@@ -606,6 +620,11 @@ impl Accounts {
     /// Whether everybody may pull a repository by an entry that makes it public.
     pub async fn is_public(&self, repository: &RepositoryName) -> bool {
         self.current().await.public.allows(repository.as_str(), crate::policy::Action::Pull)
+    }
+
+    /// Whether a repository is in the namespace of a user or organisation.
+    pub async fn has_owner(&self, repository: &RepositoryName) -> bool {
+        check_free(&*self.current().await, namespace_of(repository.as_str())).is_err()
     }
 
     /// Whether the caller may make a repository public or private.

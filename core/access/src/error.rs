@@ -7,7 +7,7 @@ use super::policy::PolicyError;
 use super::token::TOKEN_BYTES_MAX;
 
 /// Why credentials are refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// An unknown user, a wrong password, or not a token of this node. Results in `401`.
     #[error("the user name, password or token is wrong")]
@@ -21,6 +21,12 @@ pub enum Refusal {
     /// The OpenID Connect token of a workload is not accepted, with the reason. Results in `401`.
     #[error("the OIDC token is refused: {0}")]
     Workload(&'static str),
+    /// The LDAP directory accepts the password, but its user may not log in here, with the reason. Results in `401`.
+    #[error("{0}")]
+    Account(String),
+    /// The LDAP directory cannot tell whether the credentials are valid. Results in `503` with `Retry-After`.
+    #[error("the login cannot be checked: {0}")]
+    Unavailable(&'static str),
 }
 
 /// Why a node cannot start with its access control.

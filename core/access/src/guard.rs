@@ -1,14 +1,14 @@
 //! The parts of access control: passwords, accounts, rules and the signing key.
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::metric::{Counter, Family};
 
-use super::accounts::{Accounts, Directory, ReadToken, User};
+use super::accounts::{Accounts, Directory, Namespaces, ReadToken, User};
 use super::caller::{AccountRights, Caller, LoginToken, TokenGrant};
 use super::error::Refusal;
 use super::htpasswd::Htpasswd;
@@ -33,6 +33,7 @@ pub(super) struct Guard {
     /// For nodes without a password file.
     pub(super) no_file: Arc<Htpasswd>,
     pub(super) accounts: Accounts,
+    pub(super) namespaces: OnceLock<Weak<dyn Namespaces>>,
     pub(super) logins: Logins,
     pub(super) throttle: Throttle,
     pub(super) logouts: Logouts,
@@ -57,8 +58,10 @@ impl Guard {
         let answer = self.try_login(user, password, address).await;
         let result = match answer {
             Ok(_) => "accepted",
-            Err(Refusal::TooMany) => "postponed",
-            Err(Refusal::Invalid | Refusal::Expired | Refusal::Workload(_)) => "refused",
+            Err(Refusal::TooMany | Refusal::Unavailable(_)) => "postponed",
+            Err(Refusal::Invalid | Refusal::Expired | Refusal::Workload(_) | Refusal::Account(_)) => {
+                "refused"
+            }
         };
         self.counted.get_or_create(&[("result", result)]).inc();
         answer
@@ -77,9 +80,25 @@ impl Guard {
         if has_issuers && workload::is_token(password) && self.file().await.hash(user).is_none() {
             return self.login_workload(user, password).await;
         }
-        let attempt = self.throttle.admit(address, user).await?;
+        // A directory ignores the case of names.
+        let attempt = self.throttle.admit(address, &user.to_lowercase()).await?;
         let (file, directory) = (self.file().await, self.accounts.current().await);
-        let account = || directory.user(user)?.password.as_deref();
+        // The directory never gets the password of a user of this node.
+        let has_own_password = file.hash(user).is_some()
+            || directory
+                .account(user)
+                .is_some_and(|one| one.password.is_some() && one.ldap_subject().is_none());
+        let ldap = self.rules.load().ldap.clone();
+        if let Some(ldap) = ldap.filter(|_| !has_own_password) {
+            let answer = Box::pin(self.login_by_ldap(&ldap, user, password)).await;
+            match answer {
+                Ok(_) => attempt.succeed(),
+                Err(Refusal::Unavailable(_)) => attempt.cancel(),
+                Err(_) => {}
+            }
+            return answer;
+        }
+        let account = || directory.user(user).filter(|one| one.ldap_subject().is_none())?.password.as_deref();
         let (hash, known) = match file.hash_or_decoy(user) {
             (decoy, false) => account().map_or((decoy, false), |hash| (hash, true)),
             known => known,
@@ -105,7 +124,7 @@ impl Guard {
         if found.record.hash != secret::hash(token) || user.is_some_and(|user| user != name) {
             return Err(Refusal::Invalid);
         }
-        self.known(&name, Some(id)).await.ok_or(Refusal::Invalid)
+        self.known(&name, Some(id)).await
     }
 
     /// The secret for object storage of a token that is valid now.
@@ -117,16 +136,34 @@ impl Guard {
     }
 
     /// The caller with a token that is valid now.
-    pub(super) async fn holder_of_token(&self, id: &str) -> Option<Caller> {
+    pub(super) async fn holder_of_token(&self, id: &str) -> Result<Caller, Refusal> {
         let directory = self.accounts.current().await;
-        let name = directory.token(id, self.runtime.clock.unix_ms())?.record.user();
+        let name = directory.token(id, self.runtime.clock.unix_ms()).ok_or(Refusal::Invalid)?.record.user();
         self.known(&name, Some(id)).await
     }
 
-    /// Somebody who logged in before, with the token `via` if one was used; `None` if that would fail now.
-    pub(super) async fn known(&self, user: &str, via: Option<&str>) -> Option<Caller> {
-        let (file, directory) = (self.file().await, self.accounts.current().await);
-        let Some(id) = via else { return self.user(&file, &directory, user) };
+    /// Somebody who logged in before, with the token `via` if one was used, unless that would fail now.
+    pub(super) async fn known(&self, user: &str, via: Option<&str>) -> Result<Caller, Refusal> {
+        let (file, mut directory) = (self.file().await, self.accounts.current().await);
+        let is_of_file = via.is_none() && file.hash(user).is_some();
+        let to_confirm = if is_of_file { Vec::new() } else { directory.ldap_users_behind(user, via) };
+        if !to_confirm.is_empty() {
+            for name in to_confirm {
+                Box::pin(self.confirm(name)).await?;
+            }
+            directory = self.accounts.current().await;
+        }
+        self.known_in(&file, &directory, user, via).ok_or(Refusal::Invalid)
+    }
+
+    fn known_in(
+        &self,
+        file: &Htpasswd,
+        directory: &Directory,
+        user: &str,
+        via: Option<&str>,
+    ) -> Option<Caller> {
+        let Some(id) = via else { return self.user(file, directory, user) };
         let token =
             directory.token(id, self.runtime.clock.unix_ms()).filter(|one| one.record.user() == user)?;
         let owner = &token.record.owner;
@@ -146,9 +183,9 @@ impl Guard {
             is_workload: workload.is_some(),
         });
         let caller = if token.record.robot {
-            self.robot(&directory, &token, login)
+            self.robot(directory, &token, login)
         } else {
-            self.user(&file, &directory, user)?.limited_by(login)
+            self.user(file, directory, user)?.limited_by(login)
         };
         Some(caller.proven_by(&token.record.hash).until(expires_ms))
     }
@@ -235,7 +272,7 @@ impl Guard {
     /// The caller to whom a signed token of any purpose was issued, unless the login behind it has been revoked.
     pub(super) async fn subject_of(&self, claims: &Claims) -> Result<Caller, Refusal> {
         let Some(user) = &claims.sub else { return Ok(self.nobody(&*self.accounts.current().await)) };
-        let caller = self.known(user, claims.via.as_deref()).await.ok_or(Refusal::Invalid)?;
+        let caller = self.known(user, claims.via.as_deref()).await?;
         // Nodes that share a key accept each other's access tokens. Older ones add no fingerprint, and their password files
         // may have other salts.
         let is_of_another_node = || {

@@ -13,6 +13,7 @@ mod htpasswd;
 mod issuer;
 mod jwt;
 mod key;
+pub mod ldap;
 mod login;
 mod logouts;
 mod namespace;
@@ -37,9 +38,9 @@ mod workload;
 pub use access::{Access, Credentials, IssuedToken, LINK_LIFETIME};
 pub use accounts::merge;
 pub use accounts::{
-    AccountError, AccountStore, Accounts, Audience, Grant, GroupRules, Identity, NewToken, Organisation,
-    PASSWORD_CHARS_MIN, PUBLIC_PATTERNS_MAX, Permission, Reader, Role, RowChange, RowError, Rows, TOKENS_MAX,
-    Team, Token, TokenRequest, USER_ROWS, User, Visibility, Workload,
+    AccountError, AccountStore, Accounts, Audience, Grant, GroupRules, Identity, Namespaces, NewToken,
+    Organisation, PASSWORD_CHARS_MIN, PUBLIC_PATTERNS_MAX, Permission, Reader, Role, RowChange, RowError,
+    Rows, TOKENS_MAX, Team, Token, TokenRequest, USER_ROWS, User, Visibility, Workload,
 };
 pub use agent::TokenKey;
 pub use caller::{Caller, Principal};

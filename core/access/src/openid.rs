@@ -18,7 +18,7 @@ use async_trait::async_trait;
 use crate::accounts::Identity;
 pub use error::ProviderError;
 pub use provider::{OpenIdProvider, Settings};
-pub(crate) use provider::{answer, check_encrypted, client};
+pub(crate) use provider::{answer, check_encrypted, client, is_on_this_machine};
 
 /// A login that began. The browser goes to the provider and comes back with an answer.
 #[derive(Clone, Debug, PartialEq, Eq)]

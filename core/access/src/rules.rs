@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
+use crate::accounts::{GroupRules, User};
 use crate::error::OpenError;
+use crate::ldap::Ldap;
 use crate::openid::IdentityProvider;
 use crate::policy::{Action, Policy, Rule};
 use crate::settings::Settings;
@@ -25,6 +27,7 @@ pub struct AccessRules {
     pub(crate) has_anonymous_writes: bool,
     pub(crate) issuers: Vec<Arc<WorkloadIssuer>>,
     pub(crate) provider: Option<Arc<dyn IdentityProvider>>,
+    pub(crate) ldap: Option<Arc<Ldap>>,
 }
 
 impl AccessRules {
@@ -50,6 +53,7 @@ impl AccessRules {
             has_anonymous_writes: false,
             issuers: Vec::new(),
             provider: None,
+            ldap: None,
         }
     }
 
@@ -57,6 +61,20 @@ impl AccessRules {
     #[must_use]
     pub fn with_provider(self, provider: Option<Arc<dyn IdentityProvider>>) -> Self {
         Self { provider, ..self }
+    }
+
+    /// Lets the people of an LDAP directory log in, if there are accounts.
+    #[must_use]
+    pub fn with_ldap(self, ldap: Option<Arc<Ldap>>) -> Self {
+        Self { ldap: ldap.filter(|_| self.settings.accounts), ..self }
+    }
+
+    /// What the groups of a user mean: each source of identities has its own settings.
+    pub(crate) fn group_rules(&self, user: &User) -> &GroupRules {
+        match &self.ldap {
+            Some(ldap) if user.ldap_subject().is_some() => &ldap.settings.groups,
+            _ => &self.settings.groups,
+        }
     }
 
     /// Lets robots trust the tokens of these issuers.

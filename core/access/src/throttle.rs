@@ -110,6 +110,13 @@ impl Attempt {
             *history = History { has_succeeded: true, ..before };
         }
     }
+
+    /// The password was not found wrong, so the attempt does not count.
+    pub(crate) fn cancel(self) {
+        for (mut history, before) in self.0 {
+            *history = before;
+        }
+    }
 }
 
 /// An IPv6 client can choose any address of its /64.

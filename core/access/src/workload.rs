@@ -154,7 +154,7 @@ impl Guard {
                 );
                 continue;
             }
-            let caller = self.known(user, directory.robot_id(user)).await.ok_or(Refusal::Invalid)?;
+            let caller = self.known(user, directory.robot_id(user)).await?;
             tracing::info!(user, ?subject, issuer = issuer.settings.name, "a workload logged in");
             return Ok(caller.until(Some(validity.exp.saturating_mul(1000))));
         }

@@ -9,7 +9,7 @@ use dockless_meta::view::View;
 use dockless_oci::RepositoryName;
 use dockless_runtime::BoxFuture;
 
-use crate::access::Caller;
+use crate::access::{Caller, Namespaces};
 use crate::error::Error;
 use crate::name_cache;
 use crate::page::{PAGE_ITEMS_MAX, Page};
@@ -187,6 +187,22 @@ impl Registry {
         walk.items.truncate(limit);
         let next = walk.items.last().filter(|_| more).map(RepositoryName::to_string);
         Ok(Page { items: walk.items, next })
+    }
+}
+
+#[async_trait::async_trait]
+impl Namespaces for Registry {
+    /// The node's own repositories count, those of engines and members, and mirrored ones.
+    async fn has_repositories(&self, name: &str) -> Option<bool> {
+        let mirrored = self.mirror.upstream_names().into_iter().map(|upstream| format!("{upstream}/{name}/"));
+        let prefixes: Vec<_> = mirrored.chain([format!("{name}/")]).collect();
+        for prefix in prefixes {
+            let next = self.repositories(1, Some(&prefix)).await.ok()?;
+            if next.items.iter().any(|found| found.as_str().starts_with(&prefix)) {
+                return Some(true);
+            }
+        }
+        Some(false)
     }
 }
 

@@ -36,7 +36,7 @@ pub struct UserRow {
     pub created_ms: u64,
     /// Whether the user can log in with a password.
     pub password: bool,
-    /// The identity at the OpenID provider.
+    /// The identity at the OpenID provider or in the LDAP directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
     /// The groups at the provider that count now.
@@ -53,7 +53,7 @@ pub struct UserRow {
 pub struct NewUser {
     /// The user name.
     pub name: String,
-    /// Absent for a user who logs in at the OpenID provider.
+    /// Absent for a user who logs in at the OpenID provider or LDAP directory.
     pub password: Option<String>,
     /// Whether the user may do everything.
     #[serde(default)]
@@ -72,11 +72,11 @@ pub struct ChangedUser {
     pub disabled: Option<bool>,
 }
 
-/// A request to link a user to an identity at the OpenID provider.
+/// A request to link a user to an identity at the OpenID provider or in the LDAP directory.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewIdentity {
-    /// The `sub` claim of that identity.
+    /// The `sub` claim of that identity, or `ldap:NAME`.
     pub subject: String,
 }
 
@@ -122,7 +122,7 @@ pub struct NewMember {
 pub struct NewTeam {
     /// Its members.
     pub members: BTreeSet<String>,
-    /// Groups of the OpenID provider whose users are in it.
+    /// Groups of the OpenID provider or LDAP directory whose users are in it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub groups: BTreeSet<String>,
     /// Its permissions.

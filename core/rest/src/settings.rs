@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Which settings this release understands. Members announce it, and settings are changed only while none has a lower one.
-pub const LEVEL: u8 = 2;
+pub const LEVEL: u8 = 3;
 
 /// The settings in the ledger. Each secret is `(secret)`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

@@ -36,7 +36,7 @@ use dockless_common::telemetry::record::RequestRecord;
 use dockless_common::telemetry::{Telemetry, audit, target};
 use dockless_legacy::Legacy;
 use dockless_registry::Registry;
-use dockless_registry::access::Access;
+use dockless_registry::access::{Access, Namespaces};
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{MetricRegistry, Runtime};
 use dockless_tls::Certificates;
@@ -90,6 +90,8 @@ type Answer = Result<Response<ResponseBody>, ApiError>;
 pub struct Handler {
     pub(crate) registry: Registry,
     pub(crate) access: Arc<Access>,
+    /// `access` has only a weak reference, because the sources of the registry have `access`.
+    _namespaces: Arc<dyn Namespaces>,
     pub(crate) runtime: Runtime,
     pub(crate) settings: Settings,
     pub(crate) registered: Arc<MetricRegistry>,
@@ -131,7 +133,10 @@ impl Handler {
         parts.settings.check()?;
         let guard = parts.settings.guard()?;
         let metrics = Arc::new(HttpMetrics::register(&parts.metrics));
+        let namespaces: Arc<dyn Namespaces> = Arc::new(parts.registry.clone());
+        parts.access.connect_namespaces(Arc::downgrade(&namespaces));
         Ok(Arc::new(Self {
+            _namespaces: namespaces,
             registry: parts.registry,
             access: parts.access,
             began: parts.runtime.clock.monotonic(),

@@ -72,7 +72,7 @@ pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>
     let password = form.get("password").unwrap_or_default().to_owned();
     let credentials = Credentials::Basic { user: user.clone(), password };
     let next = next(form.get("next"));
-    let refuse = |status, problem| {
+    let refuse = |status, problem: &str| {
         let mut response = self::form(visit, next, status, Some(problem));
         response.extensions_mut().insert(SessionEvent::Refused(Some(user)));
         Ok(response)
@@ -84,6 +84,14 @@ pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>
                 StatusCode::TOO_MANY_REQUESTS,
                 "Too many logins or wrong passwords. Try again in a moment.",
             );
+        }
+        Err(Refusal::Unavailable(_)) => {
+            let problem =
+                "Your password cannot be checked now, because the directory is unavailable. Try again later.";
+            return refuse(StatusCode::SERVICE_UNAVAILABLE, problem);
+        }
+        Err(Refusal::Account(why)) => {
+            return refuse(StatusCode::FORBIDDEN, &format!("You cannot log in: {why}."));
         }
         Err(Refusal::Invalid | Refusal::Expired | Refusal::Workload(_)) => None,
     };

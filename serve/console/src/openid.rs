@@ -7,7 +7,7 @@ use dockless_common::reply;
 use dockless_common::telemetry::audit::SessionEvent;
 use dockless_common::telemetry::details::Details;
 use dockless_oci::ErrorCode;
-use dockless_registry::access::ProvenUser;
+use dockless_registry::access::{Namespaces as _, ProvenUser};
 use http::{Response, StatusCode, header};
 use maud::html;
 
@@ -85,21 +85,10 @@ async fn proven_user(visit: &Visit<'_>) -> Result<ProvenUser, ApiError> {
 }
 
 async fn log_in(visit: &Visit<'_>, user: &ProvenUser) -> Result<Response<ResponseBody>, ApiError> {
-    let caller = visit.access().log_in_proven(user, has_repositories(visit, &user.account_name())).await?;
+    let name = user.account_name();
+    // What cannot be read is not given away.
+    let has_repositories = async { visit.call.registry.has_repositories(&name).await.unwrap_or(true) };
+    let caller = visit.access().log_in_proven(user, has_repositories).await?;
     let next = percent_decode(kept(visit).1, false);
     login::begin(visit, caller, login::next(next.as_deref())).ok_or_else(ApiError::no_accounts)
-}
-
-/// Whether clients get repositories below `name` here: the node's own, those of engines and members, or mirrored ones.
-async fn has_repositories(visit: &Visit<'_>, name: &str) -> bool {
-    let mirrored = visit.access().upstreams().into_iter().map(|upstream| format!("{upstream}/{name}/"));
-    let prefixes: Vec<_> = mirrored.chain([format!("{name}/")]).collect();
-    for prefix in prefixes {
-        // What cannot be read is not given away.
-        let Ok(next) = visit.call.registry.repositories(1, Some(&prefix)).await else { return true };
-        if next.items.iter().any(|found| found.as_str().starts_with(&prefix)) {
-            return true;
-        }
-    }
-    false
 }

@@ -17,7 +17,7 @@ pub async fn caller(access: &Access, headers: &HeaderMap, origin: &RequestOrigin
     if let Some(session) = read(headers, origin.host.as_deref().unwrap_or_default()) {
         match access.session(session).await {
             // One that has ended, or that another node at this address made.
-            Err(Refusal::Invalid | Refusal::Expired) => {}
+            Err(Refusal::Invalid | Refusal::Expired | Refusal::Account(_)) => {}
             known => return known,
         }
     }

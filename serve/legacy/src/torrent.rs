@@ -94,7 +94,10 @@ pub async fn caller(access: &Access, request: &Request) -> Result<Caller, ApiErr
         Some((link, _)) => access.follow_link(link).await,
         None => access.authenticate(Credentials::None).await,
     };
-    caller.map_err(|_| {
+    caller.map_err(|refusal| {
+        if let Some(error) = dockless_common::auth::token::postponed(&refusal) {
+            return error;
+        }
         let message = "the link in this address is no longer valid: download the torrent file again";
         ApiError::new(StatusCode::FORBIDDEN, dockless_oci::ErrorCode::Denied, message)
     })

@@ -52,7 +52,10 @@ impl Keys {
             Some(key) => self.access.user_with_proof(&key.user).await,
             None => self.access.holder_of_token(id).await,
         };
-        caller.ok_or_else(unknown)
+        caller.map_err(|refusal| match refusal {
+            Refusal::Unavailable(_) => s3_error!(ServiceUnavailable, "{refusal}"),
+            _ => unknown(),
+        })
     }
 }
 

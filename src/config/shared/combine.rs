@@ -21,6 +21,7 @@ impl Settings {
         own.storage.quotas = other.storage.quotas;
         Self {
             openid: other.openid,
+            ldap: other.ldap,
             trust: other.trust,
             upstream: other.upstream,
             sync: other.sync,
@@ -53,6 +54,9 @@ impl Settings {
         access.token_lifetime = lifetimes.filter(|lifetime| *lifetime != default).min().unwrap_or(default);
         access.refresh_lifetime = access.refresh_lifetime.into_iter().chain(other.refresh_lifetime).min();
         all.openid = self.openid.combined_with(&shared.openid);
+        if !self.ldap.is_on() {
+            all.ldap = shared.ldap.clone();
+        }
         add_new(&mut all.tags.immutable, &shared.tags.immutable, PartialEq::eq);
         add_new(&mut all.storage.quotas, &shared.storage.quotas, PartialEq::eq);
         all.trust.signature_api |= shared.trust.signature_api;
@@ -68,8 +72,10 @@ impl Settings {
 
     /// Makes combined settings usable that are invalid as a whole, by allowing less.
     pub(crate) fn restrict_until_valid(&mut self) {
-        let is_for_users =
-            !self.access.rules.is_empty() || !self.access.issuers.is_empty() || self.openid.issuer.is_some();
+        let is_for_users = !self.access.rules.is_empty()
+            || !self.access.issuers.is_empty()
+            || self.openid.issuer.is_some()
+            || self.ldap.is_on();
         self.access.accounts |= is_for_users && !self.has_logins();
         self.access.rules.truncate(RULES_MAX);
     }

@@ -40,7 +40,7 @@ const fn list(name: &'static str) -> SharedKey {
 }
 
 /// A new key, or a new field of one, needs a higher [`LEVEL`](dockless_rest::settings::LEVEL).
-pub(super) static KEYS: [SharedKey; 17] = [
+pub(super) static KEYS: [SharedKey; 18] = [
     scalar("access.accounts"),
     scalar("access.open"),
     list("access.administrators"),
@@ -59,6 +59,12 @@ pub(super) static KEYS: [SharedKey; 17] = [
         destination: &["issuer", "ca"],
         files: &["ca"],
         ..scalar("openid")
+    },
+    SharedKey {
+        secrets: &["bind_password"],
+        destination: &["servers", "ca"],
+        files: &["ca"],
+        ..scalar("ldap")
     },
     list("tags.immutable"),
     list("gc.retention"),

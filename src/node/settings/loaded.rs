@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use dockless_registry::access::openid::OpenIdProvider;
-use dockless_registry::access::{IdentityProvider, WorkloadIssuer};
+use dockless_registry::access::{IdentityProvider, WorkloadIssuer, ldap};
 use dockless_registry::{PolicyRule, Source};
 use dockless_runtime::{MetricRegistry, Runtime};
 use dockless_sync::Rule;
@@ -11,6 +11,7 @@ use dockless_upstream::{RemoteRegistry, UpstreamMetrics, UpstreamRegistry};
 
 use crate::config::Settings;
 use crate::config::issuer::Issuer;
+use crate::config::ldap::Ldap;
 use crate::config::openid::OpenId;
 use crate::config::replication::Replication;
 use crate::config::shared::rows::Usable;
@@ -51,6 +52,7 @@ pub(super) struct Loaded {
     pub(super) rules: Vec<Part<Replication, Arc<Rule>>>,
     /// Its `ca` and secret. The provider is made of the combined settings.
     pub(super) openid: Option<dockless_registry::access::openid::Settings>,
+    pub(super) ldap: Option<Part<Ldap, Arc<ldap::Ldap>>>,
     /// Why entries were left out.
     pub(super) problems: Vec<String>,
 }
@@ -119,10 +121,22 @@ impl Loader {
         let rules = valid(settings.replication.iter().map(|rule| self.rule(rule, previous)), &mut failures);
         let openid = settings.identity_provider(&*self.runtime.disk).map_err(Failure::from).transpose();
         let openid = valid(openid.into_iter(), &mut failures).pop();
+        let ldap = settings.ldap.is_on().then(|| self.ldap(&settings.ldap, previous));
+        let ldap = valid(ldap.into_iter(), &mut failures).pop();
         let policy =
             policy.into_iter().map(|rule| Arc::new(PolicyRule { id: self.rule_id(), ..rule })).collect();
         (
-            Loaded { settings, issuers, policy, upstreams, webhooks, rules, openid, problems: Vec::new() },
+            Loaded {
+                settings,
+                issuers,
+                policy,
+                upstreams,
+                webhooks,
+                rules,
+                openid,
+                ldap,
+                problems: Vec::new(),
+            },
             failures,
         )
     }
@@ -142,6 +156,14 @@ impl Loader {
         Part::reuse_or(&previous.issuers, issuer, vec![settings.ca.clone()], || {
             let made = WorkloadIssuer::new(&self.runtime, settings).map(Arc::new);
             made.map_err(|error| Failure::usage(format!("`{}` of `access.issuers`: {error}", issuer.name)))
+        })
+    }
+
+    fn ldap(&self, section: &Ldap, previous: &Loaded) -> Result<Part<Ldap, Arc<ldap::Ldap>>, Failure> {
+        let settings = section.settings(&*self.runtime.disk)?;
+        Part::reuse_or(previous.ldap.as_slice(), section, vec![settings.ca.clone()], || {
+            let made = ldap::Ldap::new(self.runtime.clone(), settings);
+            made.map(Arc::new).map_err(|error| Failure::usage(error.to_string()))
         })
     }
 

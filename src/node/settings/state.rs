@@ -77,6 +77,7 @@ impl InForce {
         let rules = rules.expect("each rule was validated, and their number is limited");
         rules
             .with_issuers(issuers)
+            .with_ldap(self.file.ldap.as_ref().or(self.shared.ldap.as_ref()).map(|ldap| ldap.made.clone()))
             .with_provider(self.provider.as_ref().map(|provider| provider.made.clone()))
     }
 

@@ -34,7 +34,10 @@ async fn has_administrator(guard: &Guard, rules: Arc<AccessRules>) -> Result<boo
             && known.any(|one| one.trim_end_matches('/') == issuer.trim_end_matches('/'))
     };
     let can_log_in = |user: &User| {
-        let is_known = user.identity.as_ref().is_some_and(|identity| is_provider(&identity.issuer));
+        let is_known = user
+            .identity
+            .as_ref()
+            .is_some_and(|identity| identity.is_of_ldap() || is_provider(&identity.issuer));
         !user.disabled && (user.password.is_some() || (is_known && !accounts.is_excluded(user)))
     };
     let is_administrator = |(name, user): (&String, &User)| {

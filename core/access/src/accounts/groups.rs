@@ -49,7 +49,7 @@ impl Accounts {
         static NONE: BTreeSet<String> = BTreeSet::new();
         let age = || Duration::from_millis(self.now_ms().saturating_sub(user.groups_ms.unwrap_or(0)));
         let counts = user.identity.is_some()
-            && self.rules.load().settings.groups.valid_for.is_none_or(|limit| age() < limit);
+            && self.rules.load().group_rules(user).valid_for.is_none_or(|limit| age() < limit);
         if counts { &user.groups } else { &NONE }
     }
 
@@ -57,18 +57,19 @@ impl Accounts {
     pub fn is_administrator_by_group(&self, user: &User) -> bool {
         self.rules
             .load()
-            .settings
-            .groups
+            .group_rules(user)
             .administrators
             .iter()
             .any(|group| self.groups_of(user).contains(group))
     }
 
-    /// Whether a user can only log in at the provider, and is in no allowed group there.
+    /// Whether a user can only log in elsewhere, and is in no allowed group there, or in a directory that is not set.
     pub(crate) fn is_excluded(&self, user: &User) -> bool {
-        user.identity.is_some()
-            && user.password.is_none()
-            && !user.file_user
-            && !self.rules.load().settings.groups.admit(self.groups_of(user))
+        let rules = self.rules.load();
+        let is_admitted = || {
+            (user.ldap_subject().is_none() || rules.ldap.is_some())
+                && rules.group_rules(user).admit(self.groups_of(user))
+        };
+        user.identity.is_some() && user.password.is_none() && !user.file_user && !is_admitted()
     }
 }

@@ -5,25 +5,44 @@ use dockless_oci::Digest;
 use dockless_runtime::entropy::hex_id;
 
 use super::directory::{Directory, PUBLIC, USER};
+use super::ldap::{LINK_PREFIX, identity_by_name};
 use super::record::{Identity, User, encode};
 use super::{AccountError, Result, check_free, known_user, name, require_administrator, require_lasting};
 use crate::access::Access;
 use crate::caller::Caller;
 use crate::guard::Guard;
 use crate::openid::{NameProof, ProvenUser};
+use crate::rules::AccessRules;
 
 /// The longest subject (OpenID Connect Core, section 2).
 const SUBJECT_BYTES_MAX: usize = 255;
 
+/// The name of a new account for somebody who is called `name` elsewhere.
+pub(super) fn account_name(name: &str, subject: &str) -> String {
+    match name::simplified(name) {
+        name if name.is_empty() => format!("user-{:.8}", Digest::sha256(subject.as_bytes()).hex()),
+        name => name,
+    }
+}
+
+/// Whether no first login may get this name, because its namespace has another purpose.
+pub(super) fn is_reserved(rules: &AccessRules, directory: &Directory, name: &str) -> bool {
+    let public = format!("{PUBLIC}{name}/");
+    name::check_user(name, &rules.settings.upstreams).is_err()
+        || directory.rows.rows.keys().any(|key| key.starts_with(&public))
+}
+
+/// Whether a setting or an organisation mentions a name that has no account.
+pub(super) fn is_promised(rules: &AccessRules, directory: &Directory, name: &str) -> bool {
+    rules.settings.administrators.iter().any(|user| user == name)
+        || rules.account_policy.mentions(name)
+        || directory.rights(name).is_some()
+}
+
 impl ProvenUser {
     /// The name that a new account of this user gets.
     pub fn account_name(&self) -> String {
-        match name::simplified(&self.name) {
-            name if name.is_empty() => {
-                format!("user-{:.8}", Digest::sha256(self.identity.subject.as_bytes()).hex())
-            }
-            name => name,
-        }
+        account_name(&self.name, &self.identity.subject)
     }
 
     /// Explains a refusal, with the command that resolves it.
@@ -43,7 +62,7 @@ impl ProvenUser {
             );
             return Err(AccountError::Exists(self.refusal(&why)));
         }
-        if account.password.is_some() || account.identity.is_some() || account.link_id.is_some() {
+        if !account.is_prepared() {
             return Err(AccountError::Exists(self.refusal(&format!("there is another user {name} here"))));
         }
         let is_proven =
@@ -111,16 +130,25 @@ impl Access {
         if !is_admitted {
             return Err(excluded());
         }
-        guard.known(&name, None).await.ok_or_else(|| AccountError::Denied(format!("{name} may not log in")))
+        guard.known(&name, None).await.map_err(|_| AccountError::Denied(format!("{name} may not log in")))
     }
 
     /// Lets the provider's user `subject` log in as `name`, an account or a user of the password file, or nobody (`None`).
-    /// Tokens and memberships stay, and sessions end.
+    /// Tokens and memberships stay, and sessions end. `ldap:NAME` is a user of the LDAP directory, whose password replaces
+    /// that of the account.
     pub async fn link(&self, caller: &Caller, name: &str, subject: Option<&str>) -> Result<()> {
         require_administrator(caller)?;
         require_lasting(caller, name)?;
         let guard = self.guard_with_accounts()?;
-        let identity = subject.map(|subject| self.identity(subject)).transpose()?;
+        let identity = match subject {
+            Some(subject) => Some(Box::pin(self.identity(subject)).await?),
+            None => None,
+        };
+        let is_of_ldap = identity.as_ref().is_some_and(Identity::is_of_ldap);
+        if is_of_ldap {
+            let consequence = "could log in without the LDAP directory: remove that line first";
+            guard.accounts.check_not_in_file(name, consequence).await?;
+        }
         let links_file_user = identity.is_some() && guard.file().await.hash(name).is_some();
         let link_id = Some(hex_id(&*guard.runtime.entropy, 8));
         let decide = |directory: &Directory| {
@@ -146,9 +174,10 @@ impl Access {
                     format!("somebody else has the account {name}: first run `dockless user rm {name}`");
                 return Err(AccountError::Exists(why));
             }
-            let file_user = account.file_user || links_file_user;
+            let file_user = (account.file_user || links_file_user) && !is_of_ldap;
             let (groups, groups_ms) = Default::default();
             let account = User {
+                password: account.password.clone().filter(|_| !is_of_ldap),
                 identity: identity.clone(),
                 link_id: link_id.clone(),
                 file_user,
@@ -161,11 +190,15 @@ impl Access {
         guard.accounts.update(decide).await
     }
 
-    fn identity(&self, subject: &str) -> Result<Identity> {
+    async fn identity(&self, subject: &str) -> Result<Identity> {
+        let ldap = self.rules.load().ldap.clone();
+        if let Some((ldap, name)) = ldap.zip(subject.strip_prefix(LINK_PREFIX)) {
+            return identity_by_name(&ldap, name).await;
+        }
         let invalid = |why: &str| AccountError::Invalid(why.to_owned());
         let issuer = self.rules.load().settings.issuer.clone();
         let issuer =
-            issuer.ok_or_else(|| invalid("this node has no identity provider: set `openid.issuer`"))?;
+            issuer.ok_or_else(|| invalid("this node has no identity provider: set `openid.issuer`, or write `ldap:NAME` for a user of `ldap.servers`"))?;
         if subject.is_empty() || subject.len() > SUBJECT_BYTES_MAX || subject.trim() != subject {
             return Err(invalid(
                 "the subject is the claim `sub` of the provider: 1 to 255 characters, without blanks around them",
@@ -212,14 +245,8 @@ impl Access {
         if !rules.settings.create_users {
             return Err(denied(&format!("there is no account {name}")));
         }
-        let public = format!("{PUBLIC}{name}/");
-        let has_meaning = has_repositories
-            || name::check_user(&name, &rules.settings.upstreams).is_err()
-            || rules.settings.administrators.contains(&name)
-            || rules.account_policy.mentions(&name)
-            || directory.rights(&name).is_some()
-            || directory.rows.rows.keys().any(|key| key.starts_with(&public));
-        if has_meaning {
+        if has_repositories || is_reserved(&rules, directory, &name) || is_promised(&rules, directory, &name)
+        {
             return Err(denied(&format!("the name {name} is reserved here")));
         }
         Ok((name, User { created_ms: guard.accounts.now_ms(), ..User::default() }))

@@ -80,7 +80,7 @@ pub struct User {
     pub disabled: bool,
     /// In milliseconds since 1970.
     pub created_ms: u64,
-    /// The identity at an OpenID provider.
+    /// The identity at an OpenID provider or in the LDAP directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
     /// A random value that changes whenever an administrator links or unlinks an identity, so that sessions end.
@@ -89,25 +89,30 @@ pub struct User {
     /// Whether an administrator linked the identity to the user of this name in the password file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub file_user: bool,
-    /// The user's groups at the OpenID provider, as of the last login there.
+    /// The user's groups at the OpenID provider as of the last login there, or in the LDAP directory as of the last check.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub groups: BTreeSet<String>,
-    /// The time of that login, in milliseconds since 1970.
+    /// When they were stored, in milliseconds since 1970. `None` while the LDAP directory has not confirmed the user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub groups_ms: Option<u64>,
 }
 
 impl User {
+    /// Whether an administrator added it for somebody who has not logged in yet.
+    pub(super) fn is_prepared(&self) -> bool {
+        self.password.is_none() && self.identity.is_none() && self.link_id.is_none()
+    }
+
     /// Whether the name belongs to somebody else, in the password file. The account and its tokens are unusable then.
     pub(crate) fn is_shadowed(&self, name_is_in_file: bool) -> bool {
         name_is_in_file && !self.file_user && (self.identity.is_some() || self.link_id.is_some())
     }
 }
 
-/// A user of an OpenID provider (OpenID Connect Core, section 2).
+/// A user of an OpenID provider (OpenID Connect Core, section 2), or of the LDAP directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Identity {
-    /// The provider.
+    /// The provider, or `ldap`.
     pub issuer: String,
     /// The user there; never given to another one.
     pub subject: String,

@@ -177,12 +177,15 @@ fn form_encoded(text: &str) -> String {
 /// Refuses an address over which others could read secrets or answer in the provider's place.
 pub(crate) fn check_encrypted(address: &str) -> Result<(), ProviderError> {
     let url = Url::parse(address).map_err(|_| ProviderError::InvalidUrl(address.to_owned()))?;
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    let is_local = host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
-    if url.scheme() == "https" || (url.scheme() == "http" && is_local) {
+    if url.scheme() == "https" || (url.scheme() == "http" && is_on_this_machine(&url)) {
         return Ok(());
     }
     Err(ProviderError::NotEncrypted(address.to_owned()))
+}
+
+pub(crate) fn is_on_this_machine(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
 }
 
 /// Sends a request and reads the answer, which is JSON.

@@ -234,14 +234,19 @@ impl Handler {
         record.route = "page";
         // People type their password into the field for the user, too.
         record.body = (page != console::Page::Login).then(|| body.copy());
-        let caller = console::caller(&self.access, &parts.headers, origin).await;
-        let caller = caller.map_err(|refusal| token::refused(refusal, "", self.access.service(), &[]))?;
+        let refused = |refusal| token::refused(refusal, "", self.access.service(), &[]);
+        let (caller, error) = match console::caller(&self.access, &parts.headers, origin).await {
+            Ok(caller) => (caller, None),
+            Err(refusal) => {
+                (self.access.authenticate(Credentials::None).await.map_err(refused)?, Some(refused(refusal)))
+            }
+        };
         record.identify(&caller);
         let (scheme, host) = console::address(self.settings.public_url.as_deref(), origin);
         let call = self.call(query, parts, caller, origin, body);
         let (path, prefix) = (parts.uri.path(), self.path_prefix(parts));
         let visit = console::Visit { host, scheme, path, prefix, call, node: self.node() };
-        Ok(console::answer(visit, page).await)
+        Ok(console::answer(visit, page, error).await)
     }
 
     fn path_prefix(&self, parts: &Parts) -> console::PathPrefix {

@@ -160,33 +160,29 @@ impl TokenRequest<'_> {
         Ok(response)
     }
 
-    /// `401` that asks for a password, or `429`.
+    /// `401` that asks for a password, `429` or `503`.
     fn refused(&self, refusal: Refusal) -> ApiError {
-        match refusal {
-            Refusal::TooMany => too_many(refusal),
-            Refusal::Invalid | Refusal::Expired | Refusal::Workload(_) => {
-                let realm = format!("Basic realm=\"{}\"", self.realm);
-                let error =
-                    ApiError::new(StatusCode::UNAUTHORIZED, ErrorCode::Unauthorized, refusal.to_string());
-                error.with(header::WWW_AUTHENTICATE, realm)
-            }
-        }
+        postponed(&refusal).unwrap_or_else(|| {
+            let error = ApiError::new(StatusCode::UNAUTHORIZED, ErrorCode::Unauthorized, refusal.to_string());
+            error.with(header::WWW_AUTHENTICATE, format!("Basic realm=\"{}\"", self.realm))
+        })
     }
 }
 
 /// The error for refused credentials, except at the token endpoint.
 pub fn refused(refusal: Refusal, realm: &str, service: &str, wanted: &[RequiredScope]) -> ApiError {
-    match refusal {
-        Refusal::TooMany => too_many(refusal),
-        Refusal::Invalid | Refusal::Expired | Refusal::Workload(_) => {
-            challenge::unauthorized(realm, service, wanted, ChallengeReason::Invalid)
-        }
-    }
+    postponed(&refusal)
+        .unwrap_or_else(|| challenge::unauthorized(realm, service, wanted, ChallengeReason::Invalid))
 }
 
-fn too_many(refusal: Refusal) -> ApiError {
-    let error = ApiError::new(StatusCode::TOO_MANY_REQUESTS, ErrorCode::TooManyRequests, refusal.to_string());
-    error.again_later()
+/// The error for credentials that were not checked, and may be right.
+pub fn postponed(refusal: &Refusal) -> Option<ApiError> {
+    let (status, code) = match refusal {
+        Refusal::TooMany => (StatusCode::TOO_MANY_REQUESTS, ErrorCode::TooManyRequests),
+        Refusal::Unavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable),
+        Refusal::Invalid | Refusal::Expired | Refusal::Workload(_) | Refusal::Account(_) => return None,
+    };
+    Some(ApiError::new(status, code, refusal.to_string()).again_later())
 }
 
 /// The time in RFC 3339, UTC; 1970 for a time outside the calendar's range.

@@ -1,0 +1,185 @@
+//! The client of an LDAP directory such as Active Directory (RFC 4511): finds people and their groups, and checks
+//! passwords. `accounts/ldap.rs` makes logins of its answers.
+
+mod connection;
+mod error;
+mod filter;
+mod person;
+
+use std::panic::AssertUnwindSafe;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dockless_http::TlsConfig;
+use dockless_runtime::{Runtime, timeout};
+use futures_util::FutureExt as _;
+use tokio::sync::Semaphore;
+
+use self::connection::Server;
+use self::error::ServerError;
+pub use self::error::SettingsError;
+pub(crate) use self::person::Person;
+use crate::accounts::{GroupRules, LdapCache};
+use crate::error::Refusal;
+use crate::secret_file::SecretSource;
+
+/// The most connections at once. Each serves one request, and takes some milliseconds.
+const CONNECTIONS_MAX: usize = 16;
+
+/// How long a request waits for its turn. docker gives up after 15 s.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// How long requests fail at once after all servers have failed, so that they do not queue up behind timeouts.
+const OUTAGE_HOLDS: Duration = Duration::from_secs(2);
+
+/// The longest user name and password that are sent, in bytes. Active Directory allows 256 characters for each.
+const TEXT_BYTES_MAX: usize = 1024;
+
+/// What clients and operators are told. The log has the addresses and causes.
+const OUTAGE: &str = "no server of `ldap.servers` can be used now; the log of the node has the cause";
+
+/// Where the directory is, and how to read it.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Addresses with `ldaps://` or `ldap://`, of servers that have the same entries.
+    pub servers: Vec<String>,
+    /// Certificates in PEM format that are trusted besides those of the system.
+    pub ca: Option<Vec<u8>>,
+    /// The DN and password with which the node searches; `None` for anonymous searches.
+    pub login: Option<(String, SecretSource)>,
+    /// The DN below which people are.
+    pub user_base: String,
+    /// The attribute with the name that people log in with.
+    pub name_attribute: String,
+    /// A further condition for people.
+    pub user_filter: Option<String>,
+    /// The DN below which groups are.
+    pub group_base: String,
+    /// Finds the groups of a person, for whom `{dn}` and `{user}` stand.
+    pub group_filter: String,
+    /// What the groups mean on this node.
+    pub groups: GroupRules,
+    /// How long an answer of the directory counts.
+    pub check_every: Duration,
+}
+
+/// What the directory is asked.
+#[derive(Clone, Copy)]
+pub(crate) enum Query<'a> {
+    /// Who has this name and this password?
+    Login { name: &'a str, password: &'a str },
+    /// Who has this name?
+    Name(&'a str),
+    /// Who has this [`Person::subject`]?
+    Subject(&'a str),
+}
+
+/// What the directory says.
+pub(crate) enum Found {
+    Person(Person),
+    /// There is no such person, or the entry is disabled.
+    Nobody,
+    WrongPassword,
+}
+
+/// A directory with its servers.
+pub struct Ldap {
+    runtime: Runtime,
+    pub(crate) settings: Settings,
+    servers: Vec<Server>,
+    tls: Arc<TlsConfig>,
+    permits: Semaphore,
+    /// The position of the server that is asked first: the one after the last that failed.
+    preferred: AtomicUsize,
+    /// When all servers last failed, by the monotonic clock; `None` if one has answered since.
+    failed_at: Mutex<Option<Duration>>,
+    /// Its recent answers, which end with these settings.
+    pub(crate) cache: LdapCache,
+}
+
+impl Settings {
+    /// Validates the addresses and filters.
+    ///
+    /// # Errors
+    /// The first mistake.
+    pub fn check(&self) -> Result<(), SettingsError> {
+        self.parse_servers()?;
+        filter::check(self)
+    }
+
+    fn parse_servers(&self) -> Result<Vec<Server>, SettingsError> {
+        self.servers.iter().map(|address| Server::parse(address, self.ca.is_some())).collect()
+    }
+}
+
+impl Ldap {
+    /// Contacts no server yet. Blocks.
+    ///
+    /// # Errors
+    /// If a setting is invalid.
+    pub fn new(runtime: Runtime, settings: Settings) -> Result<Self, SettingsError> {
+        settings.check()?;
+        Ok(Self {
+            servers: settings.parse_servers()?,
+            tls: Arc::new(dockless_http::also_trusting(settings.ca.as_deref(), None)?),
+            permits: Semaphore::new(CONNECTIONS_MAX),
+            preferred: AtomicUsize::new(0),
+            failed_at: Mutex::default(),
+            cache: LdapCache::new(&*runtime.entropy),
+            runtime,
+            settings,
+        })
+    }
+
+    /// Asks one server after the other, until one answers.
+    pub(crate) async fn ask(&self, query: Query<'_>) -> Result<Found, Refusal> {
+        let can_be_sent = match query {
+            Query::Login { name, password } => can_be_sent(name) && can_be_sent(password),
+            Query::Name(text) | Query::Subject(text) => can_be_sent(text),
+        };
+        if !can_be_sent {
+            return Ok(Found::Nobody);
+        }
+        let clock = &*self.runtime.clock;
+        let permit = timeout(clock, WAIT_MAX, self.permits.acquire()).await;
+        let Ok(Ok(_permit)) = permit else {
+            return Err(Refusal::Unavailable("too many requests are waiting for the LDAP directory"));
+        };
+        if self.failed_at().is_some_and(|at| clock.monotonic() < at + OUTAGE_HOLDS) {
+            return Err(Refusal::Unavailable(OUTAGE));
+        }
+        let (first, count) = (self.preferred.load(Ordering::Relaxed), self.servers.len());
+        for position in (first..first + count).map(|position| position % count) {
+            let server = &self.servers[position];
+            // The library panics on responses that break the protocol.
+            let answer = AssertUnwindSafe(Box::pin(server.ask(self, query))).catch_unwind().await;
+            match answer.unwrap_or(Err(ServerError::Unreadable)) {
+                Ok(found) => {
+                    *self.failed_at() = None;
+                    return Ok(found);
+                }
+                Err(error) => {
+                    tracing::warn!(server = server.url, %error, "an LDAP server cannot be used; if no other can, its users get 503");
+                    self.preferred.store((position + 1) % count, Ordering::Relaxed);
+                }
+            }
+        }
+        *self.failed_at() = Some(clock.monotonic());
+        Err(Refusal::Unavailable(OUTAGE))
+    }
+
+    /// A problem for the operator, if no server answered the last request.
+    pub(crate) fn problem(&self) -> Option<&'static str> {
+        self.failed_at().is_some().then_some(OUTAGE)
+    }
+
+    fn failed_at(&self) -> MutexGuard<'_, Option<Duration>> {
+        self.failed_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A bind without a password is anonymous, and succeeds (RFC 4513, section 5.1.2). Some servers end a text at a zero.
+fn can_be_sent(text: &str) -> bool {
+    (1..=TEXT_BYTES_MAX).contains(&text.len()) && !text.contains('\0')
+}

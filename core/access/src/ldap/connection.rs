@@ -1,0 +1,234 @@
+//! One connection to one server, which answers one query.
+
+use std::collections::BTreeSet;
+use std::future::pending;
+use std::time::Duration;
+
+use dockless_runtime::timeout;
+use ldap3::{LdapConnAsync, LdapConnSettings, LdapResult, Scope, SearchEntry, SearchOptions};
+use reqwest::Url;
+
+use super::error::{ServerError, SettingsError};
+use super::person::{self, Address, Person};
+use super::{Found, Ldap, Query, Settings, can_be_sent, filter};
+use crate::openid::is_on_this_machine;
+
+/// The time limit for connecting with TLS. A client still gets its answer if two servers are gone.
+const CONNECT_MAX: Duration = Duration::from_secs(4);
+
+/// The time limit for the requests of one query. Active Directory takes seconds for nested groups.
+const ANSWER_MAX: Duration = Duration::from_secs(8);
+
+/// The most groups of a person, as many as fit into a token of Windows, and the longest name of one in bytes.
+const GROUPS_MAX: usize = 1_015;
+const GROUP_BYTES_MAX: usize = 256;
+
+/// Result codes (RFC 4511, appendix A).
+const SUCCESS: u32 = 0;
+const SIZE_LIMIT_EXCEEDED: u32 = 4;
+const NO_SUCH_OBJECT: u32 = 32;
+
+/// The codes with which servers refuse a person's bind: a locked entry (19, 53), a vanished one, one without a
+/// password (48), a wrong password (49), or missing rights (50). Any other is a failure of the server.
+const REFUSALS: [u32; 6] = [19, NO_SUCH_OBJECT, 48, 49, 50, 53];
+
+/// The address of a server.
+#[derive(Debug)]
+pub(super) struct Server {
+    pub(super) url: String,
+    starts_tls: bool,
+}
+
+impl Server {
+    /// Passwords travel without TLS only to this machine, and only if no certificate is configured.
+    pub(super) fn parse(address: &str, has_ca: bool) -> Result<Self, SettingsError> {
+        let url = Url::parse(address).map_err(|_| SettingsError::Address)?;
+        let is_only_server = url.host_str().is_some_and(|host| !host.is_empty())
+            && matches!(url.path(), "" | "/")
+            && !address.contains(['@', '?', '#']);
+        if !is_only_server || !matches!(url.scheme(), "ldap" | "ldaps") {
+            return Err(SettingsError::Address);
+        }
+        let starts_tls = url.scheme() == "ldap" && (has_ca || !is_on_this_machine(&url));
+        Ok(Self { url: url.into(), starts_tls })
+    }
+
+    pub(super) async fn ask(&self, ldap: &Ldap, query: Query<'_>) -> Result<Found, ServerError> {
+        let Ldap { runtime, settings, tls, .. } = ldap;
+        let options = LdapConnSettings::new().set_config(tls.clone()).set_starttls(self.starts_tls);
+        let connected =
+            timeout(&*runtime.clock, CONNECT_MAX, LdapConnAsync::with_settings(options, &self.url));
+        let connected = connected.await.map_err(|_| ServerError::Timeout(CONNECT_MAX))?;
+        let (driver, client) = connected.map_err(|error| ServerError::Connect(Box::new(error)))?;
+        let mut connection = Connection { client, settings };
+        let exchange = async {
+            if let Some((dn, password)) = &settings.login {
+                let result = connection.client.simple_bind(dn, &password.current(runtime).await).await?;
+                if result.rc != SUCCESS {
+                    return Err(ServerError::OwnLogin(Box::new(result)));
+                }
+            }
+            let found = connection.answer(query, runtime.clock.unix_ms()).await?;
+            // Only a courtesy: servers log connections that end without it.
+            let _ = connection.client.unbind().await;
+            Ok::<_, ServerError>(found)
+        };
+        let drive = async {
+            // When the connection ends, the running request fails and reports it.
+            let _ = driver.drive().await;
+            pending::<Result<Found, ServerError>>().await
+        };
+        let both = futures_util::future::select(Box::pin(exchange), Box::pin(drive));
+        let ended = timeout(&*runtime.clock, ANSWER_MAX, both).await;
+        ended.map_err(|_| ServerError::Timeout(ANSWER_MAX))?.factor_first().0
+    }
+}
+
+struct Connection<'a> {
+    client: ldap3::Ldap,
+    settings: &'a Settings,
+}
+
+impl Connection<'_> {
+    async fn answer(&mut self, query: Query<'_>, now_ms: u64) -> Result<Found, ServerError> {
+        let Some(entry) = self.entry(query).await? else { return Ok(Found::Nobody) };
+        if person::is_disabled(&entry, now_ms) {
+            return Ok(Found::Nobody);
+        }
+        let attribute = &self.settings.name_attribute;
+        let names = person::texts(&entry, attribute);
+        let Some(first) = names.iter().min() else {
+            return Err(ServerError::HiddenName { dn: entry.dn.clone(), attribute: attribute.clone() });
+        };
+        // Servers also ignore blanks and more. Each such spelling would get its own free guesses.
+        let name = match query {
+            Query::Login { name, .. } | Query::Name(name) => {
+                names.iter().find(|own| own.to_lowercase() == name.to_lowercase())
+            }
+            Query::Subject(_) => Some(first),
+        };
+        let Some(name) = name else { return Ok(Found::Nobody) };
+        // First, because the person may not be allowed to read them.
+        let groups = self.groups(&entry.dn, first).await?;
+        if let Query::Login { password, .. } = query
+            && !self.has_password(&entry.dn, password).await?
+        {
+            return Ok(Found::WrongPassword);
+        }
+        let (subject, password_time) = (person::subject(&entry), person::password_time(&entry));
+        Ok(Found::Person(Person { subject, name: name.clone(), groups, password_time }))
+    }
+
+    /// The entry that a query means, if there is exactly one.
+    async fn entry(&mut self, query: Query<'_>) -> Result<Option<SearchEntry>, ServerError> {
+        let settings = self.settings;
+        let below_base = |attribute: &str, value: &[u8]| {
+            (settings.user_base.as_str(), Scope::Subtree, filter::people(settings, attribute, value))
+        };
+        let (base, scope, filter) = match query {
+            Query::Login { name, .. } | Query::Name(name) => {
+                below_base(&settings.name_attribute, name.as_bytes())
+            }
+            Query::Subject(subject) => match Address::of(subject) {
+                Some(Address::Id { attribute, value }) => below_base(attribute, &value),
+                Some(Address::Dn(dn)) => (dn, Scope::Base, filter::anybody(settings).to_owned()),
+                None => return Ok(None),
+            },
+        };
+        let attributes = person::attributes(&settings.name_attribute);
+        let (mut entries, result) = self.search(base, scope, &filter, attributes, 2).await?;
+        if let [one, other, ..] = entries.as_slice() {
+            tracing::warn!(
+                one = one.dn,
+                other = other.dn,
+                "two entries of the LDAP directory have the same name or id; neither can log in"
+            );
+            return Ok(None);
+        }
+        // A missing `ldap.user_base` proves nothing about a person: it may be hidden from the node.
+        match result {
+            Some(result) if result.rc != SUCCESS && (result.rc, scope) != (NO_SUCH_OBJECT, Scope::Base) => {
+                Err(ServerError::Search { base: base.to_owned(), result: Box::new(result) })
+            }
+            _ => Ok(entries.pop()),
+        }
+    }
+
+    async fn groups(&mut self, dn: &str, user: &str) -> Result<BTreeSet<String>, ServerError> {
+        let Settings { group_base, group_filter, .. } = self.settings;
+        let filter = filter::groups(group_filter, dn, user);
+        let (entries, result) =
+            self.search(group_base, Scope::Subtree, &filter, vec!["cn".to_owned()], GROUPS_MAX).await?;
+        match result {
+            Some(result) if result.rc == SUCCESS => {}
+            Some(result) if result.rc != SIZE_LIMIT_EXCEEDED => {
+                return Err(ServerError::Search { base: group_base.clone(), result: Box::new(result) });
+            }
+            // Groups only grant, so a part of them is safe.
+            _ => tracing::warn!(
+                dn,
+                count = entries.len(),
+                "a user has too many LDAP groups, and gets only the first; narrow `ldap.group_base`"
+            ),
+        }
+        let names = entries.iter().flat_map(|entry| person::texts(entry, "cn"));
+        Ok(names.filter(|name| name.len() <= GROUP_BYTES_MAX).take(GROUPS_MAX).cloned().collect())
+    }
+
+    async fn has_password(&mut self, dn: &str, password: &str) -> Result<bool, ServerError> {
+        if dn.is_empty() || !can_be_sent(password) {
+            return Ok(false);
+        }
+        match self.client.simple_bind(dn, password).await? {
+            result if result.rc == SUCCESS => Ok(true),
+            result if REFUSALS.contains(&result.rc) => Ok(false),
+            result => Err(ServerError::Bind(Box::new(result))),
+        }
+    }
+
+    /// At most `count_max` entries, with the result unless the server sent more. Referrals are not followed.
+    async fn search(
+        &mut self,
+        base: &str,
+        scope: Scope,
+        filter: &str,
+        attributes: Vec<String>,
+        count_max: usize,
+    ) -> Result<(Vec<SearchEntry>, Option<LdapResult>), ServerError> {
+        let options = SearchOptions::new().sizelimit(i32::try_from(count_max).unwrap_or(i32::MAX));
+        let client = self.client.with_search_options(options);
+        let mut stream = client.streaming_search(base, scope, filter, attributes).await?;
+        let mut entries = Vec::new();
+        while let Some(entry) = stream.next().await? {
+            if entry.is_ref() || entry.is_intermediate() {
+                continue;
+            }
+            if entries.len() == count_max {
+                return Ok((entries, None));
+            }
+            entries.push(SearchEntry::construct(entry));
+        }
+        Ok((entries, Some(stream.finish().await)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_this_machine_is_reached_without_tls() {
+        for (address, has_ca, starts_tls) in [
+            ("ldap://dc.example.org", false, true),
+            ("ldap://127.0.0.1.example.org:389/", false, true),
+            ("ldap://127.0.0.1:389", false, false),
+            ("ldap://localhost", true, true),
+            ("ldaps://dc.example.org", true, false),
+        ] {
+            assert_eq!(Server::parse(address, has_ca).unwrap().starts_tls, starts_tls, "{address}");
+        }
+        for address in ["dc.example.org", "dc:389", "ldap://", "ldapi://a", "ldap://a/dc=b", "ldap://u:p@a"] {
+            assert!(Server::parse(address, false).is_err(), "{address}");
+        }
+    }
+}

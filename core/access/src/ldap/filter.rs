@@ -1,0 +1,64 @@
+//! Search filters (RFC 4515). Every value in them is escaped here. No DN is ever built from a name.
+
+use ldap3::{ldap_escape, parse_filter};
+
+use super::{Settings, SettingsError};
+
+/// Validates the attribute and the filters of the settings.
+pub(super) fn check(settings: &Settings) -> Result<(), SettingsError> {
+    let Settings { name_attribute, user_filter, group_filter, .. } = settings;
+    let is_letter = |letter: char| letter.is_ascii_alphanumeric() || letter == '-';
+    if !name_attribute.starts_with(|first: char| first.is_ascii_alphabetic())
+        || !name_attribute.chars().all(is_letter)
+    {
+        return Err(SettingsError::Attribute(name_attribute.clone()));
+    }
+    let is_filter = |text: &str| text.starts_with('(') && parse_filter(text).is_ok();
+    if let Some(filter) = user_filter {
+        if !is_filter(filter) {
+            return Err(SettingsError::Filter { key: "user_filter", example: "(objectClass=person)" });
+        }
+        if ["{user}", "{dn}", "{0}", "%s"].iter().any(|placeholder| filter.contains(placeholder)) {
+            return Err(SettingsError::Placeholder);
+        }
+    }
+    if !is_filter(group_filter) {
+        return Err(SettingsError::Filter { key: "group_filter", example: "(member={dn})" });
+    }
+    if !group_filter.contains("{dn}") && !group_filter.contains("{user}") {
+        return Err(SettingsError::NoPlaceholder);
+    }
+    Ok(())
+}
+
+/// The people whose `attribute` has this value.
+pub(super) fn people(settings: &Settings, attribute: &str, value: &[u8]) -> String {
+    let value: String = value.iter().map(|byte| format!("\\{byte:02x}")).collect();
+    format!("(&({attribute}={value}){})", settings.user_filter.as_deref().unwrap_or_default())
+}
+
+/// All people.
+pub(super) fn anybody(settings: &Settings) -> &str {
+    settings.user_filter.as_deref().unwrap_or("(objectClass=*)")
+}
+
+/// The groups of a person.
+pub(super) fn groups(template: &str, dn: &str, user: &str) -> String {
+    // In this order, a placeholder within a value stays text.
+    let parts: Vec<_> =
+        template.split("{dn}").map(|part| part.replace("{user}", &ldap_escape(user))).collect();
+    parts.join(ldap_escape(dn).as_ref())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_stay_text() {
+        assert_eq!(
+            groups("(|(member={dn})(memberUid={user}))", r"cn=O\, {user} (x),dc=a", "*{dn}"),
+            r"(|(member=cn=O\5c, {user} \28x\29,dc=a)(memberUid=\2a{dn}))"
+        );
+    }
+}
