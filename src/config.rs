@@ -16,6 +16,7 @@ pub(crate) mod ldap;
 pub(crate) mod ndn;
 pub(crate) mod openid;
 mod parts;
+mod patterns;
 pub(crate) mod reference;
 pub(crate) mod replication;
 mod s3;
@@ -180,7 +181,7 @@ impl Settings {
             return contradiction(format!(
                 "the rule of `gc.retention` for `{}` keeps nothing, so it would delete every tag there; set `keep_newest`, \
                  `keep_pushed_within`, `keep_pulled_within`, `keep_tags` or `untagged_after`",
-                rule.repositories.as_str()
+                rule.repositories
             ));
         }
         let most = Size(MANIFEST_BYTES_MAX as u64);

@@ -294,7 +294,8 @@ async fn open_registry(
     let Context { runtime, settings, metrics, directory, .. } = context;
     let (within, rules) = (runtime.clone(), settings.decryption.clone());
     let load = move || rules.iter().map(|rule| rule.load(&within)).collect::<Result<Vec<_>, Failure>>();
-    let decryption = runtime.blocking("read keys", load).await.map_err(failed("cannot read the keys"))??;
+    let decryption =
+        runtime.blocking("read keys", load).await.map_err(failed("cannot read the keys"))??.concat();
     let blobs = blobs::open(runtime, settings, directory);
     let (cluster, blobs) = tokio::join!(cluster::open(runtime, settings, directory), blobs);
     let cluster = cluster?;

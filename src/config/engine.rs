@@ -26,6 +26,7 @@ pub(crate) struct Engine {
     /// Patterns of the repositories that are served, by the names under which `dockless ls` lists them: `*` matches any
     /// text within one component, `**` matches any components. `[]` shares nothing.
     #[schemars(with = "Vec<String>")]
+    #[serde(deserialize_with = "super::patterns::repositories")]
     pub(crate) share: Vec<Pattern>,
     /// Load pushed images into the engines too, whenever a push sets a tag. Pushes do not wait for it, and an engine
     /// that is down gets the images later. Failures are logged. If off, engines are only read.

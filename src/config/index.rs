@@ -22,6 +22,7 @@ pub(crate) struct Index {
     pub(crate) read_timeout: Period,
     /// Patterns of repositories whose images get a SOCI index as a referrer, for soci-snapshotter.
     #[schemars(with = "Vec<String>")]
+    #[serde(deserialize_with = "super::patterns::repositories")]
     pub(crate) soci: Vec<Pattern>,
 }
 

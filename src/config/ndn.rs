@@ -26,6 +26,7 @@ pub(crate) struct Ndn {
     /// The repositories whose blobs are served over NDN, if everybody may pull them: `*` matches any text within one
     /// component, `**` matches any components.
     #[schemars(with = "Vec<String>")]
+    #[serde(deserialize_with = "super::patterns::repositories")]
     pub(crate) serve: Vec<Pattern>,
     /// A file with the private key that signs the registrations at `ndn.faces`. NFD needs one on the curve P-256.
     pub(crate) registration_key: Option<PathBuf>,

@@ -7,7 +7,7 @@ use dockless_engines::{EngineSettings, Share};
 use dockless_oci::hex;
 use dockless_registry::access::{GroupRules, KEY_BYTES, Pattern};
 use dockless_registry::gc::retention::{Keep, Retention};
-use dockless_registry::{Action, ScanScope};
+use dockless_registry::{Action, ImmutableTags, ScanScope};
 use dockless_runtime::disk::Disk;
 
 use super::ConfigError;
@@ -43,15 +43,11 @@ impl Settings {
 
     /// The settings of the registry whose data is in `data`, without the trust policy, which needs files.
     pub(crate) fn registry(&self, data: &Path) -> dockless_registry::Settings {
-        let immutable = self.tags.immutable.iter().map(|rule| dockless_registry::ImmutableTags {
-            repositories: rule.repositories.clone(),
-            tags: rule.tags.clone(),
-        });
         dockless_registry::Settings {
             read_only: self.read_only,
             require_blobs: self.manifests.require_blobs,
             manifest_bytes_max: in_memory(self.manifests.bytes_max),
-            immutable_tags: immutable.collect(),
+            immutable_tags: self.tags.immutable.iter().flat_map(immutable_of).collect(),
             upload_expires_after: self.uploads.expire_after.0,
             gc_grace: self.gc.grace.0,
             gc_untagged_after: self.gc.untagged_after.0,
@@ -59,14 +55,15 @@ impl Settings {
             quotas: self.storage.quotas.iter().map(quota_of).collect(),
             decryption: Vec::new(),
             index: self.index.parts(),
-            retention: self.gc.retention.iter().map(retention_of).collect(),
+            retention: self.gc.retention.iter().flat_map(retention_of).collect(),
             shared_retention: Vec::new(),
             signature_api: self.trust.signature_api,
             policy: Vec::new(),
             scans: self
                 .scan
                 .iter()
-                .map(|scan| ScanScope { name: scan.name.clone(), repositories: scan.repositories.clone() })
+                .flat_map(|scan| scan.by_pattern())
+                .map(|scan| ScanScope { name: scan.name, repositories: scan.repositories })
                 .collect(),
             cache_bytes_max: in_memory(self.limits.cache_bytes_max),
             data_directory: Some(data.to_owned()),
@@ -166,11 +163,22 @@ fn in_memory(size: Size) -> usize {
 /// Converts a quota into the registry's type.
 fn quota_of(quota: &super::settings::Quota) -> dockless_registry::Quota {
     let super::settings::Quota { repositories, bytes, each } = quota;
-    dockless_registry::Quota { repositories: repositories.clone(), bytes: bytes.0, each: *each }
+    dockless_registry::Quota {
+        repositories: repositories.iter().cloned().collect(),
+        bytes: bytes.0,
+        each: *each,
+    }
 }
 
-/// Converts a rule into the registry's type.
-fn retention_of(rule: &super::settings::Retention) -> Retention {
+/// Converts a rule into those of the registry: one for each pair of patterns.
+fn immutable_of(rule: &super::settings::ImmutableTags) -> impl Iterator<Item = ImmutableTags> {
+    rule.repositories.iter().flat_map(|repositories| {
+        rule.tags.iter().map(|tags| ImmutableTags { repositories: repositories.clone(), tags: tags.clone() })
+    })
+}
+
+/// Converts a rule into those of the registry: one for each pattern.
+fn retention_of(rule: &super::settings::Retention) -> impl Iterator<Item = Retention> {
     let keep = Keep {
         newest: rule.keep_newest,
         pushed_within: rule.keep_pushed_within.map(|period| period.0),
@@ -181,7 +189,7 @@ fn retention_of(rule: &super::settings::Retention) -> Retention {
         },
         untagged_for: rule.untagged_after.map(|time| time.0.unwrap_or(Duration::MAX)),
     };
-    Retention { repositories: rule.repositories.clone(), keep }
+    rule.repositories.iter().cloned().map(move |repositories| Retention { repositories, keep: keep.clone() })
 }
 
 /// Converts an action into the registry's type.

@@ -107,7 +107,8 @@ mod tests {
 
     #[test]
     fn every_key_with_patterns_is_a_list() {
-        let is_about_patterns = |text: &str| text.to_lowercase().split('.').next().unwrap().contains("pattern");
+        let is_about_patterns =
+            |text: &str| text.to_lowercase().split('.').next().unwrap().contains("pattern");
         for key in keys().iter().filter(|key| is_about_patterns(&key.text)) {
             assert_eq!(key.kind, Kind::List, "`{}` needs the type `Patterns`", key.name);
         }

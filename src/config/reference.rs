@@ -46,6 +46,7 @@ Unknown keys and unknown variables that begin with `DOCKLESS_` are errors, excep
 --link` set for other containers. Empty variables count as not set. They are errors where that would remove a restriction,
 as with `DOCKLESS_ACCESS_HTPASSWD`. Sizes are written as `512MiB`, `1.5Gi`, `2GB` or a number of bytes, times as `250ms`, `30s`, `15m`,
 `24h` or `7d`. To keep a secret out of the configuration, write it to a file and set the key that ends in `_file`.
+Every key with patterns takes a list, such as `[\"team/**\", \"base/*\"]`, or one pattern without brackets.
 
 ```toml
 # A node for a team, behind its own name.

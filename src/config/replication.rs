@@ -48,10 +48,10 @@ pub(crate) struct Replication {
     /// The path before the names of the repositories in this registry.
     pub(crate) prefix: Option<String>,
     /// Names or patterns of repositories, without the paths. Pulling by a pattern needs the catalog of the registry.
-    #[serde(default = "all_repositories")]
+    #[serde(default = "all_repositories", deserialize_with = "super::patterns::texts")]
     pub(crate) repositories: Vec<String>,
     /// Names or patterns of tags.
-    #[serde(default = "all_tags")]
+    #[serde(default = "all_tags", deserialize_with = "super::patterns::texts")]
     pub(crate) tags: Vec<String>,
     /// Platforms such as `linux/amd64`; without any, all of them. An image that loses platforms gets another digest.
     #[serde(default)]

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use dockless_registry::access::Pattern;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::ConfigError;
+use super::patterns::Patterns;
 use super::units::{Period, PeriodOrNever};
 
 /// A program that examines the images of some repositories.
@@ -15,9 +15,9 @@ use super::units::{Period, PeriodOrNever};
 pub(crate) struct Scan {
     /// The name of the scan, which identifies its results.
     pub(crate) name: String,
-    /// A pattern of the repositories.
-    #[schemars(with = "String")]
-    pub(crate) repositories: Pattern,
+    /// Patterns of the repositories.
+    #[schemars(with = "Vec<String>")]
+    pub(crate) repositories: Patterns,
     /// The program with its arguments. It runs in a directory with the image as OCI image layout, whose path replaces
     /// `{directory}`. Its output is stored, and the JSON of Trivy or Grype becomes a list of vulnerabilities. Exit code
     /// 0 means that the image passed.
@@ -52,11 +52,17 @@ impl Scan {
         }
         Ok(())
     }
-}
 
-impl From<Scan> for dockless_scan::Scan {
-    fn from(Scan { name, repositories, command, failure_code, time_max, rescan_every }: Scan) -> Self {
-        Self { name, repositories, command, failure_code, time_max: time_max.0, every: rescan_every.0 }
+    /// The scan for each of its patterns.
+    pub(crate) fn by_pattern(&self) -> impl Iterator<Item = dockless_scan::Scan> {
+        self.repositories.iter().map(|repositories| dockless_scan::Scan {
+            name: self.name.clone(),
+            repositories: repositories.clone(),
+            command: self.command.clone(),
+            failure_code: self.failure_code,
+            time_max: self.time_max.0,
+            every: self.rescan_every.0,
+        })
     }
 }
 

@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use dockless_registry::access::Pattern;
 use schemars::JsonSchema;
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use super::agent::Agent;
 use super::bucket::{self, Driver};
@@ -17,6 +16,7 @@ use super::issuer::Issuer;
 use super::ldap::Ldap;
 use super::ndn::Ndn;
 use super::openid::OpenId;
+use super::patterns::{self, Patterns};
 use super::replication::Replication;
 use super::s3::S3;
 use super::scan::Scan;
@@ -277,6 +277,7 @@ pub(crate) struct Rule {
     /// Volumes are reached only by a pattern that begins with `volumes/`, and buckets for `anonymous` only by one that
     /// begins with `s3/`.
     #[schemars(with = "Vec<String>")]
+    #[serde(deserialize_with = "patterns::repositories")]
     pub(crate) repositories: Vec<Pattern>,
     /// The granted actions: `pull`, `push`, `delete`, `catalog` (list the repositories).
     pub(crate) actions: Vec<GrantedAction>,
@@ -354,9 +355,10 @@ pub(crate) struct Storage {
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Quota {
-    /// A pattern of the repositories: `team/app`, `team/**` for a namespace, `**` for the whole node.
-    #[schemars(with = "String")]
-    pub(crate) repositories: Pattern,
+    /// Patterns of the repositories, which share the quota: `team/app`, `team/**` for a namespace, `**` for the whole
+    /// node.
+    #[schemars(with = "Vec<String>")]
+    pub(crate) repositories: Patterns,
     /// The maximum size of their manifests and blobs. A blob counts in each repository that holds it, but for `**` only
     /// once.
     pub(crate) bytes: Size,
@@ -385,9 +387,9 @@ pub(crate) struct Gc {
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Retention {
-    /// A pattern of the repositories.
-    #[schemars(with = "String")]
-    pub(crate) repositories: Pattern,
+    /// Patterns of the repositories.
+    #[schemars(with = "Vec<String>")]
+    pub(crate) repositories: Patterns,
     /// The number of most recently pushed tags to keep.
     #[serde(default)]
     pub(crate) keep_newest: usize,
@@ -399,7 +401,7 @@ pub(crate) struct Retention {
     pub(crate) keep_pulled_within: Option<Period>,
     /// Patterns of tags, such as `v*`.
     #[schemars(with = "Vec<String>")]
-    #[serde(default, deserialize_with = "tag_patterns")]
+    #[serde(default, deserialize_with = "patterns::tags")]
     pub(crate) keep_tags: Vec<Pattern>,
     /// Replaces `gc.untagged_after` in these repositories. A rule with only this key keeps all tags.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -420,22 +422,13 @@ impl Retention {
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ImmutableTags {
-    /// A pattern of repository names; `**` matches all.
-    #[schemars(with = "String")]
-    pub(crate) repositories: Pattern,
-    /// A pattern of tag names, such as `v*`.
-    #[schemars(with = "String")]
-    #[serde(deserialize_with = "tag_pattern")]
-    pub(crate) tags: Pattern,
-}
-
-fn tag_pattern<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Pattern, D::Error> {
-    Pattern::parse_tags(&String::deserialize(deserializer)?).map_err(D::Error::custom)
-}
-
-pub(super) fn tag_patterns<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Pattern>, D::Error> {
-    let texts = Vec::<String>::deserialize(deserializer)?;
-    texts.iter().map(|text| Pattern::parse_tags(text).map_err(D::Error::custom)).collect()
+    /// Patterns of repository names; `**` matches all.
+    #[schemars(with = "Vec<String>")]
+    pub(crate) repositories: Patterns,
+    /// Patterns of tag names, such as `v*`.
+    #[schemars(with = "Vec<String>")]
+    #[serde(deserialize_with = "Patterns::of_tags")]
+    pub(crate) tags: Patterns,
 }
 
 /// Bounds on connections, memory and disk.

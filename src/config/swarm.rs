@@ -67,6 +67,7 @@ pub(crate) struct Swarm {
     pub(crate) spread_above: Size,
     /// Patterns of the repositories that other members may read.
     #[schemars(with = "Vec<String>")]
+    #[serde(deserialize_with = "super::patterns::repositories")]
     pub(crate) share: Vec<Pattern>,
     /// Which members may pull repositories that require a login on this node: `shared` for those that share their
     /// accounts with it, `members` for all that require logins, or `nobody`.
@@ -74,6 +75,7 @@ pub(crate) struct Swarm {
     /// Patterns of the images of container engines that other members may pull; `**` matches all. None by default,
     /// because a developer's docker may have images that are not meant for others.
     #[schemars(with = "Vec<String>")]
+    #[serde(deserialize_with = "super::patterns::repositories")]
     pub(crate) engines: Vec<Pattern>,
     /// Where this node is, such as a site or a rack. Members in the same zone are preferred as sources. One member
     /// fetches content from other zones on behalf of its whole zone. Replicas are placed in different zones.

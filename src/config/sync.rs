@@ -16,6 +16,7 @@ use super::units::Period;
 pub(crate) struct Sync {
     /// The images, by their full names on the node, such as `docker.io/library/alpine:3.*`: `*` matches any text in
     /// a tag or within one component of a repository. `dockless prefetch --dry-run IMAGE` shows what matches.
+    #[serde(deserialize_with = "super::patterns::texts")]
     pub(crate) images: Vec<String>,
     /// The interval between prefetches. The images are also fetched when the node starts.
     #[serde(default = "every")]

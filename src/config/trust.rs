@@ -12,6 +12,7 @@ use dockless_trust::signatures::{self, TrustError, TrustedRoot};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::patterns::Patterns;
 use super::{ConfigError, FileOrText};
 
 /// Why a rule, or the signers in the flags of a command, cannot be used.
@@ -25,8 +26,10 @@ pub(crate) enum RuleError {
     Signer(#[from] TrustError),
     #[error("the exception for {id} ends at `{day}`; write a day such as 2027-03-31")]
     InvalidDay { id: String, day: String, source: jiff::Error },
-    #[error("it never applies, because the rule for `{0}` comes first; put the narrower rule first")]
-    Shadowed(String),
+    #[error(
+        "it never applies to `{own}`, because the rule for `{earlier}` comes first; put the narrower rule first"
+    )]
+    Shadowed { own: String, earlier: String },
     /// A key is missing; the text names it.
     #[error("{0}")]
     Incomplete(&'static str),
@@ -48,9 +51,9 @@ pub(crate) struct Trust {
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Rule {
-    /// A pattern of the repositories, by their full names on the node, such as `docker.io/library/*`.
-    #[schemars(with = "String")]
-    repositories: Pattern,
+    /// Patterns of the repositories, by their full names on the node, such as `docker.io/library/*`.
+    #[schemars(with = "Vec<String>")]
+    repositories: Patterns,
     /// What happens to an image that does not meet the rule.
     #[serde(default)]
     mode: Mode,
@@ -215,30 +218,47 @@ impl Trust {
 
     /// The rules with their keys, for the list 0.
     pub(crate) fn rules(&self, disk: &dyn Disk) -> Result<Vec<PolicyRule>, ConfigError> {
-        let load = |(position, rule): (usize, &Rule)| {
-            match rule.shadowed_by(&self.policy[..position]) {
-                Some(other) => Err(RuleError::Shadowed(other.repositories.as_str().to_owned())),
-                None => rule.load(disk),
+        let mut rules = Vec::new();
+        for (position, rule) in self.policy.iter().enumerate() {
+            for own in rule.repositories.iter() {
+                if let Some(earlier) = shadowing(own, &self.policy[..position]) {
+                    return Err(rule.invalid(&RuleError::Shadowed {
+                        own: own.to_string(),
+                        earlier: earlier.to_string(),
+                    }));
+                }
             }
-            .map_err(|cause| rule.invalid(&cause))
-        };
-        self.policy.iter().enumerate().map(load).collect()
+            rules.extend(rule.load(disk).map_err(|cause| rule.invalid(&cause))?);
+        }
+        Ok(rules)
     }
 
     /// The rules of the ledger, in the lists from 1 on. Changes that were merged may have put a rule behind a wider one;
     /// it gets a list of its own, so that both apply.
     pub(crate) fn merged_rules(&self, disk: &dyn Disk) -> Vec<PolicyRule> {
-        let load = |(position, rule): (usize, &Rule)| {
+        let mut rules = Vec::new();
+        for (position, rule) in self.policy.iter().enumerate() {
             let loaded = rule.load(disk).unwrap_or_else(|cause| {
-                refusing_rule(rule.repositories.clone(), &rule.invalid(&cause).to_string())
+                let cause = rule.invalid(&cause).to_string();
+                rule.repositories.iter().map(|pattern| refusing_rule(pattern.clone(), &cause)).collect()
             });
-            let is_shadowed = rule.shadowed_by(&self.policy[..position]).is_some();
-            PolicyRule { list: if is_shadowed { 2 + position } else { 1 }, ..loaded }
-        };
-        let mut rules: Vec<_> = self.policy.iter().enumerate().map(load).collect();
+            for one in loaded {
+                let is_shadowed = shadowing(&one.repositories, &self.policy[..position]).is_some();
+                rules.push(PolicyRule { list: if is_shadowed { 2 + position } else { 1 }, ..one });
+            }
+        }
         rules.sort_by_key(|rule| rule.list);
         rules
     }
+}
+
+/// The pattern of an earlier rule that matches all that `own` matches.
+fn shadowing<'a>(own: &Pattern, earlier: &'a [Rule]) -> Option<&'a Pattern> {
+    let covers = |other: &&Pattern| {
+        let start = other.as_str().strip_suffix("**");
+        *other == own || start.is_some_and(|start| !start.contains('*') && own.as_str().starts_with(start))
+    };
+    earlier.iter().flat_map(|rule| rule.repositories.iter()).find(covers)
 }
 
 /// Stands in for a rule that cannot be read.
@@ -279,19 +299,8 @@ impl Rule {
         ConfigError::Contradiction(format!("the rule of `trust.policy` for `{}`: {cause}", self.repositories))
     }
 
-    fn shadowed_by<'a>(&self, earlier: &'a [Self]) -> Option<&'a Self> {
-        let own = self.repositories.as_str();
-        let covers = |other: &&Self| {
-            let other = other.repositories.as_str();
-            other == own
-                || other
-                    .strip_suffix("**")
-                    .is_some_and(|start| !start.contains('*') && own.starts_with(start))
-        };
-        earlier.iter().find(covers)
-    }
-
-    fn load(&self, disk: &dyn Disk) -> Result<PolicyRule, RuleError> {
+    /// A rule for each pattern.
+    fn load(&self, disk: &dyn Disk) -> Result<Vec<PolicyRule>, RuleError> {
         let signers = Signers {
             keys: &self.keys,
             subjects: &self.subjects,
@@ -316,16 +325,17 @@ impl Rule {
             Mode::Warn => PolicyMode::Warn,
             Mode::Off => PolicyMode::Off,
         };
-        Ok(PolicyRule {
+        let rule = |repositories: &Pattern| PolicyRule {
             id: 0,
             list: 0,
             unreadable: None,
-            repositories: self.repositories.clone(),
+            repositories: repositories.clone(),
             mode,
-            trust,
+            trust: trust.clone(),
             signature_repository: self.signature_repository.clone(),
             require_encryption: self.require_encryption,
-            scans,
-        })
+            scans: scans.clone(),
+        };
+        Ok(self.repositories.iter().map(rule).collect())
     }
 }

@@ -8,7 +8,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::secret::{Secret, renewable};
-use super::settings::tag_patterns;
 use super::{ConfigError, FileOrText};
 
 /// A receiver of notifications about pushes and deletions, in the format of CNCF distribution. Events are sent in
@@ -26,11 +25,11 @@ pub(crate) struct Webhook {
     pub(crate) authorization_file: Option<PathBuf>,
     /// Patterns of repositories; without any, all of them.
     #[schemars(with = "Vec<String>")]
-    #[serde(default)]
+    #[serde(default, deserialize_with = "super::patterns::repositories")]
     pub(crate) repositories: Vec<Pattern>,
     /// Patterns of tags, such as `v*`; without any, all changes, also those of manifests without a tag.
     #[schemars(with = "Vec<String>")]
-    #[serde(default, deserialize_with = "tag_patterns")]
+    #[serde(default, deserialize_with = "super::patterns::tags")]
     pub(crate) tags: Vec<Pattern>,
     /// A PEM file with the certificate of the receiver or of its authority, in addition to the system's root
     /// certificates.

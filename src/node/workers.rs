@@ -118,7 +118,7 @@ impl Workers {
 /// Starts the job that scans images; it ends with the node.
 pub(super) fn start(runtime: &Runtime, settings: &Settings, registry: &InternalRegistry, data: &Path) {
     if !settings.read_only {
-        let scans = settings.scan.iter().cloned().map(Into::into).collect();
+        let scans = settings.scan.iter().flat_map(|scan| scan.by_pattern()).collect();
         // The trust policy depends on the scans.
         let scanner = Scanner::new(runtime.clone(), registry.clone(), scans, data.join("scan"));
         runtime.spawn("scan pushed images", scanner.run());

@@ -95,16 +95,12 @@ impl Quotas {
     /// The volumes to which a quota applies.
     fn volumes_of(&self, quota: &Quota) -> Vec<VolumeSize> {
         let sizes = self.volumes.get().and_then(Weak::upgrade).map(|volumes| volumes.sizes());
-        sizes
-            .into_iter()
-            .flatten()
-            .filter(|volume| quota.repositories.matches(volume.repository.as_str()))
-            .collect()
+        sizes.into_iter().flatten().filter(|volume| quota.covers(&volume.repository)).collect()
     }
 
     /// Whether a quota applies to a repository.
     pub(crate) fn apply_to(&self, repository: &RepositoryName) -> bool {
-        self.rules.load().iter().any(|rule| rule.repositories.matches(repository.as_str()))
+        self.rules.load().iter().any(|rule| rule.covers(repository))
     }
 
     /// Ends an upload. With `kept`, its bytes now belong to the repository.
@@ -137,8 +133,7 @@ impl Quotas {
 
     fn pools(&self, repository: &RepositoryName) -> Vec<Pool> {
         let rules = self.rules.load();
-        let matching =
-            rules.iter().enumerate().filter(|(_, rule)| rule.repositories.matches(repository.as_str()));
+        let matching = rules.iter().enumerate().filter(|(_, rule)| rule.covers(repository));
         matching.map(|(number, rule)| (number, rule.each.then(|| repository.clone()))).collect()
     }
 
@@ -340,7 +335,7 @@ impl State {
 
 /// Whether a quota applies to the whole node.
 fn is_all(quota: &Quota) -> bool {
-    quota.repositories.as_str() == "**"
+    quota.repositories.iter().any(|pattern| pattern.as_str() == "**")
 }
 
 fn each_usage(
@@ -348,20 +343,24 @@ fn each_usage(
     quota: &Quota,
     visit: &mut dyn FnMut(&RepositoryName, &Usage),
 ) -> Result<(), Error> {
-    let prefix = quota.repositories.literal_prefix();
-    Ok(view.usages(prefix, &mut |repository, usage| {
-        if quota.repositories.matches(repository.as_str()) {
-            visit(repository, &usage);
-        }
-        ControlFlow::Continue(())
-    })?)
+    for (position, pattern) in quota.repositories.iter().enumerate() {
+        view.usages(pattern.literal_prefix(), &mut |repository, usage| {
+            // A repository that matches several patterns counts once.
+            if quota.repositories.iter().position(|one| one.matches(repository.as_str())) == Some(position) {
+                visit(repository, &usage);
+            }
+            ControlFlow::Continue(())
+        })?;
+    }
+    Ok(())
 }
 
 fn refusal(quota: &Quota, repository: &RepositoryName, used: u64) -> String {
+    let name = quota.name();
     let (of, limit) = match quota.each {
         true => (repository.as_str(), "one repository"),
         false if is_all(quota) => ("this registry", "all repositories"),
-        false => (quota.repositories.as_str(), "them together"),
+        false => (name.as_str(), "them together"),
     };
     format!(
         "the quota of {of} is used up: {} of {} for {limit}; delete images that are not needed (`dockless prune` with \
@@ -427,7 +426,7 @@ impl Collector for SpaceCollector {
         }
         let (limits, used) = (ByPattern::default(), ByPattern::default());
         for QuotaUse { quota, used: bytes } in uses {
-            let label = [("repositories", quota.repositories.as_str().to_owned())];
+            let label = [("repositories", quota.name())];
             limits.get_or_create(&label).set(i64::try_from(quota.bytes).unwrap_or(i64::MAX));
             used.get_or_create(&label).set(i64::try_from(bytes).unwrap_or(i64::MAX));
         }

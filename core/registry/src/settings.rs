@@ -153,13 +153,25 @@ pub(crate) fn holds_data(repository: &RepositoryName) -> bool {
 /// A limit on the bytes of repositories.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quota {
-    /// The repositories that it applies to.
-    pub repositories: Pattern,
+    /// The repositories that it applies to: those that match any of the patterns.
+    pub repositories: Vec<Pattern>,
     /// The maximum size of their blobs and manifests. A blob counts in each repository that has it, but only once in a
     /// quota for all repositories (`**`).
     pub bytes: u64,
     /// Whether each repository has this quota by itself; otherwise they share it.
     pub each: bool,
+}
+
+impl Quota {
+    /// Whether it applies to a repository.
+    pub(crate) fn covers(&self, repository: &RepositoryName) -> bool {
+        self.repositories.iter().any(|pattern| pattern.matches(repository.as_str()))
+    }
+
+    /// Its patterns, separated by commas.
+    pub fn name(&self) -> String {
+        self.repositories.iter().map(Pattern::as_str).collect::<Vec<_>>().join(", ")
+    }
 }
 
 /// A retention rule. The first one that matches a repository applies.

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use dockless_oci::Digest;
-use dockless_registry::access::Pattern;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -153,8 +152,8 @@ pub struct DiskStatus {
 /// A quota and its use.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct QuotaStatus {
-    /// The repositories to which it applies.
-    pub repositories: Pattern,
+    /// The patterns of the repositories to which it applies, separated by commas.
+    pub repositories: String,
     /// Whether it applies to each of them, instead of their sum.
     pub each: bool,
     /// The limit.

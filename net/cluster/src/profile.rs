@@ -98,7 +98,7 @@ impl From<&dockless_registry::Settings> for Policy {
                 None => rule,
             }
         });
-        let quotas = settings.quotas.iter().map(|quota| json!([quota.repositories, quota.bytes, quota.each]));
+        let quotas = settings.quotas.iter().map(|quota| json!([quota.name(), quota.bytes, quota.each]));
         let has_untagged = settings.retention.iter().any(|rule| rule.keep.untagged_for.is_some());
         let untagged_rules = settings.retention.iter().filter(|_| has_untagged);
         let untagged_rules =

@@ -42,7 +42,7 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         .await
         .map_err(|lost| ApiError::internal(&lost.to_string()))?;
     let quota = |QuotaUse { quota, used }| QuotaStatus {
-        repositories: quota.repositories,
+        repositories: quota.name(),
         each: quota.each,
         bytes: quota.bytes,
         used,

@@ -156,7 +156,7 @@ fn used(quotas: &[QuotaUse]) -> Markup {
                 tbody {
                     @for QuotaUse { quota, used } in quotas {
                         tr {
-                            th scope="row" { (quota.repositories.as_str()) @if quota.each { " (the fullest)" } }
+                            th scope="row" { (quota.name()) @if quota.each { " (the fullest)" } }
                             td class="number" { (size(*used)) (bar(*used, quota.bytes)) }
                             td class="number" { (size(quota.bytes)) }
                         }

@@ -11,6 +11,7 @@ use toml::{Table, Value};
 use super::keys::{KEYS, SharedKey};
 use super::{Document, Entry, check_entry, short_hash, typed};
 use crate::config::Settings;
+use crate::config::patterns::Patterns;
 use crate::config::trust::refusing_rule;
 
 const PREFIX: &str = "settings/";
@@ -126,13 +127,13 @@ impl Rows {
                 };
                 let repositories = value
                     .as_ref()
-                    .and_then(|value| Pattern::parse(value.get("repositories")?.as_str()?).ok());
-                let repositories =
-                    repositories.unwrap_or_else(|| Pattern::parse("**").expect("two stars are a pattern"));
+                    .and_then(|value| Patterns::deserialize(value.get("repositories")?.clone()).ok());
+                let repositories = repositories
+                    .unwrap_or_else(|| Pattern::parse("**").expect("two stars are a pattern").into());
                 let (substitute, effect) = substitute(key, &repositories);
                 values.extend(substitute);
                 if key.name == "trust.policy" {
-                    usable.refusals.push(refusing_rule(repositories, &cause));
+                    usable.refusals.extend(repositories.iter().map(|one| refusing_rule(one.clone(), &cause)));
                 }
                 usable.problems.push(format!(
                     "an entry of `{}` in the ledger cannot be used ({cause}), so {effect}; correct it with `dockless \
@@ -214,9 +215,10 @@ fn split(name: &str) -> (&str, &str) {
 }
 
 /// What stands in for an entry that cannot be used, and what that means.
-fn substitute(key: &SharedKey, repositories: &Pattern) -> (Option<Value>, &'static str) {
+fn substitute(key: &SharedKey, repositories: &Patterns) -> (Option<Value>, &'static str) {
     let entry = |field: &str, value: Value| {
-        let fields = [("repositories".to_owned(), repositories.as_str().into()), (field.to_owned(), value)];
+        let repositories = Value::Array(repositories.iter().map(|one| one.as_str().into()).collect());
+        let fields = [("repositories".to_owned(), repositories), (field.to_owned(), value)];
         Some(Value::Table(Table::from_iter(fields)))
     };
     match key.name {

@@ -50,7 +50,7 @@ fn an_entry_that_cannot_be_read_allows_nothing() {
     assert_eq!(settings.access.rules[0].users, [":"]);
     assert_eq!(settings.registry(Path::new("/d")).retention[0].keep.tags[0].as_str(), "*");
     assert_eq!(settings.storage.quotas[0].bytes.0, 0);
-    assert_eq!(settings.tags.immutable[0].repositories.as_str(), "b");
+    assert_eq!(settings.tags.immutable[0].repositories.to_string(), "b");
     assert_eq!(refusals[0].repositories.as_str(), "c");
     assert_eq!(problems.len(), 8, "{problems:?}");
     assert!(rows.changes_to(&Document::default(), "1").iter().all(|change| change.key != "settings/later"));

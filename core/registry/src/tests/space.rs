@@ -15,7 +15,11 @@ use crate::{Caller, Error, ImmutableTags, Quota, Settings};
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 fn limited(repositories: &str, bytes: u64, each: bool) -> Settings {
-    let quotas = vec![Quota { repositories: Pattern::parse(repositories).unwrap(), bytes, each }];
+    let quotas = vec![Quota {
+        repositories: repositories.split(' ').map(|one| Pattern::parse(one).unwrap()).collect(),
+        bytes,
+        each,
+    }];
     Settings { quotas, ..Settings::default() }
 }
 
@@ -57,6 +61,17 @@ fn a_quota_ignores_expired_uploads_and_other_repositories() {
     machine.begin(&caller, "other", &[1; 5_000]);
     machine.simulation.run_for(2 * DAY);
     machine.begin(&caller, "team/b", &[1; 1_000]);
+}
+
+#[test]
+fn the_patterns_of_a_quota_share_it_and_count_a_repository_once() {
+    let machine = Machine::memory(limited("team/** team/a other", 1_000, false));
+    machine.push_blob("team/a", &[1; 600]);
+    machine.push_blob("other", &[2; 400]);
+    machine.push_blob("free", &[3; 2_000]);
+    machine.simulation.run_for(Duration::from_secs(60));
+    assert_eq!(machine.registry.quotas().unwrap()[0].used, 1_000);
+    is_refused(machine.run(machine.registry.begin_upload(&Caller::anonymous(), &name("team/b"), None)));
 }
 
 #[test]

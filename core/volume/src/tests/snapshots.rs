@@ -144,7 +144,8 @@ async fn only_unchanged_snapshots_of_trusted_nodes_are_accepted() {
 
 #[tokio::test]
 async fn volumes_and_images_share_a_quota() {
-    let quota = Quota { repositories: Pattern::parse("volumes/**").unwrap(), bytes: 81 * MIB, each: false };
+    let quota =
+        Quota { repositories: vec![Pattern::parse("volumes/**").unwrap()], bytes: 81 * MIB, each: false };
     let registry = registry(dockless_registry::Settings { quotas: vec![quota], ..Default::default() });
     let (_directory, engine, _device) = node(&registry).await;
     assert!(
@@ -189,7 +190,8 @@ async fn a_backup_has_a_volume_that_is_in_use_and_keeps_its_last_complete_state(
 #[tokio::test]
 async fn a_full_volume_as_large_as_its_quota_has_room_for_one_snapshot() {
     for each in [false, true] {
-        let quota = Quota { repositories: Pattern::parse("volumes/**").unwrap(), bytes: 16 * MIB, each };
+        let quota =
+            Quota { repositories: vec![Pattern::parse("volumes/**").unwrap()], bytes: 16 * MIB, each };
         let registry = registry(dockless_registry::Settings { quotas: vec![quota], ..Default::default() });
         let directory = tempfile::tempdir().unwrap();
         let engine = engine(&registry, &directory, Vec::new()).await;
