@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use dockless_registry::access::{Access, Principal};
 use dockless_runtime::Runtime;
 use dockless_tls::Certificates;
 use serde::Serialize;
@@ -115,6 +116,17 @@ impl Listening {
             tracing::warn!(
                 "passwords cross the network unencrypted on {addresses}; leave out `--plain-http`, \
                  or put a proxy that speaks TLS in front"
+            );
+        }
+    }
+
+    /// Says why docker will not use this node as its mirror. docker itself says nothing.
+    pub(super) fn explain_private_hub(settings: &Settings, access: &Access) {
+        let is_public = || access.may_pull(&Principal::Anonymous, "docker.io/library/alpine");
+        if !settings.agent.is_on() && access.has_mirrored("docker.io") && !is_public() {
+            tracing::info!(
+                "docker cannot log in to a mirror, and goes to Docker Hub instead; `dockless public add 'docker.io/**'`, \
+                 or a rule for `anonymous`, lets it use this cache"
             );
         }
     }

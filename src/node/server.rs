@@ -81,6 +81,7 @@ impl Server {
         let joined = swarm::start(runtime, settings, services).await?;
         let listening = Listening::new(&sockets.clients, &sockets.objects, settings).await;
         listening.warn(settings, access.required(), tls.as_deref());
+        Listening::explain_private_hub(settings, access);
         namespaces::warn(access, registry, &*cluster.ledger()).await;
         let objects = objects::open(runtime, settings, registry, access, cluster.clone())?;
         let audit = audit::open(runtime, settings).await?;

@@ -136,6 +136,16 @@ impl Registry {
         })
     }
 
+    /// The repository of an upstream registry that a client may mean, whether or not the node has one of that name.
+    pub fn upstream_name(&self, context: &RequestContext) -> Option<UpstreamName> {
+        self.mirror.upstream_name(context)
+    }
+
+    /// Whether this node stores anything in the repository.
+    pub fn has_repository(&self, repository: &RepositoryName) -> Result<bool, Error> {
+        Ok(self.local.view()?.repository_exists(repository)?)
+    }
+
     /// Whether the repository mirrors an upstream registry, so that nothing can be pushed to it.
     pub fn is_mirrored(&self, repository: &RepositoryName) -> bool {
         self.mirror.is_mirrored(repository)

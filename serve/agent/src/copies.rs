@@ -13,14 +13,7 @@ use crate::Answer;
 
 /// Answers a read of `endpoint` from the repository `copy`.
 pub(crate) async fn serve(call: &mut Call<'_>, endpoint: &Endpoint, copy: &RepositoryName) -> Answer {
-    let repository = copy.clone();
-    let endpoint = match endpoint.clone() {
-        Endpoint::Manifest { reference, .. } => Endpoint::Manifest { repository, reference },
-        Endpoint::Blob { digest, .. } => Endpoint::Blob { repository, digest },
-        Endpoint::Referrers { digest, .. } => Endpoint::Referrers { repository, digest },
-        Endpoint::Tags { .. } => Endpoint::Tags { repository },
-        _ => return Err(Error::BlobUploadUnknown.into()),
-    };
+    let endpoint = dockless_v2::read_in(endpoint, copy).ok_or(Error::BlobUploadUnknown)?;
     // The name is complete, and must not be resolved again.
     call.query = Query::parse(&call.query.with(&[("ns", "")])).unwrap_or_default();
     Box::pin(dockless_v2::answer(call, &endpoint)).await

@@ -1,5 +1,6 @@
 //! The registry API under `/v2` (OCI distribution specification).
 
+mod alias;
 mod blobs;
 mod conditions;
 mod decrypted;
@@ -23,6 +24,8 @@ use dockless_oci::{Digest, ErrorCode, RepositoryName};
 use dockless_registry::BlobContent;
 use dockless_registry::access::Action;
 use http::{Method, Response, StatusCode, header};
+
+pub use alias::read_in;
 
 type Answer = Result<Response<ResponseBody>, ApiError>;
 
@@ -102,7 +105,10 @@ pub async fn answer(call: &mut Call<'_>, endpoint: &Endpoint) -> Answer {
     }
     let response = match decrypted {
         Some(name) => Box::pin(decrypted::answer(call, endpoint, name)).await?,
-        None => dispatch(call, endpoint, reading).await?,
+        None => match reading.then(|| alias::of(call, endpoint)).flatten() {
+            Some(name) => Box::pin(alias::answer(call, endpoint, name)).await?,
+            None => dispatch(call, endpoint, reading).await?,
+        },
     };
     if reading {
         conditions::check_match(call, response.headers().get(header::ETAG))?;

@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use dockless_oci::ErrorCode;
+use dockless_oci::{ErrorCode, RepositoryName};
 use dockless_registry::access::{Access, Action, Actions, Caller, Refusal, Resource, Scope};
-use dockless_registry::{Credentials, Registry};
+use dockless_registry::{Credentials, Registry, RequestContext};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use serde::Serialize;
 
@@ -20,6 +20,9 @@ use crate::telemetry::record::RequestRecord;
 
 /// A form holds a refresh token (up to 8 KiB), a password and scopes.
 const FORM_BYTES_MAX: usize = 64 << 10;
+
+/// Begins the access tokens of Docker Hub.
+const HUB_TOKEN_PREFIX: &str = "dckr_";
 
 /// The response of both variants. `token` is Docker's name for OAuth2's `access_token`; clients read either.
 #[derive(Serialize)]
@@ -74,16 +77,55 @@ impl TokenRequest<'_> {
         if matches!(shown, Credentials::Bearer(_)) {
             return Err(self.refused(Refusal::Invalid));
         }
-        let caller = self
-            .access
-            .authenticate_from(shown, self.address)
-            .await
-            .map_err(|refusal| self.refused(refusal))?;
+        let caller = self.authenticate(shown).await.map_err(|refusal| self.refused(refusal))?;
         record.identify(&caller);
         // `docker login` always asks for a refresh token.
         let offline = self.access.replaces_passwords()
             && self.query.get("offline_token").is_some_and(|value| value == "true" || value == "1");
         self.issue(&caller, &self.query, offline, false)
+    }
+
+    /// docker sends its login for Docker Hub to a mirror too, and silently goes to the Hub if that is refused. It gets
+    /// what everybody may pull instead.
+    async fn authenticate(&self, shown: Credentials) -> Result<Caller, Refusal> {
+        let is_of_hub =
+            matches!(&shown, Credentials::Basic { password, .. } if password.starts_with(HUB_TOKEN_PREFIX));
+        if is_of_hub && let Some(nobody) = self.reader_of_public_mirror().await {
+            return Ok(nobody);
+        }
+        match self.access.authenticate_from(shown, self.address).await {
+            Err(Refusal::Invalid) => self.reader_of_public_mirror().await.ok_or(Refusal::Invalid),
+            known => known,
+        }
+    }
+
+    /// The anonymous caller, if docker only wants to pull what may be public images of Docker Hub.
+    async fn reader_of_public_mirror(&self) -> Option<Caller> {
+        let program = self.headers.get(header::USER_AGENT)?.as_bytes();
+        let scopes = Scope::parse_all(self.query.all("scope")).ok()?;
+        // A guest must see the refusal, to forget the login.
+        if !program.starts_with(b"docker/") || scopes.is_empty() || self.headers.contains_key(reply::AGENT) {
+            return None;
+        }
+        let nobody = self.access.authenticate(Credentials::None).await.ok()?;
+        for scope in &scopes {
+            let Resource::Repository(name) = &scope.resource else { return None };
+            let has_owner = match self.access.accounts() {
+                Some(accounts) => accounts.has_owner(name).await,
+                None => false,
+            };
+            let is_public = self.full_name(name).is_some_and(|full| nobody.may(&full, Action::Pull));
+            if has_owner || !is_public || scope.actions.iter().any(|action| action != Action::Pull) {
+                return None;
+            }
+        }
+        Some(nobody)
+    }
+
+    /// The mirrored repository for which a short name such as `library/alpine` may stand.
+    fn full_name(&self, name: &RepositoryName) -> Option<RepositoryName> {
+        let upstream = self.registry.upstream_name(&RequestContext::anonymous(name))?;
+        Some(upstream.repository).filter(|full| full != name)
     }
 
     async fn post(&mut self, record: &mut RequestRecord) -> Result<Response<ResponseBody>, ApiError> {
@@ -132,6 +174,19 @@ impl TokenRequest<'_> {
                     resource: Resource::Repository(encrypted),
                     actions: Actions::NONE.with(Action::Pull),
                 };
+            }
+        }
+        // Whoever may pull only the full name of a mirrored repository reads under that one.
+        let full_names = scopes.iter().filter(|scope| scope.actions.contains(Action::Pull)).filter_map(
+            |scope| match &scope.resource {
+                Resource::Repository(name) if !caller.may(name, Action::Pull) => self.full_name(name),
+                _ => None,
+            },
+        );
+        let mirrored: Vec<_> = full_names.map(|full| Scope::repository(full, [Action::Pull])).collect();
+        for scope in mirrored {
+            if !scopes.contains(&scope) {
+                scopes.push(scope);
             }
         }
         let issued =
