@@ -27,6 +27,9 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// More than Kubernetes allows for an object.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 
+/// The pods in one answer, at about 10 KiB each.
+const PODS_AT_ONCE: usize = 100;
+
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// An object cannot be read.
@@ -68,6 +71,29 @@ impl Api {
     /// # Errors
     /// Why it cannot be read.
     pub(crate) async fn workload(&self, path: &str) -> Result<Value, ReadError> {
+        self.read("apis/apps/v1", path).await
+    }
+
+    /// The pods in the namespace that have these labels, such as `a=1,b=2`.
+    ///
+    /// # Errors
+    /// Why they cannot be read.
+    pub(crate) async fn pods(&self, labels: &str) -> Result<Vec<Value>, ReadError> {
+        let (mut pods, mut next) = (Vec::new(), String::new());
+        loop {
+            let query = form_urlencoded::Serializer::new(String::new())
+                .extend_pairs([("labelSelector", labels), ("continue", next.as_str())])
+                .finish();
+            let page = self.read("api/v1", &format!("pods?limit={PODS_AT_ONCE}&{query}")).await?;
+            pods.extend(page["items"].as_array().into_iter().flatten().cloned());
+            page["metadata"]["continue"].as_str().unwrap_or_default().clone_into(&mut next);
+            if next.is_empty() {
+                return Ok(pods);
+            }
+        }
+    }
+
+    async fn read(&self, group: &str, path: &str) -> Result<Value, ReadError> {
         let read = async {
             // The kubelet renews these files.
             let disk = self.runtime.disk.clone();
@@ -76,7 +102,7 @@ impl Api {
                     .map(|name| read_secret_file(&*disk, &Path::new(ACCOUNT).join(name)))
             };
             let [namespace, token, ca] = self.runtime.blocking("read the service account", read).await?;
-            let url = format!("{}/apis/apps/v1/namespaces/{}/{path}", self.origin, namespace?.trim());
+            let url = format!("{}/{group}/namespaces/{}/{path}", self.origin, namespace?.trim());
             let tls = dockless_http::trusting(ca?.as_bytes())?;
             match get(&self.runtime, &url.parse()?, tls, Some(token?.trim())).await? {
                 (StatusCode::OK, body) => Ok::<Value, Error>(serde_json::from_slice(&body)?),
@@ -108,7 +134,8 @@ pub(crate) async fn get(
         } else {
             dockless_http::handshake(runtime, stream).await?
         };
-        let mut request = Request::get(url.path()).header(header::HOST, authority.as_str());
+        let target = url.path_and_query().map_or("/", |target| target.as_str());
+        let mut request = Request::get(target).header(header::HOST, authority.as_str());
         if let Some(token) = token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }

@@ -1,5 +1,6 @@
 //! `dockless kubernetes`: what the Helm chart runs in its pods, whose image has no other program.
 
+mod probe;
 mod switch;
 
 use std::path::{Path, PathBuf};
@@ -64,6 +65,8 @@ struct Wait {
     /// Succeed even if they are not ready after two minutes
     #[arg(long)]
     optional: bool,
+    #[command(flatten)]
+    probe: probe::Probe,
 }
 
 impl Kubernetes {
@@ -92,6 +95,7 @@ impl Wait {
             }
             runtime.clock.sleep(CHECK_EVERY).await;
         }
+        self.probe.run(runtime, &api).await?;
         output::line("ready")
     }
 

@@ -71,6 +71,12 @@ pub struct NodeFacts {
     pub is_guest: bool,
 }
 
+/// An agent, which has no users: the registry behind it decides about logins.
+pub trait AgentState: Send + Sync {
+    /// Whether that registry asks clients to log in; also if it does not answer.
+    fn needs_login(&self) -> dockless_runtime::BoxFuture<'_, bool>;
+}
+
 /// What the admin API reports on.
 pub struct Node<'a> {
     /// The registry of this node.
@@ -91,6 +97,8 @@ pub struct Node<'a> {
     pub connections: i64,
     /// The node's part in a swarm.
     pub swarm: Option<&'a SwarmParts>,
+    /// Set on an agent or guest.
+    pub agent: Option<&'a dyn AgentState>,
     /// The node's volumes.
     pub volumes: Option<&'a Arc<VolumeService>>,
     /// The settings of the registry.

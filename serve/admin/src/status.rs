@@ -59,7 +59,10 @@ pub(super) async fn status(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
         ready: reasons.is_empty(),
         reasons,
         warnings,
-        login: node.access.required(),
+        login: match node.agent {
+            Some(agent) => agent.needs_login().await,
+            None => node.access.required(),
+        },
         read_only: node.registry.settings().read_only,
         connections: node.connections,
         upstreams,

@@ -45,6 +45,11 @@ pub const REVALIDATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of remembered consents, about 100 bytes each.
 const CONSENTS_MAX: usize = 10_000;
 
+/// The manifest that `helm test` lets each machine pull. containerd reports a `400` with the address that sent
+/// it, which shows that it has asked the agent. It would pass over a `404`.
+const PROBE: &str =
+    "/v2/dockless/probe/manifests/sha256:0000000000000000000000000000000000000000000000000000000000000000";
+
 type Answer = Result<Response<ResponseBody>, ApiError>;
 
 /// A body that arrives while it is sent.
@@ -163,6 +168,17 @@ impl Agent {
         self.memory.save().await;
     }
 
+    /// Whether the cluster asks clients to log in; also if it does not answer.
+    pub async fn needs_login(&self) -> bool {
+        if !self.registries.has_cluster() {
+            return false;
+        }
+        let mut request = Request::new(Either::Left(Bytes::new()));
+        *request.uri_mut() = Uri::from_static("/v2/");
+        request.headers_mut().insert(reply::AGENT, HeaderValue::from_static("1"));
+        !self.send(request, true).await.is_ok_and(|answer| answer.status().is_success())
+    }
+
     /// Answers a request. `path` is the decoded path of `uri`. The caller in `call` may pull everything, and is used
     /// only after the check.
     ///
@@ -182,6 +198,9 @@ impl Agent {
                 false => "this is an agent, which answers only /v2: ask a server of its cluster",
             };
             return Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::Unsupported, message));
+        }
+        if path == PROBE {
+            return Err(ApiError::bad(ErrorCode::Unsupported, "this probe has reached an agent"));
         }
         let endpoint = dockless_v2::endpoint(path)?;
         let is_read = *call.method == Method::GET || *call.method == Method::HEAD;

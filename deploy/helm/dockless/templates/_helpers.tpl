@@ -95,6 +95,15 @@ imagePullPolicy: {{ $image.pullPolicy }}
 {{- $hosts | uniq | join "," }}
 {{- end }}
 
+{{/* The upstreams of the agents in images, separated by commas: the name in front of `=`, or the host of the address. */}}
+{{- define "dockless.mirrored" -}}
+{{- $hosts := list }}
+{{- range .Values.agents.upstreams }}
+{{- $hosts = append $hosts (regexReplaceAll "^https?://|[=/].*$" .address "" | replace "_" ":" | lower) }}
+{{- end }}
+{{- join "," $hosts }}
+{{- end }}
+
 {{/* Where a pod may run. Takes the root and the values of its part. */}}
 {{- define "dockless.placement" -}}
 enableServiceLinks: false

@@ -3,15 +3,12 @@
 {{- $agents := .Values.agents }}
 {{- $servers := include "dockless.agentServers" . }}
 {{- $tables := list }}
-{{- $mirrored := list }}
 {{- range $agents.upstreams }}
 {{- $pairs := list }}
 {{- range $key, $value := . }}{{ $pairs = append $pairs (printf "%s = %s" $key (toJson $value)) }}{{ end }}
 {{- $tables = append $tables (printf "{ %s }" (join ", " $pairs)) }}
-{{- /* The host in images: the name in front of `=`, or the host of the address. */}}
-{{- $mirrored = append $mirrored (regexReplaceAll "^https?://|[=/].*$" .address "" | replace "_" ":" | lower) }}
 {{- end }}
-{{- $setups := dict "cluster" (include "dockless.names" . | splitList "," | compact) "upstreams" $mirrored }}
+{{- $setups := dict "cluster" (include "dockless.names" . | splitList "," | compact) "upstreams" (include "dockless.mirrored" . | splitList "," | compact) }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {{- include "dockless.metadata" (list . "-agent" "-agent" nil) | nindent 2 }}

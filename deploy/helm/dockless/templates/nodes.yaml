@@ -61,6 +61,10 @@ spec:
             {{- end }}
             - { name: DOCKLESS_HTTP_STOP_DELAY, value: {{ .Values.stopDelay }} }
             - { name: DOCKLESS_VOLUMES_PLUGIN, value: "false" }
+            {{- /* The image names docker's socket, which no pod has. */}}
+            {{- if not (toJson .Values.env | contains "\"DOCKLESS_ENGINE\"") }}
+            - { name: DOCKLESS_ENGINE, value: "" }
+            {{- end }}
             {{- if .Values.accounts.enabled }}
             - { name: DOCKLESS_ACCESS_ACCOUNTS, value: "true" }
             {{- end }}

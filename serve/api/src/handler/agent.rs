@@ -28,6 +28,12 @@ pub(super) struct AgentRole {
     is_local_only: bool,
 }
 
+impl dockless_admin::AgentState for AgentRole {
+    fn needs_login(&self) -> dockless_runtime::BoxFuture<'_, bool> {
+        Box::pin(self.agent.needs_login())
+    }
+}
+
 impl Handler {
     /// Lets `agent` answer all clients, once. With `is_local_only`, other machines get only health and metrics.
     pub fn set_agent(&self, agent: Arc<Agent>, is_local_only: bool) {

@@ -346,6 +346,7 @@ impl Handler {
             draining: self.draining.load(Ordering::Relaxed),
             connections: self.metrics.connections.get(),
             swarm: self.swarm.as_ref(),
+            agent: self.agent.get().map(|role| role as &dyn admin::AgentState),
             settings: self.registry_settings.get(),
             volumes: self.volumes.get().map(|(service, _)| service),
         }
