@@ -230,6 +230,51 @@ async fn mirrored_images_need_permission_for_their_full_name() {
 }
 
 #[tokio::test]
+async fn a_public_mirror_answers_to_short_names_that_are_not_its_own() {
+    let registry = Process::start(&Options::default());
+    let image = ImageBuilder::new(4).build();
+    for name in ["library/app", "vendor/app", "team/app", "root/app"] {
+        registry.client().push_image(name, Some("1"), &image).await;
+    }
+    let quay = format!("quay.io=http://{}", registry.address());
+    let node = mirror_of(&registry, &["--accounts", "--upstream", &quay]);
+    let added = on(&node.data(), &["user", "add", "root", "--administrator", "--json"]).expect(0).json();
+    let root = node.client().with_login("root", added["password"].as_str().unwrap());
+    root.push_image("team/app", Some("2"), &ImageBuilder::new(5).build()).await;
+    let manifest = async |name: &str| node.client().get(&format!("/v2/{name}/manifests/1")).send().await;
+    manifest("library/app").await.expect(401);
+    for pattern in ["docker.io/**", "quay.io/**"] {
+        on(&node.data(), &["public", "add", pattern]).expect(0);
+    }
+    // Without a token, and with an anonymous one.
+    for client in [node.client(), node.client().with_login("", "")] {
+        for (name, ns) in
+            [("library/app", ""), ("docker.io/app", ""), ("vendor/app", ""), ("team/app", "?ns=quay.io")]
+        {
+            pull(&client, name, ns, &image).await;
+        }
+    }
+    // A pushed repository, the namespace of an account, and a name that nobody has.
+    for name in ["team/app", "root/app", "team/none"] {
+        manifest(name).await.expect_error(401, "UNAUTHORIZED");
+    }
+    node.client().get("/v2/library/app/manifests/2").send().await.expect(404);
+    node.client().post("/v2/library/app/blobs/uploads/").send().await.expect(401);
+
+    let stranger = node.client().with_basic("you", "of the hub");
+    for (program, scope, status) in [
+        ("docker/28", "library/app:pull", 200),
+        ("docker/28", "library/app:pull,push", 401),
+        ("docker/28", "root/app:pull", 401),
+        ("skopeo/1", "library/app:pull", 401),
+    ] {
+        let request =
+            stranger.get(&format!("/v2/token?scope=repository:{scope}")).header("user-agent", program);
+        assert_eq!(request.send().await.status, status, "{program} {scope}");
+    }
+}
+
+#[tokio::test]
 async fn a_mirror_that_is_short_of_space_passes_layers_through() {
     let registry = Process::start(&Options::default());
     let image = ImageBuilder::new(1).build();

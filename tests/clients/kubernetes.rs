@@ -184,6 +184,27 @@ fn agents_serve_restricted_servers_and_keep_upstream_images_private() {
     }
 }
 
+#[test]
+#[ignore = "long: needs Kubernetes"]
+fn helm_test_names_a_machine_whose_containerd_lacks_config_path() {
+    let lab = Lab::of(2);
+    let edit = |script: &str| {
+        lab.run(2, &format!("sed -i '{script}' /etc/containerd/config.toml; systemctl restart containerd"))
+    };
+    edit("s/^registry.config_path/#&/");
+    lab.documented("Install", 1);
+    let failure = lab.enter("! helm test registry -n registry 2>&1");
+    contains_all(&failure, &["the agent on node2, so", "config_path = \"/etc/containerd/certs.d\""]);
+    edit("s/^#registry/registry/");
+    lab.documented("Install", 2);
+    lab.until(0, "! kubectl -n registry get pods,roles -o name | grep test");
+
+    assert!(!lab.run(0, "kubectl -n registry logs registry-dockless-0").contains("docker.sock"));
+    let status = lab
+        .run(0, "kubectl -n registry exec daemonset/registry-dockless-agent -c dockless -- dockless status");
+    contains_all(&status, &["not needed"]);
+}
+
 /// A claim of the volume `data`. The lab has no provisioner, so it is bound by hand.
 const CLAIM: &str = "kubectl apply -f - <<END
 apiVersion: v1

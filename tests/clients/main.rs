@@ -32,6 +32,7 @@ mod inside;
 mod kubernetes;
 mod large;
 mod lazy;
+mod ldap;
 mod mirror;
 mod monitoring;
 mod ndn;

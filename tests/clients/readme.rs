@@ -112,7 +112,7 @@ fn section_push_and_pull() {
     let commands =
         format!("{}\n{}", block(GETTING_STARTED, "Push and pull"), block(GETTING_STARTED, "Look around"));
     let output = machine.beside_a_node(block(README, "Run it").trim(), &commands);
-    contains_all(&output, &["you/app", "stable"]);
+    contains_all(&output, &["you/app", "stable", "Everyday:\n  serve "]);
 }
 
 #[test]

@@ -5,5 +5,5 @@ mod beside;
 mod clients;
 mod engines;
 mod extra;
-mod members;
+pub(crate) mod members;
 mod nat;

@@ -72,7 +72,7 @@ fn connected(node: &Node) -> usize {
 
 /// Waits until `holds` is true.
 #[track_caller]
-pub(super) fn until(what: &str, holds: impl Fn() -> bool) {
+pub(crate) fn until(what: &str, holds: impl Fn() -> bool) {
     for _ in 0..LOOKS_MAX {
         if holds() {
             return;

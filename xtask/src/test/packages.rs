@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::program::Program;
 
 /// What the tests start, by the file that shows it is there, and the package that brings it.
-const PACKAGES: [(&str, &str); 41] = [
+const PACKAGES: [(&str, &str); 43] = [
     ("/usr/bin/docker", "docker.io"),
     ("/usr/sbin/dockerd", "docker.io"),
     ("/usr/bin/podman", "podman"),
@@ -27,6 +27,8 @@ const PACKAGES: [(&str, &str); 41] = [
     ("/usr/bin/htpasswd", "apache2-utils"),
     ("/usr/bin/curl", "curl"),
     ("/usr/sbin/debootstrap", "debootstrap"),
+    ("/usr/sbin/slapd", "slapd"),
+    ("/usr/bin/ldapmodify", "ldap-utils"),
     ("/usr/bin/aria2c", "aria2"),
     ("/usr/lib/python3/dist-packages/libtorrent.egg-info", "python3-libtorrent"),
     ("/usr/bin/gpg", "gnupg"),
