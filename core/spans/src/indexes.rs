@@ -24,9 +24,6 @@ use crate::{Layers, directory_name, found, lock};
 /// The bytes that are indexed in one step; enough to make the change of threads cheap.
 const BATCH_BYTES: u64 = 1 << 20;
 
-/// The bytes of a gzip layer that one core indexes in a second, roughly.
-pub(crate) const INDEXED_PER_SECOND: u64 = 100 << 20;
-
 impl Layers {
     pub(crate) fn index_directory(&self, digest: &Digest) -> Result<PathBuf, SpanError> {
         Ok(self.directory("index")?.join(&digest.hex()[..2]).join(directory_name(digest)))

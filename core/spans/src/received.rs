@@ -13,7 +13,6 @@ use dockless_runtime::timeout;
 
 use crate::Layers;
 use crate::error::SpanError;
-use crate::indexes::INDEXED_PER_SECOND;
 use crate::parts::{LayerPart, PartRequest};
 use crate::repository::Repository;
 use crate::secret::Cipher;
@@ -21,8 +20,14 @@ use crate::secret::Cipher;
 /// A smaller layer is indexed in about the time of a request.
 const ASKED_BYTES_MIN: u64 = 1 << 20;
 
+/// The bytes of a gzip layer that one core indexes in a second, roughly.
+const INDEXED_PER_SECOND: u64 = 100 << 20;
+
 /// A reader waits this much longer for another node than a build would take.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+
+/// Without a reader, the node waits so many times as long, because the other one works at low priority.
+const BACKGROUND_PATIENCE: u32 = 60;
 
 /// The index of a layer that is not encrypted.
 pub(crate) struct PlainIndex {
@@ -72,13 +77,9 @@ impl Layers {
             let receiving = self.receiving.join(path.clone(), || {
                 Box::pin(async move { layers.receive(&*repository, &digest, size, path, is_urgent).await })
             });
-            let received = if is_urgent {
-                let limit = ANSWER_WITHIN + Duration::from_secs(size / INDEXED_PER_SECOND);
-                timeout(&*self.runtime.clock, limit, receiving).await.unwrap_or(None)
-            } else {
-                receiving.await
-            };
-            if let Some(file) = received {
+            let limit = ANSWER_WITHIN + Duration::from_secs(size / INDEXED_PER_SECOND);
+            let limit = if is_urgent { limit } else { limit * BACKGROUND_PATIENCE };
+            if let Ok(Some(file)) = timeout(&*self.runtime.clock, limit, receiving).await {
                 return Ok(Some(PlainIndex { file, is_own: false }));
             }
         }
