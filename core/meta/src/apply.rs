@@ -8,6 +8,7 @@ mod counts;
 pub(crate) mod load;
 mod manifest;
 pub(crate) mod object;
+mod shared_blob;
 mod tag;
 #[cfg(test)]
 mod tests;
@@ -66,6 +67,7 @@ pub fn apply(
         Command::DropBlobCopy { repository, digest } => blob::drop_copy(tables, repository, digest, time_ms),
         Command::NotePulls { manifests } => unused::note_pulls(tables, manifests, time_ms),
         Command::ChangeAccounts { changes } => account::change(tables, index, changes),
+        Command::ChangeShared(change) => shared_blob::change(tables, change, time_ms),
     }?;
     if let Ok(events) = &outcome {
         change::stamp(tables, time_ms, command, events)?;

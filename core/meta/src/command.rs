@@ -7,6 +7,7 @@ use dockless_oci::name::{RepositoryName, Tag};
 
 use crate::account::AccountChange;
 use crate::change::{Member, NameChange};
+use crate::shared_blob::SharedChange;
 
 /// The maximum number of tags in one [`PutManifest`]; build tools push about ten at once.
 pub const TAGS_MAX: usize = 1_000;
@@ -140,6 +141,8 @@ pub enum Command {
         /// At most [`ACCOUNT_CHANGES_MAX`](crate::ACCOUNT_CHANGES_MAX).
         changes: Vec<AccountChange>,
     },
+    /// Change which object of a shared bucket holds a blob.
+    ChangeShared(SharedChange),
 }
 
 impl Command {
@@ -159,6 +162,7 @@ impl Command {
                 | Self::RemoveUnused { .. }
                 | Self::DropCopy { .. }
                 | Self::DropBlobCopy { .. }
+                | Self::ChangeShared(SharedChange::Retire { .. })
         )
     }
 
@@ -283,6 +287,9 @@ pub enum Rejection {
         /// Its key.
         key: String,
     },
+    /// The shared bucket does not hold the blob, or not in this generation.
+    #[error("the blob was collected while it was being pushed: push it again")]
+    NotStored,
     /// The command exceeds a limit ([`TAGS_MAX`], [`ENTRY_BYTES_MAX`](crate::record::ENTRY_BYTES_MAX)). It gets no
     /// number and is not written to the journal.
     #[error("the command is over the limit: {limit}")]

@@ -12,12 +12,14 @@ pub mod v2;
 pub mod v3;
 pub mod v4;
 pub mod v5;
+pub mod v6;
 
 pub use field::RecordError;
 
 use crate::account::{ACCOUNT_BYTES_MAX, ACCOUNT_CHANGES_MAX, AccountChange};
 use crate::change::CHANGES_MAX;
 use crate::command::{Command, Entry, PULLS_MAX, Rejection, TAGS_MAX};
+use crate::shared_blob::{RETIRED_MAX, SharedChange};
 
 /// The maximum length of a record: a manifest of 4 MiB, what was parsed from it (which is shorter), and tags.
 pub const ENTRY_BYTES_MAX: usize = 9 << 20;
@@ -26,7 +28,8 @@ pub const ENTRY_BYTES_MAX: usize = 9 << 20;
 /// included.
 #[must_use]
 pub fn encode(time_ms: u64, command: &Command) -> Vec<u8> {
-    v5::encode(time_ms, command)
+    v6::encode(time_ms, command)
+        .or_else(|| v5::encode(time_ms, command))
         .or_else(|| v4::encode(time_ms, command))
         .or_else(|| v3::encode(time_ms, command))
         .or_else(|| v2::encode(time_ms, command))
@@ -45,6 +48,7 @@ pub fn decode(index: u64, bytes: &[u8]) -> Result<Entry, RecordError> {
         v3::VERSION => v3::decode(rest),
         v4::VERSION => v4::decode(rest),
         v5::VERSION => v5::decode(rest),
+        v6::VERSION => v6::decode(rest),
         version => Err(RecordError::Version(version)),
     }?;
     Ok(Entry { index, time_ms, command })
@@ -64,6 +68,9 @@ pub fn check_limits(command: &Command) -> Result<(), Rejection> {
             return Err(Rejection::TooLarge { limit: "1,000 pulls at once" });
         }
         Command::ChangeAccounts { changes } => return check_accounts(changes),
+        Command::ChangeShared(SharedChange::Retire { objects, .. }) if objects.len() > RETIRED_MAX => {
+            return Err(Rejection::TooLarge { limit: "1,000 objects at once" });
+        }
         _ => return Ok(()),
     };
     if put.tags.len() > TAGS_MAX {

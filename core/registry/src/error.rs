@@ -181,6 +181,7 @@ impl From<Rejection> for Error {
             )),
             // Only changes of accounts get this rejection, and they are retried.
             Rejection::AccountChanged { .. } => Self::Unavailable(rejection.to_string()),
+            Rejection::NotStored => Self::Unavailable(rejection.to_string()),
             Rejection::TooLarge { limit } => {
                 Self::ManifestInvalid(format!("the request exceeds a limit: {limit}"))
             }

@@ -29,8 +29,8 @@ pub(crate) struct Versions {
 impl Versions {
     /// This release.
     pub(crate) const OWN: Self = Self {
-        records: record::v5::VERSION,
         messages: 4,
+        records: record::v6::VERSION,
         settings: dockless_rest::settings::LEVEL,
         volumes: 1,
     };

@@ -14,6 +14,7 @@ use crate::command::{Command, PutManifest, TagCondition};
 use crate::conformance::sample::{
     delete, delete_tag, digest, link, manifest, mount, repository, set_tag, tag, unlink,
 };
+use crate::shared_blob::SharedChange;
 
 /// A command with a value in each field.
 fn full_put() -> PutManifest {
@@ -127,7 +128,7 @@ fn invalid_records_are_rejected() {
     let mut longer = written;
     longer.push(0);
     assert_eq!(decode(1, &longer), Err(RecordError::Invalid("end")));
-    assert_eq!(decode(1, &[6, 1]), Err(RecordError::Version(6)));
+    assert_eq!(decode(1, &[99, 1]), Err(RecordError::Version(99)));
     assert_eq!(decode(1, &[v1::VERSION, 99, 0]), Err(RecordError::Invalid("kind")));
     let text =
         |name: &str| [&[1, 2, 0, u8::try_from(name.len()).unwrap()], name.as_bytes(), &[1, b'a']].concat();
@@ -262,4 +263,22 @@ fn the_format_of_account_records_has_not_changed() {
     assert_eq!(check_limits(&Command::ChangeAccounts { changes: vec![change(None, Some(&long))] }), Ok(()));
     let longer = change(None, Some(&(long + "x")));
     assert!(check_limits(&Command::ChangeAccounts { changes: vec![longer] }).is_err());
+}
+
+/// The commands for a shared bucket, which have their own version.
+#[test]
+fn the_format_of_shared_bucket_records_has_not_changed() {
+    let x = || digest("x");
+    for (change, expected) in [
+        (SharedChange::Claim { digest: x(), size: 3, generation: 7, replaces: Some(5) }, "01ac0202X03070105"),
+        (SharedChange::Confirm { digest: x(), generation: 7, keeps_claim: true }, "02ac0202X0701"),
+        (SharedChange::Link { repository: repository("a"), digest: x(), size: 3 }, "03ac02016102X03"),
+        (SharedChange::Retire { objects: vec![(x(), 7)], claimed_until_ms: 9 }, "04ac020102X0709"),
+        (SharedChange::Discard { digest: x(), generation: 7 }, "05ac0202X07"),
+    ] {
+        let command = Command::ChangeShared(change);
+        let written = encode(300, &command);
+        assert_eq!(hex(&written), format!("06{}", expected.replace('X', x().hex())), "{command:?}");
+        assert_eq!(decode(9, &written).map(|entry| entry.command), Ok(command));
+    }
 }

@@ -83,6 +83,7 @@ pub(super) fn encode(time_ms: u64, command: &Command) -> Vec<u8> {
         | Command::DropCopy { .. }
         | Command::DropBlobCopy { .. }
         | Command::NotePulls { .. }
+        | Command::ChangeShared(_)
         | Command::ChangeAccounts { .. } => {}
     }
     writer.finish()
@@ -108,6 +109,7 @@ const fn kind(command: &Command) -> u8 {
         | Command::DropCopy { .. }
         | Command::DropBlobCopy { .. }
         | Command::NotePulls { .. }
+        | Command::ChangeShared(_)
         | Command::ChangeAccounts { .. } => 0,
     }
 }

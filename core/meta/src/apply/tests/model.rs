@@ -56,6 +56,7 @@ impl Model {
             | Command::NotePulls { .. } => {
                 unreachable!("see the tests of the unused")
             }
+            Command::ChangeShared(_) => unreachable!("see the tests of the shared bucket"),
             Command::ChangeAccounts { .. } => unreachable!("accounts have nothing to do with content"),
             Command::ForgetBlob { digest } => {
                 self.orphans.remove(&digest);

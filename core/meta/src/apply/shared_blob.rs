@@ -1,0 +1,72 @@
+//! Commands on the blobs of a shared bucket.
+
+use dockless_oci::digest::Digest;
+
+use super::{Outcome, blob};
+use crate::command::Rejection;
+use crate::rows::key;
+use crate::shared_blob::{SharedBlob, SharedChange};
+use crate::tables::{Table, TableError, TableWrite};
+
+/// `ChangeShared`.
+pub(super) fn change(
+    tables: &mut dyn TableWrite,
+    change: &SharedChange,
+    time_ms: u64,
+) -> Result<Outcome, TableError> {
+    // 0 stands for no claim.
+    let claimed_ms = time_ms.max(1);
+    match change {
+        SharedChange::Claim { digest, size, generation, replaces } => {
+            let kept = SharedBlob::find(tables, digest)?.filter(|row| Some(row.generation) != *replaces);
+            let new = SharedBlob { generation: *generation, size: *size, is_stored: false, claimed_ms };
+            put(tables, digest, SharedBlob { claimed_ms, ..kept.unwrap_or(new) })?;
+        }
+        SharedChange::Confirm { digest, generation, keeps_claim } => {
+            let Some(row) = of_generation(tables, digest, *generation)? else {
+                return Ok(Err(Rejection::NotStored));
+            };
+            let claimed_ms = if *keeps_claim { claimed_ms } else { 0 };
+            put(tables, digest, SharedBlob { is_stored: true, claimed_ms, ..row })?;
+        }
+        SharedChange::Link { repository, digest, size } => {
+            let Some(row) = SharedBlob::find(tables, digest)?.filter(|row| row.is_stored) else {
+                return Ok(Err(Rejection::NotStored));
+            };
+            let outcome = blob::link(tables, repository, digest, *size, None, time_ms)?;
+            if outcome.is_ok() {
+                put(tables, digest, SharedBlob { claimed_ms: 0, ..row })?;
+            }
+            return Ok(outcome);
+        }
+        SharedChange::Retire { objects, claimed_until_ms } => {
+            for (digest, generation) in objects {
+                let row = of_generation(tables, digest, *generation)?;
+                if row.is_some_and(|row| row.claimed_ms <= *claimed_until_ms)
+                    && tables.get(Table::Blobs, &key::of_digest(digest))?.is_none()
+                {
+                    tables.delete(Table::Accounts, SharedBlob::key(digest).as_bytes())?;
+                }
+            }
+        }
+        SharedChange::Discard { digest, generation } => {
+            if of_generation(tables, digest, *generation)?.is_some() {
+                tables.delete(Table::Accounts, SharedBlob::key(digest).as_bytes())?;
+            }
+        }
+    }
+    Ok(Ok(Vec::new()))
+}
+
+fn of_generation(
+    tables: &dyn TableWrite,
+    digest: &Digest,
+    generation: u64,
+) -> Result<Option<SharedBlob>, TableError> {
+    Ok(SharedBlob::find(tables, digest)?.filter(|row| row.generation == generation))
+}
+
+/// Leaves the revision of the accounts as it is, so that a push does not make every member read them again.
+fn put(tables: &mut dyn TableWrite, digest: &Digest, row: SharedBlob) -> Result<(), TableError> {
+    tables.put(Table::Accounts, SharedBlob::key(digest).as_bytes(), row.encode().as_bytes())
+}

@@ -1,0 +1,129 @@
+//! Blobs in a bucket that the members of a cluster share: which object holds each of them (ADR 22).
+//!
+//! The name of an object has a random generation. A generation that has left the ledger never returns, so its object may
+//! be deleted at any later time. The rows are in the table of accounts, which every snapshot has.
+
+use dockless_oci::digest::Digest;
+use dockless_oci::name::RepositoryName;
+
+use crate::record::RecordError;
+use crate::tables::{Table, TableError, TableRead};
+use crate::{LedgerError, View};
+
+/// The maximum number of objects in one [`SharedChange::Retire`]: about 40 KiB of journal.
+pub const RETIRED_MAX: usize = 1_000;
+
+/// Sorts after the rows that are read as accounts.
+const ROWS: &str = "~bucket/blobs/";
+
+/// The object that holds a blob, or is about to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SharedBlob {
+    /// Part of the object's name.
+    pub generation: u64,
+    /// The size of the blob in bytes.
+    pub size: u64,
+    /// Whether the bucket has confirmed the object.
+    pub is_stored: bool,
+    /// When a push last announced that it will link the blob, in milliseconds since 1970; 0 once it has.
+    pub claimed_ms: u64,
+}
+
+/// A change of the blobs in a shared bucket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SharedChange {
+    /// Announce a push. A blob without an object gets `generation`; otherwise it keeps its own.
+    Claim {
+        /// The blob.
+        digest: Digest,
+        /// Its size in bytes.
+        size: u64,
+        /// A random number that no other command proposes.
+        generation: u64,
+        /// A generation whose object was found missing, and which the blob gives up if it still has it.
+        replaces: Option<u64>,
+    },
+    /// Record that the bucket has an object. Refused if the blob no longer has this generation.
+    Confirm {
+        /// The blob.
+        digest: Digest,
+        /// The generation that was uploaded.
+        generation: u64,
+        /// False if no link will follow, because the blob was only moved.
+        keeps_claim: bool,
+    },
+    /// As [`Command::LinkBlob`](crate::Command::LinkBlob), but refused unless the blob is stored. Ends the claim.
+    Link {
+        /// The repository.
+        repository: RepositoryName,
+        /// The blob.
+        digest: Digest,
+        /// Its size in bytes.
+        size: u64,
+    },
+    /// Give up those of these generations whose blobs have no link and no later claim.
+    Retire {
+        /// At most [`RETIRED_MAX`] blobs with their generations.
+        objects: Vec<(Digest, u64)>,
+        /// Claims up to this time count as abandoned, in milliseconds since 1970.
+        claimed_until_ms: u64,
+    },
+    /// Give up a generation whose object is damaged, even if the blob is linked.
+    Discard {
+        /// The blob.
+        digest: Digest,
+        /// The generation.
+        generation: u64,
+    },
+}
+
+impl SharedBlob {
+    pub(crate) fn key(digest: &Digest) -> String {
+        format!("{ROWS}{digest}")
+    }
+
+    pub(crate) fn find(tables: &dyn TableRead, digest: &Digest) -> Result<Option<Self>, TableError> {
+        let value = tables.get(Table::Accounts, Self::key(digest).as_bytes())?;
+        Ok(value.map(|value| Self::decode(&String::from_utf8_lossy(&value))).transpose()?)
+    }
+
+    pub(crate) fn encode(self) -> String {
+        format!("{} {} {} {}", self.generation, self.size, u8::from(self.is_stored), self.claimed_ms)
+    }
+
+    fn decode(text: &str) -> Result<Self, RecordError> {
+        match text.split(' ').map(str::parse).collect::<Result<Vec<u64>, _>>().as_deref() {
+            Ok(&[generation, size, stored, claimed_ms]) => {
+                Ok(Self { generation, size, is_stored: stored == 1, claimed_ms })
+            }
+            _ => Err(RecordError::Invalid("row of a shared blob")),
+        }
+    }
+}
+
+impl View {
+    /// The object of a blob in the shared bucket.
+    ///
+    /// # Errors
+    /// See [`View`].
+    pub fn shared_blob(&self, digest: &Digest) -> Result<Option<SharedBlob>, LedgerError> {
+        Ok(SharedBlob::find(self.tables(), digest)?)
+    }
+
+    /// The blobs that have an object in the shared bucket.
+    ///
+    /// # Errors
+    /// See [`View`].
+    pub fn shared_blobs(
+        &self,
+        after: Option<&Digest>,
+        limit: usize,
+    ) -> Result<Vec<(Digest, SharedBlob)>, LedgerError> {
+        let read = |(key, value): (String, String)| -> Result<_, TableError> {
+            let digest = Digest::parse(&key[ROWS.len()..]).map_err(|_| RecordError::Invalid("digest"))?;
+            Ok((digest, SharedBlob::decode(&value)?))
+        };
+        let rows = self.accounts(ROWS, after.map(SharedBlob::key).as_deref(), limit)?;
+        Ok(rows.into_iter().map(read).collect::<Result<_, _>>()?)
+    }
+}
