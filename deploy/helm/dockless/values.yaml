@@ -52,6 +52,16 @@ persistence:
   size: 50Gi              # after a change, the notes of the upgrade have the command that grows the claims
   storageClass: ""        # if empty: the default one
 
+# A bucket of Amazon S3 or a compatible service, in which all servers keep each blob once. Their disks then hold only
+# metadata and running uploads. For Azure and Google, use `config`.
+bucket:
+  name: ""                # no bucket if empty
+  endpoint: ""            # such as https://s3.eu-central-1.amazonaws.com
+  region: us-east-1
+  sharedPrefix: cluster   # another one for each release
+  existingSecret: ""      # with the keys `accessKeyId` and `secretAccessKey`. If empty, give a role in `config` or `env`
+  redirect: false         # send clients to signed addresses of the bucket
+
 # Further settings: the content of a configuration file, without `[cluster]`.
 config: ""
 

@@ -80,6 +80,22 @@ spec:
               valueFrom: { secretKeyRef: { name: {{ include "dockless.tokenSecret" . }}, key: token } }
             - name: DOCKLESS_CLUSTER_AGENT_TOKEN
               valueFrom: { secretKeyRef: { name: {{ include "dockless.agentSecret" . }}, key: token } }
+            {{- with .Values.bucket }}
+            {{- if .name }}
+            - { name: DOCKLESS_STORAGE_DRIVER, value: s3 }
+            - { name: DOCKLESS_STORAGE_REDIRECT, value: {{ .redirect | quote }} }
+            - { name: DOCKLESS_STORAGE_S3_BUCKET, value: {{ .name | quote }} }
+            - { name: DOCKLESS_STORAGE_S3_ENDPOINT, value: {{ .endpoint | quote }} }
+            - { name: DOCKLESS_STORAGE_S3_REGION, value: {{ .region | quote }} }
+            - { name: DOCKLESS_STORAGE_S3_SHARED_PREFIX, value: {{ .sharedPrefix | quote }} }
+            {{- with .existingSecret }}
+            - name: DOCKLESS_STORAGE_S3_ACCESS_KEY_ID
+              valueFrom: { secretKeyRef: { name: {{ . | quote }}, key: accessKeyId } }
+            - name: DOCKLESS_STORAGE_S3_SECRET_ACCESS_KEY
+              valueFrom: { secretKeyRef: { name: {{ . | quote }}, key: secretAccessKey } }
+            {{- end }}
+            {{- end }}
+            {{- end }}
             {{- if .Values.config }}
             - { name: DOCKLESS_CONFIG, value: /etc/dockless/settings/dockless.toml }
             {{- end }}

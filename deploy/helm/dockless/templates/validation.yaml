@@ -25,3 +25,11 @@
 {{- if and .Values.csi.enabled (ne (include "dockless.podSecurity" .) "privileged") }}
 {{- fail "the CSI driver is privileged, which Pod Security forbids here: install it as a second release in a privileged namespace" }}
 {{- end }}
+{{- with .Values.bucket }}
+{{- if and .name (not (regexMatch "^https?://" .endpoint)) }}
+{{- fail "bucket.name needs bucket.endpoint: the address of the service, such as https://s3.eu-central-1.amazonaws.com" }}
+{{- end }}
+{{- if and (not .name) (or .endpoint .existingSecret .redirect) }}
+{{- fail "the values below bucket need bucket.name" }}
+{{- end }}
+{{- end }}
