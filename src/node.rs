@@ -8,6 +8,7 @@ pub(crate) mod agent;
 mod audit;
 mod bind;
 mod blobs;
+mod bucket;
 mod certificates;
 mod cluster;
 mod comparison;
@@ -296,12 +297,16 @@ async fn open_registry(
     let load = move || rules.iter().map(|rule| rule.load(&within)).collect::<Result<Vec<_>, Failure>>();
     let decryption =
         runtime.blocking("read keys", load).await.map_err(failed("cannot read the keys"))??.concat();
-    let blobs = blobs::open(runtime, settings, directory);
+    let blobs = blobs::open_disk(runtime, settings, directory);
     let (cluster, blobs) = tokio::join!(cluster::open(runtime, settings, directory), blobs);
     let cluster = cluster?;
     let ledger = swarm.ledger(cluster.ledger());
     let opened = settings::Opened::new(context, &*ledger, access, unsaved_key, via).await?;
-    let own_blobs = blobs?;
+    let blobs = Box::pin(blobs::open(runtime, settings, directory, blobs?, cluster.ledger())).await?;
+    if let Some(bucket) = &blobs.bucket {
+        bucket::start(context, bucket, &cluster);
+    }
+    let own_blobs = blobs.store;
     swarm.share_uploads(own_blobs.clone());
     let blobs =
         SharedUploads::new(own_blobs.clone(), runtime.clock.clone(), vec![cluster.clone(), swarm.clone()]);

@@ -9,6 +9,8 @@ mod arm64;
 #[cfg(test)]
 mod bad_input;
 #[cfg(test)]
+mod bucket;
+#[cfg(test)]
 mod cli;
 #[cfg(test)]
 mod cluster;

@@ -7,14 +7,16 @@ use std::sync::Arc;
 use clap::Args;
 use dockless_backup::backup::{Copied, LeftOut, Origin, destination};
 use dockless_registry::BACKUP_JOB;
+use dockless_registry::gc::uses::mark_uses_unknown;
 use dockless_rest::storage::{BackupSnapshot, BackupVolumes};
-use dockless_runtime::disk::{RealDisk, remove_tree};
+use dockless_runtime::disk::{RealDisk, remove_tree, rename_durable};
 use dockless_runtime::{Disk, Runtime};
 use dockless_store::DataDirectory;
 
 use super::NodeArgs;
 use super::admin_client::{AdminClient, NoArguments};
 use super::progress::Progress;
+use crate::config::units::Period;
 use crate::failure::Failure;
 use crate::output;
 
@@ -25,7 +27,8 @@ The node keeps serving; the backup is a snapshot from the start of the command.
 It has every image and volume, the node's keys and its swarm membership, but no
 htpasswd or configuration file. DIR must be empty or hold a backup of the same
 node. A second backup verifies the blobs in DIR, copies what is new or damaged,
-and then removes what was deleted.
+and then removes what was deleted. Blobs that are in a bucket stay there: the
+backup is then restored for a node with the same bucket.
 
 A blob or volume that is damaged on the node is reported and skipped. The command then
 exits with 1, and DIR keeps its previous state beside the new one.")]
@@ -45,11 +48,24 @@ pub(crate) struct Backup {
 #[command(after_help = "\
 The target must hold no data yet: give a new data directory with --data, and
 start a node there afterwards. Each blob or volume that the backup lacks is named,
-the rest is restored, and the command exits with 1.")]
+the rest is restored, and the command exits with 1.
+
+--from-bucket needs no backup: it takes the metadata that the registry has saved
+into the bucket of the configuration. Nodes of that registry that still run can no
+longer change the bucket afterwards.
+
+Example:
+  dockless restore --from-bucket --config dockless.toml --data /var/lib/dockless")]
 pub(crate) struct Restore {
     /// The directory that `dockless backup` wrote
-    #[arg(value_name = "DIR")]
-    from: PathBuf,
+    #[arg(value_name = "DIR", required_unless_present = "from_bucket")]
+    from: Option<PathBuf>,
+    /// Recover a registry that has lost its disks from its bucket
+    #[arg(long, conflicts_with_all = ["from", "previous"])]
+    from_bucket: bool,
+    /// With --from-bucket: take the newest state that is at least this old, such as 2d
+    #[arg(long, value_name = "TIME", conflicts_with = "from")]
+    older_than: Option<Period>,
     /// Restore the last complete state, if later backups skipped damaged blobs or volumes
     #[arg(long)]
     previous: bool,
@@ -75,6 +91,10 @@ fn report(copied: &Copied, place: &Path, json: bool, hint: &str) -> Result<(), F
             }
         };
         output::line(&format!("{} holds {bytes} in {blobs}{volumes}, {new} of it new", place.display()))?;
+        if copied.blobs_in_bucket > 0 {
+            let blobs = output::count(copied.blobs_in_bucket, "blob");
+            output::line(&format!("not copied: {blobs} in the bucket, which a restored node needs too"))?;
+        }
     }
     if copied.left_out.is_empty() {
         return Ok(());
@@ -92,14 +112,17 @@ impl Backup {
         let (disk, data) = (&RealDisk, self.node.data()?);
         let mut client = AdminClient::connect(&data).await?;
         client.wait_for_jobs();
-        let BackupSnapshot { directory, snapshot, volumes } =
+        let BackupSnapshot { directory, snapshot, has_bucket, volumes } =
             super::jobs::follow(&self.node, BACKUP_JOB, client.post("backup", &NoArguments {})).await?;
         let mut _held = None;
         if let Some(volumes) = &volumes {
             let held = dockless_volume::backup::hold_frozen(&Runtime::real(), &volumes.directory).await;
             _held = Some(held.map_err(|error| Failure::failed(error.to_string()))?);
         }
-        let origin = Origin::new(disk, &data, &directory, snapshot);
+        let mut origin = Origin::new(disk, &data, &directory, snapshot);
+        if let Ok(origin) = &mut origin {
+            origin.has_bucket = has_bucket;
+        }
         // An error is ignored, because the snapshot is small and the next backup replaces it.
         let _left_behind = remove_tree(disk, &directory);
         let done = origin.map_err(Failure::from).and_then(|origin| self.copy(origin, volumes.as_ref()));
@@ -129,19 +152,68 @@ impl Backup {
 impl Restore {
     /// Makes the data directory of a new node.
     pub(crate) fn run(&self) -> Result<(), Failure> {
-        let disk = &RealDisk;
-        let origin = Origin::of_backup(disk, &self.from, self.previous)?;
-        let data = self.node.data()?;
-        if ["ledger", "raft"].iter().any(|name| disk.stat(&data.join(name)).is_ok()) {
-            return Err(Failure::failed(format!("`{}` already contains the data of a node", data.display()))
-                .hint("name a new directory with --data, or move the old one away"));
-        }
-        let to = DataDirectory::open(disk, &data).map_err(|error| Failure::failed(error.to_string()))?;
+        let Some(from) = &self.from else { return super::block_on(self.recover()) };
+        let origin = Origin::of_backup(&RealDisk, from, self.previous)?;
+        let to = self.open_target()?;
+        let data = to.path().to_owned();
         let progress = Progress::of(origin.blobs.values().sum());
         let copied =
             origin.copy(&(Arc::new(RealDisk) as Arc<dyn Disk>), &to, false, move |bytes| progress.add(bytes));
         let hint = "start the node, and push the images with these blobs again; after an incomplete backup, \
                     --previous restores the last complete state into another directory";
         report(&copied.map_err(not_written(&data))?, &data, self.node.json, hint)
+    }
+
+    /// Locks the data directory, which must not have a node yet.
+    fn open_target(&self) -> Result<DataDirectory, Failure> {
+        let (disk, data) = (&RealDisk, self.node.data()?);
+        if ["ledger", "raft"].iter().any(|name| disk.stat(&data.join(name)).is_ok()) {
+            return Err(Failure::failed(format!("`{}` already contains the data of a node", data.display()))
+                .hint("name a new directory with --data, or move the old one away"));
+        }
+        DataDirectory::open(disk, &data).map_err(|error| Failure::failed(error.to_string()))
+    }
+
+    /// Makes it from the metadata in the bucket.
+    async fn recover(&self) -> Result<(), Failure> {
+        let (runtime, disk) = (Runtime::real(), &RealDisk);
+        let (settings, _) = super::load(self.node.config.clone(), toml::Table::new())?;
+        let Some(bucket) = settings.buckets(disk)?.pop().filter(|bucket| !bucket.leaving) else {
+            return Err(Failure::usage("the configuration names no bucket in `storage.driver`")
+                .hint("give the configuration of the lost registry with --config"));
+        };
+        let to = self.open_target()?;
+        let (data, now_ms) = (to.path(), runtime.clock.unix_ms());
+        let until_ms = self.older_than.map(|age| now_ms.saturating_sub(age.0.as_millis() as u64));
+        // It becomes the ledger last, so that an interrupted recovery can be repeated.
+        let unfinished = data.join("ledger.new");
+        remove_tree(disk, &unfinished).map_err(not_written(data))?;
+        let recovered = Box::pin(dockless_store::recover(&runtime, &bucket, until_ms, &unfinished)).await;
+        let recovered = recovered.map_err(|error| {
+            let _left_behind = remove_tree(disk, &unfinished);
+            Failure::failed(format!("cannot recover from the bucket: {error}"))
+                .hint("the configuration must have the bucket and the prefix of the lost registry")
+        })?;
+        mark_uses_unknown(disk, data).map_err(not_written(data))?;
+        rename_durable(disk, &unfinished, &to.ledger()).map_err(not_written(data))?;
+        if self.node.json {
+            output::json(&recovered)?;
+        } else {
+            let age = output::elapsed(now_ms.saturating_sub(recovered.saved_ms) / 1_000);
+            let (blobs, bytes) = (output::count(recovered.blobs, "blob"), output::size(recovered.bytes));
+            output::line(&format!(
+                "{} has the state of {age} ago; the bucket holds {bytes} in {blobs}",
+                data.display()
+            ))?;
+        }
+        if recovered.missing_blobs == 0 {
+            return Ok(());
+        }
+        for digest in &recovered.missing {
+            output::note(&format!("{digest}: not in the bucket"));
+        }
+        let count = output::count(recovered.missing_blobs, "blob");
+        Err(Failure::failed(format!("the bucket lacks {count}; everything else was recovered"))
+            .hint("start the node, and push the images with these blobs again, or delete them"))
     }
 }

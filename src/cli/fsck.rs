@@ -149,7 +149,9 @@ impl Fsck {
 
     /// Checks a backup without opening its ledger, which would turn it into the directory of a node.
     fn check_backup(&self, disk: &dyn Disk, directory: &DataDirectory) -> Result<(), Failure> {
-        let blobs = Origin::of_backup(disk, directory.path(), false)?.blobs;
+        let mut origin = Origin::of_backup(disk, directory.path(), false)?;
+        let mut blobs = std::mem::take(&mut origin.blobs);
+        blobs.retain(|digest, _| !origin.is_in_bucket(disk, digest));
         let bytes = blobs.values().sum();
         let mut report = Report { blobs: blobs.len() as u64, bytes, findings: Vec::new(), repaired: false };
         let progress = Progress::of(bytes);

@@ -5,6 +5,7 @@ mod google;
 mod s3;
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use dockless_runtime::disk::Disk;
 use dockless_store::BucketSettings;
@@ -38,6 +39,11 @@ pub(crate) enum Driver {
 /// The prefix of all object names.
 const PREFIX: &str = "dockless";
 
+/// The default of `storage.save_metadata_every`: the pushes that the loss of all disks can cost.
+pub(super) const SAVED_EVERY: Duration = Duration::from_secs(5 * 60);
+
+const SAVED_EVERY_MIN: Duration = Duration::from_secs(1);
+
 /// Refuses sections that are not complete, and a driver without its section.
 pub(super) fn check(storage: &Storage) -> Result<(), ConfigError> {
     let sections = [
@@ -55,6 +61,12 @@ pub(super) fn check(storage: &Storage) -> Result<(), ConfigError> {
     ];
     if let Some((_, text, _)) = sections.iter().find(|(driver, _, set)| *driver == storage.driver && !set) {
         return contradiction(text);
+    }
+    if storage.redirect && storage.driver == Driver::Filesystem {
+        return contradiction("`storage.redirect` needs a bucket; set `storage.driver`");
+    }
+    if storage.save_metadata_every.0.is_some_and(|every| every < SAVED_EVERY_MIN) {
+        return contradiction("`storage.save_metadata_every` must be at least `1s`, or `never`");
     }
     storage.s3.check()?;
     storage.azure.check()?;
@@ -74,7 +86,8 @@ impl Settings {
             (Driver::Azure, azure.read(disk)?),
             (Driver::Google, google.read(disk)?),
         ] {
-            buckets.extend(bucket.map(|bucket| BucketSettings { leaving: of != *driver, ..bucket }));
+            let (leaving, redirects) = (of != *driver, of == *driver && self.storage.redirect);
+            buckets.extend(bucket.map(|bucket| BucketSettings { leaving, redirects, ..bucket }));
         }
         buckets.sort_by_key(|bucket| !bucket.leaving);
         Ok(buckets)
@@ -83,6 +96,16 @@ impl Settings {
 
 fn contradiction<T>(text: &str) -> Result<T, ConfigError> {
     Err(ConfigError::Contradiction(text.to_owned()))
+}
+
+/// Refuses a shared prefix that is the node's own.
+fn check_prefixes(section: &str, own: &str, shared: Option<&str>) -> Result<(), ConfigError> {
+    if shared.is_some_and(|shared| shared.trim_matches('/') == own.trim_matches('/')) {
+        return contradiction(&format!(
+            "`{section}.shared_prefix` must differ from `{section}.prefix`, which is `{own}`; write for example `cluster`"
+        ));
+    }
+    Ok(())
 }
 
 /// Refuses an endpoint that is not a URL.
@@ -152,6 +175,10 @@ mod tests {
         assert!(refusal(s3).contains("secret_access_key"));
         check(&parse(&format!("{s3}secret_access_key = 's'"))).unwrap();
         assert!(refusal(&s3.replace("http://", "")).contains("endpoint"));
+        let shared = |prefix: &str| format!("{s3}secret_access_key = 's'\nshared_prefix = '{prefix}'");
+        check(&parse(&shared("cluster"))).unwrap();
+        assert!(refusal(&shared("dockless/")).contains("must differ"));
+        assert!(refusal("storage.redirect = true").contains("needs a bucket"));
         let role = s3.replace("access_key_id", "role_arn");
         assert!(refusal(&role).contains("web_identity_token_file"));
         let role = format!("{role}web_identity_token_file = '/t'\n");

@@ -341,6 +341,12 @@ pub(crate) struct Storage {
     pub(crate) azure: bucket::Azure,
     /// The bucket for the driver `google`.
     pub(crate) google: bucket::Google,
+    /// Answer the download of a blob with a signed address of the bucket that is valid for five minutes. Clients must reach
+    /// the bucket's `endpoint`, and the node cannot verify what they get there.
+    pub(crate) redirect: bool,
+    /// How often tags, manifests, accounts and settings are saved into the bucket, if they have changed, for `dockless restore
+    /// --from-bucket`; `never` disables it.
+    pub(crate) save_metadata_every: PeriodOrNever,
     /// Pushes leave this much of the data directory's disk free, caches twice as much, and volumes half of it. Pulls and
     /// deletes always work. If not set: `limits.disk_free_min`, its older name.
     pub(crate) reserve: Option<Size>,
@@ -534,6 +540,8 @@ impl Default for Storage {
             s3: bucket::S3::default(),
             azure: bucket::Azure::default(),
             google: bucket::Google::default(),
+            redirect: false,
+            save_metadata_every: PeriodOrNever(Some(bucket::SAVED_EVERY)),
             reserve: None,
             quotas: Vec::new(),
             scrub_every,

@@ -16,7 +16,7 @@ use futures_util::{StreamExt as _, stream};
 
 use crate::inside::sandbox::tools;
 use crate::inside::tool::contains_all;
-use crate::inside::{Daemon, Flavour, Layout, Node, Sandbox};
+use crate::inside::{Containerd, Daemon, Dockerd, Flavour, Layout, Node, Sandbox};
 use crate::objects::{KEY, Objects, aws};
 
 /// Cases that run at the same time: they mostly wait for the disk and the server.
@@ -45,6 +45,8 @@ impl Cloud {
             endpoint: self.endpoint.clone(),
             bucket: "images".to_owned(),
             prefix: prefix.to_owned(),
+            shared_prefix: None,
+            redirects: false,
             leaving: false,
             ca: None,
         }
@@ -216,4 +218,22 @@ fn a_wrong_key_or_bucket_is_named_at_the_start() {
         }
     };
     tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap().block_on(run);
+}
+
+#[test]
+fn docker_and_containerd_follow_redirects_to_the_bucket() {
+    let (sandbox, objects) = (Sandbox::new(), Objects::start());
+    objects.aws(&sandbox).words("s3 mb s3://images").ok();
+    let section = amazon(objects.endpoint(), None).section;
+    let text = format!("[storage]\ndriver = 's3'\nredirect = true\n{section}shared_prefix = 'all'\n");
+    let config = sandbox.write("redirect.toml", &text).display().to_string();
+    let node = Node::with(&Options { arguments: vec!["--config".to_owned(), config], ..Options::default() });
+    let mut layout = Layout::new(sandbox.path("layout"));
+    let stored = layout.runnable("v1", Flavour::Oci, 1);
+    node.push("app", "v1", &layout, &stored);
+    let image = node.image("app:v1");
+    Dockerd::start(&sandbox, None).docker(&sandbox).words("pull").arg(&image).ok();
+    Containerd::start(&sandbox).ctr(&sandbox).words("images pull --plain-http").arg(&image).ok();
+    let metrics = String::from_utf8_lossy(&node.get("/metrics").body).into_owned();
+    assert!(metrics.contains("\"307\""), "{metrics}");
 }

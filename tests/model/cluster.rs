@@ -2,10 +2,13 @@
 
 use std::path::Path;
 
+use dockless_runtime::simulation::Random;
 use dockless_store::blob_path;
 use dockless_testkit::{Content, Process, tier};
 
 use super::{Mode, Model, eventually};
+use crate::bucket::service::Bucket;
+use crate::bucket::{recover, saved};
 use crate::cluster::machine::{Machine, form, free_address, settle, start_all};
 
 #[derive(Clone, Copy, Debug)]
@@ -39,12 +42,8 @@ struct Cluster {
     machines: Vec<Machine>,
     /// Drawn without replacement, so that even a short run has every action.
     actions: Vec<Action>,
-}
-
-fn machine(model: &Model) -> Machine {
-    let mut machine = Machine::new();
-    machine.options.arguments = model.arguments();
-    machine
+    /// The bucket that all members share; without one, each has the blobs on its disk.
+    bucket: Option<Bucket>,
 }
 
 /// Repeats a command that is refused during an election.
@@ -57,9 +56,42 @@ async fn insist(machine: &Machine, arguments: &[&str]) {
 }
 
 impl Cluster {
+    async fn new(model: &Model, bucket: Option<Bucket>) -> Self {
+        let mut cluster = Self { machines: Vec::new(), actions: Vec::new(), bucket };
+        cluster.machines = (0..3).map(|_| cluster.machine(model)).collect();
+        form(&mut cluster.machines).await;
+        cluster
+    }
+
+    fn machine(&self, model: &Model) -> Machine {
+        let mut machine = Machine::new();
+        machine.options.arguments = model.arguments();
+        if let Some(bucket) = &self.bucket {
+            machine.options.environment =
+                bucket.settings(&[("S3_SHARED_PREFIX", "all"), ("SAVE_METADATA_EVERY", "1s")]);
+        }
+        machine
+    }
+
+    /// Replaces the cluster by one node with its state: from the bucket if there is one, or from a backup.
+    async fn restore(&mut self, model: &mut Model) {
+        let mut machine = self.machine(model);
+        if let Some(bucket) = &self.bucket {
+            saved(&self.machines, bucket).await;
+            self.machines.clear();
+            recover(&machine).expect(0);
+        } else {
+            settle(&self.machines).await;
+            let name = format!("backup-{}", model.steps.len());
+            model.back_up(self.nodes()[0], &name);
+            machine.directory = model.restore(&name);
+        }
+        self.machines = vec![machine];
+    }
+
     fn grow_to(&mut self, count: usize, model: &mut Model) {
         while self.machines.len() < count {
-            let mut joiner = machine(model);
+            let mut joiner = self.machine(model);
             joiner.start();
             joiner.join(model.random.pick(&self.machines));
             self.machines.push(joiner);
@@ -125,10 +157,7 @@ impl Mode for Cluster {
                 self.machines[0].run(&["cluster", "recover"]).expect(0);
             }
             Action::BackUpAndRestore => {
-                settle(&self.machines).await;
-                let name = format!("backup-{}", model.steps.len());
-                model.back_up(self.nodes()[0], &name);
-                self.machines = vec![Machine { directory: model.restore(&name), ..machine(model) }];
+                self.restore(model).await;
                 form(&mut self.machines).await;
             }
         }
@@ -137,6 +166,20 @@ impl Mode for Cluster {
     }
 
     async fn check_replicas(&self, model: &Model) {
+        if let Some(bucket) = &self.bucket {
+            bucket.repeat_deletions();
+            for image in &model.images {
+                for blob in image.blobs() {
+                    let objects = bucket.keys(&format!(
+                        "all/blobs/sha256/{}/{}",
+                        &blob.digest.hex()[..2],
+                        blob.digest.hex()
+                    ));
+                    assert_eq!(objects.len(), 1, "{} of {image}: {objects:?}", blob.digest);
+                }
+            }
+            return settle(&self.machines).await;
+        }
         let check_claims = || {
             for status in
                 self.machines.iter().map(Machine::status).filter(|status| status["writable"] == true)
@@ -172,9 +215,18 @@ fn has_file(data: &Path, blob: &Content) -> bool {
 async fn a_cluster_loses_no_image() {
     for seed in tier::seeds(1, 6) {
         let mut model = Model::new(seed);
-        let mut cluster =
-            Cluster { machines: (0..3).map(|_| machine(&model)).collect(), actions: Vec::new() };
-        form(&mut cluster.machines).await;
+        let mut cluster = Cluster::new(&model, None).await;
+        model.run(&mut cluster, ACTIONS.len() * tier::count(1, 2)).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "long: a second run of the model"]
+async fn a_cluster_on_a_faulty_bucket_loses_no_image() {
+    for seed in tier::seeds(1, 4) {
+        let (mut model, bucket) = (Model::new(seed), Bucket::start());
+        bucket.state().faults = Some(Random::new(seed));
+        let mut cluster = Cluster::new(&model, Some(bucket)).await;
         model.run(&mut cluster, ACTIONS.len() * tier::count(1, 2)).await;
     }
 }

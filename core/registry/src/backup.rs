@@ -18,6 +18,12 @@ pub const REGISTRY_ID_FILE: &str = "id";
 pub const BACKUP_JOB: &str = "snapshot for a backup";
 
 impl Registry {
+    /// Whether blobs may be in a bucket instead of the data directory.
+    #[must_use]
+    pub fn has_bucket(&self) -> bool {
+        !self.local.blobs.is_on_disk()
+    }
+
     /// Writes a snapshot of the ledger into `directory` and returns its number. An older snapshot there is deleted.
     ///
     /// # Errors

@@ -153,6 +153,7 @@ impl From<StoreError> for Error {
             StoreError::NotSealed => Self::BlobUploadInvalid(
                 "another request changed this upload while it was being finished".to_owned(),
             ),
+            StoreError::Unavailable(reason) => Self::Unavailable(reason),
             StoreError::Io(reason) => {
                 tracing::error!(%reason, "an operation of the blob store failed; the request fails with an internal error");
                 Self::Internal("the blob store failed; the log of the registry says why".to_owned())

@@ -116,7 +116,12 @@ impl Repository for LayerSource {
     }
 
     async fn stored_blob(&self, layer: &Digest) -> Result<Option<Blob>, SpanError> {
-        match self.registry.local.blob(self.name(), layer).await {
+        let local = &self.registry.local;
+        if let Some(pushed) = local.pushed.get(layer).filter(|_| local.blob_size(self.name(), layer).is_ok())
+        {
+            return Ok(Some(pushed));
+        }
+        match local.blob(self.name(), layer).await {
             Err(Error::BlobUnknown) => Ok(None),
             found => Ok(Some(found?.0.into_blob())),
         }

@@ -1,6 +1,7 @@
 //! What this node stores: the ledger and the blobs, with their locks and their cache. It never asks a source.
 
 mod expiry;
+mod pushed;
 mod read;
 mod write;
 
@@ -13,12 +14,13 @@ use arc_swap::ArcSwap;
 use dockless_meta::command::{Command, Rejection};
 use dockless_meta::event::Event;
 use dockless_meta::view::View;
-use dockless_meta::{Ledger, LedgerError};
+use dockless_meta::{Ledger, LedgerError, SharedChange};
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::{BoxFuture, Runtime, Shutdown, ShutdownTrigger, shutdown};
-use dockless_store::BlobStore;
+use dockless_store::{BlobStore, Sharing};
 use tokio::sync::{MutexGuard, RwLock, oneshot};
 
+use self::pushed::PushedFiles;
 use crate::cache::Cache;
 use crate::deltas::Deltas;
 use crate::error::Error;
@@ -68,6 +70,7 @@ pub(crate) struct LocalStorage {
     cache: Cache,
     pub(crate) deltas: Deltas,
     pub(crate) index_duties: IndexDuties,
+    pub(crate) pushed: Arc<PushedFiles>,
     pub(crate) statistics: Statistics,
     repository_locks: Vec<tokio::sync::Mutex<()>>,
     file_locks: Vec<RwLock<()>>,
@@ -98,6 +101,7 @@ impl LocalStorage {
             cache: Cache::new(settings.cache_bytes_max),
             deltas: Deltas::new(&runtime, &settings),
             index_duties: IndexDuties::default(),
+            pushed: PushedFiles::new(&runtime),
             current_settings: ArcSwap::from_pointee(settings.clone()),
             ledger,
             blobs,
@@ -157,6 +161,13 @@ impl LocalStorage {
 
     /// Submits a command to the ledger; returns its events, or why it was refused.
     pub(crate) async fn submit(&self, command: Command) -> Result<Result<Vec<Event>, Rejection>, Error> {
+        let command = match command {
+            // The lock of its file does not keep other members from collecting it.
+            Command::LinkBlob { repository, digest, size } if self.blobs.sharing(&digest) != Sharing::Own => {
+                Command::ChangeShared(SharedChange::Link { repository, digest, size })
+            }
+            command => command,
+        };
         Ok(self.ledger.submit(command).await?.outcome)
     }
 

@@ -183,6 +183,9 @@ pub struct BackupSnapshot {
     pub directory: PathBuf,
     /// The index of its last change.
     pub snapshot: u64,
+    /// Whether blobs without a file are in a bucket.
+    #[serde(default)]
+    pub has_bucket: bool,
     /// Absent if the node has no volumes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volumes: Option<BackupVolumes>,

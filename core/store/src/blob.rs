@@ -63,6 +63,11 @@ pub trait BlobRead: Send + Sync {
         true
     }
 
+    /// As [`Blob::signed_url`].
+    async fn signed_url(&self) -> Option<String> {
+        None
+    }
+
     /// As [`Blob::read`], with the same bounds as [`BlobRead::try_read`].
     async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError>;
 }
@@ -135,6 +140,11 @@ impl Blob {
     #[must_use]
     pub fn verifies_ranges(&self) -> bool {
         self.reader.verifies_ranges()
+    }
+
+    /// A short-lived address at which anybody can download the blob, unverified, if the store is set to give them out.
+    pub async fn signed_url(&self) -> Option<String> {
+        self.reader.signed_url().await
     }
 
     fn clamp(&self, offset: u64, max: usize) -> usize {

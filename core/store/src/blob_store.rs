@@ -24,6 +24,17 @@ pub struct VerifiedFile {
     pub list: ChainList,
 }
 
+/// Whether a blob belongs in a bucket that all members of a cluster share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sharing {
+    /// Each node keeps its own copy.
+    Own,
+    /// It does, and the ledger records no object for it.
+    Absent,
+    /// It does, and the ledger records its object.
+    Stored,
+}
+
 /// Storage of blobs by digest.
 ///
 /// Bytes are verified when a blob is added ([`BlobStore::seal`], then [`BlobStore::publish`]) and when it is read
@@ -44,6 +55,11 @@ pub trait BlobStore: Send + Sync {
     /// Whether blobs are kept on the disk of this node.
     fn is_on_disk(&self) -> bool {
         false
+    }
+
+    /// Whether a blob is in a shared bucket. Asks only the ledger.
+    fn sharing(&self, _digest: &Digest) -> Sharing {
+        Sharing::Own
     }
 
     /// The chain list of a blob, if the blob exists and has one.

@@ -13,13 +13,19 @@
 //! PREFIX/chains/sha256/<first two digits>/<hex>    derived: its chain list (`crate::chain`), with a checksum
 //! PREFIX/quarantine/sha256-<hex>                   what failed its digest
 //! PREFIX/deleted/<id>                              deleted while it is read; removed with the last reader
+//! PREFIX/metadata/<number>-<time>-...              snapshots of the ledger (`metadata`)
 //! ```
+//!
+//! In a prefix that a cluster shares, the names of blobs and chain lists end in `.<generation>` (`shared`).
 
 mod client;
+mod metadata;
 mod object;
 mod owner;
 mod reader;
+mod recovery;
 mod settings;
+mod shared;
 #[cfg(test)]
 mod tests;
 
@@ -31,21 +37,26 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
+use dockless_meta::{Ledger, LedgerError};
 use dockless_oci::digest::{Algorithm, Digest};
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path;
+use object_store::signer::{Method, Signer};
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt as _};
 
+pub use self::recovery::{Recovered, recover};
 pub use self::settings::{AzureLogin, BucketSettings, S3Login, Service};
+pub use self::shared::forget_cluster;
 
 use self::client::Connector;
 use self::object::Object;
 use self::owner::Owner;
 use self::reader::{Reader, SPAN_BYTES, SPANS_MAX};
+use self::shared::{Generation, Shared};
 use crate::blob::{Blob, READ_BYTES_MAX};
-use crate::blob_store::{BlobStore, VerifiedFile};
+use crate::blob_store::{BlobStore, Sharing, VerifiedFile};
 use crate::chain::{ChainList, STATE_BYTES, piece_bytes};
 use crate::error::StoreError;
 use crate::progress::Progress;
@@ -80,6 +91,9 @@ const RETRIED_MAX: Duration = Duration::from_secs(60);
 /// The same for the first request, so that a wrong address is reported soon.
 const RETRIED_AT_START: Duration = Duration::from_secs(3);
 
+/// How long a signed address is valid. A download only has to begin in this time.
+const SIGNED_FOR: Duration = Duration::from_secs(5 * 60);
+
 /// The codes of the three services for an object that does not exist.
 const ABSENT: [&str; 2] = ["NoSuchKey", "BlobNotFound"];
 
@@ -93,6 +107,8 @@ pub struct BucketStore {
     connector: Option<Connector>,
     /// Whether new blobs are kept elsewhere, so that the bucket is only read and emptied.
     leaving: bool,
+    /// Set if the members of a cluster share the prefix.
+    shared: Option<Arc<Shared>>,
     copying: tokio::sync::Semaphore,
     deleting: tokio::sync::Semaphore,
     locks: Vec<tokio::sync::Mutex<()>>,
@@ -106,6 +122,10 @@ pub(crate) struct Inside {
     bucket: Arc<dyn ObjectStore>,
     prefix: Path,
     owner: Option<Owner>,
+    /// Set if clients are redirected.
+    signer: OnceLock<Arc<dyn Signer>>,
+    /// In a shared prefix: the generation of the one blob that is reached through this.
+    generation: Option<Generation>,
     /// One permit for each span that readers hold.
     read_ahead: Arc<tokio::sync::Semaphore>,
     /// The blobs that somebody reads.
@@ -128,7 +148,7 @@ impl BucketStore {
         let connector = Connector::new(settings)?;
         let (probe, bucket) = (connector.connect(RETRIED_AT_START)?, connector.connect(RETRIED_MAX)?);
         let owner = Some(Owner::new(&runtime, node, settings.leaving));
-        let store = Self::new(runtime, disk, bucket, &settings.prefix, settings.leaving, owner);
+        let store = Self::new(runtime, disk, bucket.clone(), &settings.prefix, settings.leaving, owner);
         let inside = &store.inside;
         let prepared = async {
             // What readers of an earlier run held.
@@ -143,7 +163,80 @@ impl BucketStore {
             inside.check_owner().await
         };
         prepared.await.map_err(|error| settings.explain(error))?;
+        inside.redirect_if(settings.redirects, bucket).await?;
         Ok(Arc::new(Self { connector: Some(connector), ..store }))
+    }
+
+    /// As [`BucketStore::open`], for the prefix of `settings` as one that all nodes with the same `ledger` use together.
+    ///
+    /// # Errors
+    /// [`StoreError::Io`]: the settings are invalid, or the bucket cannot be used. If the prefix belongs to another
+    /// registry, the store only reads.
+    pub async fn open_shared(
+        runtime: Runtime,
+        disk: Arc<dyn BlobStore>,
+        settings: &BucketSettings,
+        node: &str,
+        ledger: Arc<dyn Ledger>,
+    ) -> Result<Arc<Self>, StoreError> {
+        let connector = Connector::new(settings)?;
+        let (probe, bucket) = (connector.connect(RETRIED_AT_START)?, connector.connect(RETRIED_MAX)?);
+        let store = Self::new(runtime, disk, bucket.clone(), &settings.prefix, settings.leaving, None);
+        let shared = Shared::new(store.inside.clone(), ledger, node);
+        let prepared = async {
+            probe.list(Some(&store.inside.deleted())).try_next().await.map_err(failed)?;
+            if !settings.leaving {
+                store.inside.try_out().await?;
+            }
+            shared.start(settings.leaving).await
+        };
+        prepared.await.map_err(|error| settings.explain(error))?;
+        store.inside.redirect_if(settings.redirects, bucket).await?;
+        Ok(Arc::new(Self { connector: Some(connector), shared: Some(shared), ..store }))
+    }
+
+    /// Whether `node` has blobs below the prefix of `settings`.
+    ///
+    /// # Errors
+    /// [`StoreError::Io`]: the bucket cannot be read.
+    pub async fn has_blobs(
+        runtime: Runtime,
+        disk: Arc<dyn BlobStore>,
+        settings: &BucketSettings,
+        node: &str,
+    ) -> Result<bool, StoreError> {
+        let probe = Connector::new(settings)?.connect(RETRIED_AT_START)?;
+        let store = Self::new(runtime, disk, probe, &settings.prefix, true, None);
+        store.inside.has_blobs_of(node).await.map_err(|error| settings.explain(error))
+    }
+
+    /// Whether the members of a cluster share the prefix.
+    #[must_use]
+    pub fn is_shared(&self) -> bool {
+        self.shared.is_some()
+    }
+
+    /// Deletes what interrupted pushes and deletions have left in a shared prefix and is older than `grace`, at most once
+    /// in that time. Continues where an interrupted sweep ended. Returns the number of deleted objects.
+    ///
+    /// # Errors
+    /// [`StoreError::Io`].
+    pub async fn sweep(&self, grace: Duration) -> Result<u64, StoreError> {
+        match &self.shared {
+            Some(shared) if !self.leaving => shared.sweep_if_due(grace).await,
+            _ => Ok(0),
+        }
+    }
+
+    /// Passes a shared prefix on from a single node to the cluster that it has created. Otherwise asks only the ledger.
+    ///
+    /// # Errors
+    /// [`StoreError::Io`].
+    pub async fn follow_membership(&self) -> Result<(), StoreError> {
+        match &self.shared {
+            Some(shared) if !self.leaving => shared.follow_membership().await,
+            _ => Ok(()),
+        }
     }
 
     /// Replaces the key for Amazon S3 or Azure.
@@ -164,11 +257,25 @@ impl BucketStore {
     ) -> Self {
         let read_ahead = Arc::new(tokio::sync::Semaphore::new(SPANS_MAX));
         let prefix = Path::from(prefix);
+        let (signer, generation, opened) = (OnceLock::new(), None, Mutex::default());
         let inside =
-            Arc::new(Inside { runtime, disk, bucket, prefix, owner, read_ahead, opened: Mutex::default() });
+            Arc::new(Inside { runtime, disk, bucket, prefix, owner, signer, generation, read_ahead, opened });
         let locks = (0..LOCKS).map(|_| tokio::sync::Mutex::default()).collect();
         let [copying, deleting] = [BLOBS_AT_ONCE, DELETED_AT_ONCE].map(tokio::sync::Semaphore::new);
-        Self { inside, connector: None, leaving, copying, deleting, locks }
+        Self { inside, connector: None, leaving, shared: None, copying, deleting, locks }
+    }
+
+    /// The way to the object of a blob; `None` if the ledger says that a shared prefix has none.
+    fn inside_for(&self, digest: &Digest) -> Result<Option<Arc<Inside>>, StoreError> {
+        self.shared.as_ref().map_or_else(|| Ok(Some(self.inside.clone())), |shared| shared.stored(digest))
+    }
+
+    /// A blob of the bucket.
+    async fn find(&self, digest: &Digest) -> Result<Option<Arc<Object>>, StoreError> {
+        match self.inside_for(digest)? {
+            Some(inside) => inside.find(digest).await,
+            None => Ok(None),
+        }
     }
 
     /// Serialises changes of one blob.
@@ -179,7 +286,8 @@ impl BucketStore {
     }
 
     /// Copies a blob from the disk to the bucket and removes it from the disk; its size, or `None` if it is not there.
-    async fn to_bucket(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
+    /// `is_pushed` says that the caller is going to link it.
+    async fn to_bucket(&self, digest: &Digest, is_pushed: bool) -> Result<Option<u64>, StoreError> {
         // The pieces of others cannot be verified by their digest. They are rare and stay on the disk.
         if digest.algorithm() != Algorithm::Sha256 {
             return Ok(None);
@@ -189,9 +297,13 @@ impl BucketStore {
         // Never closed.
         let _permit = self.copying.acquire().await;
         blob.will_read(0..blob.size);
-        let (owned, list) = tokio::join!(self.inside.check_owner(), self.inside.send(digest, &blob));
-        if let Some(list) = owned.and(list)? {
-            self.inside.put(&self.inside.chain(digest), encode_list(&list)).await?;
+        if let Some(shared) = &self.shared {
+            shared.store(digest, &blob, is_pushed).await?;
+        } else {
+            let (owned, list) = tokio::join!(self.inside.check_owner(), self.inside.send(digest, &blob));
+            if let Some(list) = owned.and(list)? {
+                self.inside.put(&self.inside.chain(digest), encode_list(&list)).await?;
+            }
         }
         let size = blob.size;
         drop(blob);
@@ -209,9 +321,12 @@ impl BucketStore {
         Ok(here.max(there))
     }
 
-    /// Copies a blob from the bucket to the disk, verified, and removes it from the bucket.
+    /// Copies a blob from the bucket to the disk, verified, and removes it from the bucket unless other members read it.
     async fn to_disk(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
-        let Some(object) = self.inside.find(digest).await? else { return Ok(None) };
+        if self.is_shared() && self.inside.disk.open(digest).await?.is_some() {
+            return Ok(None);
+        }
+        let Some(object) = self.find(digest).await? else { return Ok(None) };
         let size = object.size;
         let blob = Reader::open(object);
         blob.will_read(0..size);
@@ -239,9 +354,11 @@ impl BucketStore {
         }
         // An open blob would be copied for its reader.
         drop(blob);
-        let _alone = self.lock(digest).await;
-        self.inside.delete(digest, &OwnerCheck::new()).await?;
-        self.inside.release_if_empty().await?;
+        if !self.is_shared() {
+            let _alone = self.lock(digest).await;
+            self.inside.delete(digest, &OwnerCheck::new()).await?;
+            self.inside.release_if_empty().await?;
+        }
         Ok(Some(size))
     }
 }
@@ -256,7 +373,8 @@ impl Inside {
     fn place(&self, kind: &str, digest: &Digest) -> Path {
         let hex = digest.hex();
         let prefix = &self.prefix;
-        Path::from(format!("{prefix}/{kind}/{}/{}/{hex}", digest.algorithm(), &hex[..2]))
+        let generation = self.generation.as_ref().map(Generation::suffix).unwrap_or_default();
+        Path::from(format!("{prefix}/{kind}/{}/{}/{hex}{generation}", digest.algorithm(), &hex[..2]))
     }
 
     fn blob(&self, digest: &Digest) -> Path {
@@ -287,6 +405,30 @@ impl Inside {
         // The connection is reused only after the whole response.
         found.bytes().await.map_err(failed)?;
         Ok(Some(size))
+    }
+
+    /// Gives blobs signed addresses from now on, if that `is_wanted`.
+    async fn redirect_if(&self, is_wanted: bool, signer: Arc<dyn Signer>) -> Result<(), StoreError> {
+        if is_wanted {
+            self.signer.get_or_init(|| signer);
+            self.sign(&Digest::sha256(b"")).await.map_err(|error| {
+                StoreError::Io(format!("`storage.redirect` needs a key that can sign addresses: {error}"))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// An address at which anybody can read one blob for [`SIGNED_FOR`]; `None` without redirects.
+    async fn sign(&self, digest: &Digest) -> Result<Option<String>, StoreError> {
+        let Some(signer) = self.signer.get() else { return Ok(None) };
+        let url = signer.signed_url(Method::GET, &self.blob(digest), SIGNED_FOR).await.map_err(failed)?;
+        Ok(Some(url.into()))
+    }
+
+    /// A small object as text, if it exists.
+    async fn text(&self, place: &Path) -> Result<Option<String>, StoreError> {
+        let Some(found) = existing(self.bucket.get(place).await)? else { return Ok(None) };
+        Ok(Some(String::from_utf8_lossy(&found.bytes().await.map_err(failed)?).into_owned()))
     }
 
     /// Writes and removes a blob. So a missing right is known at the start, and so is a bucket that `disk` has, too: a blob
@@ -345,13 +487,23 @@ impl Inside {
         let known = self.disk.chain_list(digest).await?;
         let mut progress =
             (known.is_none() && blob.size > piece_bytes(blob.size)).then(|| Progress::new(None));
+        self.upload(&self.blob(digest), blob, &mut progress).await?;
+        Ok(known.or_else(|| progress.and_then(|progress| progress.chain())))
+    }
+
+    /// Writes an object of any size, and hashes it if there is a `progress`.
+    async fn upload(
+        &self,
+        place: &Path,
+        blob: &Blob,
+        progress: &mut Option<Progress>,
+    ) -> Result<(), StoreError> {
         let part_bytes = PART_BYTES_MIN.max(blob.size.div_ceil(PARTS_MAX));
-        let place = self.blob(digest);
         if blob.size <= part_bytes {
             let bytes = part(blob, 0, part_bytes, progress.as_mut()).await?;
-            self.put(&place, bytes).await?;
+            self.put(place, bytes).await?;
         } else {
-            let mut upload = self.bucket.put_multipart(&place).await.map_err(failed)?;
+            let mut upload = self.bucket.put_multipart(place).await.map_err(failed)?;
             let sent = async {
                 let mut sending = stream::FuturesUnordered::new();
                 let mut at = 0;
@@ -373,7 +525,7 @@ impl Inside {
                 return Err(error);
             }
         }
-        Ok(known.or_else(|| progress.and_then(|progress| progress.chain())))
+        Ok(())
     }
 
     /// A blob of the bucket.
@@ -453,6 +605,9 @@ impl Inside {
         let moved = async {
             let size = self.bucket.head(&self.blob(digest)).await.map_err(failed)?.size;
             self.copy(&self.blob(digest), &place, size).await?;
+            if let Some(generation) = &self.generation {
+                generation.discard(digest).await?;
+            }
             self.remove(&self.blob(digest)).await?;
             self.remove(&self.chain(digest)).await
         };
@@ -536,23 +691,46 @@ fn failed(error: object_store::Error) -> StoreError {
     StoreError::Io(if text.contains(&cause) { text } else { format!("{text}: {cause}") })
 }
 
+fn of_ledger(error: LedgerError) -> StoreError {
+    match error {
+        LedgerError::Full => StoreError::DiskFull,
+        LedgerError::Unavailable(why) => StoreError::Unavailable(why),
+        error => StoreError::Io(error.to_string()),
+    }
+}
+
 #[async_trait]
 impl BlobStore for BucketStore {
     async fn open(&self, digest: &Digest) -> Result<Option<Blob>, StoreError> {
+        // Saves a request to the prefix that this member had for itself.
+        if self.sharing(digest) == Sharing::Stored
+            && let Some(object) = self.find(digest).await?
+        {
+            return Ok(Some(Reader::open(object)));
+        }
         if let Some(blob) = self.inside.disk.open(digest).await? {
             return Ok(Some(blob));
         }
-        if let Some(object) = self.inside.find(digest).await? {
+        if let Some(object) = self.find(digest).await? {
             return Ok(Some(Reader::open(object)));
         }
         // It may have been moved from the bucket to the disk in between.
         self.inside.disk.open(digest).await
     }
 
+    fn sharing(&self, digest: &Digest) -> Sharing {
+        match &self.shared {
+            Some(shared) if !self.leaving && digest.algorithm() == Algorithm::Sha256 => {
+                if shared.is_stored(digest) { Sharing::Stored } else { Sharing::Absent }
+            }
+            _ => Sharing::Own,
+        }
+    }
+
     async fn chain_list(&self, digest: &Digest) -> Result<Option<ChainList>, StoreError> {
         match self.inside.disk.chain_list(digest).await? {
             Some(list) => Ok(Some(list)),
-            None => Ok(self.inside.find(digest).await?.and_then(|object| object.list.clone())),
+            None => Ok(self.find(digest).await?.and_then(|object| object.list.clone())),
         }
     }
 
@@ -594,18 +772,18 @@ impl BlobStore for BucketStore {
 
     async fn publish(&self, id: &UploadId, digest: &Digest) -> Result<(), StoreError> {
         self.inside.disk.publish(id, digest).await?;
-        if self.leaving { Ok(()) } else { self.to_bucket(digest).await.map(drop) }
+        if self.leaving { Ok(()) } else { self.to_bucket(digest, true).await.map(drop) }
     }
 
     async fn store(&self, digest: &Digest, bytes: Bytes) -> Result<(), StoreError> {
         self.inside.disk.store(digest, bytes).await?;
-        if self.leaving { Ok(()) } else { self.to_bucket(digest).await.map(drop) }
+        if self.leaving { Ok(()) } else { self.to_bucket(digest, true).await.map(drop) }
     }
 
     async fn take_over(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
         let taken = self.inside.disk.take_over(digest).await?;
         if taken.is_some() && !self.leaving {
-            self.to_bucket(digest).await?;
+            self.to_bucket(digest, true).await?;
         }
         Ok(taken)
     }
@@ -617,14 +795,14 @@ impl BlobStore for BucketStore {
     async fn take_verified(&self, digest: &Digest, file: VerifiedFile) -> Result<bool, StoreError> {
         let taken = self.inside.disk.take_verified(digest, file).await?;
         if taken && !self.leaving {
-            self.to_bucket(digest).await?;
+            self.to_bucket(digest, true).await?;
         }
         Ok(taken)
     }
 
     async fn settle(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
         if !self.leaving {
-            return self.to_bucket(digest).await;
+            return self.to_bucket(digest, false).await;
         }
         match self.to_disk(digest).await? {
             None => self.inside.disk.settle(digest).await,
@@ -639,10 +817,15 @@ impl BlobStore for BucketStore {
         if digest.algorithm() != Algorithm::Sha256 {
             return Ok(None);
         }
-        Ok(self.inside.hash(digest, Some(rate)).await?.map(|progress| progress.length()))
+        let Some(inside) = self.inside_for(digest)? else { return Ok(None) };
+        Ok(inside.hash(digest, Some(rate)).await?.map(|progress| progress.length()))
     }
 
     async fn delete(&self, digests: &[Digest]) -> Result<u64, StoreError> {
+        if let Some(shared) = &self.shared {
+            let own = self.inside.disk.delete(digests).await?;
+            return Ok(if self.leaving { own } else { own.max(shared.delete(digests).await?) });
+        }
         let owned = OwnerCheck::new();
         let deleting = digests.iter().cloned().map(|digest| self.delete_one(digest, &owned));
         // All are awaited, also after an error: a request that outlives its lock could delete a blob that is pushed again.

@@ -234,6 +234,10 @@ impl BlobStore for SharedUploads {
         self.own.is_on_disk()
     }
 
+    fn sharing(&self, digest: &Digest) -> crate::Sharing {
+        self.own.sharing(digest)
+    }
+
     async fn chain_list(&self, digest: &Digest) -> Result<Option<ChainList>, StoreError> {
         self.own.chain_list(digest).await
     }

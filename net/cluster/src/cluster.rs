@@ -572,6 +572,7 @@ impl Cluster {
         listeners: Vec<TcpListener>,
     ) -> Result<Arc<Member>, ClusterError> {
         forget_group(alone).await?;
+        dockless_store::forget_cluster(alone).await?;
         let tables = alone.hand_over().await?;
         let (runtime, place) = (self.runtime.clone(), self.ledger_directory.clone());
         let replica = Arc::new(Replica::take_over(runtime.clone(), place, self.tables.clone(), tables)?);

@@ -10,6 +10,7 @@ use dockless_meta::{Event, LedgerError, PutManifest, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::Error;
+use dockless_store::Sharing;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt as _, StreamExt as _};
 
@@ -62,7 +63,7 @@ pub(crate) async fn run(member: Arc<Member>) {
         let view = member.replica.view();
         let until = view.index();
         match after.and_then(|after| linked_since(&view, after)) {
-            Some(linked) => missing.extend(linked),
+            Some(linked) => missing.extend(linked.into_iter().filter(|digest| !member.shares(digest))),
             // The events do not tell what was linked so far.
             None => {
                 member.compared.store(0, Ordering::Relaxed);
@@ -133,6 +134,11 @@ fn linked_since(view: &View, mut after: u64) -> Option<Vec<Digest>> {
 }
 
 impl Member {
+    /// Whether the bucket that the members share has a blob, so that none of them needs a copy.
+    pub(crate) fn shares(&self, digest: &Digest) -> bool {
+        self.content.get().is_some_and(|content| content.blobs.sharing(digest) == Sharing::Stored)
+    }
+
     /// Copies blobs that this node lacks; returns those that no node could give.
     pub(crate) async fn copy_all(&self, wanted: BTreeSet<Digest>) -> BTreeSet<Digest> {
         let copying: Vec<_> = wanted.into_iter().map(|digest| self.try_copy(digest).boxed()).collect();
@@ -261,7 +267,9 @@ impl Member {
             return Ok(());
         }
         let members = self.members();
-        let held = if self.acknowledge == Acknowledge::Local || members.is_quorum(&BTreeSet::from([self.id]))
+        let held = if self.acknowledge == Acknowledge::Local
+            || digests.iter().all(|digest| self.shares(digest))
+            || members.is_quorum(&BTreeSet::from([self.id]))
         {
             match self.hold(&put.repository, &digests).await {
                 Err(error) if error.is_disk_full() => return Err(LedgerError::Full),

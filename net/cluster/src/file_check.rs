@@ -83,7 +83,7 @@ impl Member {
         let mut opening = Vec::new();
         for (digest, _) in page {
             let open = async move {
-                let is_here = matches!(blobs.open(&digest).await, Ok(Some(_)));
+                let is_here = self.shares(&digest) || matches!(blobs.open(&digest).await, Ok(Some(_)));
                 (!is_here).then_some(digest)
             };
             opening.push(open.boxed());

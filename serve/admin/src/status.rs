@@ -84,7 +84,7 @@ pub(super) async fn backup(node: &Node<'_>) -> Result<Response<ResponseBody>, Ap
     };
     let snapshot = node.registry.write_snapshot(directory.clone()).await?;
     let volumes = frozen.map(|directory| BackupVolumes { directory, left_out });
-    json(&BackupSnapshot { directory, snapshot, volumes })
+    json(&BackupSnapshot { directory, snapshot, has_bucket: node.registry.has_bucket(), volumes })
 }
 
 /// `GET trust`

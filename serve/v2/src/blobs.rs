@@ -8,8 +8,8 @@ use dockless_oci::range::{Range, RangeError, parse_range};
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
 use dockless_registry::access::Action;
 use dockless_registry::{
-    BlobBody, BlobContent, DELTA_SUFFIX, Gate, LayerPart, PART_MEDIA_TYPE, RequestContext, SIMILAR_SUFFIX,
-    SPAN_RANGE_BYTES_MAX,
+    Blob, BlobBody, BlobContent, DELTA_SUFFIX, Gate, LayerPart, PART_MEDIA_TYPE, RequestContext,
+    SIMILAR_SUFFIX, SPAN_RANGE_BYTES_MAX,
 };
 use dockless_runtime::BoxFuture;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
@@ -19,12 +19,21 @@ use super::{Answer, conditions, deltas, meant, multipart};
 /// Only manifests know the media type of a blob.
 const CONTENT_TYPE: &str = "application/octet-stream";
 
+/// Whether a client can be sent to the bucket.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Redirects {
+    Followed,
+    /// Clients of older protocols are not known to follow them.
+    Never,
+}
+
 /// `GET` and `HEAD /v2/<name>/blobs/<digest>`
 pub(super) async fn get(
     call: &Call<'_>,
     gate: Gate<'_>,
     repository: &RepositoryName,
     digest: &str,
+    redirects: Redirects,
 ) -> Answer {
     call.require_read(repository)?;
     if let Some((digest, part)) = LayerPart::from_path(digest) {
@@ -60,11 +69,42 @@ pub(super) async fn get(
         })
     };
     let (content, delivery) = meant::read(call, repository, Some(&reference), read).await?;
+    if redirects == Redirects::Followed
+        && !is_small_range
+        && let BlobBody::File(blob) = &content.body
+        && let Some(response) = redirect(call, &digest, blob).await
+    {
+        return Ok(response);
+    }
     let mut response = send(call, &digest, &content)?;
     if let Some(delivery) = delivery {
         response.body_mut().track(delivery);
     }
     Ok(response)
+}
+
+/// Sends the client to the bucket, if the store gives out addresses and the bucket can answer this request as the node would.
+async fn redirect(call: &Call<'_>, digest: &Digest, blob: &Blob) -> Option<Response<ResponseBody>> {
+    // Other nodes and the node's own commands may not reach the bucket.
+    let is_own = call.member.is_some()
+        || call.address.is_none()
+        || call.header(header::USER_AGENT).is_some_and(|agent| agent.starts_with("dockless/"));
+    // The bucket has other entity tags, and serves only one range.
+    let is_plain = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_RANGE]
+        .iter()
+        .all(|name| !call.headers.contains_key(name))
+        && call
+            .header(header::RANGE)
+            .is_none_or(|asked| !asked.contains(',') && parse_range(asked, blob.size).is_ok());
+    if is_own || !is_plain {
+        return None;
+    }
+    let location = HeaderValue::try_from(blob.signed_url().await?).ok()?;
+    let mut response = reply::empty(StatusCode::TEMPORARY_REDIRECT);
+    reply::set_digest(response.headers_mut(), digest);
+    response.headers_mut().insert(header::LOCATION, location);
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Some(response)
 }
 
 /// Whether the client reads a little of a blob, and is not pulling it.

@@ -128,7 +128,7 @@ pub fn send(call: &Call<'_>, digest: &Digest, content: &BlobContent) -> Answer {
 
 /// Answers a request for a blob, as older protocols need it, too.
 pub async fn blob(call: &Call<'_>, repository: &RepositoryName, digest: &str) -> Answer {
-    blobs::get(call, call.gate(), repository, digest).await
+    blobs::get(call, call.gate(), repository, digest, blobs::Redirects::Never).await
 }
 
 async fn dispatch(call: &mut Call<'_>, endpoint: &Endpoint, reading: bool) -> Answer {
@@ -149,7 +149,7 @@ async fn dispatch(call: &mut Call<'_>, endpoint: &Endpoint, reading: bool) -> An
             manifests::delete(call, repository, reference).await
         }
         (Endpoint::Blob { repository, digest }, _) if reading => {
-            blobs::get(call, call.gate_for_tools(), repository, digest).await
+            blobs::get(call, call.gate_for_tools(), repository, digest, blobs::Redirects::Followed).await
         }
         (Endpoint::Blob { repository, digest }, &Method::DELETE) => {
             blobs::delete(call, repository, digest).await

@@ -22,6 +22,9 @@ pub(crate) struct Azure {
     container: String,
     /// The prefix of all blob names. Nodes that share a container need different ones.
     prefix: String,
+    /// A prefix that all members of a cluster use together, so that each blob is stored once. `prefix` is then only read, and
+    /// emptied by `dockless storage move`.
+    shared_prefix: Option<String>,
     /// A file with certificates in PEM format that are trusted in addition to the public authorities.
     ca: Option<PathBuf>,
     /// A key of the storage account. Either this or a SAS token is needed.
@@ -41,6 +44,7 @@ impl Default for Azure {
             account_name: String::new(),
             container: String::new(),
             prefix: PREFIX.to_owned(),
+            shared_prefix: None,
             ca: None,
             account_key: None,
             account_key_file: None,
@@ -59,6 +63,7 @@ impl Azure {
         if !self.is_set() {
             return Ok(());
         }
+        super::check_prefixes("storage.azure", &self.prefix, self.shared_prefix.as_deref())?;
         if self.account_name.is_empty() {
             return contradiction(
                 "`storage.azure.account_name` is not set; write the name of the storage account",
@@ -100,6 +105,8 @@ impl Azure {
             endpoint,
             bucket: self.container.clone(),
             prefix: self.prefix.clone(),
+            shared_prefix: self.shared_prefix.clone(),
+            redirects: false,
             leaving: false,
             ca: authorities(disk, self.ca.as_deref())?,
         }))

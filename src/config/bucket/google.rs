@@ -19,6 +19,9 @@ pub(crate) struct Google {
     bucket: String,
     /// The prefix of all object names. Nodes that share a bucket need different ones.
     prefix: String,
+    /// A prefix that all members of a cluster use together, so that each blob is stored once. `prefix` is then only read, and
+    /// emptied by `dockless storage move`.
+    shared_prefix: Option<String>,
     /// A file with certificates in PEM format that are trusted in addition to the public authorities.
     ca: Option<PathBuf>,
     /// The key file of a service account, in JSON.
@@ -31,6 +34,7 @@ impl Default for Google {
             endpoint: "https://storage.googleapis.com".to_owned(),
             bucket: String::new(),
             prefix: PREFIX.to_owned(),
+            shared_prefix: None,
             ca: None,
             key_file: None,
         }
@@ -59,6 +63,7 @@ impl Google {
         if !self.is_set() {
             return Ok(());
         }
+        super::check_prefixes("storage.google", &self.prefix, self.shared_prefix.as_deref())?;
         check_endpoint("storage.google.endpoint", &self.endpoint, "https://storage.googleapis.com")?;
         if self.key_file.is_none() {
             return contradiction(
@@ -77,6 +82,8 @@ impl Google {
             endpoint: self.endpoint.clone(),
             bucket: self.bucket.clone(),
             prefix: self.prefix.clone(),
+            shared_prefix: self.shared_prefix.clone(),
+            redirects: false,
             leaving: false,
             ca: authorities(disk, self.ca.as_deref())?,
         }))

@@ -19,6 +19,9 @@ pub(crate) struct S3 {
     bucket: String,
     /// The prefix of all object names. Nodes that share a bucket need different ones.
     prefix: String,
+    /// A prefix that all members of a cluster use together, so that each blob is stored once. `prefix` is then only read, and
+    /// emptied by `dockless storage move`.
+    shared_prefix: Option<String>,
     /// A file with certificates in PEM format that are trusted in addition to the public authorities.
     ca: Option<PathBuf>,
     /// The region of the bucket.
@@ -49,6 +52,7 @@ impl Default for S3 {
             endpoint: String::new(),
             bucket: String::new(),
             prefix: PREFIX.to_owned(),
+            shared_prefix: None,
             ca: None,
             region: "us-east-1".to_owned(),
             access_key_id: String::new(),
@@ -73,6 +77,7 @@ impl S3 {
         if !self.is_set() {
             return Ok(());
         }
+        super::check_prefixes("storage.s3", &self.prefix, self.shared_prefix.as_deref())?;
         check_endpoint("storage.s3.endpoint", &self.endpoint, "https://s3.example.org")?;
         let count = |value: bool, file: &Option<PathBuf>| u8::from(value) + u8::from(file.is_some());
         let key = (
@@ -124,6 +129,8 @@ impl S3 {
             endpoint,
             bucket,
             prefix,
+            shared_prefix: self.shared_prefix.clone(),
+            redirects: false,
             leaving: false,
             ca: authorities(disk, self.ca.as_deref())?,
         }))

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use dockless_meta::snapshot;
 use dockless_oci::Digest;
-use dockless_oci::digest::Hasher;
+use dockless_oci::digest::{Algorithm, Hasher};
 use dockless_registry::REGISTRY_ID_FILE;
 use dockless_registry::gc::uses::mark_uses_unknown;
 use dockless_runtime::disk::{
@@ -41,6 +41,9 @@ const PIECES: &str = "swarm/pieces";
 /// The maximum size of a file in these directories.
 const SMALL_BYTES_MAX: usize = 16 << 20;
 
+/// Marks a backup whose blobs without a file are in the bucket of its node.
+const HAS_BUCKET: &str = "blobs-in-bucket";
+
 /// The source of a copy.
 pub struct Origin {
     /// The data directory.
@@ -50,6 +53,8 @@ pub struct Origin {
     index: u64,
     /// The blobs of the snapshot with their sizes.
     pub blobs: BTreeMap<Digest, u64>,
+    /// Whether those without a file are in a bucket, where they stay.
+    pub has_bucket: bool,
     /// The volumes, if there are any.
     pub volumes: Option<volumes::Origin>,
     /// What it is known to lack, such as volumes that the node could not read.
@@ -63,6 +68,8 @@ pub struct Copied {
     pub blobs: u64,
     /// Their size in bytes.
     pub bytes: u64,
+    /// The number of further blobs, which are only in the bucket.
+    pub blobs_in_bucket: u64,
     /// The number of volumes in the copy.
     pub volumes: u64,
     /// The bytes of their chunks.
@@ -119,7 +126,8 @@ impl Origin {
     pub fn new(disk: &dyn Disk, data: &Path, snapshots: &Path, index: u64) -> Result<Self, Error> {
         let blobs = snapshot::blobs(disk, snapshots, index).map_err(unreadable)?;
         let snapshot = disk.open(&snapshot::path_of(snapshots, index), OpenMode::Read).map_err(unreadable)?;
-        Ok(Self { data: data.to_owned(), snapshot, index, blobs, volumes: None, left_out: Vec::new() })
+        let data = data.to_owned();
+        Ok(Self { data, snapshot, index, blobs, has_bucket: false, volumes: None, left_out: Vec::new() })
     }
 
     /// Uses the newest state of a backup, or the `previous` one that an incomplete backup has kept.
@@ -141,7 +149,17 @@ impl Origin {
             ([index, ..], true) | ([.., index], false) => Self::new(disk, data, &snapshots, *index),
         };
         let left_out = if previous { incomplete.previous.unwrap_or_default() } else { incomplete.newest };
-        Ok(Self { volumes: Some(volumes::Origin { directory, previous }), left_out, ..origin? })
+        let has_bucket = disk.stat(&data.join(HAS_BUCKET)).is_ok();
+        Ok(Self { volumes: Some(volumes::Origin { directory, previous }), left_out, has_bucket, ..origin? })
+    }
+
+    /// Whether a blob is in the bucket instead of a file.
+    pub fn is_in_bucket(&self, disk: &dyn Disk, digest: &Digest) -> bool {
+        let store = self.data.join("store");
+        let is_absent =
+            |path: PathBuf| disk.stat(&path).is_err_and(|error| error.kind() == ErrorKind::NotFound);
+        // Other digests never move to a bucket.
+        self.has_bucket && digest.algorithm() == Algorithm::Sha256 && is_absent(blob_path(&store, digest))
     }
 
     /// Makes this the newest state of the backup `to`, as [`Origin::copy`] does, and removes earlier states.
@@ -159,9 +177,16 @@ impl Origin {
         // The volumes take effect during the copy, which may be interrupted afterwards.
         let newest = [&self.left_out[..], &before.newest[..]].concat();
         Incomplete { newest, previous: previous.clone() }.write(disk, place)?;
+        // The snapshot takes effect last, and must not be read without the mark.
+        if self.has_bucket {
+            write_file_durable(disk, &place.join(HAS_BUCKET), b"", false)?;
+        }
         let copied = self.copy(machine, to, quick, progress)?;
         Incomplete { newest: copied.left_out.clone(), previous }.write(disk, place)?;
         self.remove_earlier(machine, to, &copied)?;
+        if copied.blobs_in_bucket == 0 && copied.left_out.is_empty() {
+            remove_durable(disk, &place.join(HAS_BUCKET))?;
+        }
         Ok(copied)
     }
 
@@ -267,6 +292,10 @@ impl Origin {
                     if has_size && (quick || read_blob(disk, &path, digest, |_, _| Ok(())).is_ok()) {
                         progress(*size);
                         Ok(0)
+                    } else if self.is_in_bucket(disk, digest) {
+                        progress(*size);
+                        lock().1.blobs_in_bucket += 1;
+                        continue;
                     } else {
                         self.copy_blob(disk, digest, &path, progress).map(|()| *size)
                     };

@@ -23,6 +23,7 @@ const WITHIN_LAYER: &[(&str, &str)] = &[
     ("core/spans", "core/index"),
     ("core/spans", "core/store"),
     ("core/spans", "core/trust"),
+    ("core/store", "core/meta"),
     ("core/volume", "*"),
     ("sources/engines", "sources/layers"),
     ("sources/ndn", "sources/upstream"),

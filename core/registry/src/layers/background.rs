@@ -6,6 +6,7 @@ use std::time::Duration;
 use dockless_meta::LedgerError;
 use dockless_meta::event::Event;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, media_type};
+use dockless_store::Sharing;
 use dockless_trust::encryption;
 
 use super::is_image_config;
@@ -51,6 +52,7 @@ impl Registry {
         let mut waiting = VecDeque::new();
         while self.settings().index.background || !self.settings().index.soci.is_empty() {
             self.local.runtime.clock.sleep(POLL).await;
+            self.local.pushed.close_expired();
             if let Err(error) = self.find_new_images(&mut after, &mut waiting).await {
                 tracing::debug!(%error, "listing new images to index failed; retrying");
             }
@@ -116,11 +118,16 @@ impl Registry {
                 image.layers.push(layer);
                 continue;
             }
-            // Any number of members may cache a mirrored layer. They ask for its index when they need it.
-            if self.is_mirrored(repository) && !self.local.index_duties.has(&layer.digest) {
+            // Any number of members may cache a mirrored layer, and those that share a bucket might each download it.
+            // They ask for its index when they need it.
+            let is_shared =
+                self.local.blobs.sharing(&layer.digest) != Sharing::Own && !self.has_soci_view(repository);
+            if (self.is_mirrored(repository) || is_shared) && !self.local.index_duties.has(&layer.digest) {
                 continue;
             }
-            match self.layers.index_layer(&source, &layer).await {
+            let indexed = self.layers.index_layer(&source, &layer).await;
+            self.local.pushed.close(&layer.digest);
+            match indexed {
                 Ok(true) => {}
                 Ok(false) => {
                     image.layers.push(layer);

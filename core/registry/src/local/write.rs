@@ -5,12 +5,13 @@ use std::sync::Arc;
 use dockless_meta::command::{Command, PutManifest, TagCondition};
 use dockless_meta::view::View;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_store::{UploadId, VerifiedFile};
+use dockless_store::{Blob, UploadId, VerifiedFile};
 use futures_util::future::join;
 
 use super::LocalStorage;
 use crate::error::Error;
 use crate::names::NameSync;
+use crate::settings::is_bucket;
 use crate::statistics::Content;
 
 /// The maximum number of tags of one manifest that are checked for immutable ones. A manifest with more is not deleted
@@ -35,7 +36,15 @@ impl LocalStorage {
             let (sealed, expected) = join(this.blobs.seal(&id, &digest), expect).await;
             let size = sealed?;
             expected??;
+            let is_indexed = repository.as_ref().is_some_and(|name| !is_bucket(name))
+                && this.settings().index.background
+                && !this.blobs.is_on_disk();
+            // Without the file, the layer is read from the bucket.
+            let file = if is_indexed { this.blobs.open_upload(&id).await.ok().flatten() } else { None };
             this.blobs.publish(&id, &digest).await?;
+            if let Some(file) = file {
+                this.pushed.keep(digest.clone(), Blob::new(size, file));
+            }
             this.note_present(&digest);
             if let Some(repository) = repository {
                 this.submit(Command::LinkBlob { repository, digest, size }).await??;

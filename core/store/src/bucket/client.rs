@@ -9,6 +9,7 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
 use object_store::azure::{AzureCredential, MicrosoftAzureBuilder};
 use object_store::client::{HttpClient, HttpConnector};
 use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::signer::Signer;
 use object_store::{BackoffConfig, ClientOptions, CredentialProvider, ObjectStore, RetryConfig};
 
 use super::failed;
@@ -23,6 +24,11 @@ const CONNECT_MAX: Duration = Duration::from_secs(5);
 
 /// The longest pause between retries, and so the longest delay after an outage has ended.
 const BACKOFF_MAX: Duration = Duration::from_secs(3);
+
+/// What the clients of all three services can do.
+pub(super) trait Client: ObjectStore + Signer {}
+
+impl<T: ObjectStore + Signer> Client for T {}
 
 /// Creates the clients of a bucket, and holds the credentials that they use.
 pub(super) struct Connector {
@@ -62,7 +68,7 @@ impl Connector {
 
     /// A client that retries for `retry_timeout`. It always gets its credentials here: without any, the library would ask
     /// the metadata service of the machine for some.
-    pub(super) fn connect(&self, retry_timeout: Duration) -> Result<Arc<dyn ObjectStore>, StoreError> {
+    pub(super) fn connect(&self, retry_timeout: Duration) -> Result<Arc<dyn Client>, StoreError> {
         let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
         // So many that the time is the limit.
         let max_retries = retry_timeout.div_duration_f64(backoff.init_backoff) as usize;

@@ -3,10 +3,10 @@
 
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
-use object_store::ObjectStoreExt as _;
+use futures_util::TryStreamExt as _;
 use object_store::path::Path;
 
-use super::{Inside, existing, failed};
+use super::{Inside, failed};
 use crate::error::StoreError;
 
 /// A node's claim to a prefix.
@@ -23,23 +23,46 @@ impl Owner {
         let marker = (!leaving).then(|| format!("{node} {}\n", hex_id(&*runtime.entropy, 8)));
         Self { node: node.to_owned(), marker }
     }
+
+    /// What tells this start of the node from all others.
+    pub(super) fn run(&self) -> Option<&str> {
+        self.marker.as_deref()?.split_whitespace().next_back()
+    }
+}
+
+pub(super) fn marker_in(prefix: &Path) -> Path {
+    Path::from(format!("{prefix}/owner"))
 }
 
 impl Inside {
-    fn marker(&self) -> Path {
-        Path::from(format!("{}/owner", self.prefix))
+    pub(super) fn marker(&self) -> Path {
+        marker_in(&self.prefix)
+    }
+
+    /// The text of the marker, whoever wrote it.
+    pub(super) async fn marker_text(&self) -> Result<Option<String>, StoreError> {
+        self.text(&self.marker()).await
+    }
+
+    /// Whether the prefix has blobs, and no other node owns it.
+    pub(super) async fn has_blobs_of(&self, node: &str) -> Result<bool, StoreError> {
+        if self.marker_text().await?.is_some_and(|text| text.split_whitespace().next() != Some(node)) {
+            return Ok(false);
+        }
+        let blobs = Path::from(format!("{}/blobs/sha256", self.prefix));
+        Ok(self.bucket.list(Some(&blobs)).try_next().await.map_err(failed)?.is_some())
     }
 
     /// The marker, if there is one; an error if it is that of another node.
     async fn read_marker(&self, owner: &Owner) -> Result<Option<String>, StoreError> {
-        let Some(found) = existing(self.bucket.get(&self.marker()).await)? else { return Ok(None) };
-        let text = String::from_utf8_lossy(&found.bytes().await.map_err(failed)?).into_owned();
+        let Some(text) = self.marker_text().await? else { return Ok(None) };
         if text.split_whitespace().next() == Some(&owner.node) {
             return Ok(Some(text));
         }
         Err(StoreError::Io(format!(
-            "another node keeps its blobs below `{}/`: give each node its own `prefix`, or delete the object `{}` if \
-             that node is gone for good",
+            "another node keeps its blobs below `{}/`: give each node its own `prefix`, or the members of a cluster one \
+             `shared_prefix`. If that node is gone for good, run `dockless restore --from-bucket`, or delete the object \
+             `{}`",
             self.prefix,
             self.marker()
         )))
@@ -75,6 +98,7 @@ impl Inside {
         let blobs = Path::from(format!("{}/blobs/sha256", self.prefix));
         let left = self.bucket.list_with_delimiter(Some(&blobs)).await.map_err(failed)?;
         if left.common_prefixes.is_empty() && self.read_marker(owner).await?.is_some() {
+            self.remove_saved().await?;
             self.remove(&self.marker()).await?;
         }
         Ok(())

@@ -143,6 +143,14 @@ impl BlobRead for Reader {
         self.state().announced = Some(range);
     }
 
+    async fn signed_url(&self) -> Option<String> {
+        let Object { inside, digest, .. } = &*self.object;
+        inside.sign(digest).await.unwrap_or_else(|error| {
+            tracing::warn!(%digest, %error, "cannot sign the address of a blob; this node sends it instead");
+            None
+        })
+    }
+
     fn try_read(&self, offset: u64, max: usize) -> Option<Result<Bytes, StoreError>> {
         let (first, fetch) = self.request(offset);
         self.take(first, &fetch.now_or_never()?.ok()?.ok()?, offset, max).map(Ok)

@@ -24,6 +24,10 @@ pub struct BucketSettings {
     pub bucket: String,
     /// What the names of all objects begin with; may be empty. Nodes that share a bucket need different ones.
     pub prefix: String,
+    /// The prefix that all members of a cluster use together, instead of `prefix`.
+    pub shared_prefix: Option<String>,
+    /// Whether blobs have signed addresses, to which clients are redirected.
+    pub redirects: bool,
     /// Whether new blobs are kept elsewhere, and those of the bucket are moved there.
     pub leaving: bool,
     /// Certificates in PEM format that are trusted in addition to the public authorities.
@@ -148,6 +152,8 @@ mod tests {
             endpoint: "http://127.0.0.1:1/account/".into(),
             bucket: "images".into(),
             prefix: String::new(),
+            shared_prefix: None,
+            redirects: false,
             leaving: false,
             ca: None,
         }

@@ -116,13 +116,14 @@ fn method_label(method: &Method) -> &'static str {
 
 /// The status, from a fixed list.
 fn status_label(status: StatusCode) -> &'static str {
-    const KNOWN: [(u16, &str); 26] = [
+    const KNOWN: [(u16, &str); 27] = [
         (200, "200"),
         (201, "201"),
         (202, "202"),
         (204, "204"),
         (206, "206"),
         (304, "304"),
+        (307, "307"),
         (400, "400"),
         (401, "401"),
         (403, "403"),

@@ -19,6 +19,7 @@ fn row(error: &StoreError) -> usize {
         StoreError::Damaged(_) => 7,
         StoreError::NotSealed => 8,
         StoreError::Io(_) => 9,
+        StoreError::Unavailable(_) => unreachable!("only a shared bucket needs a quorum"),
         StoreError::Refused(_) => unreachable!("only who stands above the store refuses"),
     }
 }

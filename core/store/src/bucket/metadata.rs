@@ -1,0 +1,160 @@
+//! Snapshots of the ledger in the bucket, from which a registry that has lost its disks is recovered.
+
+use std::collections::BTreeSet;
+use std::path::Path as FilePath;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_meta::{Ledger, snapshot};
+use dockless_runtime::disk::remove_tree;
+use dockless_runtime::{OpenMode, Priority};
+use futures_util::TryStreamExt as _;
+use object_store::ObjectStore;
+use object_store::path::Path;
+
+use super::owner::Owner;
+use super::{BucketStore, Inside, failed, of_ledger};
+use crate::blob::Blob;
+use crate::error::StoreError;
+use crate::filesystem::UploadReader;
+
+/// The newest snapshots are kept, and the last one of each of so many days, so that a mistake can be undone.
+const NEWEST_KEPT: usize = 3;
+const DAYS_KEPT: usize = 7;
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
+const SUFFIX: &str = ".jsonl.zst";
+
+/// A snapshot in the bucket, named `NUMBER-TIME-WRITER-INDEX.jsonl.zst`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Saved {
+    /// One more than that of the snapshot before. Clocks differ, and a restored ledger repeats indexes.
+    number: u64,
+    /// The last command in it.
+    pub(super) index: u64,
+    pub(super) time_ms: u64,
+    /// The same for two snapshots only if one log leads to both.
+    writer: String,
+    pub(super) size: u64,
+    pub(super) place: Path,
+}
+
+impl Saved {
+    fn parse(place: Path, size: u64) -> Option<Self> {
+        let name = place.filename()?.strip_suffix(SUFFIX)?.to_owned();
+        let [number, time_ms, writer, index] = name.split('-').collect::<Vec<_>>()[..] else { return None };
+        let (number, time_ms, index) = (number.parse().ok()?, time_ms.parse().ok()?, index.parse().ok()?);
+        Some(Self { number, index, time_ms, writer: writer.to_owned(), size, place })
+    }
+}
+
+/// The snapshots below a prefix, the oldest first.
+pub(super) async fn list(bucket: &dyn ObjectStore, prefix: &Path) -> Result<Vec<Saved>, StoreError> {
+    let folder = Path::from(format!("{prefix}/metadata"));
+    let objects: Vec<_> = bucket.list(Some(&folder)).try_collect().await.map_err(failed)?;
+    let mut saved: Vec<_> =
+        objects.into_iter().filter_map(|one| Saved::parse(one.location, one.size)).collect();
+    saved.sort();
+    Ok(saved)
+}
+
+/// Those of `saved` that are no longer kept.
+fn expired(saved: Vec<Saved>) -> Vec<Saved> {
+    let (mut days, mut expired) = (BTreeSet::new(), Vec::new());
+    for (position, saved) in saved.into_iter().rev().enumerate() {
+        let is_last_of_day = days.len() < DAYS_KEPT && days.insert(saved.time_ms / DAY_MS);
+        if position >= NEWEST_KEPT && !is_last_of_day {
+            expired.push(saved);
+        }
+    }
+    expired
+}
+
+impl BucketStore {
+    /// Saves a snapshot of `ledger` into the bucket unless that has it, and deletes old ones. It is written into the
+    /// directory `scratch` first, which is removed. Returns the number of the last command that was looked at.
+    ///
+    /// # Errors
+    /// [`StoreError::DiskFull`], [`StoreError::Io`]: also if the prefix belongs to another registry.
+    pub async fn save_metadata(&self, ledger: &dyn Ledger, scratch: &FilePath) -> Result<u64, StoreError> {
+        let inside = &self.inside;
+        let saved = list(&*inside.bucket, &inside.prefix).await?;
+        let view = ledger.view().map_err(of_ledger)?;
+        let (index, is_empty) = (view.index(), view.repositories(None, 1).map_err(of_ledger)?.is_empty());
+        // An empty node may be about to join a cluster, and must not claim the prefix.
+        if self.leaving || (is_empty && saved.is_empty()) {
+            return Ok(index);
+        }
+        let (writer, newest) = (self.writer().await?, saved.last().cloned());
+        let is_needless = match &newest {
+            Some(newest) if newest.writer == writer => newest.index >= index,
+            // A node that was started on a new disk must not hide the snapshots of the lost one.
+            _ => is_empty,
+        };
+        if is_needless {
+            return Ok(index);
+        }
+        let (runtime, time_ms) = (&inside.runtime, inside.runtime.clock.unix_ms());
+        let room =
+            runtime.budget.allocate(Priority::Push, newest.as_ref().map_or(0, |last| last.size)).await?;
+        let (disk, scratch) = (runtime.disk.clone(), scratch.to_owned());
+        let write = move || -> Result<_, StoreError> {
+            let written = snapshot::write(&disk, &scratch, time_ms, &view);
+            let file = disk.open(&snapshot::path_of(&scratch, index), OpenMode::Read);
+            // The open file stays readable, and a crash from here on leaves nothing.
+            remove_tree(&*disk, &scratch)?;
+            written.map_err(|error| StoreError::Io(error.to_string()))?;
+            let file = file?;
+            Ok((file.stat()?.size, file))
+        };
+        let (size, file) = runtime.blocking("write a snapshot", write).await??;
+        drop(room);
+        let number = newest.map_or(1, |newest| newest.number + 1);
+        let place =
+            Path::from(format!("{}/metadata/{number:010}-{time_ms}-{writer}-{index}{SUFFIX}", inside.prefix));
+        // Writing can take minutes, in which another node may have taken over.
+        self.writer().await?;
+        let content = Blob::new(size, Arc::new(UploadReader { runtime: runtime.clone(), file }));
+        inside.upload(&place, &content, &mut None).await?;
+        let new = Saved { number, index, time_ms, writer, size, place };
+        for old in expired(saved.into_iter().chain([new]).collect()) {
+            inside.remove(&old.place).await?;
+        }
+        Ok(index)
+    }
+
+    /// The id under which this node owns the prefix now.
+    async fn writer(&self) -> Result<String, StoreError> {
+        if let Some(shared) = &self.shared {
+            return shared.own(Duration::ZERO).await;
+        }
+        self.inside.check_owner().await?;
+        Ok(self.inside.owner.as_ref().and_then(Owner::run).unwrap_or_default().to_owned())
+    }
+}
+
+impl Inside {
+    /// Deletes all snapshots, once the blobs that they name have left.
+    pub(super) async fn remove_saved(&self) -> Result<(), StoreError> {
+        for saved in list(&*self.bucket, &self.prefix).await? {
+            self.remove(&saved.place).await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_snapshots_and_the_last_of_each_day_are_kept() {
+        // Four a day, for ten days.
+        let name = |number: u64| format!("metadata/{number:010}-{}-writer-9{SUFFIX}", number * DAY_MS / 4);
+        let saved: Vec<_> = (0..40).filter_map(|number| Saved::parse(name(number).into(), 1)).collect();
+        let expired = expired(saved.clone());
+        let kept: Vec<_> = saved.iter().filter(|one| !expired.contains(one)).map(|one| one.number).collect();
+        assert_eq!(kept, [15, 19, 23, 27, 31, 35, 37, 38, 39]);
+    }
+}

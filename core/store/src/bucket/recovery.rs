@@ -1,0 +1,179 @@
+//! Makes a ledger from the snapshots in a bucket, after all disks were lost.
+
+use std::collections::HashSet;
+use std::path::Path as FilePath;
+
+use dockless_meta::{Command, Ledger, LocalLedger, SharedChange, snapshot};
+use dockless_oci::digest::{Algorithm, Digest};
+use dockless_runtime::disk::{create_dir_durable, write_all_at};
+use dockless_runtime::{OpenMode, Runtime};
+use futures_util::future::try_join_all;
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt as _};
+use serde::Serialize;
+
+use super::client::Connector;
+use super::metadata::{self, Saved};
+use super::owner::marker_in;
+use super::reader::SPAN_BYTES;
+use super::shared::parse_name;
+use super::{BucketSettings, RETRIED_AT_START, RETRIED_MAX, failed, of_ledger};
+use crate::error::StoreError;
+
+/// The folders of blobs that are listed at the same time. With 30 million blobs, each takes 15 MB of memory.
+const FOLDERS_AT_ONCE: usize = 8;
+
+/// Blobs that are read from the ledger, or submitted to it, at once.
+const PAGE: usize = 1_000;
+
+/// The missing blobs that are named.
+const NAMED_MAX: usize = 100;
+
+/// What was recovered.
+#[derive(Debug, Default, Serialize)]
+pub struct Recovered {
+    /// When the snapshot was taken, in milliseconds since 1970. Later changes are lost.
+    pub saved_ms: u64,
+    /// The blobs that it names and the bucket has.
+    pub blobs: u64,
+    /// Their size in bytes.
+    pub bytes: u64,
+    /// The number of those that the bucket lacks.
+    pub missing_blobs: u64,
+    /// The first of them.
+    pub missing: Vec<Digest>,
+}
+
+/// Makes the ledger in the empty `directory` from the newest snapshot in the bucket, or from the newest that is not later
+/// than `until_ms`. Then deletes the marker of the prefix, so that its former owner stops and the new node can take over.
+///
+/// # Errors
+/// [`StoreError::Io`], [`StoreError::DiskFull`]. The bucket is unchanged, and `directory` must not be used.
+pub async fn recover(
+    runtime: &Runtime,
+    settings: &BucketSettings,
+    until_ms: Option<u64>,
+    directory: &FilePath,
+) -> Result<Recovered, StoreError> {
+    let connector = Connector::new(settings)?;
+    let (probe, bucket) = (connector.connect(RETRIED_AT_START)?, connector.connect(RETRIED_MAX)?);
+    let prefix = Path::from(settings.shared_prefix.as_deref().unwrap_or(&settings.prefix));
+    let mut saved = metadata::list(&*probe, &prefix).await.map_err(|error| settings.explain(error))?;
+    let count = saved.len();
+    saved.retain(|saved| until_ms.is_none_or(|until_ms| saved.time_ms <= until_ms));
+    let saved = saved.pop().ok_or_else(|| {
+        let which = if count == 0 { "no metadata" } else { "only newer metadata" };
+        StoreError::Io(format!("`{}` has {which} below `{prefix}/`", settings.bucket))
+    })?;
+    download(runtime, &*bucket, &saved, directory).await?;
+    let ledger =
+        LocalLedger::open(runtime.clone(), directory.to_owned(), dockless_meta::Settings::default()).await;
+    let ledger =
+        ledger.map_err(|error| StoreError::Io(format!("`{}` cannot be used: {error}", saved.place)))?;
+    let compared = compare(&*bucket, &prefix, settings.shared_prefix.is_some(), &*ledger, &saved).await;
+    ledger.stop().await.map_err(of_ledger)?;
+    let recovered = compared?;
+    match bucket.delete(&marker_in(&prefix)).await {
+        Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(recovered),
+        Err(error) => Err(failed(error)),
+    }
+}
+
+async fn download(
+    runtime: &Runtime,
+    bucket: &dyn ObjectStore,
+    saved: &Saved,
+    directory: &FilePath,
+) -> Result<(), StoreError> {
+    let (disk, snapshots, index) = (runtime.disk.clone(), directory.join("snapshots"), saved.index);
+    let create = move || {
+        create_dir_durable(&*disk, &snapshots)?;
+        let file = disk.open(&snapshot::path_of(&snapshots, index), OpenMode::CreateNewPrivate)?;
+        disk.sync_dir(&snapshots).map(|()| file)
+    };
+    let file = runtime.blocking("create a snapshot", create).await??;
+    for at in (0..saved.size).step_by(SPAN_BYTES as usize) {
+        let bytes =
+            bucket.get_range(&saved.place, at..saved.size.min(at + SPAN_BYTES)).await.map_err(failed)?;
+        let file = file.clone();
+        runtime.blocking("write a snapshot", move || write_all_at(&*file, &bytes, at)).await??;
+    }
+    Ok(runtime.blocking("sync a snapshot", move || file.sync_data()).await??)
+}
+
+/// The blobs in one folder, with their generations in a shared prefix.
+async fn list_folder(
+    bucket: &dyn ObjectStore,
+    folder: Path,
+) -> Result<HashSet<(Digest, Option<u64>)>, StoreError> {
+    let (mut listed, mut found) = (bucket.list(Some(&folder)), HashSet::new());
+    while let Some(object) = listed.try_next().await.map_err(failed)? {
+        let plain = || Digest::parse(&format!("sha256:{}", object.location.filename()?)).ok();
+        let shared = parse_name(&object.location).map(|(digest, generation)| (digest, Some(generation)));
+        found.extend(shared.or_else(|| Some((plain()?, None))));
+    }
+    Ok(found)
+}
+
+/// Compares the blobs of the ledger with the bucket, and corrects the ledger where they differ.
+async fn compare(
+    bucket: &dyn ObjectStore,
+    prefix: &Path,
+    is_shared: bool,
+    ledger: &dyn Ledger,
+    saved: &Saved,
+) -> Result<Recovered, StoreError> {
+    let view = ledger.view().map_err(of_ledger)?;
+    if view.index() != saved.index {
+        return Err(StoreError::Io(format!("`{}` is damaged", saved.place)));
+    }
+    let mut recovered = Recovered { saved_ms: saved.time_ms, ..Recovered::default() };
+    let list = |first: u8| list_folder(bucket, format!("{prefix}/blobs/sha256/{first:02x}").into()).boxed();
+    let mut folders = stream::iter((0..=u8::MAX).map(list).collect::<Vec<_>>()).buffered(FOLDERS_AT_ONCE);
+    let (mut first, mut folder) = (0, folders.try_next().await?.unwrap_or_default());
+    // The key of its swarm is lost.
+    let mut corrections = vec![Command::SetMember { member: None }];
+    // The blobs of later pushes. In a shared prefix, the sweep finds them.
+    let unknown = |folder: HashSet<(Digest, Option<u64>)>| {
+        let own = folder.into_iter().filter(move |(_, generation)| !is_shared && generation.is_none());
+        own.map(|(digest, _)| Command::ExpectBlob { digest })
+    };
+    let mut page = view.blobs(None, PAGE).map_err(of_ledger)?;
+    while let Some((last, _)) = page.last().cloned() {
+        for (digest, size) in page {
+            while digest.algorithm() == Algorithm::Sha256 && digest.bytes().next() > Some(first) {
+                let next = folders.try_next().await?.unwrap_or_default();
+                corrections.extend(unknown(std::mem::replace(&mut folder, next)));
+                submit(ledger, &mut corrections).await?;
+                first += 1;
+            }
+            let row = view.shared_blob(&digest).map_err(of_ledger)?.filter(|row| is_shared && row.is_stored);
+            let generation = row.map(|row| row.generation);
+            if folder.remove(&(digest.clone(), generation)) && generation.is_some() == is_shared {
+                recovered.blobs += 1;
+                recovered.bytes += size;
+                continue;
+            }
+            recovered.missing_blobs += 1;
+            recovered.missing.extend((recovered.missing.len() < NAMED_MAX).then(|| digest.clone()));
+            let discard = generation.map(|generation| SharedChange::Discard { digest, generation });
+            corrections.extend(discard.map(Command::ChangeShared));
+        }
+        page = view.blobs(Some(&last), PAGE).map_err(of_ledger)?;
+    }
+    loop {
+        corrections.extend(unknown(folder));
+        submit(ledger, &mut corrections).await?;
+        let Some(next) = folders.try_next().await? else { return Ok(recovered) };
+        folder = next;
+    }
+}
+
+async fn submit(ledger: &dyn Ledger, commands: &mut Vec<Command>) -> Result<(), StoreError> {
+    while !commands.is_empty() {
+        let some = commands.split_off(commands.len().saturating_sub(PAGE));
+        try_join_all(some.into_iter().map(|command| ledger.submit(command))).await.map_err(of_ledger)?;
+    }
+    Ok(())
+}

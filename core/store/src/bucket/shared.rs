@@ -1,0 +1,223 @@
+//! A prefix that all members of a cluster use together (ADR 22).
+//!
+//! The ledger says which generation of a blob is current. An object is written only after its generation has entered the
+//! ledger, and deleted only after it has left it. It never returns, so a delete request may arrive arbitrarily late.
+
+mod ownership;
+mod sweep;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dockless_meta::{Command, Ledger, RETIRED_MAX, SharedBlob, SharedChange, View};
+use dockless_oci::digest::Digest;
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use object_store::path::Path;
+
+pub use self::ownership::forget_cluster;
+
+use super::{Inside, encode_list, of_ledger};
+use crate::blob::Blob;
+use crate::chain::piece_bytes;
+use crate::error::StoreError;
+
+/// How often a push begins again because its generation was collected or found missing meanwhile.
+const TRIES_MAX: usize = 5;
+
+/// Delete requests at the same time: 2,000 a second at a distance of 30 ms.
+const DELETED_AT_ONCE: usize = 64;
+
+/// How long a look at the marker counts for pushes. A deletion always looks again.
+const OWNED_FOR_PUSHES: Duration = Duration::from_secs(5);
+
+/// One member's access to the shared prefix.
+pub(super) struct Shared {
+    inside: Arc<Inside>,
+    ledger: Arc<dyn Ledger>,
+    /// The id of the data directory.
+    node: String,
+    /// The id that the marker had, and when that was seen.
+    confirmed: Mutex<Option<(String, Duration)>>,
+}
+
+/// One generation of a blob.
+pub(super) struct Generation {
+    number: u64,
+    shared: Arc<Shared>,
+}
+
+impl Generation {
+    /// What follows the digest in the names of its objects.
+    pub(super) fn suffix(&self) -> String {
+        format!(".{:016x}", self.number)
+    }
+
+    /// Gives up a damaged generation. Afterwards its objects may be deleted.
+    pub(super) async fn discard(&self, digest: &Digest) -> Result<(), StoreError> {
+        let shared = &self.shared;
+        shared.own(Duration::ZERO).await?;
+        shared.change(SharedChange::Discard { digest: digest.clone(), generation: self.number }).await?;
+        shared.own(Duration::ZERO).await.map(drop)
+    }
+}
+
+/// The blob and the generation in the name of an object.
+pub(super) fn parse_name(place: &Path) -> Option<(Digest, u64)> {
+    let (hex, generation) = place.filename()?.split_once('.').filter(|(_, number)| number.len() == 16)?;
+    Some((Digest::parse(&format!("sha256:{hex}")).ok()?, u64::from_str_radix(generation, 16).ok()?))
+}
+
+impl Shared {
+    pub(super) fn new(inside: Arc<Inside>, ledger: Arc<dyn Ledger>, node: &str) -> Arc<Self> {
+        Arc::new(Self { inside, ledger, node: node.to_owned(), confirmed: Mutex::default() })
+    }
+
+    fn view(&self) -> Result<View, StoreError> {
+        self.ledger.view().map_err(of_ledger)
+    }
+
+    fn row(&self, digest: &Digest) -> Result<Option<SharedBlob>, StoreError> {
+        self.view()?.shared_blob(digest).map_err(of_ledger)
+    }
+
+    /// Submits a change; false if the ledger refused it.
+    async fn change(&self, change: SharedChange) -> Result<bool, StoreError> {
+        Ok(self.ledger.submit(Command::ChangeShared(change)).await.map_err(of_ledger)?.outcome.is_ok())
+    }
+
+    /// The way to the objects of one generation.
+    fn at(self: &Arc<Self>, number: u64) -> Arc<Inside> {
+        let Inside { runtime, disk, bucket, prefix, signer, read_ahead, .. } = &*self.inside;
+        Arc::new(Inside {
+            runtime: runtime.clone(),
+            disk: disk.clone(),
+            bucket: bucket.clone(),
+            prefix: prefix.clone(),
+            owner: None,
+            signer: signer.clone(),
+            generation: Some(Generation { number, shared: self.clone() }),
+            read_ahead: read_ahead.clone(),
+            opened: Mutex::default(),
+        })
+    }
+
+    /// Whether the ledger is known to record an object for a blob.
+    pub(super) fn is_stored(&self, digest: &Digest) -> bool {
+        matches!(self.row(digest), Ok(Some(row)) if row.is_stored)
+    }
+
+    /// The way to the object that the ledger records for a blob.
+    pub(super) fn stored(self: &Arc<Self>, digest: &Digest) -> Result<Option<Arc<Inside>>, StoreError> {
+        Ok(self.row(digest)?.filter(|row| row.is_stored).map(|row| self.at(row.generation)))
+    }
+
+    /// Makes sure that the bucket has a blob and that the ledger records it. If it `is_pushed`, it stays claimed until it
+    /// is linked.
+    pub(super) async fn store(
+        self: &Arc<Self>,
+        digest: &Digest,
+        blob: &Blob,
+        is_pushed: bool,
+    ) -> Result<(), StoreError> {
+        self.own(OWNED_FOR_PUSHES).await?;
+        if !is_pushed
+            && let Some(stored) = self.stored(digest)?
+            && stored.size(digest).await? == Some(blob.size)
+        {
+            return Ok(());
+        }
+        let mut replaces = None;
+        for _ in 0..TRIES_MAX {
+            let mut random = [0; 8];
+            self.inside.runtime.entropy.fill(&mut random);
+            let (size, generation) = (blob.size, u64::from_le_bytes(random));
+            self.change(SharedChange::Claim { digest: digest.clone(), size, generation, replaces }).await?;
+            let Some(SharedBlob { generation, is_stored, .. }) = self.row(digest)? else { continue };
+            let inside = self.at(generation);
+            if is_stored {
+                if inside.size(digest).await? == Some(size) {
+                    return Ok(());
+                }
+                // Not under the same name: whoever deleted the object may repeat the request.
+                replaces = Some(generation);
+                continue;
+            }
+            if let Some(list) = inside.send(digest, blob).await? {
+                inside.put(&inside.chain(digest), encode_list(&list)).await?;
+            }
+            let confirm =
+                SharedChange::Confirm { digest: digest.clone(), generation, keeps_claim: is_pushed };
+            if self.change(confirm).await? {
+                return Ok(());
+            }
+            // The request to delete this generation may have come before its upload.
+            self.remove_all(self.places(digest, generation, size)).await?;
+        }
+        Err(StoreError::Unavailable(format!("{digest} was collected while it was being stored: try again")))
+    }
+
+    /// Deletes those of these blobs that are neither linked nor claimed according to the log; the freed bytes.
+    pub(super) async fn delete(self: &Arc<Self>, digests: &[Digest]) -> Result<u64, StoreError> {
+        let mut freed = 0;
+        for digests in digests.chunks(RETIRED_MAX) {
+            let mut rows = Vec::new();
+            for digest in digests {
+                rows.extend(self.row(digest)?.map(|row| (digest.clone(), row)));
+            }
+            freed += self.delete_rows(rows, 0).await?.iter().map(|row| row.size).sum::<u64>();
+        }
+        Ok(freed)
+    }
+
+    /// Retires generations and deletes their objects; returns those that were retired.
+    async fn delete_rows(
+        self: &Arc<Self>,
+        rows: Vec<(Digest, SharedBlob)>,
+        claimed_until_ms: u64,
+    ) -> Result<Vec<SharedBlob>, StoreError> {
+        let objects = rows.iter().map(|(digest, row)| (digest.clone(), row.generation)).collect();
+        let is_gone = self.retire(objects, claimed_until_ms).await?;
+        let gone: Vec<_> =
+            rows.into_iter().zip(is_gone).filter_map(|(row, gone)| gone.then_some(row)).collect();
+        let places =
+            gone.iter().flat_map(|(digest, row)| self.places(digest, row.generation, row.size)).collect();
+        self.remove_all(places).await?;
+        Ok(gone.into_iter().map(|(_, row)| row).collect())
+    }
+
+    /// Asks the log to give up generations, each of which has been in it. Says for each whether its objects may be deleted.
+    async fn retire(
+        &self,
+        objects: Vec<(Digest, u64)>,
+        claimed_until_ms: u64,
+    ) -> Result<Vec<bool>, StoreError> {
+        if objects.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.own(OWNED_FOR_PUSHES).await?;
+        self.change(SharedChange::Retire { objects: objects.clone(), claimed_until_ms }).await?;
+        // This node has applied the command, and with it every claim that came before.
+        let is_gone = |(digest, generation): &(Digest, u64)| -> Result<bool, StoreError> {
+            Ok(self.row(digest)?.is_none_or(|row| row.generation != *generation))
+        };
+        let is_gone: Vec<bool> = objects.iter().map(is_gone).collect::<Result<_, _>>()?;
+        // Last, because this node may have left its cluster meanwhile, and then it has asked only itself.
+        self.own(Duration::ZERO).await?;
+        Ok(is_gone)
+    }
+
+    /// The objects of a generation of a blob with `size` bytes.
+    fn places(self: &Arc<Self>, digest: &Digest, generation: u64, size: u64) -> Vec<Path> {
+        let inside = self.at(generation);
+        let chain = (size > piece_bytes(size)).then(|| inside.chain(digest));
+        std::iter::once(inside.blob(digest)).chain(chain).collect()
+    }
+
+    /// After an error, the sweep finds the rest.
+    async fn remove_all(&self, places: Vec<Path>) -> Result<(), StoreError> {
+        let removing: Vec<_> = places.iter().map(|place| self.inside.remove(place).boxed()).collect();
+        stream::iter(removing).buffer_unordered(DELETED_AT_ONCE).try_collect().await
+    }
+}

@@ -1,0 +1,205 @@
+//! Which ledger speaks for a shared prefix. A removed member, a restored backup and a copied data directory have the same
+//! rows as the registry, and would delete objects that it needs.
+//!
+//! The marker in the bucket and a row of the ledger have the same random id. The id changes when a single node starts and
+//! when it creates a cluster, which leaves all copies of the ledger behind.
+
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use dockless_meta::{AccountChange, Command, Ledger, LedgerError, View};
+use dockless_runtime::entropy::hex_id;
+use futures_util::TryStreamExt as _;
+use object_store::path::Path;
+use serde::{Deserialize, Serialize};
+
+use super::{Shared, parse_name};
+use crate::bucket::{failed, metadata, of_ledger};
+use crate::error::StoreError;
+
+const ROW: &str = "~bucket/owner";
+
+/// A new id takes three steps, and other members may interfere with each.
+const STEPS_MAX: usize = 10;
+
+/// How often a member catches up with the log before it believes that the marker is that of another registry.
+const CATCH_UPS_MAX: usize = 2;
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Ownership {
+    id: String,
+    /// The data directory of a single node; `None` for a cluster.
+    node: Option<String>,
+    /// What the marker had, until it is known to have `id`. Empty if there was none.
+    previous: Option<String>,
+}
+
+impl Ownership {
+    fn read(view: &View) -> Result<Option<Self>, LedgerError> {
+        let row = view.accounts(ROW, None, 1)?.pop().filter(|(key, _)| key == ROW);
+        let damaged =
+            |error| LedgerError::Damaged(format!("the owner of the shared bucket is unreadable: {error}"));
+        row.map(|(_, value)| serde_json::from_str(&value).map_err(damaged)).transpose()
+    }
+
+    /// Replaces the row, unless somebody else has changed it.
+    async fn replace(ledger: &dyn Ledger, before: Option<&Self>, after: &Self) -> Result<(), LedgerError> {
+        let text = |row: &Self| serde_json::to_string(row).unwrap_or_default();
+        let change =
+            AccountChange { key: ROW.to_owned(), before: before.map(text), after: Some(text(after)) };
+        ledger.submit(Command::ChangeAccounts { changes: vec![change] }).await.map(drop)
+    }
+
+    /// Matches no marker.
+    fn of_nothing() -> Self {
+        Self { id: "none".to_owned(), node: Some(String::new()), previous: None }
+    }
+
+    fn fits(&self, marker: &str) -> bool {
+        self.id == marker || self.previous.as_deref() == Some(marker)
+    }
+}
+
+/// Makes the ledger of a single node forget the prefix of the cluster that it comes from. Must be called before the node
+/// creates a cluster, which would otherwise pass for the first one.
+///
+/// # Errors
+/// Those of the ledger.
+pub async fn forget_cluster(ledger: &dyn Ledger) -> Result<(), LedgerError> {
+    let row = Ownership::read(&ledger.view()?)?;
+    match row.filter(|row| row.node.is_none()) {
+        Some(row) => Ownership::replace(ledger, Some(&row), &Ownership::of_nothing()).await,
+        None => Ok(()),
+    }
+}
+
+impl Shared {
+    fn ownership(&self) -> Result<Option<Ownership>, StoreError> {
+        Ownership::read(&self.view()?).map_err(of_ledger)
+    }
+
+    /// What [`Ownership::node`] must be for this node.
+    fn holder(&self) -> Option<String> {
+        (!self.ledger.is_replicated()).then(|| self.node.clone())
+    }
+
+    /// Empty if there is none.
+    async fn marker(&self) -> Result<String, StoreError> {
+        Ok(self.inside.marker_text().await?.unwrap_or_default().trim().to_owned())
+    }
+
+    /// Records a new id, which the next [`Shared::own`] writes over `marker`.
+    async fn renew_id(&self, before: Option<&Ownership>, marker: String) -> Result<(), StoreError> {
+        let id = format!("shared{}", hex_id(&*self.inside.runtime.entropy, 16));
+        let after = Ownership { id, node: self.holder(), previous: Some(marker) };
+        Ownership::replace(&*self.ledger, before, &after).await.map_err(of_ledger)
+    }
+
+    /// Lets a single node that has used the prefix continue under a new id, or take it over if the marker was deleted.
+    pub(in crate::bucket) async fn start(&self, is_leaving: bool) -> Result<(), StoreError> {
+        let Some(node) = self.holder() else { return Ok(()) };
+        let Some(row) = self.ownership()? else { return Ok(()) };
+        let (marker, is_own) = (self.marker().await?, row.node == Some(node));
+        if !is_leaving && (marker.is_empty() || (is_own && row.fits(&marker))) {
+            if marker.is_empty() {
+                // A restored ledger does not know the newest objects. They stay until the operator had time to notice.
+                self.inside.remove(&self.sweep_marker()).await?;
+            }
+            self.renew_id(Some(&row), marker).await?;
+            return self.own(Duration::ZERO).await.map(drop);
+        }
+        if !is_own {
+            Ownership::replace(&*self.ledger, Some(&row), &Ownership::of_nothing())
+                .await
+                .map_err(of_ledger)?;
+        }
+        if !is_leaving {
+            tracing::warn!("{}", self.refusal(Some(&row)));
+        }
+        Ok(())
+    }
+
+    /// Passes the prefix on to the cluster that its node has created, before that node can leave again.
+    pub(in crate::bucket) async fn follow_membership(&self) -> Result<(), StoreError> {
+        let is_due =
+            |row: Ownership| row != Ownership::of_nothing() && (row.node.is_some() || row.previous.is_some());
+        if self.holder().is_none() && self.ledger.check().is_ok() && self.ownership()?.is_some_and(is_due) {
+            self.own(Duration::ZERO).await?;
+        }
+        Ok(())
+    }
+
+    /// The id of this ledger if the marker had it within `age_max`. Claims a prefix that was never used.
+    pub(in crate::bucket) async fn own(&self, age_max: Duration) -> Result<String, StoreError> {
+        let clock = &self.inside.runtime.clock;
+        let confirmed = self.confirmed.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some((id, at)) = confirmed
+            && clock.monotonic().saturating_sub(at) < age_max
+            && self.ownership()?.is_some_and(|row| row.id == id && row.node == self.holder())
+        {
+            return Ok(id);
+        }
+        let mut catch_ups = 0;
+        for _ in 0..STEPS_MAX {
+            let asked_at = clock.monotonic();
+            let marker = self.marker().await?;
+            let (row, holder) = (self.ownership()?, self.holder());
+            match &row {
+                None if marker.is_empty() && self.is_unused().await? => self.renew_id(None, marker).await?,
+                // The cluster takes over from the node that created it.
+                Some(row) if row.fits(&marker) && holder.is_none() && row.node.is_some() => {
+                    self.renew_id(Some(row), marker).await?;
+                }
+                Some(row) if row.fits(&marker) && row.node == holder => {
+                    if row.previous.is_none() {
+                        *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner) =
+                            Some((row.id.clone(), asked_at));
+                        return Ok(row.id.clone());
+                    }
+                    self.inside.put(&self.inside.marker(), format!("{}\n", row.id).into()).await?;
+                    let done = Ownership { previous: None, ..row.clone() };
+                    Ownership::replace(&*self.ledger, Some(row), &done).await.map_err(of_ledger)?;
+                }
+                _ if catch_ups < CATCH_UPS_MAX => {
+                    catch_ups += 1;
+                    let nothing = Command::ChangeAccounts { changes: Vec::new() };
+                    self.ledger.submit(nothing).await.map_err(of_ledger)?;
+                }
+                _ => return Err(StoreError::Io(self.refusal(row.as_ref()))),
+            }
+        }
+        Err(StoreError::Io("the owner of the shared prefix keeps changing".to_owned()))
+    }
+
+    /// Whether no registry has blobs or metadata here.
+    async fn is_unused(&self) -> Result<bool, StoreError> {
+        let (bucket, prefix) = (&self.inside.bucket, &self.inside.prefix);
+        let mut blobs = bucket.list(Some(&Path::from(format!("{prefix}/blobs/sha256"))));
+        // A member that starts writes an object without a generation, to try its key.
+        while let Some(object) = blobs.try_next().await.map_err(failed)? {
+            if parse_name(&object.location).is_some() {
+                return Ok(false);
+            }
+        }
+        Ok(metadata::list(&**bucket, prefix).await?.is_empty())
+    }
+
+    fn refusal(&self, row: Option<&Ownership>) -> String {
+        let (prefix, marker) = (&self.inside.prefix, self.inside.marker());
+        let fix = match row {
+            Some(Ownership { id, node: None, .. }) if self.holder().is_none() => format!(
+                "give all members the same bucket and `shared_prefix`; if `{marker}` was deleted by mistake, write `{id}` \
+                 into it"
+            ),
+            Some(_) => format!(
+                "move the blobs to another `storage.driver`; or, if that registry is gone for good, delete `{marker}` and \
+                 start this node alone"
+            ),
+            None => "join its cluster, recover it with `dockless restore --from-bucket`, or set another `shared_prefix`"
+                .to_owned(),
+        };
+        format!(
+            "`{prefix}/` in the bucket does not belong to this registry, so this node changes nothing there: {fix}"
+        )
+    }
+}

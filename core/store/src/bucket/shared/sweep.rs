@@ -1,0 +1,122 @@
+//! Finds what garbage collection cannot know in a shared prefix: abandoned pushes, uploads that arrived after their
+//! deletion, and the unfinished deletions of members that are gone.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_meta::{LedgerError, RETIRED_MAX};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use object_store::ObjectMeta;
+use object_store::path::Path;
+
+use super::{Shared, parse_name};
+use crate::bucket::{failed, of_ledger};
+use crate::error::StoreError;
+
+impl Shared {
+    /// Has the time at which the last sweep ended or, while one is unfinished, also the last object that it has seen.
+    pub(super) fn sweep_marker(&self) -> Path {
+        Path::from(format!("{}/sweep", self.inside.prefix))
+    }
+
+    pub(in crate::bucket) async fn sweep_if_due(
+        self: &Arc<Self>,
+        grace: Duration,
+    ) -> Result<u64, StoreError> {
+        // A prefix is not claimed for this.
+        if self.view()?.shared_blobs(None, 1).map_err(of_ledger)?.is_empty()
+            && self.inside.marker_text().await?.is_none()
+        {
+            return Ok(0);
+        }
+        self.own(Duration::ZERO).await?;
+        let (marker, clock) = (self.sweep_marker(), &self.inside.runtime.clock);
+        let until_ms = clock.unix_ms().saturating_sub(u64::try_from(grace.as_millis()).unwrap_or(u64::MAX));
+        let text = self.inside.text(&marker).await?.unwrap_or_default();
+        let (ended_ms, after) = text.split_once('\n').unwrap_or_default();
+        let deleted = match ended_ms.parse::<u64>() {
+            Ok(ended_ms) if ended_ms > until_ms && after.is_empty() => return Ok(0),
+            Ok(_) => self.sweep_rows(until_ms).await? + self.sweep_objects(until_ms, after).await?,
+            // The first sweep is a whole period away.
+            Err(_) => 0,
+        };
+        self.inside.put(&marker, format!("{}\n", clock.unix_ms()).into()).await?;
+        Ok(deleted)
+    }
+
+    /// Deletes blobs without a link that this member does not list as orphans, unless they were claimed after `until_ms`.
+    pub(super) async fn sweep_rows(self: &Arc<Self>, until_ms: u64) -> Result<u64, StoreError> {
+        let (mut after, mut deleted) = (None, 0);
+        loop {
+            let view = self.view()?;
+            let read = move || -> Result<_, LedgerError> {
+                let (page, mut due) = (view.shared_blobs(after.as_ref(), RETIRED_MAX)?, Vec::new());
+                let last = page.last().map(|(digest, _)| digest.clone());
+                for (digest, row) in page {
+                    if row.claimed_ms <= until_ms
+                        && view.blob_holders(&digest, None, 1)?.is_empty()
+                        && view.orphan(&digest)?.is_none()
+                    {
+                        due.push((digest, row));
+                    }
+                }
+                Ok((due, last))
+            };
+            let (due, last) =
+                self.inside.runtime.blocking("sweep a bucket", read).await?.map_err(of_ledger)?;
+            deleted += self.delete_rows(due, until_ms).await?.len() as u64;
+            after = last;
+            if after.is_none() {
+                return Ok(deleted);
+            }
+        }
+    }
+
+    /// Deletes the objects after the name `after` that were written until `until_ms` and whose generation is not current.
+    pub(super) async fn sweep_objects(&self, until_ms: u64, after: &str) -> Result<u64, StoreError> {
+        let (bucket, prefix) = (&self.inside.bucket, &self.inside.prefix);
+        let listed = match Path::parse(after) {
+            Ok(after) if !after.as_ref().is_empty() => bucket.list_with_offset(Some(prefix), &after),
+            _ => bucket.list(Some(prefix)),
+        };
+        let (mut pages, mut deleted) = (listed.try_chunks(RETIRED_MAX), 0);
+        while let Some(page) = pages.next().await {
+            let page = page.map_err(|error| failed(error.1))?;
+            let last = page.last().map(|object| object.location.to_string()).unwrap_or_default();
+            deleted += self.sweep_page(page, until_ms).await?;
+            self.inside.put(&self.sweep_marker(), format!("0\n{last}").into()).await?;
+        }
+        Ok(deleted)
+    }
+
+    async fn sweep_page(&self, page: Vec<ObjectMeta>, until_ms: u64) -> Result<u64, StoreError> {
+        let (view, inside) = (self.view()?, self.inside.clone());
+        let find = move || -> Result<_, LedgerError> {
+            let mut strays = Vec::new();
+            for ObjectMeta { location, last_modified, .. } in page {
+                let Some((digest, generation)) = parse_name(&location) else { continue };
+                // Another registry may have its prefix below this one.
+                let name = location.as_ref().rsplit_once('.').map(|(name, _)| name);
+                let is_own = [inside.blob(&digest), inside.chain(&digest)]
+                    .iter()
+                    .any(|own| name == Some(own.as_ref()));
+                let is_old = u64::try_from(last_modified.timestamp_millis()).is_ok_and(|at| at <= until_ms);
+                if is_own
+                    && is_old
+                    && view.shared_blob(&digest)?.is_none_or(|row| row.generation != generation)
+                {
+                    strays.push((location, (digest, generation)));
+                }
+            }
+            Ok(strays)
+        };
+        let strays = self.inside.runtime.blocking("sweep a bucket", find).await?.map_err(of_ledger)?;
+        let (places, objects): (Vec<_>, Vec<_>) = strays.into_iter().unzip();
+        // This member may be behind, so the log decides.
+        let is_gone = self.retire(objects, 0).await?;
+        let places: Vec<_> =
+            places.into_iter().zip(is_gone).filter_map(|(place, gone)| gone.then_some(place)).collect();
+        let deleted = places.len() as u64;
+        self.remove_all(places).await.map(|()| deleted)
+    }
+}

@@ -1,0 +1,183 @@
+//! Nodes and clusters whose blobs are in a bucket: one copy for all members, redirects, backups and recovery.
+
+pub(crate) mod service;
+
+use dockless_testkit::{Client, Image, ImageBuilder};
+
+use self::service::Bucket;
+use crate::cli::{CommandResult, run_with};
+use crate::cluster::machine::{Machine, form, settle};
+use crate::cluster::until;
+
+const SHARED: (&str, &str) = ("S3_SHARED_PREFIX", "all");
+const SAVED_OFTEN: (&str, &str) = ("SAVE_METADATA_EVERY", "1s");
+
+fn machine(bucket: &Bucket, settings: &[(&str, &str)]) -> Machine {
+    let mut machine = Machine::new();
+    machine.options.environment = bucket.settings(settings);
+    machine
+}
+
+/// An image whose layer is not served from memory.
+fn image(seed: u64) -> Image {
+    ImageBuilder::new(seed).layers(1, 300_000).build()
+}
+
+async fn delete(machine: &Machine, image: &Image) {
+    let target = format!("/v2/app/manifests/{}", image.manifest.digest);
+    until("the image is not deleted", async || {
+        [202, 404].contains(&machine.client().delete(&target).send().await.status)
+    })
+    .await;
+}
+
+/// Collects garbage until the bucket has so many blobs.
+async fn collect(machine: &Machine, bucket: &Bucket, left: usize) {
+    until("the bucket has other blobs", async || {
+        machine.run(&["gc", "--now"]).code == Some(0) && bucket.keys("/blobs/").len() == left
+    })
+    .await;
+}
+
+/// Runs `restore --from-bucket` with the settings of a stopped machine.
+pub(crate) fn recover(machine: &Machine) -> CommandResult {
+    let variables: Vec<_> =
+        machine.options.environment.iter().map(|(name, value)| (&name[..], &value[..])).collect();
+    run_with(&variables, &["restore", "--from-bucket", "--data", machine.data().to_str().unwrap()])
+}
+
+/// Waits until the bucket has the metadata of everything that a cluster has applied so far.
+pub(crate) async fn saved(machines: &[Machine], bucket: &Bucket) {
+    settle(machines).await;
+    let applied = machines[0].status()["members"][0]["applied"].as_u64();
+    until("the metadata is not saved", async || bucket.saved_index() >= applied).await;
+}
+
+#[tokio::test]
+async fn a_cluster_merges_its_prefixes_stores_blobs_once_and_is_recovered() {
+    let (bucket, old, new) = (Bucket::start(), image(1), image(2));
+    let mut machines = ["a", "b", "c"].map(|prefix| machine(&bucket, &[("S3_PREFIX", prefix), SAVED_OFTEN]));
+    form(&mut machines).await;
+    machines[0].push("old", &old).await;
+    settle(&machines).await;
+    assert_eq!(bucket.keys("/blobs/").len(), 6);
+    for at in 0..3 {
+        machines[at].stop();
+        machines[at].set("STORAGE_S3_SHARED_PREFIX", "all");
+        machines[at].start();
+        machines[at].push("new", &new).await;
+        settle(&machines).await;
+    }
+    for machine in &machines {
+        machine.run(&["storage", "move"]).expect(0);
+        machine.pull("old", &old).await;
+        machine.pull("new", &new).await;
+    }
+    assert_eq!(bucket.keys("/"), bucket.keys("all/"));
+    assert_eq!(bucket.keys("/blobs/").len(), 4);
+
+    delete(&machines[0], &old).await;
+    collect(&machines[1], &bucket, 2).await;
+    machines[2].push("old", &old).await;
+    bucket.repeat_deletions();
+    machines[0].pull("old", &old).await;
+
+    // A new member needs only the tables.
+    let mut joiner = machine(&bucket, &[SHARED, SAVED_OFTEN]);
+    joiner.start();
+    bucket.state().log.clear();
+    joiner.join(&machines[0]);
+    let mut machines: Vec<_> = machines.into_iter().chain([joiner]).collect();
+    saved(&machines, &bucket).await;
+    assert!(bucket.state().log.iter().all(|(_, key, _)| !key.contains("/blobs/")));
+
+    // A removed member has the same rows, and must not act on them.
+    let (id, removed) = (machines[3].own("id"), machines.remove(3));
+    until("it is not removed", async || machines[0].run(&["cluster", "remove", &id]).code == Some(0)).await;
+    until("it is still a member", async || removed.status()["joined"] == false).await;
+    delete(&removed, &new).await;
+    removed.run(&["gc", "--now"]).expect(1);
+    machines[0].pull("new", &new).await;
+
+    machines.iter_mut().for_each(Machine::wipe);
+    recover(&machines[0]).expect(0);
+    machines[0].start();
+    machines[0].pull("old", &old).await;
+    machines[0].pull("new", &new).await;
+    delete(&machines[0], &new).await;
+    collect(&machines[0], &bucket, 2).await;
+}
+
+#[tokio::test]
+async fn a_node_with_its_own_prefix_is_restored_from_a_backup_and_from_the_bucket() {
+    let (bucket, kept, lost) = (Bucket::start(), image(1), image(2));
+    let mut node = machine(&bucket, &[SAVED_OFTEN]);
+    recover(&node).expect(1).assert_stderr("no metadata");
+    node.start();
+    node.push("kept", &kept).await;
+    node.push("lost", &lost).await;
+    let backup = tempfile::tempdir().unwrap();
+    let place = backup.path().to_str().unwrap();
+    let copied = node.run(&["backup", place, "--json"]).expect(0).json();
+    assert_eq!((&copied["blobs"], &copied["blobs_in_bucket"]), (&0.into(), &4.into()));
+    run_with(&[], &["fsck", "--data", place]).expect(0);
+    node.wipe();
+    node.run(&["restore", place]).expect(0);
+    bucket.state().objects.retain(|key, _| key != "dockless/owner" && !key.contains("/metadata/"));
+    node.start();
+    node.pull("lost", &lost).await;
+
+    until("the metadata is not saved", async || bucket.saved_index().is_some()).await;
+    node.wipe();
+    let missing = lost.layers[0].digest.hex();
+    bucket.state().objects.retain(|key, _| !key.contains(missing));
+    recover(&node).expect(1).assert_stderr(missing);
+    node.start();
+    node.pull("kept", &kept).await;
+}
+
+#[tokio::test]
+async fn a_download_is_redirected_only_for_clients_that_may_pull() {
+    let (bucket, image) = (Bucket::start(), image(1));
+    let mut node = machine(&bucket, &[SHARED, ("REDIRECT", "true")]);
+    node.start();
+    node.push("v1", &image).await;
+    let (client, layer) = (node.client(), &image.layers[0]);
+    let target = format!("/v2/app/blobs/{}", layer.digest);
+    let redirect = client.get(&target).send().await.expect(307);
+    assert_eq!(redirect.header("cache-control"), Some("no-store"));
+    let signed =
+        redirect.header("location").unwrap().strip_prefix(&format!("http://{}", bucket.address)).unwrap();
+    assert!(signed.contains("X-Amz-Expires=300") && !signed.contains("secret"), "{signed}");
+    assert!(Client::new(bucket.address).get(signed).send().await.expect(200).body == layer.bytes);
+    client.head(&target).send().await.expect(200);
+    client.get(&target).header("user-agent", "dockless/1").send().await.expect(200);
+    client.get(&target).header("range", "bytes=0-9,20-29").send().await.expect(206);
+    client.get(&target).header("if-none-match", format!("\"{}\"", layer.digest)).send().await.expect(304);
+    client.get(&target.replace("/app/", "/other/")).send().await.expect(404);
+    node.stop();
+    node.set("ACCESS_ACCOUNTS", "true");
+    node.start();
+    node.client().get(&target).send().await.expect(401);
+}
+
+#[tokio::test]
+async fn a_pushed_layer_is_indexed_without_a_download() {
+    use dockless_testkit::layer::{Packing, file, image_of};
+    let files = [file("data", dockless_testkit::image::random_bytes(1, 300_000).to_vec())];
+    let (bucket, image) = (Bucket::start(), image_of(&[(Packing::Gzip, &files)]));
+    let mut node = machine(&bucket, &[]);
+    node.start();
+    node.push("v1", &image).await;
+    let digest = &image.layers[0].digest;
+    let is_indexed = || {
+        let found =
+            std::process::Command::new("find").arg(node.data()).args(["-type", "f"]).output().unwrap();
+        String::from_utf8_lossy(&found.stdout)
+            .lines()
+            .any(|path| path.contains("index") && path.contains(digest.hex()))
+    };
+    until("the layer is not indexed", async || is_indexed()).await;
+    let read: usize = bucket.state().log.iter().map(|(_, _, bytes)| bytes).sum();
+    assert!(read < 100_000, "{read} bytes were read");
+}
