@@ -74,3 +74,22 @@ async fn can_move(client: &Client, repository: &str, tag: &str, seed: u64) -> bo
     assert!(response.status == 201 || is_immutable, "{response:?}");
     !is_immutable
 }
+
+#[tokio::test]
+async fn section_lists_of_patterns() {
+    let section = include_str!("../docs/settings.md").split("\n## Lists of patterns").nth(1).unwrap();
+    let machine = node("");
+    apply(&machine, section.split("```").nth(1).unwrap().strip_prefix("toml").unwrap());
+    let client = machine.client();
+    for (repository, tag, moves) in [
+        ("team/app", "v1", false),
+        ("base/os", "stable", false),
+        ("base/os", "edge", true),
+        ("ci/app", "v1", true),
+    ] {
+        push(&client, repository, tag, 1).await;
+        assert_eq!(can_move(&client, repository, tag, 2).await, moves, "{repository}:{tag}");
+    }
+    let status = machine.run(&["status"]).expect(0).stdout;
+    assert!(status.contains("used of ci/**, cache/**"), "{status}");
+}
